@@ -13,9 +13,9 @@ use support::Node;
 use testkit::{FakeRegistry, Image, eventually, image};
 use tonic::transport::Channel;
 
-/// The databases take 70 MiB for each new file, which must fit into the tenth that is free of blobs.
-const QUOTA_BYTES: u64 = 1 << 30;
-const LAYER_BYTES: usize = 50 << 20;
+/// The minimum quota.
+const QUOTA_BYTES: u64 = 192 << 20;
+const LAYER_BYTES: usize = 9 << 20;
 /// More images than fit on the node.
 const N_IMAGES: u64 = 21;
 /// Images that are still desired in the end.

@@ -4,8 +4,13 @@ use std::io;
 
 use rocksdb::{BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRecoveryMode, Options};
 
-/// Write-ahead logs above this size force a flush of old memory tables, so that opening never replays more.
-const WAL_BYTES_MAX: u64 = 64 << 20;
+/// Write-ahead logs above this size force a flush of old memory tables, so that opening never replays more. A new
+/// log may reserve as much at once, which must fit into the part of the smallest quota that is free of blobs.
+const WAL_BYTES_MAX: u64 = 8 << 20;
+/// Space that the list of tables reserves at a time, instead of 4 MiB.
+const MANIFEST_RESERVED_BYTES: usize = 256 << 10;
+/// Size at which that list is written anew without its history, instead of 1 GiB.
+const MANIFEST_BYTES_MAX: usize = 2 << 20;
 /// Most tables that a database keeps open, of those that fit into 4 GB of state; each takes a file descriptor. It opens
 /// others when it reads them.
 const OPEN_TABLES_MAX: usize = 512;
@@ -36,6 +41,8 @@ pub(crate) fn common() -> Options {
     options.create_missing_column_families(true);
     options.set_max_background_jobs(BACKGROUND_JOBS);
     options.set_max_total_wal_size(WAL_BYTES_MAX);
+    options.set_manifest_preallocation_size(MANIFEST_RESERVED_BYTES);
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
     let open_tables = OPEN_TABLES_MAX.min(daemon::descriptors::limit() / DESCRIPTORS_SHARE);
     options.set_max_open_files(i32::try_from(open_tables).unwrap_or(i32::MAX));
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);

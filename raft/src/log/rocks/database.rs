@@ -24,7 +24,7 @@ const COMMITTED: &[u8] = b"committed";
 const PURGED: &[u8] = b"purged";
 
 /// Memory for writes of the log database. Entries leave it within seconds; more memory would be idle.
-const LOG_WRITE_BUFFER_BYTES: usize = 8 << 20;
+const LOG_WRITE_BUFFER_BYTES: usize = 4 << 20;
 
 /// The vote and the entries share one write-ahead log, so their order on disk is that of their writes.
 pub(super) struct Database {
