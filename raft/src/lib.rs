@@ -54,6 +54,8 @@ pub use state::changes::{ChangeFollower, Changes};
 #[cfg(feature = "rocksdb")]
 pub use state::fsck::{Finding, FsckError, StateReport, fsck};
 pub use state::memory::MemoryStore;
+#[cfg(feature = "rocksdb")]
+pub use state::rocks::bulk_load::bulk_load;
 pub use state::store::{LocalView, StateStore};
 pub use status::{RaftStatus, Role};
 pub use types::NodeInfo;

@@ -28,6 +28,16 @@ pub(crate) const PART_BYTES_MAX: usize = 1 << 20;
 pub struct Manifest(pub(crate) pb::SnapshotManifest);
 
 impl Manifest {
+    /// Returns the manifest of the state with this applied record, without files.
+    pub(crate) fn of(applied: pb::AppliedState) -> Self {
+        Self(pb::SnapshotManifest {
+            last_log_id: applied.last_applied,
+            membership: applied.membership,
+            state_hash: applied.state_hash,
+            files: Vec::new(),
+        })
+    }
+
     pub(crate) fn meta(&self) -> Result<SnapshotMeta, CodecError> {
         let membership = codec::required(self.0.membership.clone(), "membership of a snapshot")?;
         Ok(SnapshotMeta {

@@ -15,7 +15,6 @@ use meta::{
     Mutation, NodeId, Outcome, Overlay, RequestId, StateHash, view,
 };
 use prost::Message;
-use proto::v1 as pb;
 
 use crate::codec;
 use crate::config::Config;
@@ -269,13 +268,7 @@ fn begin_log(state: &RocksState, directory: &DataDir, node: u64, info: NodeInfo)
         hash: StateHash::of(&state.latest()).map_err(other)?,
     };
     state.commit(Vec::new(), applied.encode())?;
-    let record: pb::AppliedState = codec::decode(applied.encode(), "applied state")?;
-    let manifest = Manifest(pb::SnapshotManifest {
-        last_log_id: record.last_applied,
-        membership: record.membership,
-        state_hash: record.state_hash,
-        files: Vec::new(),
-    });
+    let manifest = Manifest::of(codec::decode(applied.encode(), "applied state")?);
     state.seal(state.checkpoint(manifest)?)?;
     let log = RocksLog::open(&directory.join("log"))?;
     log.write(&[LogOp::Purge {

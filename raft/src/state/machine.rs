@@ -11,7 +11,6 @@ use futures::{Stream, StreamExt};
 use meta::{Envelope, Overlay, StateHash};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
-use proto::v1 as pb;
 use tokio::sync::watch;
 
 use crate::disk::health::LogDisk;
@@ -147,17 +146,7 @@ impl<S: StateStore> Shared<S> {
     }
 
     fn manifest(&self) -> Manifest {
-        let pb::AppliedState {
-            last_applied,
-            membership,
-            state_hash,
-        } = self.applied.get().to_record();
-        Manifest(pb::SnapshotManifest {
-            last_log_id: last_applied,
-            membership,
-            state_hash,
-            files: Vec::new(),
-        })
+        Manifest::of(self.applied.get().to_record())
     }
 }
 

@@ -1,6 +1,7 @@
 //! The state on RocksDB: databases in `state/<generation>/`, of which `state/CURRENT` names the current one, and
 //! snapshots beside them in `snap/`.
 
+pub(crate) mod bulk_load;
 mod database;
 mod generation;
 mod reader;
@@ -17,11 +18,12 @@ use bytes::Bytes;
 use meta::Mutation;
 use prost::Message;
 use rocksdb::WriteBatch;
-use rocksdb::checkpoint::Checkpoint;
 
+use crate::codec;
 use crate::disk::data_dir::DataDir;
 use crate::disk::rocks::to_io;
 use crate::snapshot::{Files, Manifest, Snapshot, SnapshotRoot, SnapshotWriter};
+use crate::state::machine::AppliedState;
 use crate::state::store::{LocalView, StateStore};
 use generation::{Generation, Generations};
 pub(crate) use reader::LatestReader;
@@ -37,10 +39,12 @@ pub(crate) struct RocksState {
     directory: Option<Arc<DataDir>>,
 }
 
-/// The directory of a checkpoint, and the manifest it will get.
+/// The database that a snapshot is made of. Writing it to the disk takes too long to hold up commits, so that is left to
+/// [`StateStore::seal`].
 pub(crate) struct UnsealedCheckpoint {
-    path: PathBuf,
-    manifest: Manifest,
+    generation: Arc<Generation>,
+    /// The first log index at which the snapshot may end.
+    index: u64,
 }
 
 impl RocksState {
@@ -109,22 +113,28 @@ impl StateStore for RocksState {
     }
 
     fn checkpoint(&self, manifest: Manifest) -> io::Result<UnsealedCheckpoint> {
-        let path = self.snapshots.unfinished_path(manifest.index())?;
-        // RocksDB flushes first, so the checkpoint consists of complete tables, without a copy of a live write-ahead
-        // log.
-        let generation = self.current();
-        Checkpoint::new(&**generation.db())
-            .and_then(|checkpoint| checkpoint.create_checkpoint(&path))
-            .map_err(to_io)?;
-        Ok(UnsealedCheckpoint { path, manifest })
+        Ok(UnsealedCheckpoint {
+            generation: self.current(),
+            index: manifest.index(),
+        })
     }
 
-    fn seal(&self, UnsealedCheckpoint { path, manifest }: UnsealedCheckpoint) -> io::Result<Snapshot> {
-        let snapshot = self.snapshots.finish(&path, manifest).inspect_err(|_| {
+    fn seal(&self, UnsealedCheckpoint { generation, index }: UnsealedCheckpoint) -> io::Result<Snapshot> {
+        let path = self.snapshots.unfinished_path(index)?;
+        let sealed = generation.db().checkpoint(&path).and_then(|applied| {
+            let applied = applied.unwrap_or_else(|| AppliedState::default().encode());
+            let manifest = Manifest::of(codec::decode(applied, "applied state")?);
+            self.snapshots.finish(&path, manifest)
+        });
+        let snapshot = sealed.inspect_err(|_| {
             // If this fails, the next start removes it.
             fs::remove_dir_all(&path).ok();
         })?;
-        self.snapshots.set_current(&snapshot);
+        // A snapshot that was installed in the meantime is newer.
+        let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
+        if Arc::ptr_eq(&current, &generation) {
+            self.snapshots.set_current(&snapshot);
+        }
         Ok(snapshot)
     }
 

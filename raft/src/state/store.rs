@@ -21,7 +21,7 @@ pub trait StateStore: Send + Sync + 'static {
     const BLOCKING: bool;
     /// Reads the state after the latest commit.
     type Latest: Read;
-    /// The state frozen at one moment, to be sealed as a snapshot.
+    /// A snapshot that is begun and not sealed yet.
     type Checkpoint: Send + Sync + 'static;
 
     /// Returns the applied record of the latest commit; `None` before the first.
@@ -36,10 +36,11 @@ pub trait StateStore: Send + Sync + 'static {
     /// Writes `mutations`, which name each record at most once, together with the applied record.
     fn commit(&self, mutations: Vec<Mutation>, applied: Bytes) -> io::Result<()>;
 
-    /// Freezes the state as it is now. Must be quick, since no entry is applied meanwhile.
+    /// Begins a snapshot of the state, which `manifest` describes. Must be quick, since no entry is applied meanwhile.
     fn checkpoint(&self, manifest: Manifest) -> io::Result<Self::Checkpoint>;
 
-    /// Makes a checkpoint the current snapshot, and drops the older one.
+    /// Makes a checkpoint the current snapshot, and drops the older one. It may include commits since the checkpoint;
+    /// its manifest then describes the last of them.
     fn seal(&self, checkpoint: Self::Checkpoint) -> io::Result<Snapshot>;
 
     /// Returns the newest snapshot, if there is one.

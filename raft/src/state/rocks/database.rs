@@ -11,7 +11,9 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use meta::Family;
+use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBWithThreadMode, MultiThreaded, Options, SnapshotWithThreadMode,
 };
@@ -22,8 +24,9 @@ use crate::disk::rocks::{common, family_options, to_io};
 const WRITE_BUFFERS_BYTES: usize = 16 << 20;
 /// Memory per family before it is flushed.
 const WRITE_BUFFER_BYTES: usize = 4 << 20;
-/// Cache of uncompressed blocks. The state is 2-4 GB at the largest planned size; its hot part is small.
-const CACHE_BYTES: usize = 16 << 20;
+/// Cache of uncompressed blocks. The state is 2-4 GB at the largest planned size; its hot part is small. A tag that
+/// is pulled needs about four blocks, so this holds some thousands. A small state never fills it.
+const CACHE_BYTES: usize = 64 << 20;
 
 /// Column family of the applied record.
 const APPLIED: &str = "applied";
@@ -40,7 +43,7 @@ pub(super) type Snapshot<'db> = SnapshotWithThreadMode<'db, Inner>;
 pub(super) struct Database {
     inner: Inner,
     /// Includes the cache that all families share.
-    family_options: Options,
+    pub(super) family_options: Options,
 }
 
 impl Database {
@@ -59,12 +62,16 @@ impl Database {
 
     /// Opens a database as it is at this moment, and writes nothing.
     pub(super) fn open_read_only(path: &Path) -> io::Result<Self> {
+        Self::open_families_read_only(path, names_in(path)?)
+    }
+
+    fn open_families_read_only(path: &Path, names: BTreeSet<String>) -> io::Result<Self> {
         // The latest records may be in the write-ahead log only; they are read from there.
         const FAIL_IF_LOG_EXISTS: bool = false;
         let mut options = common();
         // All tables stay open, since a running node may delete them.
         options.set_max_open_files(-1);
-        Self::with(names_in(path)?, |families| {
+        Self::with(names, |families| {
             Inner::open_cf_descriptors_read_only(&options, path, families, FAIL_IF_LOG_EXISTS)
         })
     }
@@ -81,6 +88,29 @@ impl Database {
             inner: open(families.collect()).map_err(to_io)?,
             family_options,
         })
+    }
+
+    /// Creates a database in `path` with the state after some commit, while commits go on. Returns its applied record.
+    pub(super) fn checkpoint(&self, path: &Path) -> io::Result<Option<Bytes>> {
+        let n_families = || Family::ALL.into_iter().filter_map(|family| self.column(family)).count();
+        loop {
+            let n_before = n_families();
+            let checkpoint = Checkpoint::new(&self.inner).map_err(to_io)?;
+            checkpoint.create_checkpoint(path).map_err(to_io)?;
+            // It would silently lack the records of a family that was created in the meantime.
+            if n_families() == n_before {
+                break;
+            }
+            std::fs::remove_dir_all(path)?;
+        }
+        // The Raft log may be purged up to the checkpoint, so a crash must not leave this database behind it.
+        self.inner.flush_wal(true).map_err(to_io)?;
+        Self::open_families_read_only(path, [APPLIED.to_owned()].into())?.applied_record()
+    }
+
+    pub(super) fn applied_record(&self) -> io::Result<Option<Bytes>> {
+        let (column, key) = self.applied()?;
+        Ok(self.inner.get_cf(&column, key).map_err(to_io)?.map(Bytes::from))
     }
 
     /// Returns the column family with the records of `family`; `None` if there has never been one.

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use super::database::Database;
-use crate::disk::rocks::to_io;
 use crate::disk::sync_dir;
 
 const CURRENT: &str = "CURRENT";
@@ -43,9 +42,7 @@ impl Generation {
     }
 
     pub(super) fn applied(&self) -> io::Result<Option<Bytes>> {
-        let (column, key) = self.db().applied()?;
-        let record = self.db().get_cf(&column, key).map_err(to_io)?;
-        Ok(record.map(Bytes::from))
+        self.db().applied_record()
     }
 
     pub(super) fn retire(&self) {

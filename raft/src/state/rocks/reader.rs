@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use meta::{Family, Read, ReadError};
-use rocksdb::{Direction, IteratorMode, ReadOptions, ReadTier};
+use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions, ReadTier};
 
 use super::database::{Database, Snapshot};
 use super::generation::Generation;
@@ -110,7 +110,7 @@ type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn scan(
     db: &Database,
-    options: ReadOptions,
+    mut options: ReadOptions,
     family: Family,
     prefix: &[u8],
     start_after: Option<&[u8]>,
@@ -120,11 +120,15 @@ fn scan(
     let Some(column) = db.column(family) else {
         return Ok(entries);
     };
+    // Without an end, the scan would step over all deleted records up to the next one that exists.
+    options.set_iterate_range(PrefixRange(prefix));
+    // A walk over a family must not displace the records that pulls read.
+    options.fill_cache(!prefix.is_empty() || start_after.is_none());
     let from = start_after.map_or(prefix, |start| start.max(prefix));
     let iterator = db.iterator_cf_opt(&column, options, IteratorMode::From(from, Direction::Forward));
     for item in iterator {
         let (key, value) = item.map_err(to_io)?;
-        if entries.len() == limit || !key.starts_with(prefix) {
+        if entries.len() == limit {
             break;
         }
         if start_after.is_none_or(|start| &*key > start) {

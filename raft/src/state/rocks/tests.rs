@@ -1,10 +1,13 @@
-//! The state must open in an older version.
+//! The state opens in an older version, and snapshots are consistent while it changes.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use meta::{Family, Read};
 use rocksdb::DB;
 
 use super::*;
 use crate::disk::rocks::common;
+use crate::types::{CommittedLeaderId, LogId};
 
 /// A family that the older version does not know.
 const NEW: Family = Family::KnownHosts;
@@ -42,10 +45,9 @@ fn a_new_family_locks_out_no_older_version_before_its_first_record() {
     let state = open();
     state.commit(record(Family::Tags), Bytes::new()).unwrap();
     assert_eq!(n_records(&state.latest(), NEW), 0);
-    let checkpoint = state
-        .checkpoint(Manifest(proto::v1::SnapshotManifest::default()))
-        .unwrap();
-    open_as_older_version(&checkpoint.path).unwrap();
+    let checkpoint = temp.path().join("checkpoint");
+    state.current().db().checkpoint(&checkpoint).unwrap();
+    open_as_older_version(&checkpoint).unwrap();
     drop(state);
     open_as_older_version(&database).unwrap();
 
@@ -59,4 +61,46 @@ fn a_new_family_locks_out_no_older_version_before_its_first_record() {
         open_as_older_version(&database).is_err(),
         "it would lose the family's records"
     );
+}
+
+/// Commits entry `index`, which adds one record to each of two families.
+fn commit_entry(state: &RocksState, index: u64) {
+    let put = |family| Mutation {
+        family,
+        key: index.to_be_bytes().into(),
+        value: Some(Vec::new()),
+    };
+    let applied = AppliedState {
+        last: Some(LogId::new(CommittedLeaderId::new(1), index)),
+        ..AppliedState::default()
+    };
+    state
+        .commit(vec![put(Family::Tags), put(Family::Unneeded)], applied.encode())
+        .unwrap();
+}
+
+#[test]
+fn snapshot_has_exactly_the_entries_up_to_its_index_while_commits_go_on() {
+    let temp = tempfile::tempdir().unwrap();
+    let open = |name: &str| {
+        let path = temp.path().join(name);
+        RocksState::open(path.join("state"), path.join("snap")).unwrap()
+    };
+    let (sender, receiver, is_over) = (open("sender"), open("receiver"), AtomicBool::new(false));
+    commit_entry(&sender, 1);
+    let snapshots: io::Result<Vec<Snapshot>> = std::thread::scope(|scope| {
+        let indexes = (2..200_000).take_while(|_| !is_over.load(Ordering::Relaxed));
+        scope.spawn(|| indexes.for_each(|index| commit_entry(&sender, index)));
+        let snapshot = |_| sender.seal(sender.checkpoint(Manifest::of(proto::v1::AppliedState::default()))?);
+        let snapshots = (0..10).map(snapshot).collect();
+        is_over.store(true, Ordering::Relaxed);
+        snapshots
+    });
+    for snapshot in snapshots.unwrap() {
+        receiver.install(&snapshot).unwrap();
+        for family in [Family::Tags, Family::Unneeded] {
+            let records = receiver.latest().scan(family, b"", None, usize::MAX).unwrap();
+            assert_eq!(records.len() as u64, snapshot.manifest.index(), "{family}");
+        }
+    }
 }
