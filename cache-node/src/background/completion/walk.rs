@@ -65,6 +65,11 @@ impl Walk {
         self.next.as_ref()
     }
 
+    /// Whether a walk has begun and has pages left.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.next.is_some()
+    }
+
     /// Notes that the page was read. `last` is its last tag, or `None` if there are no further ones.
     pub(super) fn end_page(&mut self, last: Option<ImageCursor>, now: Instant) {
         self.next = last.map(|last| Page { after: Some(last) });

@@ -36,8 +36,10 @@ const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Changes of the state within this time are processed together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// How often the walk over all tags continues.
+/// How often items are looked at whose time has come.
 const TICK: Duration = Duration::from_secs(1);
+/// Pause between the pages of a walk over all tags, which limits it to about a tenth of a core.
+const PAGE_PAUSE: Duration = Duration::from_millis(200);
 /// Limit of indexes that are updated for a complete child. A walk finds the others.
 const PARENTS_MAX: usize = 64;
 
@@ -88,6 +90,9 @@ impl Worker {
                         self.walk.request_later(Instant::now());
                     }
                     self.continue_walk();
+                    if self.walk.is_under_way() {
+                        ticks.reset_after(PAGE_PAUSE);
+                    }
                 }
             }
             sleep(DEBOUNCE).await;

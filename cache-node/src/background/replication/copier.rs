@@ -19,6 +19,8 @@ const COPIES_MAX: usize = 4;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a copy waits for clients. If they keep coming, the last copy of a blob must not wait for ever.
 const YIELD_MAX: Duration = Duration::from_secs(2);
+/// A failed copy keeps its place for this long. On a full disk, thousands would otherwise fail as fast as the CPU allows.
+const FAILURE_PAUSE: Duration = Duration::from_millis(100);
 
 /// How copies are made.
 #[async_trait]
@@ -122,6 +124,9 @@ pub(super) async fn run(queue: &CopyQueue, copying: &impl Copying) {
             Some((digest, is_missing)) = copies.next() => queue.lock().end(&digest, is_missing, Instant::now()),
             blob = next(queue, copying, &mut turn), if copies.len() < COPIES_MAX => copies.push(async move {
                 let is_missing = copying.copy(&blob).await;
+                if is_missing {
+                    sleep(FAILURE_PAUSE).await;
+                }
                 (blob.digest, is_missing)
             }),
         }

@@ -60,6 +60,11 @@ impl Pace {
         }
     }
 
+    /// Whether a sweep has begun and has pages left.
+    pub(super) fn is_under_way(&self) -> bool {
+        self.is_under_way
+    }
+
     /// Whether to read a page of records now.
     pub(super) fn is_page_due(&self, now: Instant) -> bool {
         let is_old = now.duration_since(self.began_at) >= INTERVAL_MAX;

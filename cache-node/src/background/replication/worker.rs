@@ -14,8 +14,10 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::pace::Pace;
 use crate::store::StoreError;
 
-/// How often changes are noticed, and the pause between the pages of a sweep, which limits it to a few percent of a core.
+/// How often changes are noticed.
 const TICK: Duration = Duration::from_secs(1);
+/// Pause between the pages of a sweep, which limits it to about a tenth of a core.
+const PAGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The state or the disk could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +64,8 @@ pub(super) async fn run(mut comparison: impl Comparison) {
         if let Err(error) = step(&mut comparison, &mut pace).await {
             tracing::warn!(error = one_line(&error), "copies not compared with the state, retrying");
             pace.request();
+        } else if pace.is_under_way() {
+            ticks.reset_after(PAGE_PAUSE);
         }
     }
 }
