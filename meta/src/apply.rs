@@ -23,6 +23,7 @@ use crate::mutation::Mutation;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::{Read, ReadError};
 
+pub use collection::simulate_removal;
 pub use completion::{CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX};
 pub use requests::REQUESTS_REMEMBERED_MAX;
 

@@ -31,7 +31,9 @@ pub mod snapshot;
 mod state_hash;
 pub mod view;
 
-pub use apply::{CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX, REQUESTS_REMEMBERED_MAX, apply};
+pub use apply::{
+    CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX, REQUESTS_REMEMBERED_MAX, apply, simulate_removal,
+};
 pub use change::Change;
 pub use codec::DecodeError;
 pub use command::{

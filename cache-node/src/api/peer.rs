@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 
 use super::control::ControlParts;
 use super::image_changes;
+use crate::background::collection::collector::RoomRequest;
 use crate::background::extra_copies::{LayoutId, OwnCopies};
 use crate::background::feature_level::{self, NotRaised};
 use crate::background::stop_turns::{Answer, Boot, Question};
@@ -153,8 +154,12 @@ impl Peer for PeerApi {
 
     async fn request_room(&self, request: Request<RequestRoomRequest>) -> Result<Response<RequestRoomReply>, Status> {
         let parts = self.control.get().ok_or_else(no_member)?;
-        let RequestRoomRequest { ordinal, missing_bytes } = request.into_inner();
-        parts.collections.note_short(ordinal, missing_bytes);
+        let request = request.into_inner();
+        let room = RoomRequest {
+            missing_bytes: request.missing_bytes,
+            spare_bytes: request.spare_bytes.unwrap_or(u64::MAX),
+        };
+        parts.collections.note_short(request.ordinal, room);
         Ok(Response::new(RequestRoomReply {}))
     }
 

@@ -5,6 +5,9 @@
 //! no record names any more (ADR 27).
 
 pub(crate) mod collector;
+mod eviction;
+#[cfg(test)]
+mod fixture;
 mod selection;
 #[cfg(test)]
 mod simulation;

@@ -23,11 +23,11 @@ use meta::{ReadError, view};
 use metrics::counter;
 use oci::Digest;
 use proto::report::BlobCount;
-use proto::v1::ConfirmCopiesRequest;
+use proto::v1::{ConfirmCopiesRequest, RequestRoomRequest};
 use raft::MetaHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::background::collection::collector::CollectionRequests;
+use crate::background::collection::collector::{CollectionRequests, RoomRequest};
 use crate::peers::{Ordinal, PeerView, Peers};
 use crate::store::{BlobStat, BlobStore, StoreError};
 use list::{ExtraCopyList, Position};
@@ -37,14 +37,12 @@ use placement::Confirmation;
 #[cfg(test)]
 pub(super) use placement::tests::placement_of;
 pub(crate) use placement::{LayoutId, Placement};
-use room::{Room, is_blob_waiting};
+use room::{Room, bytes_for_waiting_blob, spare_bytes};
 
 /// How often the free space is checked, and the pause between two pages of copies. This limits the rate of deletions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after all copies were tried. Other nodes may still be making theirs, which takes a while.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Blobs that take less than this part of their volume are not removed to make room for others.
-const MIN_SHARE: u64 = 10;
 /// Copies per page. Another node opens the file of each within the timeout of a request.
 const PAGE: usize = 100;
 
@@ -222,11 +220,6 @@ struct Candidate {
     holders: BTreeSet<Ordinal>,
 }
 
-/// Whether images may be removed to make room on a volume. If other programs' files fill it, that does not help for long.
-fn may_request_room(blob_bytes: u64, volume_bytes: u64) -> bool {
-    blob_bytes >= volume_bytes / MIN_SHARE
-}
-
 impl Cleaner {
     async fn run(mut self) {
         loop {
@@ -237,7 +230,7 @@ impl Cleaner {
             };
             let extra_bytes = self.parts.extra_copies.lock().total_bytes();
             let missing_bytes = self.room.missing_bytes(space, extra_bytes);
-            if missing_bytes == 0 && !is_blob_waiting(space) {
+            if missing_bytes == 0 && bytes_for_waiting_blob(space) == 0 {
                 self.parts.extra_copies.set_needs_removals(false);
                 self.parts.extra_copies.lock().rewind();
                 continue;
@@ -249,12 +242,16 @@ impl Cleaner {
             };
             if page.is_empty() {
                 self.parts.extra_copies.search_if_empty();
-                let may_request = may_request_room(self.parts.store.total().bytes, space.total_bytes);
-                let needs_removals = may_request && self.can_remove_images();
+                let spare_bytes = spare_bytes(space, self.parts.store.total().bytes);
+                let needs_removals = spare_bytes > 0 && self.can_remove_images();
                 self.parts.extra_copies.set_needs_removals(needs_removals);
-                if may_request {
-                    let for_refused = space.refused_bytes.unwrap_or(0).saturating_sub(space.free_bytes);
-                    self.request_room(missing_bytes.max(for_refused)).await;
+                if spare_bytes > 0 {
+                    let missing_bytes = missing_bytes.max(bytes_for_waiting_blob(space));
+                    self.request_room(RoomRequest {
+                        missing_bytes,
+                        spare_bytes,
+                    })
+                    .await;
                 }
                 sleep(RETRY_INTERVAL).await;
                 continue;
@@ -274,14 +271,19 @@ impl Cleaner {
     }
 
     /// Asks the leader to remove unused images.
-    async fn request_room(&self, missing_bytes: u64) {
+    async fn request_room(&self, room: RoomRequest) {
         let peers = self.parts.peers.view();
         let Some(leader) = self.parts.peers.leader(&self.parts.metadata) else {
             return;
         };
+        let request = RequestRoomRequest {
+            ordinal: peers.own(),
+            missing_bytes: room.missing_bytes,
+            spare_bytes: Some(room.spare_bytes),
+        };
         if leader == peers.own() {
-            self.parts.collections.note_short(leader, missing_bytes);
-        } else if let Err(error) = self.parts.peers.request_room(leader, peers.own(), missing_bytes).await {
+            self.parts.collections.note_short(leader, room);
+        } else if let Err(error) = self.parts.peers.request_room(leader, request).await {
             tracing::debug!(error = one_line(&error), "leader was not asked for room");
         }
     }

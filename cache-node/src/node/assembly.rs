@@ -213,6 +213,7 @@ impl Domain {
             base.metadata.clone(),
             Arc::clone(&manifests),
             base.proposals.clone(),
+            Arc::clone(&store),
             &base.tasks,
         );
         let tags = Arc::new(tags(config, base, &manifests, &completion));

@@ -146,16 +146,7 @@ impl Peers {
     }
 
     /// Asks the leader to remove unused images for the node `own`.
-    pub(crate) async fn request_room(
-        &self,
-        leader: Ordinal,
-        own: Ordinal,
-        missing_bytes: u64,
-    ) -> Result<(), PeerError> {
-        let request = RequestRoomRequest {
-            ordinal: own,
-            missing_bytes,
-        };
+    pub(crate) async fn request_room(&self, leader: Ordinal, request: RequestRoomRequest) -> Result<(), PeerError> {
         let reply = self.grpc(leader)?.request_room(Request::new(request)).await;
         reply.map(|_| ()).map_err(|status| failed(leader, status))
     }

@@ -1,19 +1,22 @@
 //! Records where each blob on this disk came from, and when, for `/explain`.
 //!
 //! The record is a text file with one line per blob. Lines are appended as blobs are stored, and the file is compacted
-//! when the node starts. It is not synced: a lost line costs an explanation, never a blob.
+//! when the node starts or most of its lines are out of date. It is not synced: a lost line costs an explanation, never a
+//! blob.
 
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use oci::{Digest, Repository};
 
 /// Most blobs recorded. The origin of further ones stays unknown.
 const ENTRIES_MAX: usize = 2_000_000;
+/// Fewer lines of deleted blobs are not worth a compaction.
+const STALE_LINES_MIN: usize = 1000;
 /// Longest line read: a digest, a time, a source and a repository.
 const LINE_BYTES_MAX: usize = 1024;
 
@@ -29,12 +32,15 @@ pub(crate) struct Origin {
 
 /// The origins of the blobs on this disk.
 pub(crate) struct Provenance {
+    path: PathBuf,
     inner: Mutex<Inner>,
 }
 
 struct Inner {
     origins: HashMap<Digest, Origin>,
     file: File,
+    /// Lines of the file whose blobs are gone.
+    n_stale: usize,
 }
 
 impl Provenance {
@@ -46,9 +52,14 @@ impl Provenance {
         let path = dir.join("provenance");
         let mut origins = read(&path)?;
         origins.retain(|digest, _| is_stored(digest));
-        let file = rewrite(&path, &origins)?;
+        let file = rewrite(&path, &lines(&origins))?;
         Ok(Self {
-            inner: Mutex::new(Inner { origins, file }),
+            path,
+            inner: Mutex::new(Inner {
+                origins,
+                file,
+                n_stale: 0,
+            }),
         })
     }
 
@@ -61,7 +72,7 @@ impl Provenance {
             repository: repository.to_string(),
             fetched_at_ms,
         };
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.lock();
         if inner.origins.len() >= ENTRIES_MAX {
             return;
         }
@@ -71,15 +82,38 @@ impl Provenance {
         inner.origins.insert(digest.clone(), origin);
     }
 
+    /// Forgets a blob that is not stored any more.
+    pub(crate) async fn forget(&self, digest: &Digest) {
+        let text = {
+            let mut inner = self.lock();
+            inner.n_stale += usize::from(inner.origins.remove(digest).is_some());
+            if inner.n_stale < inner.origins.len().max(STALE_LINES_MIN) {
+                return;
+            }
+            inner.n_stale = 0;
+            lines(&inner.origins)
+        };
+        // Without the lock, so that no pull waits for the disk. Lines that are appended meanwhile are lost.
+        let path = self.path.clone();
+        let rewritten = tokio::task::spawn_blocking(move || rewrite(&path, &text)).await;
+        match rewritten.map_err(io::Error::other).flatten() {
+            Ok(file) => self.lock().file = file,
+            Err(error) => tracing::debug!(%error, "blob origins not compacted"),
+        }
+    }
+
     /// Returns the origin of a blob; `None` if it is not recorded.
     pub(crate) fn of(&self, digest: &Digest) -> Option<Origin> {
-        self.inner
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .origins
-            .get(digest)
-            .cloned()
+        self.lock().origins.get(digest).cloned()
     }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn lines(origins: &HashMap<Digest, Origin>) -> String {
+    origins.iter().map(|(digest, origin)| line(digest, origin)).collect()
 }
 
 fn line(digest: &Digest, origin: &Origin) -> String {
@@ -124,12 +158,8 @@ fn read(path: &Path) -> io::Result<HashMap<Digest, Origin>> {
     Ok(origins)
 }
 
-fn rewrite(path: &Path, origins: &HashMap<Digest, Origin>) -> io::Result<File> {
-    let fresh: PathBuf = path.with_extension("new");
-    let mut text = String::new();
-    for (digest, origin) in origins {
-        text.push_str(&line(digest, origin));
-    }
+fn rewrite(path: &Path, text: &str) -> io::Result<File> {
+    let fresh = path.with_extension("new");
     std::fs::write(&fresh, text)?;
     std::fs::rename(&fresh, path)?;
     OpenOptions::new().append(true).open(path)
@@ -168,5 +198,21 @@ mod tests {
                 fetched_at_ms: 12
             })
         );
+    }
+
+    #[tokio::test]
+    async fn deleted_blobs_take_neither_memory_nor_space_for_ever() {
+        let dir = tempfile::tempdir().unwrap();
+        let provenance = Provenance::open(dir.path(), |_| true).unwrap();
+        let (repository, stored) = ("a.example/b".parse().unwrap(), Digest::sha256(b"stored"));
+        provenance.note(&stored, "upstream", &repository);
+        for number in 0..3 * STALE_LINES_MIN + 1 {
+            let digest = Digest::sha256(&number.to_be_bytes());
+            provenance.note(&digest, "upstream", &repository);
+            provenance.forget(&digest).await;
+            assert_eq!(provenance.of(&digest), None);
+        }
+        let saved = read(&provenance.path).unwrap();
+        assert!(saved.len() == 2 && saved.contains_key(&stored), "{}", saved.len());
     }
 }

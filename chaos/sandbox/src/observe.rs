@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -123,6 +124,11 @@ impl Cluster {
         std::fs::remove_file(self.nodes()[node].data.join("filler")).context("remove a filler")
     }
 
+    /// Returns the disk space of all files in a node's data directory, in bytes.
+    pub fn disk_usage(&self, node: usize) -> u64 {
+        bytes_below(&self.nodes()[node].data)
+    }
+
     /// Whether a node has a ballast file, which reserves disk space.
     pub fn has_ballast(&self, node: usize) -> bool {
         self.nodes()[node].data.join("ballast").exists()
@@ -191,4 +197,14 @@ fn find_files(directory: &Path, is_match: &dyn Fn(&str) -> bool, found: &mut Vec
         }
     }
     Ok(())
+}
+
+/// Returns the disk space of the files below a directory. The node may delete some at this moment.
+fn bytes_below(directory: &Path) -> u64 {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let bytes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.blocks() * 512),
+    });
+    bytes.sum()
 }

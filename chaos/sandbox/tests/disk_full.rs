@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::time::Duration;
 
 use sandbox::{Cluster, SourceRegistry, http, image, wait};
@@ -37,18 +35,6 @@ fn is_degraded(cluster: &Cluster, node: usize, reason: &str) -> anyhow::Result<b
 fn wait_until_degraded(cluster: &Cluster, node: usize, reason: &str) {
     let degraded = wait::until(SOON, reason, || Ok(is_degraded(cluster, node, reason)?.then_some(())));
     degraded.unwrap();
-}
-
-/// Returns the disk space of the files below a directory.
-fn bytes_below(directory: &Path) -> u64 {
-    let entries = std::fs::read_dir(directory).unwrap().map(Result::unwrap);
-    entries
-        .map(|entry| match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
-            // The databases may delete a file at this moment.
-            metadata => metadata.map_or(0, |metadata| metadata.blocks() * 512),
-        })
-        .sum()
 }
 
 fn assert_ready(cluster: &Cluster, node: usize) {
@@ -113,7 +99,7 @@ fn nodes_stay_below_their_quota_and_report_images_that_are_too_large() {
     assert!((0..3).any(|node| is_degraded(&cluster, node, "disk too small").unwrap()));
     for node in 0..3 {
         assert_ready(&cluster, node);
-        let taken = bytes_below(&cluster.nodes()[node].data);
+        let taken = cluster.disk_usage(node);
         assert!(taken <= QUOTA_BYTES, "node {node} uses {taken} bytes");
     }
 }

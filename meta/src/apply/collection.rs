@@ -13,6 +13,7 @@ use super::{Refusal, tidying};
 use crate::command::{CollectGarbage, USAGE_AT_ONCE_MAX, UnusedImage};
 use crate::family::Family;
 use crate::outcome::{Outcome, Rejected};
+use crate::overlay::Overlay;
 use crate::read::{Read, ReadError};
 use crate::record::{
     self, BlobRecord, CollectionRecord, ManifestRecord, Record, RemovableFrom, TagRecord, Unneeded, Usage,
@@ -53,6 +54,28 @@ pub(super) fn collect<R: Read>(tx: &mut Transaction<R>, command: &CollectGarbage
     tidying::walk(tx, &mut collection.walk)?;
     tx.put(CollectionRecord::KEY, &collection);
     Ok(Outcome::GarbageCollected { pending })
+}
+
+/// Removes an image from `state` as a collection would, and returns the size of the stored blobs that only it needed. So the
+/// leader can find out how many images have to go.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn simulate_removal<R: Read>(state: &mut Overlay<R>, image: &UnusedImage) -> Result<u64, ReadError> {
+    let mut tx = Transaction::begin(&*state, 0)?;
+    remove_image(&mut tx, image)?;
+    while remove_unneeded(&mut tx, 0)? {}
+    let mutations = tx.finish();
+    let mut freed_bytes = 0;
+    for removed in mutations
+        .iter()
+        .filter(|mutation| mutation.family == BlobRecord::FAMILY)
+    {
+        let blob = record::get::<BlobRecord>(state, &removed.key)?;
+        freed_bytes += blob.filter(|blob| blob.present().is_some()).map_or(0, |blob| blob.size);
+    }
+    state.push(mutations);
+    Ok(freed_bytes)
 }
 
 /// Removes an image, unless it is desired, or was used since it was found to be unused.

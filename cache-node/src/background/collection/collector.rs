@@ -6,17 +6,16 @@ use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
-use meta::{
-    CollectGarbage, Command, FeatureLevel, ManifestReferences, Outcome, Read, ReadError, TagRecord, USAGE_AT_ONCE_MAX,
-    UnusedImage, view,
-};
+use meta::{CollectGarbage, Command, FeatureLevel, Outcome, ReadError, USAGE_AT_ONCE_MAX, UnusedImage, view};
 use metrics::counter;
-use oci::{Digest, ImageReference};
+use oci::ImageReference;
 use raft::MetaHandle;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::eviction;
+pub(crate) use super::eviction::RoomRequest;
 pub(crate) use super::selection::Retention;
 use super::selection::{Found, Selection};
 use crate::peers::Ordinal;
@@ -31,8 +30,8 @@ const URGENT_COLLECTIONS: u32 = 4;
 const INDEXING_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a node looks whether it is the leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looking at all images takes at most this part of the time: a fiftieth, or a fifth while nodes need room.
-const SEARCH_SHARE: u32 = 50;
+/// Looking at all images takes at most this part of the time: a hundredth, or a fifth while nodes need room.
+const SEARCH_SHARE: u32 = 100;
 const URGENT_SEARCH_SHARE: u32 = 5;
 /// Images read at a time.
 const PAGE: usize = 1000;
@@ -47,8 +46,8 @@ const SHORT_WITHIN: Duration = Duration::from_secs(15);
 struct Requested {
     /// Removed images go now, without their grace.
     remove_now: bool,
-    /// The nodes whose disks are nearly full, with the bytes that each needs, and when it last said so.
-    short: BTreeMap<Ordinal, (u64, Instant)>,
+    /// The nodes whose disks are nearly full, with the room that each needs, and when it last said so.
+    short: BTreeMap<Ordinal, (RoomRequest, Instant)>,
     /// Whether one of them has said so since the last collection.
     is_room_requested: bool,
 }
@@ -66,10 +65,10 @@ impl CollectionRequests {
         self.change(|requested| requested.remove_now = true);
     }
 
-    /// Notes that the disk of a node is nearly full, and needs so many bytes.
-    pub(crate) fn note_short(&self, ordinal: Ordinal, missing_bytes: u64) {
+    /// Notes that the disk of a node is nearly full.
+    pub(crate) fn note_short(&self, ordinal: Ordinal, room: RoomRequest) {
         self.change(|requested| {
-            requested.short.insert(ordinal, (missing_bytes, Instant::now()));
+            requested.short.insert(ordinal, (room, Instant::now()));
             requested.is_room_requested = true;
         });
     }
@@ -83,15 +82,13 @@ impl CollectionRequests {
     ///
     /// An image is removed from all nodes. So most of the `n_nodes` have to need room: if only one disk is full, perhaps
     /// of other programs' files, the other nodes keep the images.
-    fn take(&self, n_nodes: usize) -> (bool, u64) {
+    fn take(&self, n_nodes: usize) -> (bool, Option<RoomRequest>) {
         let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         requested.short.retain(|_, (_, at)| at.elapsed() < SHORT_WITHIN);
         let is_requested = std::mem::take(&mut requested.is_room_requested);
-        let missing_bytes = match is_requested && requested.short.len() * 2 > n_nodes {
-            true => requested.short.values().map(|(bytes, _)| *bytes).max().unwrap_or(0),
-            false => 0,
-        };
-        (std::mem::take(&mut requested.remove_now), missing_bytes)
+        let largest = requested.short.values().map(|(room, _)| *room).max();
+        let room = largest.filter(|_| is_requested && requested.short.len() * 2 > n_nodes);
+        (std::mem::take(&mut requested.remove_now), room)
     }
 }
 
@@ -107,6 +104,7 @@ pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: Collec
         n_urgent: 0,
         made_room_at: None,
         searched: None,
+        next_search_at_s: 0,
     };
     tasks.spawn_critical("garbage collection", async move {
         stop.run_until_cancelled_owned(collector.run()).await;
@@ -127,6 +125,8 @@ struct Collector {
     made_room_at: Option<Instant>,
     /// When all images were last looked at, and how long it took.
     searched: Option<(Instant, Duration)>,
+    /// The uptime before which no image is due.
+    next_search_at_s: u64,
 }
 
 impl Collector {
@@ -145,13 +145,14 @@ impl Collector {
         if !self.metadata.status().borrow().is_leader() {
             // Requests are for the leader of their time.
             self.requests.take(0);
-            (self.last, self.remove_now) = (None, false);
+            (self.last, self.remove_now, self.next_search_at_s) = (None, false, 0);
             return Ok(());
         }
         let last = *self.last.get_or_insert_with(Instant::now);
         let n_nodes = view::layout(&self.metadata.local())?.slots.len();
-        let (remove_now, missing_bytes) = self.requests.take(n_nodes);
-        let is_short = missing_bytes > 0 && self.made_room_at.is_none_or(|at| at.elapsed() >= ROOM_INTERVAL);
+        let (remove_now, room) = self.requests.take(n_nodes);
+        let room = room.filter(|_| self.made_room_at.is_none_or(|at| at.elapsed() >= ROOM_INTERVAL));
+        let is_short = room.is_some();
         self.remove_now |= remove_now;
         let remove_now = self.remove_now;
         if remove_now || is_short {
@@ -171,21 +172,41 @@ impl Collector {
         self.collect_all(Vec::new()).await?;
         let share = if is_short { URGENT_SEARCH_SHARE } else { SEARCH_SHARE };
         let is_search_due = self.searched.is_none_or(|(at, lasted)| at.elapsed() >= lasted * share);
-        if remove_now || is_search_due {
-            let began_at = Instant::now();
-            let missing_bytes = if is_short { missing_bytes } else { 0 };
-            let unused = self.find_unused(remove_now, missing_bytes).await?;
-            self.searched = Some((Instant::now(), began_at.elapsed()));
-            if !unused.is_empty() {
-                self.n_urgent = self.n_urgent.max(1);
-                if is_short {
-                    self.made_room_at = Some(Instant::now());
-                }
-                self.collect_all(unused).await?;
-            }
-            self.remove_now = false;
+        let may_find_any = is_short || self.uptime_s()? >= self.next_search_at_s;
+        if remove_now || (is_search_due && may_find_any) {
+            self.remove_unused(room).await?;
         }
         Ok(())
+    }
+
+    /// Removes the images that are due, and further ones for the requested `room`.
+    async fn remove_unused(&mut self, room: Option<RoomRequest>) -> Result<(), CollectionError> {
+        let began_at = Instant::now();
+        let found = self.search(room.is_some()).await?;
+        self.searched = Some((Instant::now(), began_at.elapsed()));
+        if found.is_grace_extended {
+            tracing::warn!("most images were removed at once, they stay for a day unless kuik gc is run");
+        }
+        let next_at_s = found.next_at_s;
+        let unused = match room {
+            Some(room) => eviction::choose(self.metadata.local(), room, found).await?,
+            None => found.due,
+        };
+        if !unused.is_empty() {
+            self.n_urgent = self.n_urgent.max(1);
+            if room.is_some() {
+                self.made_room_at = Some(Instant::now());
+            }
+            self.collect_all(unused).await?;
+        }
+        (self.next_search_at_s, self.remove_now) = (next_at_s, false);
+        Ok(())
+    }
+
+    /// Returns the cluster's uptime now.
+    fn uptime_s(&self) -> Result<u64, ReadError> {
+        let since_last = self.last.map_or(Duration::ZERO, |last| last.elapsed());
+        Ok(view::collection(&self.metadata.local())?.uptime_s + since_last.as_secs())
     }
 
     /// Removes these images, and all that was not needed before.
@@ -218,22 +239,18 @@ impl Collector {
         }
     }
 
-    /// Looks at all images, a page at a time. With `remove_now`, the grace of removed ones is over. Returns the images that
-    /// go, which make room for `missing_bytes` if they share nothing with others.
-    async fn find_unused(&self, remove_now: bool, missing_bytes: u64) -> Result<Vec<UnusedImage>, ReadError> {
+    /// Looks at all images, a page at a time.
+    async fn search(&self, needs_room: bool) -> Result<Found, ReadError> {
         let state = self.metadata.local();
-        let collection = view::collection(&state)?;
         let retention = Retention {
-            removed: if remove_now {
+            removed: if self.remove_now {
                 Duration::ZERO
             } else {
                 self.retention.removed
             },
             ..self.retention
         };
-        let since_last = self.last.map_or(Duration::ZERO, |last| last.elapsed());
-        let now_s = collection.uptime_s + since_last.as_secs();
-        let mut selection = Selection::new(retention, now_s, missing_bytes > 0);
+        let mut selection = Selection::new(retention, self.uptime_s()?, needs_room);
         let mut after = None;
         loop {
             let page = view::list_images(&state, after.as_ref(), PAGE)?;
@@ -261,36 +278,8 @@ impl Collector {
             after = Some(next);
             yield_now().await;
         }
-        let Found { mut due, oldest } = selection.end();
-        let mut freed_bytes = 0;
-        for image in oldest {
-            if freed_bytes >= missing_bytes {
-                break;
-            }
-            freed_bytes += image_bytes(&state, &image.reference)?;
-            due.push(image);
-        }
-        Ok(due)
+        Ok(selection.end())
     }
-}
-
-/// Returns the size of all blobs that an image names, those of earlier versions included.
-fn image_bytes(state: &impl Read, image: &ImageReference) -> Result<u64, ReadError> {
-    let tag = match (&image.tag, view::repository_id(state, &image.repository)?) {
-        (Some(tag), Some(repository)) => view::tag(state, repository, tag)?,
-        _ => None,
-    };
-    let kept = tag.iter().flat_map(TagRecord::kept_digests).chain(&image.digest);
-    let mut manifests: Vec<Digest> = kept.cloned().collect();
-    let mut bytes = 0;
-    while let Some(digest) = manifests.pop() {
-        if let Some(manifest) = view::manifest(state, &digest)? {
-            let ManifestReferences { blobs, children, .. } = manifest.references;
-            bytes += blobs.iter().map(|blob| blob.size).sum::<u64>();
-            manifests.extend(children.into_iter().map(|child| child.digest));
-        }
-    }
-    Ok(bytes)
 }
 
 /// Why no garbage was collected.
@@ -311,19 +300,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn images_make_room_once_per_request_and_only_if_most_disks_are_full() {
         let requests = CollectionRequests::default();
-        requests.note_short(0, 7);
-        assert_eq!(requests.take(3), (false, 0), "one of three");
-        requests.note_short(2, 5);
-        assert_eq!(requests.take(3), (false, 7));
-        assert_eq!(requests.take(3), (false, 0), "no new request");
+        let room = |missing_bytes| RoomRequest {
+            missing_bytes,
+            spare_bytes: 100,
+        };
+        requests.note_short(0, room(7));
+        assert_eq!(requests.take(3), (false, None), "one of three");
+        requests.note_short(2, room(5));
+        assert_eq!(requests.take(3), (false, Some(room(7))));
+        assert_eq!(requests.take(3), (false, None), "no new request");
         tokio::time::advance(SHORT_WITHIN).await;
-        requests.note_short(1, 3);
-        assert_eq!(requests.take(3), (false, 0), "the others have room again");
-        assert_eq!(requests.take(1), (false, 0));
-        requests.note_short(1, 3);
-        assert_eq!(requests.take(1), (false, 3));
+        requests.note_short(1, room(3));
+        assert_eq!(requests.take(3), (false, None), "the others have room again");
+        assert_eq!(requests.take(1), (false, None));
+        requests.note_short(1, room(3));
+        assert_eq!(requests.take(1), (false, Some(room(3))));
         requests.remove_now();
-        assert_eq!(requests.take(1), (true, 0));
-        assert_eq!(requests.take(1), (false, 0));
+        assert_eq!(requests.take(1), (true, None));
+        assert_eq!(requests.take(1), (false, None));
     }
 }

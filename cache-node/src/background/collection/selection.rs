@@ -1,6 +1,6 @@
 //! Decides which images are removed. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use meta::{UnusedImage, Usage};
@@ -14,7 +14,10 @@ const GRACE_OF_MOST: Duration = Duration::from_secs(24 * 3600);
 /// Fewer images than this are fetched again quickly.
 const FEW: usize = 10;
 /// Most images that make room at a time.
-const OLDEST_MAX: usize = 64;
+const OLDEST_MAX: usize = 1000;
+/// Most images that room is made for at a time, of those that were used within [`NEW_WITHIN`].
+const NEWEST_MAX: usize = 100;
+const NEW_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 /// How long images stay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,10 @@ pub(super) struct Selection {
     expired: Vec<UnusedImage>,
     /// The images that can make room: removed ones first, even during their grace, then the least recently used.
     oldest: BTreeMap<Position, Usage>,
+    /// The images that were used last, by that time.
+    newest: BTreeSet<(u64, ImageReference)>,
+    /// The earliest last use of an image that can expire.
+    first_used_at_s: u64,
     needs_room: bool,
 }
 
@@ -50,6 +57,12 @@ pub(super) struct Found {
     pub(super) due: Vec<UnusedImage>,
     /// Further ones that can make room for others, the first ones first.
     pub(super) oldest: Vec<UnusedImage>,
+    /// Images that may be waiting for that room, the most recently used first.
+    pub(super) newest: Vec<ImageReference>,
+    /// The uptime before which another search would find nothing that is due, whatever happens until then.
+    pub(super) next_at_s: u64,
+    /// Whether removed images stay for longer, because they are the majority.
+    pub(super) is_grace_extended: bool,
 }
 
 impl Selection {
@@ -63,6 +76,8 @@ impl Selection {
             removed: Vec::new(),
             expired: Vec::new(),
             oldest: BTreeMap::new(),
+            newest: BTreeSet::new(),
+            first_used_at_s: now_s,
             needs_room,
         }
     }
@@ -70,6 +85,13 @@ impl Selection {
     /// Looks at the next image.
     pub(super) fn add(&mut self, reference: &ImageReference, usage: Usage, is_desired: bool) {
         self.n_images += 1;
+        let unused_for = self.seconds_since(usage.used_at_s);
+        if self.needs_room && unused_for < NEW_WITHIN && usage.released_at_s.is_none() {
+            self.newest.insert((usage.used_at_s, reference.clone()));
+            if self.newest.len() > NEWEST_MAX {
+                self.newest.pop_first();
+            }
+        }
         if is_desired {
             return;
         }
@@ -77,7 +99,6 @@ impl Selection {
             reference: reference.clone(),
             usage,
         };
-        let unused_for = self.seconds_since(usage.used_at_s);
         if usage.released_at_s.is_some() {
             self.n_removed += 1;
             if self.removed.len() < FOUND_MAX {
@@ -88,6 +109,8 @@ impl Selection {
                 self.expired.push(image());
             }
             return;
+        } else {
+            self.first_used_at_s = self.first_used_at_s.min(usage.used_at_s);
         }
         if self.needs_room {
             let position = (usage.released_at_s.is_none(), usage.used_at_s, reference.clone());
@@ -122,7 +145,23 @@ impl Selection {
         Found {
             due: due.chain(&self.expired).cloned().collect(),
             oldest: oldest.filter(|image| !is_due(image)).collect(),
+            newest: self.newest.iter().rev().map(|(_, image)| image.clone()).collect(),
+            next_at_s: self.next_at_s(grace),
+            is_grace_extended: grace > self.retention.removed,
         }
+    }
+
+    fn next_at_s(&self, grace: Duration) -> u64 {
+        if self.removed.len().max(self.expired.len()) == FOUND_MAX {
+            return self.now_s;
+        }
+        let after = |at_s: u64, time: Duration| at_s.saturating_add(time.as_secs());
+        let removed = self.removed.iter().filter_map(|image| image.usage.released_at_s);
+        let ends = removed.map(|at_s| after(at_s, grace)).filter(|at_s| *at_s > self.now_s);
+        let expiry = self.retention.unused.map(|unused| after(self.first_used_at_s, unused));
+        // Any image may be removed in the next second.
+        ends.chain(expiry)
+            .fold(after(self.now_s, self.retention.removed), u64::min)
     }
 }
 
@@ -157,7 +196,7 @@ mod tests {
     }
 
     fn numbers(found: &[UnusedImage]) -> Vec<usize> {
-        let number = |found: &UnusedImage| (0..200).find(|number| image(*number) == found.reference);
+        let number = |found: &UnusedImage| found.reference.tag.as_ref()?.as_str().parse().ok();
         found.iter().filter_map(number).collect()
     }
 
@@ -199,10 +238,13 @@ mod tests {
             (usage(95, None), false),
             (usage(70, Some(60)), false),
         ];
-        let Found { due, oldest } = found(RETENTION, &images);
+        let Found {
+            due, oldest, newest, ..
+        } = found(RETENTION, &images);
         assert_eq!((numbers(&due), numbers(&oldest)), (vec![0], vec![4, 3, 1]));
-        let many: Vec<_> = (0..100).map(|seconds| (usage(seconds, None), false)).collect();
-        let expected: Vec<usize> = (100 - OLDEST_MAX..100).rev().collect();
+        assert_eq!(newest, [1, 3, 2].map(image));
+        let many: Vec<_> = (0..1100).map(|seconds| (usage(seconds, None), false)).collect();
+        let expected: Vec<usize> = (1100 - OLDEST_MAX..1100).rev().collect();
         assert_eq!(numbers(&found(RETENTION, &many).oldest), expected);
     }
 
@@ -215,5 +257,24 @@ mod tests {
         assert_eq!(due(RETENTION, &removed(7200, 20)).len(), 20);
         assert_eq!(due(RETENTION, &removed(7200, 21)).len(), 0);
         assert_eq!(due(RETENTION, &removed(24 * 3600, 21)).len(), 21);
+    }
+
+    #[test]
+    fn next_search_is_when_an_image_can_be_due_at_the_earliest() {
+        let month = 30 * 24 * 3600;
+        for (image, is_desired, after_s) in [
+            (usage(0, None), false, 3600),
+            (usage(600, Some(600)), false, 3000),
+            (usage(month - 5, None), false, 5),
+            (usage(month - 5, None), true, 3600),
+        ] {
+            assert_eq!(
+                found(RETENTION, &[(image, is_desired)]).next_at_s,
+                NOW_S + after_s,
+                "{image:?}"
+            );
+        }
+        let too_many = vec![(usage(month, None), false); FOUND_MAX + 1];
+        assert_eq!(found(RETENTION, &too_many).next_at_s, NOW_S);
     }
 }

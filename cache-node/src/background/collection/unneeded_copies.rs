@@ -44,6 +44,8 @@ const READ_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     size_bytes: u64,
+    /// Whether this node has seen the cluster remove the blob.
+    is_removed: bool,
     /// Number of the last collection when the copy was marked; `None` until this node has caught up with the cluster.
     collection: Option<u64>,
     noted_at: Instant,
@@ -67,17 +69,33 @@ impl UnneededCopies {
         }
     }
 
-    /// Notes a copy of a blob that the state neither records nor names.
+    /// Notes a copy of a blob that the state neither records nor names, and that may be inherited ([`is_own`]). Such
+    /// copies may stay marked for months, so they take only half of the marks.
     pub(crate) fn note(&self, copy: BlobStat) {
+        self.add(copy, false, MARKED_MAX / 2);
+    }
+
+    /// Notes a copy of a blob whose record was just removed. It goes even if it is inherited.
+    pub(crate) fn note_removed(&self, copy: BlobStat) {
+        self.add(copy, true, MARKED_MAX);
+    }
+
+    fn add(&self, copy: BlobStat, is_removed: bool, marked_max: usize) {
         let mut marks = self.lock();
-        if marks.len() < MARKED_MAX {
-            marks.entry(copy.key).or_insert(Mark {
+        if marks.len() < marked_max {
+            let mark = marks.entry(copy.key).or_insert(Mark {
                 size_bytes: copy.size_bytes,
+                is_removed,
                 collection: None,
                 noted_at: Instant::now(),
                 read_at: None,
             });
+            mark.is_removed |= is_removed;
         }
+    }
+
+    fn is_removed(&self, key: &BlobKey) -> bool {
+        self.lock().get(key).is_some_and(|mark| mark.is_removed)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<BlobKey, Mark>> {
@@ -225,7 +243,9 @@ impl UnneededCopyParts {
         }
         let (node, is_short) = (self.metadata.member().node, self.is_short().await);
         let epoch = view::cluster(&self.metadata.local())?.map_or(0, |cluster| cluster.epoch);
-        let due = due.into_iter().filter(|(key, _)| is_short || is_own(key, node, epoch));
+        let due = due
+            .into_iter()
+            .filter(|(key, _)| is_short || is_own(key, node, epoch) || copies.is_removed(key));
         let (mut n_deleted, mut deleted_bytes) = (0_u64, 0);
         for (key, size_bytes) in due.take(DELETIONS_MAX) {
             let is_needed = || is_needed(&self.metadata.local(), &key.digest);
@@ -325,5 +345,20 @@ mod tests {
         assert!(copies.due(u64::MAX).is_empty());
         tokio::time::advance(READ_WITHIN).await;
         assert_eq!(copies.due(u64::MAX).len(), 1);
+    }
+
+    #[test]
+    fn inherited_copies_leave_marks_for_those_of_removed_images() {
+        let copies = UnneededCopies::new(Arc::new(MemoryBlobStore::default()));
+        let copy = |number: usize| BlobStat {
+            key: key_of(&number.to_be_bytes(), 1),
+            size_bytes: 8,
+        };
+        (0..MARKED_MAX).for_each(|number| copies.note(copy(number)));
+        for number in [0, MARKED_MAX] {
+            assert!(!copies.is_removed(&copy(number).key));
+            copies.note_removed(copy(number));
+            assert!(copies.is_removed(&copy(number).key));
+        }
     }
 }

@@ -14,11 +14,18 @@ use tokio::time::{Instant, sleep};
 use crate::clock::now_ms;
 use crate::proposals::Proposals;
 use crate::pull::manifests::Manifests;
+use crate::store::disk::Thresholds;
+use crate::store::{BlobStore, Space};
 
 /// How often the pulled images are recorded.
-const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// A use is recorded if the last recorded one is older than this.
 const RECORDED_EVERY_S: u64 = 3600;
+/// The same while the disk is nearly full. New images may displace all others within minutes then, and those that are pulled
+/// all the time must not look unused.
+const RECORDED_EVERY_IF_FULL_S: u64 = 30;
+/// A disk is nearly full in this sense with less free space than so many reserves: more than is ever freed at a time.
+const FULL_BELOW_RESERVES: u64 = 5;
 /// Limit of pulled images in memory between two records.
 const PULLED_MAX: usize = 5000;
 
@@ -104,13 +111,19 @@ pub(crate) fn start(
     metadata: MetaHandle,
     manifests: Arc<Manifests>,
     proposals: Proposals,
+    store: Arc<dyn BlobStore>,
     tasks: &TaskSet,
 ) {
     let stop = tasks.stop_token();
     let records = async move {
         loop {
             sleep(FLUSH_INTERVAL).await;
-            match news(&metadata.local(), log.take()) {
+            let pulled = log.take();
+            if pulled.is_empty() {
+                continue;
+            }
+            let every_s = store.space().await.map_or(RECORDED_EVERY_S, recorded_every_s);
+            match news(&metadata.local(), pulled, every_s) {
                 Ok(News { used, removed }) => {
                     for used in used.chunks(USAGE_AT_ONCE_MAX) {
                         proposals.propose(Command::NoteUsage(NoteUsage {
@@ -135,6 +148,13 @@ pub(crate) fn start(
     });
 }
 
+fn recorded_every_s(space: Space) -> u64 {
+    match space.free_bytes < FULL_BELOW_RESERVES * Thresholds::of(space.total_bytes).low_bytes {
+        true => RECORDED_EVERY_IF_FULL_S,
+        false => RECORDED_EVERY_S,
+    }
+}
+
 /// The pulled images that need a record.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct News {
@@ -143,7 +163,7 @@ struct News {
     removed: Vec<(ImageReference, Digest)>,
 }
 
-fn news(state: &impl Read, pulled: HashMap<ImageReference, Pulled>) -> Result<News, ReadError> {
+fn news(state: &impl Read, pulled: HashMap<ImageReference, Pulled>, every_s: u64) -> Result<News, ReadError> {
     let mut news = News::default();
     if view::feature_level(state)? < FeatureLevel::COLLECTION {
         return Ok(news);
@@ -160,7 +180,7 @@ fn news(state: &impl Read, pulled: HashMap<ImageReference, Pulled>) -> Result<Ne
                 released_at_s: Some(released_at_s),
                 ..
             }) => at.elapsed().as_secs() < uptime_s.saturating_sub(released_at_s),
-            Some(usage) => uptime_s.saturating_sub(usage.used_at_s) >= RECORDED_EVERY_S,
+            Some(usage) => uptime_s.saturating_sub(usage.used_at_s) >= every_s,
             // It is being stored.
             None => false,
         };
@@ -173,87 +193,62 @@ fn news(state: &impl Read, pulled: HashMap<ImageReference, Pulled>) -> Result<Ne
 
 #[cfg(test)]
 mod tests {
-    use meta::{
-        Candidate, ClusterId, CollectGarbage, Envelope, InitCluster, ManifestContent, MemoryState, PutManifest,
-        RequestId, StorageId, UnusedImage, apply,
-    };
-    use oci::MediaType;
+    use meta::CollectGarbage;
 
+    use super::super::fixture::{State, manifest, put_image, reference};
     use super::*;
 
-    const MANIFEST: &[u8] = br#"{"schemaVersion":2,"manifests":[]}"#;
-
-    /// A state in memory.
-    #[derive(Default)]
-    struct State {
-        records: MemoryState,
-        sequence: u64,
+    fn content() -> Vec<u8> {
+        manifest([b"config", b"layer"])
     }
 
-    impl State {
-        fn apply(&mut self, command: Command) {
-            self.sequence += 1;
-            let envelope = Envelope {
-                request: RequestId {
-                    client: 1,
-                    sequence: self.sequence,
-                },
-                now_ms: self.sequence,
-                command,
-            };
-            let (outcome, mutations) = apply(&self.records, &envelope).unwrap();
-            outcome.accepted().unwrap();
-            self.records.apply_mutations(mutations);
-        }
+    fn pull(state: &State) -> UsageLog {
+        let (log, image, digest) = (UsageLog::default(), reference(1), Digest::sha256(&content()));
+        log.note(&state.records, &image.repository, &image.manifest(), &digest)
+            .unwrap();
+        log
+    }
 
-        fn collect(&mut self, elapsed_s: u64, images: Vec<UnusedImage>) {
-            self.apply(Command::CollectGarbage(CollectGarbage { elapsed_s, images }));
-        }
+    /// Returns what a node records whose disk has so many percent free.
+    fn recorded(state: &State, log: &UsageLog, free_percent: u64) -> News {
+        let space = Space {
+            free_bytes: free_percent,
+            total_bytes: 100,
+            refused_bytes: None,
+        };
+        news(&state.records, log.take(), recorded_every_s(space)).unwrap()
+    }
 
-        /// Returns what is recorded after a pull of `reference`.
-        fn news_of(&self, log: &UsageLog) -> News {
-            news(&self.records, log.take()).unwrap()
-        }
+    fn collect(state: &mut State, elapsed_s: u64, removed: Option<usize>) {
+        let images = removed.and_then(|number| state.unused(number)).into_iter().collect();
+        state.apply(Command::CollectGarbage(CollectGarbage { elapsed_s, images }));
     }
 
     #[test]
-    fn use_is_recorded_once_an_hour_and_a_removed_image_is_stored_again() {
-        let mut state = State::default();
-        state.apply(Command::InitCluster(InitCluster {
-            cluster_id: ClusterId::new(1),
-            epoch: 1,
-            storage_id: StorageId::new(1),
-            feature_level: FeatureLevel::COLLECTION,
-        }));
-        let (repository, log): (Repository, _) = ("source.test/app".parse().unwrap(), UsageLog::default());
-        let digest = Digest::sha256(MANIFEST);
-        let by_tag = ManifestReference::Tag("1".parse().unwrap());
-        let pull = |state: &State| log.note(&state.records, &repository, &by_tag, &digest).unwrap();
-        pull(&state);
-        assert_eq!(state.news_of(&log), News::default(), "it is being stored");
-        state.apply(Command::PutManifest(PutManifest {
-            repository: repository.clone(),
-            digest: digest.clone(),
-            media_type: MediaType::OCI_INDEX.parse().unwrap(),
-            content: ManifestContent::Inline {
-                bytes: MANIFEST.to_vec(),
-            },
-            candidate_of: Some(Candidate {
-                tag: "1".parse().unwrap(),
-                upstream_etag: None,
-            }),
-        }));
-        pull(&state);
-        assert_eq!(state.news_of(&log), News::default());
-        let image = image(&repository, &by_tag);
-        // The walk over the records of older versions comes first.
-        (0..5).for_each(|_| state.collect(RECORDED_EVERY_S / 5, Vec::new()));
-        pull(&state);
-        assert_eq!(state.news_of(&log).used, std::slice::from_ref(&image));
-        pull(&state);
-        let usage = view::usage(&state.records, &image).unwrap().unwrap();
-        let reference = image.clone();
-        state.collect(0, vec![UnusedImage { reference, usage }]);
-        assert_eq!(state.news_of(&log).removed, [(image, digest.clone())]);
+    fn use_is_recorded_once_an_hour_and_sooner_on_a_full_disk() {
+        let mut state = State::new();
+        assert_eq!(
+            recorded(&state, &pull(&state), 10),
+            News::default(),
+            "it is being stored"
+        );
+        state.apply(put_image(1, content()));
+        collect(&mut state, 300, None);
+        assert_eq!(recorded(&state, &pull(&state), 80), News::default());
+        assert_eq!(recorded(&state, &pull(&state), 10).used, [reference(1)]);
+        collect(&mut state, RECORDED_EVERY_S, None);
+        assert_eq!(recorded(&state, &pull(&state), 80).used, [reference(1)]);
+    }
+
+    #[test]
+    fn image_that_is_removed_while_it_is_pulled_is_stored_again() {
+        let mut state = State::new();
+        state.apply(put_image(1, content()));
+        let log = pull(&state);
+        collect(&mut state, 0, Some(1));
+        assert_eq!(
+            recorded(&state, &log, 80).removed,
+            [(reference(1), Digest::sha256(&content()))]
+        );
     }
 }

@@ -3,6 +3,9 @@
 use crate::store::Space;
 use crate::store::disk::Thresholds;
 
+/// Blobs keep this part of their volume. If it is full all the same, files of other programs fill it.
+const KEPT_SHARE: u64 = 10;
+
 /// Whether a node is short of room.
 ///
 /// New blobs are refused when only the reserve is free, which [`Space`] does not count. The node makes room before
@@ -33,12 +36,16 @@ impl Room {
     }
 }
 
-/// Whether a blob was refused that would fit if images were removed.
-pub(super) fn is_blob_waiting(space: Space) -> bool {
+/// Returns the space that is missing for a refused blob. 0 if it is so large that no images are removed for it.
+pub(super) fn bytes_for_waiting_blob(space: Space) -> u64 {
     let blobs_max = space.total_bytes - Thresholds::of(space.total_bytes).low_bytes;
-    space
-        .refused_bytes
-        .is_some_and(|bytes| bytes > space.free_bytes && bytes <= blobs_max / 2)
+    let waiting = space.refused_bytes.filter(|bytes| *bytes <= blobs_max / 2);
+    waiting.map_or(0, |bytes| bytes.saturating_sub(space.free_bytes))
+}
+
+/// Returns how many of the stored `blob_bytes` may go to make room.
+pub(super) fn spare_bytes(space: Space, blob_bytes: u64) -> u64 {
+    blob_bytes.saturating_sub(space.total_bytes / KEPT_SHARE)
 }
 
 #[cfg(test)]
@@ -77,14 +84,18 @@ mod tests {
     #[test]
     fn images_make_room_for_a_refused_blob_that_takes_up_to_half_of_the_disk() {
         let table = [
-            (None, false),
-            (Some(200), false),
-            (Some(201), true),
-            (Some(450), true),
-            (Some(451), false),
+            (None, 0),
+            (Some(200), 0),
+            (Some(201), 1),
+            (Some(450), 250),
+            (Some(451), 0),
         ];
         for (refused_mib, expected) in table {
-            assert_eq!(is_blob_waiting(space(200, refused_mib)), expected, "{refused_mib:?}");
+            assert_eq!(
+                bytes_for_waiting_blob(space(200, refused_mib)),
+                expected * MIB,
+                "{refused_mib:?}"
+            );
         }
     }
 

@@ -171,7 +171,7 @@ impl NodeComparison {
         if self.is_unneeded(digest)?
             && let Some(stat) = self.parts.blobs.find(digest).await
         {
-            self.parts.unneeded_copies.note(stat);
+            self.parts.unneeded_copies.note_removed(stat);
         }
         Ok(())
     }
@@ -257,6 +257,9 @@ impl Comparison for NodeComparison {
             view::blob(&self.parts.metadata.local(), digest)?,
             self.parts.peers.view(),
         );
+        if matches!(self.parts.store.find(digest).await, Ok(None)) {
+            self.parts.provenance.forget(digest).await;
+        }
         match &record {
             Some(record) => self.restore_lost(digest, record).await?,
             None => self.note_unneeded(digest).await?,

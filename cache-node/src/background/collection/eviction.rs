@@ -1,0 +1,156 @@
+//! Decides how many of the least recently used images make room for others. Only reads the state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meta::{ManifestReferences, Overlay, Read, ReadError, TagRecord, UnusedImage, simulate_removal, view};
+use oci::{Digest, ImageReference};
+use tokio::task::yield_now;
+
+use super::selection::Found;
+
+/// For new images that wait for room, up to so many times the missing space is freed at once. More would be a waste if
+/// they cannot be fetched after all.
+const WAITING_FACTOR_MAX: u64 = 4;
+
+/// The room that a node asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RoomRequest {
+    /// Space that is missing until the node has enough.
+    pub(crate) missing_bytes: u64,
+    /// No more than this is freed, however much is missing.
+    pub(crate) spare_bytes: u64,
+}
+
+/// Returns the images to remove: those that are `due` anyway, and as many of the `oldest` as make the room. Layers that stay
+/// for other images or were never stored do not count.
+pub(super) async fn choose(
+    state: impl Read,
+    request: RoomRequest,
+    Found {
+        due, oldest, newest, ..
+    }: Found,
+) -> Result<Vec<UnusedImage>, ReadError> {
+    let waiting_bytes = waiting_bytes(
+        &state,
+        &newest,
+        request.missing_bytes.saturating_mul(WAITING_FACTOR_MAX),
+    )?;
+    let wanted_bytes = request.missing_bytes.max(waiting_bytes).min(request.spare_bytes);
+    let (mut state, n_due) = (Overlay::new(state), due.len());
+    let mut images = [due, oldest].concat();
+    let (mut n_needed, mut freed_bytes) = (0, 0);
+    while freed_bytes < wanted_bytes && n_needed < images.len() {
+        freed_bytes += simulate_removal(&mut state, &images[n_needed])?;
+        n_needed += 1;
+        yield_now().await;
+    }
+    images.truncate(n_needed.max(n_due));
+    Ok(images)
+}
+
+/// Returns the size of the blobs that are not stored yet, of as many of the images as fit into `bytes_max`.
+fn waiting_bytes(state: &impl Read, images: &[ImageReference], bytes_max: u64) -> Result<u64, ReadError> {
+    let (mut counted, mut total_bytes) = (BTreeSet::new(), 0);
+    for image in images {
+        let mut absent = absent_blobs(state, image)?;
+        absent.retain(|digest, _| !counted.contains(digest));
+        let with_it = absent.values().copied().fold(total_bytes, u64::saturating_add);
+        if with_it <= bytes_max {
+            total_bytes = with_it;
+            counted.extend(absent.into_keys());
+        }
+    }
+    Ok(total_bytes)
+}
+
+/// Returns the blobs that an image needs and that are not stored, with their sizes.
+fn absent_blobs(state: &impl Read, image: &ImageReference) -> Result<BTreeMap<Digest, u64>, ReadError> {
+    let tag = match (&image.tag, view::repository_id(state, &image.repository)?) {
+        (Some(tag), Some(repository)) => view::tag(state, repository, tag)?,
+        _ => None,
+    };
+    let newest = tag.and_then(|TagRecord { candidate, serving, .. }| candidate.or(serving));
+    let mut manifests: Vec<Digest> = newest.into_iter().chain(image.digest.clone()).collect();
+    let (mut seen, mut absent) = (BTreeSet::new(), BTreeMap::new());
+    while let Some(digest) = manifests.pop() {
+        let Some(manifest) = view::manifest(state, &digest)?.filter(|_| seen.insert(digest)) else {
+            continue;
+        };
+        let ManifestReferences { blobs, children, .. } = manifest.references;
+        manifests.extend(children.into_iter().map(|child| child.digest));
+        for blob in blobs.into_iter().filter(|blob| blob.required) {
+            if view::blob(state, &blob.digest)?.is_none_or(|record| record.present().is_none()) {
+                absent.insert(blob.digest, blob.size);
+            }
+        }
+    }
+    Ok(absent)
+}
+
+#[cfg(test)]
+mod tests {
+    use meta::{Command, CommitBlob, Gen, NodeId};
+
+    use super::super::fixture::{State, manifest, put_image, reference};
+    use super::*;
+
+    /// Ten images of 10 bytes on a common layer of 1000. The own layers of 0, 8 and 9 are not stored.
+    fn state() -> State {
+        let (mut state, base) = (State::new(), [0; 1000]);
+        for number in 0..10_u8 {
+            let own = [number; 10];
+            state.apply(put_image(number.into(), manifest([&base, &own])));
+            let stored: &[u8] = if (1..8).contains(&number) { &own } else { &base };
+            state.apply(Command::CommitBlob(CommitBlob {
+                digest: Digest::sha256(stored),
+                size: stored.len() as u64,
+                generation: Gen {
+                    epoch: 1,
+                    node: NodeId::new(1),
+                    boot_count: 1,
+                    counter: number.into(),
+                },
+                repository: reference(0).repository,
+                collection: view::last_collection(&state.records).unwrap(),
+            }));
+        }
+        state
+    }
+
+    async fn n_removed(missing_bytes: u64, spare_bytes: u64, n_due: usize, newest: &[usize]) -> usize {
+        let state = state();
+        let found = Found {
+            due: (0..n_due).filter_map(|number| state.unused(number)).collect(),
+            oldest: (n_due..10).filter_map(|number| state.unused(number)).collect(),
+            newest: newest.iter().copied().map(reference).collect(),
+            ..Found::default()
+        };
+        let request = RoomRequest {
+            missing_bytes,
+            spare_bytes,
+        };
+        choose(&state.records, request, found).await.unwrap().len()
+    }
+
+    #[tokio::test]
+    async fn shared_and_absent_layers_make_no_room() {
+        assert_eq!(n_removed(30, 1000, 0, &[]).await, 4);
+    }
+
+    #[tokio::test]
+    async fn images_that_are_due_count_and_all_go() {
+        assert_eq!(n_removed(30, 1000, 2, &[]).await, 4);
+        assert_eq!(n_removed(30, 1000, 6, &[]).await, 6);
+    }
+
+    #[tokio::test]
+    async fn room_is_made_for_new_images_that_wait_within_a_limit() {
+        assert_eq!(n_removed(5, 1000, 0, &[9, 8, 7]).await, 3);
+        assert_eq!(n_removed(4, 1000, 0, &[9, 8, 7]).await, 2);
+    }
+
+    #[tokio::test]
+    async fn no_more_is_freed_than_the_node_can_spare() {
+        assert_eq!(n_removed(5000, 20, 0, &[]).await, 3);
+    }
+}
