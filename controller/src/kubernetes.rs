@@ -3,7 +3,6 @@
 pub(crate) mod client;
 pub(crate) mod events;
 pub mod lease;
-pub(crate) mod names;
 pub(crate) mod partial;
 pub(crate) mod pod;
 pub(crate) mod workload;

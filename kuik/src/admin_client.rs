@@ -62,6 +62,14 @@ pub(crate) async fn readiness(admin: SocketAddr) -> Result<(), RequestError> {
     Err(RequestError::Refused(reasons.join(", ")))
 }
 
+/// Requests a manifest from the registry port of a proxy.
+pub(crate) async fn manifest(timeout: Duration, proxy: SocketAddr, path: &str) -> Result<Bytes, RequestError> {
+    match get(timeout, proxy, path).await? {
+        (StatusCode::OK, body) => Ok(body),
+        (status, body) => Err(RequestError::Refused(error_text(status, &body))),
+    }
+}
+
 async fn get(timeout: Duration, admin: SocketAddr, path: &str) -> Result<(StatusCode, Bytes), RequestError> {
     match tokio::time::timeout(timeout, exchange(admin, path)).await {
         Ok(exchanged) => exchanged.map_err(|error| RequestError::Unreachable(error.to_string())),
@@ -76,6 +84,7 @@ async fn exchange(admin: SocketAddr, path: &str) -> Result<(StatusCode, Bytes), 
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let request = Request::get(path)
         .header(header::HOST, admin.to_string())
+        .header(header::ACCEPT, upstream::ACCEPT_ANY)
         .header(header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())?;
     let response = async {
@@ -97,7 +106,12 @@ async fn exchange(admin: SocketAddr, path: &str) -> Result<(StatusCode, Bytes), 
 
 fn error_text(status: StatusCode, body: &[u8]) -> String {
     let document: Option<serde_json::Value> = serde_json::from_slice(body).ok();
-    let text = document.as_ref().and_then(|document| document.get("error")?.as_str());
+    let text = document.as_ref().and_then(|document| {
+        document
+            .get("error")
+            .or(document.pointer("/errors/0/message"))?
+            .as_str()
+    });
     text.map_or_else(|| format!("answered {status}"), str::to_owned)
 }
 

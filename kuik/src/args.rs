@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
@@ -41,6 +42,8 @@ pub(crate) enum Command {
     Settle(ClusterArguments),
     /// Show why a cluster has no quorum, and continue it without the disks that are lost
     Recover(RecoverArguments),
+    /// Fetch images now, and wait until they are cached; they then stay like any image that was pulled
+    Warm(WarmArguments),
     /// Fetch images and keep them, whether or not they are used
     Pin(ImagesArguments),
     /// Keep pinned images like any others again
@@ -183,6 +186,15 @@ pub(crate) struct ImagesArguments {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct WarmArguments {
+    /// How long to wait, such as 90s or 1h; the cache goes on fetching afterwards
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) images: ImagesArguments,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct BackupArguments {
     /// File of the backup
     pub(crate) file: PathBuf,
@@ -209,6 +221,10 @@ fn address(text: &str) -> Result<SocketAddr, String> {
     numeric
         .parse()
         .map_err(|_| format!("not an address and a port, such as {LISTEN_DEFAULT}"))
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    proto::units::parse_duration(text).ok_or("not a duration with a unit, such as 90s, 10m or 1h30m")
 }
 
 /// Parses the name of an image, as [`image`] does.

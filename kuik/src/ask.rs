@@ -141,6 +141,11 @@ impl RunningCluster {
         }
     }
 
+    /// Returns the addresses of the proxy on this machine; none on Kubernetes.
+    pub(crate) fn proxy(&self) -> &[SocketAddr] {
+        self.local().map_or(&[], |cluster| &cluster.proxy.listen)
+    }
+
     /// Returns a problem that is known without a request to the nodes: settings that `kuik up` rejected, or cache nodes
     /// without volumes.
     pub(crate) fn warning(&self) -> Option<String> {

@@ -7,7 +7,6 @@ mod argument;
 mod digest;
 mod merge;
 mod near;
-mod proxy_name;
 mod view;
 
 use daemon::runtime::Failure;
@@ -22,6 +21,7 @@ use crate::ask::{self, Environment, QueryError, RunningCluster};
 use crate::images;
 use crate::kubectl;
 use crate::platform::PlatformFilter;
+use crate::proxy_name;
 pub(crate) use argument::{Argument, ArgumentError};
 
 /// The cached parts of an image. The JSON output has the same fields, which must stay stable.
@@ -113,8 +113,7 @@ pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
         .map_err(Failure::failed)?;
     let mut explained = match arguments.image {
         Argument::Image(image) => {
-            let proxy = cluster.local().map_or(&[][..], |cluster| &cluster.proxy.listen);
-            let image = proxy_name::without_proxy(image, proxy);
+            let image = proxy_name::without_proxy(image, cluster.proxy());
             explain(&cluster, image, &platform).await.map_err(Failure::failed)?
         }
         Argument::Digest(digest) => {
@@ -183,7 +182,7 @@ async fn explain(
 }
 
 /// Asks all nodes for their copies of `image`.
-async fn explain_copies(
+pub(crate) async fn explain_copies(
     cluster: &RunningCluster,
     image: &ImageReference,
     platform: &PlatformFilter,

@@ -1,6 +1,7 @@
 //! `kuik pin`, `unpin`, `remove` and `gc`: change which images stay in the cache.
 //!
-//! Only a cache node may request this from the others. So these commands run those of the same name where a node runs.
+//! Only a cache node may request this from the others. So these commands run those of the same name where a node runs. On
+//! Kubernetes, the controllers decide from CachedImages which images stay, so the commands change those.
 
 use std::process::Stdio;
 
@@ -11,41 +12,109 @@ use proto::report::NodeStatus;
 
 use crate::args::{ClusterArguments, ImagesArguments};
 use crate::ask::{self, RunningCluster};
-use crate::node_program;
+use crate::cached_images::{CachedImage, CachedImages};
+use crate::kubectl::KubectlError;
+use crate::{console, node_program, proxy_name};
 
-/// On Kubernetes, the controllers decide from its objects which images stay.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "on Kubernetes, a CachedImage keeps the image: {0} (kubectl get cachedimages --output wide lists them with their images)"
-)]
-struct ManagedByObjects(&'static str);
+/// A change of how long images stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Pin,
+    Unpin,
+    Remove,
+}
 
-/// Runs `command`, which is `pin`, `unpin` or `remove`.
-pub(crate) async fn change(command: &str, arguments: ImagesArguments) -> Result<Ended, Failure> {
-    let ImagesArguments { images, cluster } = arguments;
+pub(crate) async fn change(change: Change, arguments: ImagesArguments) -> Result<Ended, Failure> {
+    let ImagesArguments { mut images, cluster } = arguments;
     if cluster.is_on_kubernetes() {
-        return Err(Failure::failed(ManagedByObjects(match command {
-            "pin" => "kubectl patch cachedimage NAME --type merge --patch '{\"spec\":{\"retain\":true}}'",
-            "unpin" => "kubectl patch cachedimage NAME --type merge --patch '{\"spec\":{\"retain\":false}}'",
-            _ => "kubectl delete cachedimage NAME",
-        })));
+        images = change_objects(&cluster, change, images).await?;
     }
-    let images: Vec<String> = images.iter().map(ImageReference::canonical).collect();
-    let images: Vec<&str> = images.iter().map(String::as_str).collect();
-    run(&cluster, command, &images).await
+    match change {
+        _ if images.is_empty() => Ok(ask::done()),
+        Change::Pin => run(&cluster, "pin", images).await,
+        Change::Unpin => run(&cluster, "unpin", images).await,
+        Change::Remove => run(&cluster, "remove", images).await,
+    }
 }
 
 /// Gives back the space of removed images.
 pub(crate) async fn collect(cluster: ClusterArguments) -> Result<Ended, Failure> {
-    run(&cluster, "gc", &[]).await
+    run(&cluster, "gc", Vec::new()).await
 }
 
-async fn run(cluster: &ClusterArguments, command: &str, images: &[&str]) -> Result<Ended, Failure> {
+/// Changes the CachedImages. Returns the images to remove that have none: the cache nodes may have them all the same.
+async fn change_objects(
+    cluster: &ClusterArguments,
+    change: Change,
+    images: Vec<ImageReference>,
+) -> Result<Vec<ImageReference>, Failure> {
+    let mut all = CachedImages::list(cluster).await.map_err(Failure::failed)?;
+    let mut left = Vec::new();
+    for image in images.into_iter().map(|image| proxy_name::without_proxy(image, &[])) {
+        let objects = all.of(&image);
+        let result = match change {
+            Change::Pin => pin(&mut all, &image, objects.first()).await,
+            Change::Unpin => unpin(&all, &objects).await,
+            Change::Remove if objects.is_empty() => {
+                left.push(image);
+                continue;
+            }
+            Change::Remove => remove(&all, &objects).await,
+        };
+        let line = format!("{} {}\n", image.canonical(), result.map_err(Failure::failed)?);
+        console::print(&line).map_err(Failure::failed)?;
+    }
+    Ok(left)
+}
+
+async fn pin(
+    all: &mut CachedImages<'_>,
+    image: &ImageReference,
+    object: Option<&CachedImage>,
+) -> Result<String, KubectlError> {
+    let object = match object {
+        Some(object) => all.set_retain(object, true).await.map(|()| object.clone())?,
+        None => all.create(image, true).await?,
+    };
+    Ok(format!("is pinned by CachedImage {}", object.name()))
+}
+
+async fn unpin(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<String, KubectlError> {
+    let mut result = "was not pinned";
+    for object in objects.iter().filter(|object| object.is_retained()) {
+        all.set_retain(object, false).await?;
+        result = "is not pinned any more";
+    }
+    Ok(result.to_owned())
+}
+
+async fn remove(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<String, KubectlError> {
+    if let Some(user) = objects.iter().find_map(CachedImage::user) {
+        return Ok(format!("stays, since {user} uses it"));
+    }
+    if let Some(object) = objects.iter().find(|object| object.is_retained()) {
+        return Ok(format!(
+            "stays, since it is pinned by CachedImage {}: unpin it first",
+            object.name()
+        ));
+    }
+    for object in objects {
+        all.delete(object).await?;
+    }
+    Ok("is removed soon, unless it is pulled before; kubectl kuik gc removes it now".to_owned())
+}
+
+async fn run(cluster: &ClusterArguments, command: &str, images: Vec<ImageReference>) -> Result<Ended, Failure> {
     let running = RunningCluster::find(cluster).await.map_err(Failure::failed)?;
+    let images = images
+        .into_iter()
+        .map(|image| proxy_name::without_proxy(image, running.proxy()).canonical());
+    let images: Vec<String> = images.collect();
+    let images: Vec<&str> = images.iter().map(String::as_str).collect();
     let answers = running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
     let node = answers.iter().find(|answer| answer.is_reachable());
     let node = &node.expect("an error if no node responds").node;
     let streams = (Stdio::null(), Stdio::inherit());
-    node_program::run(cluster, node, (command, images), streams).await?;
+    node_program::run(cluster, node, (command, &images), streams).await?;
     Ok(ask::done())
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::chart::ANNOTATION_NO_VOLUMES;
 use serde::Deserialize;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
@@ -30,7 +30,7 @@ const ADMIN_PORT: &str = "admin";
 /// Maximum length of an error message of `kubectl` that is read.
 const MESSAGE_BYTES_MAX: u64 = 4096;
 
-/// Why no cache nodes were found.
+/// Why no cache nodes were found, or `kubectl` failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubectlError {
     #[error("kubectl cannot be started: is it in the PATH?")]
@@ -41,7 +41,9 @@ pub(crate) enum KubectlError {
         "kubectl cannot list StatefulSets, see its message above; with access to one namespace only, use --namespace NAME"
     )]
     Failed,
-    #[error("unexpected output of kubectl get statefulsets")]
+    #[error("kubectl {0} failed, see its message above")]
+    Command(String),
+    #[error("unexpected output of kubectl get")]
     Form(#[from] serde_json::Error),
     #[error(
         "no cache nodes of kube-image-keeper in {0}: choose another cluster with --context or --kubeconfig, or the data \
@@ -167,6 +169,30 @@ impl Installation {
             .args(program);
         command
     }
+}
+
+/// Runs `kubectl` with these `words` and this `input`, and returns its output.
+pub(crate) async fn run(arguments: &ClusterArguments, words: &[&str], input: &str) -> Result<Vec<u8>, KubectlError> {
+    let mut command = kubectl(arguments);
+    command.args(words).stdout(Stdio::piped());
+    // Otherwise the terminal stays its input, for a login.
+    if !input.is_empty() {
+        command.stdin(Stdio::piped());
+    }
+    let mut child = command.spawn().map_err(KubectlError::Start)?;
+    let running = async {
+        if let Some(mut stdin) = child.stdin.take() {
+            // If it has ended already, its status tells.
+            stdin.write_all(input.as_bytes()).await.ok();
+        }
+        child.wait_with_output().await
+    };
+    let output = timeout(FIND_TIMEOUT, running)
+        .await
+        .map_err(|_elapsed| KubectlError::Timeout)?;
+    let output = output.map_err(KubectlError::Start)?;
+    let failed = || KubectlError::Command(words.first().copied().unwrap_or_default().to_owned());
+    output.status.success().then_some(output.stdout).ok_or_else(failed)
 }
 
 fn kubectl(arguments: &ClusterArguments) -> Command {

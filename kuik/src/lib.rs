@@ -8,6 +8,7 @@ mod args;
 mod ask;
 mod backup;
 mod banner;
+mod cached_images;
 mod certificates;
 mod child_log;
 mod children;
@@ -27,6 +28,7 @@ mod platform;
 mod port_owner;
 mod ports;
 mod programs;
+mod proxy_name;
 mod ready_file;
 mod recover;
 mod removal;
@@ -37,6 +39,7 @@ mod status;
 mod supervisor;
 mod text;
 mod up;
+mod warm;
 
 use std::process::ExitCode;
 
@@ -44,6 +47,7 @@ use clap::{CommandFactory, FromArgMatches};
 use daemon::runtime;
 
 use args::{Arguments, Command};
+use image_changes::Change;
 
 /// Parses the arguments of the process. If they are wrong, it prints the usage under the name that the program was
 /// called by, and exits.
@@ -69,9 +73,10 @@ pub fn main() -> ExitCode {
             Command::Images(arguments) => images::run(arguments).await,
             Command::Explain(arguments) => explain::run(arguments).await,
             Command::Settle(arguments) => settle::run(arguments).await,
-            Command::Pin(arguments) => image_changes::change("pin", arguments).await,
-            Command::Unpin(arguments) => image_changes::change("unpin", arguments).await,
-            Command::Remove(arguments) => image_changes::change("remove", arguments).await,
+            Command::Pin(arguments) => image_changes::change(Change::Pin, arguments).await,
+            Command::Unpin(arguments) => image_changes::change(Change::Unpin, arguments).await,
+            Command::Remove(arguments) => image_changes::change(Change::Remove, arguments).await,
+            Command::Warm(arguments) => warm::run(arguments).await,
             Command::Gc(arguments) => image_changes::collect(arguments).await,
             Command::Recover(arguments) => recover::run(arguments).await,
             Command::Backup(arguments) => backup::backup(arguments).await,

@@ -3,6 +3,8 @@
 use std::fmt::{self, Write};
 use std::time::Duration;
 
+pub(crate) use proto::units::size;
+
 use crate::ask::Environment;
 
 /// Rows under a header, each column as wide as its widest cell.
@@ -37,21 +39,6 @@ impl fmt::Display for Table {
         }
         Ok(())
     }
-}
-
-/// `1.5 GiB`.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut unit = 0;
-    let mut tenths = bytes.saturating_mul(10);
-    while tenths >= 10 * 1024 && unit + 1 < UNITS.len() {
-        tenths /= 1024;
-        unit += 1;
-    }
-    if unit == 0 {
-        return format!("{bytes} B");
-    }
-    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
 /// `42 s`, `3 min`, `5 h`, `2 d`.

@@ -11,6 +11,8 @@ use std::time::Duration;
 use oci::{ImagePattern, PatternError, Repository, Tag};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
+use crate::units::parse_duration;
+
 /// Maximum number of rules in a configuration. Each decision that is not cached tries them in order.
 const RULES_MAX: usize = 1000;
 
@@ -169,34 +171,11 @@ impl FromStr for Freshness {
         let policy = match lower.as_str() {
             "always" => Some(Self::Always),
             "never" => Some(Self::Never),
-            other => other.strip_prefix("after:").and_then(duration).map(Self::After),
+            other => other.strip_prefix("after:").and_then(parse_duration).map(Self::After),
         };
         // A URL in the wrong place may have a user and a password.
         let shown = text.rsplit_once('@').map_or(text, |(_, rest)| rest);
         policy.ok_or_else(|| FreshnessError(shown.to_owned()))
-    }
-}
-
-/// Parses a duration such as `1h30m`, which is a sum of numbers with units.
-fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text.trim();
-    let mut seconds = 0u64;
-    loop {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let count: u64 = rest[..digits].parse().ok()?;
-        let (unit, after) = rest[digits..].trim_start().split_at_checked(1)?;
-        let unit = match unit {
-            "s" => 1,
-            "m" => 60,
-            "h" => 3600,
-            "d" => 86_400,
-            _ => return None,
-        };
-        seconds = seconds.checked_add(count.checked_mul(unit)?)?;
-        rest = after.trim_start();
-        if rest.is_empty() {
-            return Some(Duration::from_secs(seconds));
-        }
     }
 }
 

@@ -5,11 +5,14 @@ pub mod chart;
 pub mod freshness;
 pub mod node_http;
 pub mod node_list;
+pub mod object_names;
 pub mod pod;
 pub mod report;
 pub mod settings;
+pub mod shortage;
 #[cfg(feature = "grpc")]
 pub mod status;
+pub mod units;
 
 /// Version 1 of the gRPC services and their messages.
 #[cfg(feature = "grpc")]

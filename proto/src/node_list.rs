@@ -156,6 +156,7 @@ mod wire {
                 failure_tolerance: None,
                 missing_copies: None,
                 bad_copies: None,
+                shortage: None,
             }
         }
     }

@@ -12,6 +12,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::shortage::Shortage;
+
 /// The status of a node, and its view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
@@ -80,6 +82,9 @@ pub struct NodeStatus {
     /// The regular check of all blobs on the node's disk. `None` if it is disabled, and in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<ScrubStatus>,
+    /// The images in use that do not fit. `None` if all do, and in reports of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shortage: Option<Shortage>,
 }
 
 /// The regular check of all blobs on a node's disk.

@@ -209,6 +209,7 @@ impl pb::control_server::Control for ControlApi {
             failure_tolerance: Some(parts.reports.failure_tolerance(&raft)),
             missing_copies: parts.reports.missing_copies(),
             bad_copies: parts.reports.bad_copies(),
+            shortage: parts.reports.shortage().map(Into::into),
             ..list.into()
         }))
     }

@@ -103,6 +103,7 @@ struct Gauges {
     fills: Gauge,
     disk_free_bytes: Gauge,
     disk_total_bytes: Gauge,
+    room_missing_bytes: Gauge,
     failure_tolerance: Gauge,
     scrub_checked_percent: Gauge,
     scrub_overdue: Gauge,
@@ -122,6 +123,7 @@ impl Gauges {
             fills: gauge!("kube_image_keeper_node_fills_in_flight"),
             disk_free_bytes: gauge!("kube_image_keeper_node_disk_free_bytes"),
             disk_total_bytes: gauge!("kube_image_keeper_node_disk_total_bytes"),
+            room_missing_bytes: gauge!("kube_image_keeper_node_room_missing_bytes"),
             failure_tolerance: gauge!("kube_image_keeper_node_failure_tolerance"),
             scrub_checked_percent: gauge!("kube_image_keeper_node_scrub_checked_percent"),
             scrub_overdue: gauge!("kube_image_keeper_node_scrub_overdue"),
@@ -143,6 +145,9 @@ impl Gauges {
         self.fills.set(status.fills.len() as f64);
         self.disk_free_bytes.set(status.disk.free_bytes as f64);
         self.disk_total_bytes.set(status.disk.total_bytes as f64);
+        let shortage = status.shortage.as_ref();
+        self.room_missing_bytes
+            .set(shortage.map_or(0, |shortage| shortage.missing_bytes) as f64);
         self.failure_tolerance
             .set(f64::from(status.failure_tolerance.unwrap_or(0)));
         let scrub = status.scrub.unwrap_or_default();

@@ -45,6 +45,13 @@ impl RedactedReports {
                     HIDDEN.clone_into(&mut fill.repository);
                 }
             }
+            let shortage = status.shortage.iter_mut();
+            for named in shortage.flat_map(|shortage| shortage.waiting.iter_mut().chain(&mut shortage.largest)) {
+                let image = named.image.parse::<ImageReference>();
+                if !image.is_ok_and(|image| self.read_access.is_open(&image.repository)) {
+                    HIDDEN.clone_into(&mut named.image);
+                }
+            }
             // These include repositories that are not known to be public.
             for answer in &mut status.answered {
                 HIDDEN.clone_into(&mut answer.repository);

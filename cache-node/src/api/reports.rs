@@ -7,11 +7,12 @@ mod explain;
 mod failure_tolerance;
 mod images;
 mod lost_volumes;
+mod shortage;
 
 pub(crate) use degraded::Problem;
 pub(crate) use explain::unknown;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use daemon::admin::AdminError;
@@ -19,6 +20,7 @@ use daemon::runtime::one_line;
 use meta::{ChildReference, Read, Visibility, view};
 use oci::Repository;
 use proto::report::{DiskSpace, FillProgress, NodeStatus, Role, SourceAnswer, SourceTrouble};
+use proto::shortage::Shortage;
 use proto::v1::{BadCopies, MissingCopies};
 use raft::{MetaHandle, RaftStatus};
 use tokio::sync::watch;
@@ -41,6 +43,8 @@ const TROUBLES_MAX: usize = 100;
 pub(crate) struct Reports {
     parts: ReportParts,
     lost_volumes: LostVolumes,
+    /// The shortage in the last status.
+    shortage: Mutex<Option<Shortage>>,
 }
 
 /// The parts of the node that the reports describe.
@@ -70,6 +74,7 @@ impl Reports {
         Self {
             parts,
             lost_volumes: LostVolumes::default(),
+            shortage: Mutex::default(),
         }
     }
 
@@ -104,6 +109,14 @@ impl Reports {
         let no_quorum_reason = self.parts.metadata.no_quorum_reason().borrow().clone();
         degraded.extend((!no_quorum_reason.is_empty()).then_some(no_quorum_reason));
         let cluster = view::cluster(&self.parts.metadata.local()).ok().flatten();
+        let shortage = self
+            .parts
+            .status_log
+            .read_all(|images| shortage::compute(images, space?, inventory.copies.missing_bytes));
+        self.shortage
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&shortage);
         let status = NodeStatus {
             node_id: Some(raft.node.get()),
             ordinal: self.parts.peers.view().own(),
@@ -134,6 +147,7 @@ impl Reports {
             warnings: self.warnings(),
             lost_volumes: self.lost_volumes.current(),
             scrub: self.parts.scrub.as_ref().map(Scrub::status),
+            shortage: shortage.filter(|shortage| shortage.waiting_count > 0),
         };
         (status, problems)
     }
@@ -167,6 +181,12 @@ impl Reports {
             blobs: scrub.bad_copies,
             found_ms_ago,
         })
+    }
+
+    /// Returns the lack of space as of the last status, which the gauges request every few seconds. So this does not wait for
+    /// the disk.
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        self.shortage.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn warnings(&self) -> Vec<String> {

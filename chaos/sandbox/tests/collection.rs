@@ -5,20 +5,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sandbox::{Cluster, image, wait};
+use sandbox::{Cluster, ClusterBuilder, http, image, wait};
 use testkit::{FakeRegistry, Image, image as make};
 use tokio::runtime::Runtime;
 
 const HOST: &str = "registry.test";
-/// The minimum quota. Less than half of it is for blobs, since the databases of a node take the rest.
+/// The minimum quota.
 const QUOTA_BYTES: u64 = 192 << 20;
 const LAYER_BYTES: usize = 8 << 20;
-/// Three times as many images as fit on a node.
-const N_IMAGES: u64 = 36;
 /// Timeout for the nodes to delete the blobs of removed images: some collections, two seconds apart.
 const DELETED_WITHIN: Duration = Duration::from_secs(60);
-/// Timeout for a full cache to make room for some images: a few of them are removed every 35 seconds.
-const ROOM_WITHIN: Duration = Duration::from_secs(240);
+/// Timeout for a node to report an image that does not fit: it counts as stuck after 20 seconds.
+const REPORTED_WITHIN: Duration = Duration::from_secs(120);
 
 struct World {
     // Dropped first, so that it does not send requests to a stopped source.
@@ -28,10 +26,10 @@ struct World {
 }
 
 impl World {
-    fn start(settings: &str) -> Self {
+    fn start(cluster: ClusterBuilder) -> Self {
         let runtime = Runtime::new().unwrap();
         let source = runtime.block_on(FakeRegistry::start());
-        let cluster = Cluster::builder().upstream(HOST, &source.url()).settings(settings);
+        let cluster = cluster.upstream(HOST, &source.url());
         Self {
             cluster: cluster.start().unwrap(),
             source,
@@ -79,7 +77,7 @@ fn name(image: &Image) -> String {
 
 #[test]
 fn removed_image_gives_back_its_space_but_not_the_layers_of_others() {
-    let mut world = World::start("");
+    let mut world = World::start(Cluster::builder());
     let with_layers = |tag: &str, layers: &[u64]| {
         let image = make("team/app").tag(tag);
         let image = layers
@@ -116,32 +114,105 @@ fn removed_image_gives_back_its_space_but_not_the_layers_of_others() {
 }
 
 #[test]
-fn full_cache_keeps_what_was_pulled_last() {
-    let mut world = World::start(&format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n"));
-    let image = |number: u64| {
-        let image = make("team/app").tag(&number.to_string());
-        world.pull_new(image.random_layer(LAYER_BYTES, number).build())
+fn warm_returns_when_the_newest_image_of_a_tag_is_cached_and_does_not_pin_it() {
+    let mut world = World::start(Cluster::builder().nodes(1));
+    let version = |seed| {
+        let image = make("team/app").platform("linux/amd64").platform("linux/arm64");
+        image.random_layer(LAYER_BYTES, seed).build()
     };
-    let pinned = image(0);
-    world.change("pin", &[&pinned]);
-    let mut last = Vec::new();
-    for number in 1..N_IMAGES {
-        last.push(image(number));
-        assert!(world.stored_bytes() < QUOTA_BYTES);
+    let [first, second] = [1, 2].map(version);
+    for image in [&first, &second] {
+        world.source.push(image);
+        assert_eq!(world.change("warm", &[image]), format!("{} is cached\n", name(image)));
     }
-    // A full node streams an image to the client, and stores it once it has room.
-    let last = &last[last.len() - 3..];
-    for image in last {
-        wait::until(ROOM_WITHIN, "an image that was pulled last to be cached", || {
-            world.pull(image);
-            Ok(world.cluster.is_complete(&name(image))?.then_some(()))
-        })
-        .unwrap();
-    }
+    let foreign = make("team/foreign").platform("plan9/mips").index().build();
+    world.source.push(&foreign);
+    let names = [name(&foreign), format!("{HOST}/team/app:missing"), name(&second)];
+    let failed = world.cluster.kuik_text(&["warm", &names[0], &names[1], &names[2]]);
+    let error = failed.unwrap_err().to_string();
+    assert!(error.contains("2 of 3 images not cached"), "{error}");
+
     world.runtime.block_on(world.source.stop());
-    world.pull(&pinned);
-    for image in last {
-        world.pull(image);
+    let explained = world.cluster.kuik(&["explain", &name(&second)]).unwrap();
+    assert_eq!(explained["digest"], second.root().to_string(), "{explained}");
+    assert!(
+        explained["cached"] == true && explained["desired"] == false,
+        "{explained}"
+    );
+}
+
+#[test]
+fn status_names_the_pinned_image_that_does_not_fit() {
+    let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
+    let world = World::start(Cluster::builder().nodes(1).settings(&settings));
+    let [fits, too_much] = [(1, 110), (2, 70)].map(|(seed, mebibytes)| {
+        let image = make("team/app").tag(&seed.to_string());
+        image.random_layer(mebibytes << 20, seed).build()
+    });
+    world.source.push(&fits);
+    world.source.push(&too_much);
+    world.change("pin", &[&fits]);
+    world.cluster.wait_complete(&name(&fits)).unwrap();
+    world.change("pin", &[&too_much]);
+    let expected = format!(
+        "MiB missing per cache node; no room for {} (70.0 MiB); largest cached: {} (110.0 MiB)",
+        name(&too_much),
+        name(&fits)
+    );
+    let reported = wait::until(REPORTED_WITHIN, "the image in the status", || {
+        let status = world.change("status", &[]);
+        anyhow::ensure!(status.contains(&expected), "{status}");
+        let metrics = http::get_bytes(&format!("{}/metrics", world.cluster.nodes()[0].admin))?;
+        let metrics = String::from_utf8(metrics)?;
+        let missing = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("kube_image_keeper_node_room_missing_bytes "));
+        Ok(missing.filter(|bytes| *bytes != "0").map(drop))
+    });
+    reported.unwrap();
+    world.pull(&too_much);
+}
+
+/// Fills the disk of node 0 with another program's file. Returns how many images are left
+/// of eight, once the nodes have had the time to ask for room twice.
+fn n_images_beside_a_foreign_file(n_nodes: u8) -> Option<usize> {
+    const VOLUME_BYTES: u64 = 512 << 20;
+    const ASKED_TWICE_AFTER: Duration = Duration::from_secs(50);
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("SKIPPED: only root can mount a small volume");
+        return None;
     }
-    assert!(world.listed().len() < N_IMAGES as usize, "nothing was removed");
+    let mut world = World::start(Cluster::builder().nodes(n_nodes).small_disk(0, VOLUME_BYTES));
+    let image = |seed: u64| make("team/app").tag(&seed.to_string()).random_layer(LAYER_BYTES, seed);
+    let mut images: Vec<Image> = (0..8).map(|seed| world.pull_new(image(seed).build())).collect();
+    images
+        .iter()
+        .for_each(|image| world.cluster.wait_complete(&name(image)).unwrap());
+    world.cluster.wait_copies_made().unwrap();
+    world.cluster.fill_disk(0, VOLUME_BYTES / 25).unwrap();
+    std::thread::sleep(ASKED_TWICE_AFTER);
+    assert_eq!(
+        world.cluster.node_status(0).unwrap().disk.free_bytes,
+        0,
+        "the disk is not full"
+    );
+    world.runtime.block_on(world.source.stop());
+    let listed = world.listed();
+    images.retain(|image| listed.contains(&name(image)));
+    images.iter().for_each(|image| world.pull(image));
+    Some(images.len())
+}
+
+#[test]
+fn foreign_file_on_one_of_three_disks_removes_no_image() {
+    if let Some(n_images) = n_images_beside_a_foreign_file(3) {
+        assert_eq!(n_images, 8);
+    }
+}
+
+#[test]
+fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
+    if let Some(n_images) = n_images_beside_a_foreign_file(1) {
+        assert_eq!(n_images, 6);
+    }
 }

@@ -84,6 +84,14 @@
       annotations:
         summary: The disk of a cache node is full
         description: "{{ $labels.pod }} serves new images without caching all of them. Add cache nodes, or enlarge its volume and its quota."
+    - alert: KubeImageKeeperImagesDoNotFit
+      expr: max by (namespace) (kube_image_keeper_node_room_missing_bytes) > 0
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: Images in use do not fit into the cache
+        description: "A cache node needs about {{ $value | humanize1024 }}B more. Pulls work, but some images are unavailable when their registry is down. The event CacheFull in {{ $labels.namespace }} and kubectl kuik status name them."
     - alert: KubeImageKeeperDiskHangs
       expr: kube_image_keeper_node_disk_hangs > 0
       for: 2m

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kube::Client;
+use proto::shortage::Shortage;
 use proto::v1::{BadCopies, ListNodesReply, MissingCopies};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -59,6 +60,8 @@ pub(super) struct Health {
     missing_copies: Option<MissingCopies>,
     /// The copies that were found corrupt or missing, by the ordinal of their node.
     bad_copies: BTreeMap<u32, BadCopies>,
+    /// The largest lack of space that a node reports.
+    shortage: Option<Shortage>,
 }
 
 impl CacheNodes {
@@ -73,7 +76,11 @@ impl CacheNodes {
         });
         let bad_copies = bad_copies.collect();
         let replies: Vec<_> = replies.into_iter().map(|(_, reply)| reply).collect();
+        let shortages = replies.iter().filter_map(|reply| reply.as_ref()?.shortage.clone());
         Health {
+            shortage: shortages
+                .max_by_key(|shortage| (shortage.waiting_count, shortage.missing_bytes))
+                .map(Into::into),
             bad_copies,
             missing_copies: copies::missing(&replies),
             availability: Availability::of(&replies.into_iter().flatten().collect::<Vec<_>>()),
@@ -158,7 +165,7 @@ pub(crate) async fn watch(
         let mut due = problems.observe(health.availability, size.replicas, now);
         due.extend(copies.observe(health.missing_copies, now));
         due.extend(corrupt_disks.observe(&health.bad_copies, now));
-        due.extend(fullness.observe(needs_room, now));
+        due.extend(fullness.observe(needs_room, health.shortage.as_ref(), now));
         let is_full = fullness.is_full(needs_room);
         conditions.update(&set, &pods, health.availability, is_full).await;
         for notice in due {

@@ -48,12 +48,7 @@ impl CopyProgress {
 }
 
 fn copying_text(missing: MissingCopies) -> String {
-    const MIB: u64 = 1 << 20;
-    let MissingCopies { blobs, bytes } = missing;
-    let size = match bytes.div_ceil(MIB) {
-        mebibytes @ 0..1024 => format!("{mebibytes} MiB"),
-        mebibytes => format!("{}.{} GiB", mebibytes / 1024, mebibytes % 1024 * 10 / 1024),
-    };
+    let (blobs, size) = (missing.blobs, proto::units::size(missing.bytes));
     format!("{size} of copies are missing ({blobs} blobs): the cache nodes make them as long as their disks have space")
 }
 

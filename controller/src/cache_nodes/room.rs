@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use proto::shortage::Shortage;
 use proto::v1::SetSizeReply;
 use tokio::time::Instant;
 
@@ -37,8 +38,16 @@ impl Fullness {
     }
 
     /// Returns the event that is due. `needs_room` is `None` if it is unknown.
-    pub(super) fn observe(&mut self, needs_room: Option<bool>, now: Instant) -> Option<Notice> {
-        self.full.observe(needs_room, now).map(notice)
+    pub(super) fn observe(
+        &mut self,
+        needs_room: Option<bool>,
+        shortage: Option<&Shortage>,
+        now: Instant,
+    ) -> Option<Notice> {
+        // No room is requested for an image that is too large for the disks.
+        let is_waiting = shortage.is_some_and(|shortage| shortage.waiting_count > 0);
+        let report = self.full.observe(if is_waiting { Some(true) } else { needs_room }, now);
+        report.map(|report| notice(report, shortage))
     }
 
     /// Returns whether the cache is full. `None` if that is unknown, or if it may still make room.
@@ -50,14 +59,17 @@ impl Fullness {
     }
 }
 
-fn notice(report: Report) -> Notice {
+fn notice(report: Report, shortage: Option<&Shortage>) -> Notice {
+    // The names come last, since the text of an event may be cut.
+    let details = shortage.map(|shortage| format!(": {shortage}")).unwrap_or_default();
     match report {
         Report::Exists => Notice::warning(
             "CacheFull",
-            "the disks of most cache nodes stay full although unused images are removed: those that are used or retained \
-             need more space. Pulls work, but new images are streamed without being stored, so they are unavailable when \
-             their registry is down. Enlarge the volumes of the cache nodes, add cache nodes, or remove spec.retain from \
-             CachedImages that are not needed",
+            format!(
+                "pulls work, but new images are not stored, or with too few copies. Enlarge the volumes of the cache nodes, add \
+                 cache nodes, or remove spec.retain from CachedImages. The images that are used or retained need more \
+                 space{details}"
+            ),
         ),
         Report::Ended => Notice::normal("CacheHasRoom", "the cache has room for new images again"),
     }
@@ -65,6 +77,8 @@ fn notice(report: Report) -> Notice {
 
 #[cfg(test)]
 mod tests {
+    use proto::shortage::ImageSize;
+
     use super::*;
 
     fn reply(needs_room: impl Into<Option<bool>>) -> SetSizeReply {
@@ -101,12 +115,30 @@ mod tests {
         for second in (0..3600).step_by(10) {
             // Ten minutes are enough at first. Later, images in use take all the space.
             let needs_room = Some((0..600).contains(&second) || (1200..2700).contains(&second));
-            let notice = fullness.observe(needs_room, began + Duration::from_secs(second));
+            let notice = fullness.observe(needs_room, None, began + Duration::from_secs(second));
             let is_full = fullness.is_full(needs_room);
             assert_eq!(is_full == Some(true), (2100..2730).contains(&second), "{second}");
             assert!(is_full != Some(false) || needs_room == Some(false), "{second}");
             events.extend(notice.map(|notice| (second, notice.reason)));
         }
         assert_eq!(events, [(2100, "CacheFull"), (2730, "CacheHasRoom")]);
+    }
+
+    #[test]
+    fn event_names_the_image_that_does_not_fit_and_the_missing_space() {
+        let (image, size_bytes) = ("registry.test/model:1".to_owned(), 30 << 30);
+        let shortage = Shortage {
+            missing_bytes: 12 << 30,
+            waiting_count: 1,
+            waiting: vec![ImageSize { image, size_bytes }],
+            largest: Vec::new(),
+        };
+        let (mut fullness, began) = (Fullness::new(), Instant::now());
+        let mut times = (0..1000).step_by(10).map(|second| began + Duration::from_secs(second));
+        let notice = times
+            .find_map(|now| fullness.observe(Some(false), Some(&shortage), now))
+            .unwrap();
+        let end = "about 12.0 GiB missing per cache node; no room for registry.test/model:1 (30.0 GiB)";
+        assert!(notice.text.ends_with(end), "{}", notice.text);
     }
 }

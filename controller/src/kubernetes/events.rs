@@ -12,10 +12,9 @@ use k8s_openapi::api::events::v1::{Event, EventSeries};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client};
+use proto::object_names::hex;
 use ring::digest::{Context, SHA256};
 use serde_json::json;
-
-use super::names::hex;
 
 /// Reporting controller of all events.
 const REPORTER: &str = "kuik-controller";

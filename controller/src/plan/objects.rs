@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kube::{Resource, ResourceExt};
+use proto::object_names::{label_value, object_name};
 
 use super::View;
 use super::action::{Action, ObjectKind, Owner};
@@ -13,7 +14,6 @@ use crate::crd::{
 };
 use crate::image::Image;
 use crate::kubernetes::events::Notice;
-use crate::kubernetes::names::{label_value, object_name};
 use crate::state::is_deleting;
 
 pub(super) fn plan(view: &View<'_>) -> Vec<Action> {

@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the table in `docs/operations/metrics.md`.
 
 /// Metrics of all programs, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 68] = [
+pub const HELP: [(&str, &str); 69] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -136,6 +136,10 @@ pub const HELP: [(&str, &str); 68] = [
     (
         "kube_image_keeper_node_refused_requests_total",
         "Requests that failed on this cache node with a client error (4xx)",
+    ),
+    (
+        "kube_image_keeper_node_room_missing_bytes",
+        "About how much more disk space this cache node needs for the images in use, in bytes; 0 if they fit",
     ),
     (
         "kube_image_keeper_node_scrub_bad_copies_total",

@@ -41,6 +41,7 @@ pub(crate) fn node_status(ordinal: u32) -> NodeStatus {
         warnings: Vec::new(),
         lost_volumes: Vec::new(),
         scrub: None,
+        shortage: None,
     }
 }
 
@@ -407,7 +408,10 @@ fn disks_are_mentioned_only_if_blobs_were_bad_or_are_not_checked_in_time() {
     let mut answers = healthy(0..3);
     answers[0].result.as_mut().unwrap().scrub = Some(scrub(0, false));
     let text = merge(answers.clone()).to_string();
-    assert!(!text.contains("disks"), "{text}");
+    assert!(
+        !text.contains("disks") && text.contains("SCRUB") && text.contains(" 40 %"),
+        "{text}"
+    );
     answers[1].result.as_mut().unwrap().scrub = Some(scrub(12, false));
     answers[2].result.as_mut().unwrap().scrub = Some(scrub(0, true));
     let text = merge(answers).to_string();

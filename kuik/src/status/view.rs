@@ -25,6 +25,13 @@ impl fmt::Display for ClusterStatus {
         if !disks.is_empty() {
             writeln!(f, "disks   {}", disks.join("; "))?;
         }
+        let shortages = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.status.as_ref()?.shortage.as_ref());
+        if let Some(shortage) = shortages.max_by_key(|shortage| shortage.missing_bytes) {
+            writeln!(f, "space   images in use do not fit: {shortage}")?;
+        }
         let mut nodes = Table::new([
             "NODE",
             "PID",
@@ -36,6 +43,7 @@ impl fmt::Display for ClusterStatus {
             "SIZE",
             "COPIES",
             "DISK FREE",
+            "SCRUB",
             "",
         ]);
         self.nodes.iter().for_each(|node| node.add_to(&mut nodes));
@@ -132,6 +140,11 @@ impl MemberStatus {
                 format!("{}/{}", copies.expected.saturating_sub(copies.missing), copies.expected)
             }),
             cell(&|status| size(status.disk.free_bytes)),
+            cell(&|status| {
+                status
+                    .scrub
+                    .map_or_else(|| "-".to_owned(), |scrub| format!("{} %", scrub.percent))
+            }),
             remarks.or_else(|| self.error.clone()).unwrap_or_default(),
         ]);
     }

@@ -28,6 +28,8 @@ use crate::pull::tags::Tags;
 use crate::request::RequestScope;
 use crate::sources::Sources;
 
+/// Part of the error of an image for which a disk is too full.
+pub(crate) const NO_SPACE: &str = "no space for a layer";
 /// Images that one node works on at the same time. The limit is low, as clients go first.
 const CONCURRENT_MAX: usize = 8;
 /// Timeout of an attempt. It is shorter than for a client, so that a source that does not respond blocks none of the
@@ -196,7 +198,7 @@ impl Inner {
     /// Returns an error if the owner of a missing blob has no space for it, or if the source does not have it.
     async fn check_blob(&self, repository: &Repository, blob: &Digest, bytes: u64) -> Result<(), PullError> {
         if let Some(node) = self.parts.blobs.owner_without_room(repository, blob, bytes).await {
-            let why = format!("no space for a layer of {bytes} bytes on node-{node}: the cache needs a larger volume");
+            let why = format!("{NO_SPACE} of {bytes} bytes on node-{node}: the cache needs a larger volume");
             return Err(PullError::unavailable(why));
         }
         let head = self.parts.sources.head_blob(repository, blob, CHECK_TIMEOUT).await;

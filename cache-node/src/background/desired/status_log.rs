@@ -122,6 +122,11 @@ impl ImageStatusLog {
         inner.states.values().filter(is_cached).map(|state| state.copies).min()
     }
 
+    /// Returns the result of `read` for the statuses of all images.
+    pub(crate) fn read_all<T>(&self, read: impl FnOnce(&mut dyn Iterator<Item = &ImageState>) -> T) -> T {
+        read(&mut self.lock().states.values())
+    }
+
     /// Notifies of every change.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.newest.subscribe()

@@ -18,6 +18,7 @@ mod private;
 mod releases;
 mod rollouts;
 mod runtimes;
+mod space;
 mod traffic;
 
 use std::time::Duration;

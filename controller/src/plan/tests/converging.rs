@@ -2,10 +2,10 @@
 
 use kube::{Resource, ResourceExt};
 use proptest::prelude::*;
+use proto::object_names::label_value;
 
 use super::*;
 use crate::crd::{FINALIZER_REPOSITORY_V1, LABEL_REPOSITORY, RepositoryStatus};
-use crate::kubernetes::names::label_value;
 use crate::state::GrantResult;
 
 /// More than the longest sequence: finalizer, repository, object, label, status, status of the repository.

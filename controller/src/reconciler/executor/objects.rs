@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::ClusterResourceScope;
 use kube::{Api, Resource, ResourceExt};
+use proto::object_names::label_value;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -18,7 +19,6 @@ use crate::crd::{
 };
 use crate::kubernetes::FIELD_MANAGER;
 use crate::kubernetes::events::Notice;
-use crate::kubernetes::names::label_value;
 use crate::metrics;
 use crate::plan::action::Owner;
 

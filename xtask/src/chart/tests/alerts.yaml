@@ -187,6 +187,24 @@ tests:
       - alertname: KubeImageKeeperDiskHangs
         eval_time: 5m
         exp_alerts: []
+  - name: images in use that do not fit
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_room_missing_bytes{namespace="kuik",pod="registry-0"}'
+        values: 5000000x30
+    alert_rule_test:
+      - alertname: KubeImageKeeperImagesDoNotFit
+        eval_time: 20m
+        exp_alerts: [{exp_labels: {severity: warning, namespace: kuik}}]
+  - name: an image that waits until unused ones have made room
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_room_missing_bytes{namespace="kuik",pod="registry-0"}'
+        values: 0x10 5000000x12 0x10
+    alert_rule_test:
+      - alertname: KubeImageKeeperImagesDoNotFit
+        eval_time: 20m
+        exp_alerts: []
   - name: a disk that loses blobs
     interval: 1m
     input_series:

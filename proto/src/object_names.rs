@@ -16,7 +16,7 @@ const HASH_CHARS: usize = 16;
 /// has a name.
 ///
 /// v1 mapped `a/b-c` and `a-b/c` to one name and let them overwrite each other. Here the second one gets its own name.
-pub(crate) fn object_name(text: &str, taken: impl Fn(&str) -> bool) -> String {
+pub fn object_name(text: &str, taken: impl Fn(&str) -> bool) -> String {
     let plain = sanitized(text);
     if is_valid(&plain) && !taken(&plain) {
         return plain;
@@ -37,7 +37,7 @@ pub(crate) fn object_name(text: &str, taken: impl Fn(&str) -> bool) -> String {
 }
 
 /// Returns the label value for an object's name: the name itself, or a hash of 224 bits if it is too long.
-pub(crate) fn label_value(name: &str) -> String {
+pub fn label_value(name: &str) -> String {
     if name.len() <= LABEL_BYTES_MAX {
         return name.to_owned();
     }
@@ -60,7 +60,8 @@ fn is_valid(name: &str) -> bool {
     !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.split('.').all(label)
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
+/// Returns the bytes as hexadecimal digits, for a name.
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("writing to a string cannot fail");
         text

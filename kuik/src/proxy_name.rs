@@ -10,7 +10,7 @@ const PROXY_PORT_DEFAULT: u16 = 7439;
 const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 
 /// Removes an address of the `proxy` from the start of `image`, if there is one.
-pub(super) fn without_proxy(image: ImageReference, proxy: &[SocketAddr]) -> ImageReference {
+pub(crate) fn without_proxy(image: ImageReference, proxy: &[SocketAddr]) -> ImageReference {
     if !is_proxy(&image.repository.host, proxy) {
         return image;
     }
@@ -22,7 +22,7 @@ pub(super) fn without_proxy(image: ImageReference, proxy: &[SocketAddr]) -> Imag
 
 /// Returns the image that the proxy serves at the path `image`, if it is another one: `reg.io-5000/a` means
 /// `reg.io:5000/a` there.
-pub(super) fn from_proxy_path(image: &ImageReference) -> Option<ImageReference> {
+pub(crate) fn from_proxy_path(image: &ImageReference) -> Option<ImageReference> {
     let path = image.repository.to_string().parse().ok()?;
     let repository = of_path(&path).filter(|repository| *repository != image.repository)?;
     Some(ImageReference {

@@ -1,0 +1,143 @@
+//! Reads and changes the CachedImages of a Kubernetes cluster, through the caller's `kubectl`.
+
+use oci::ImageReference;
+use proto::object_names::object_name;
+use serde_json::{Value, json};
+
+use crate::args::ClusterArguments;
+use crate::kubectl::{self, KubectlError};
+use crate::proxy_name;
+
+const RESOURCE: &str = "cachedimages.kuik.enix.io";
+
+/// All CachedImages, as they were listed or created.
+pub(crate) struct CachedImages<'cluster> {
+    cluster: &'cluster ClusterArguments,
+    objects: Vec<CachedImage>,
+}
+
+/// One object.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedImage(Value);
+
+impl<'cluster> CachedImages<'cluster> {
+    pub(crate) async fn list(cluster: &'cluster ClusterArguments) -> Result<Self, KubectlError> {
+        let output = kubectl::run(cluster, &["get", RESOURCE, "--output", "json"], "").await?;
+        let mut list: serde_json::Map<String, Value> = serde_json::from_slice(&output)?;
+        let items: Vec<Value> = serde_json::from_value(list.remove("items").unwrap_or_default())?;
+        let objects = items.into_iter().map(CachedImage).collect();
+        Ok(Self { cluster, objects })
+    }
+
+    /// Returns the objects of an image. Users may have created several, under any name.
+    pub(crate) fn of(&self, image: &ImageReference) -> Vec<CachedImage> {
+        self.objects
+            .iter()
+            .filter(|object| object.is_of(image))
+            .cloned()
+            .collect()
+    }
+
+    /// Creates the object of an image, under the name that the controllers would choose.
+    pub(crate) async fn create(&mut self, image: &ImageReference, retain: bool) -> Result<CachedImage, KubectlError> {
+        let image = image.canonical();
+        let name = object_name(&image, |name| self.objects.iter().any(|object| object.name() == name));
+        let mut object = json!({
+            "apiVersion": "kuik.enix.io/v1alpha1",
+            "kind": "CachedImage",
+            "metadata": {"name": name},
+            "spec": {"sourceImage": image},
+        });
+        if retain {
+            object["spec"]["retain"] = true.into();
+        }
+        kubectl::run(self.cluster, &["create", "--filename", "-"], &object.to_string()).await?;
+        self.objects.push(CachedImage(object.clone()));
+        Ok(CachedImage(object))
+    }
+
+    /// Returns an object as it is now.
+    pub(crate) async fn reload(&self, object: &CachedImage) -> Result<CachedImage, KubectlError> {
+        let output = kubectl::run(self.cluster, &["get", RESOURCE, object.name(), "--output", "json"], "").await?;
+        Ok(CachedImage(serde_json::from_slice(&output)?))
+    }
+
+    pub(crate) async fn set_retain(&self, object: &CachedImage, retain: bool) -> Result<(), KubectlError> {
+        let patch = json!({"spec": {"retain": retain.then_some(true)}}).to_string();
+        let words = ["patch", RESOURCE, object.name(), "--type", "merge", "--patch", &patch];
+        kubectl::run(self.cluster, &words, "").await.map(drop)
+    }
+
+    pub(crate) async fn delete(&self, object: &CachedImage) -> Result<(), KubectlError> {
+        let words = ["delete", RESOURCE, object.name(), "--ignore-not-found"];
+        kubectl::run(self.cluster, &words, "").await.map(drop)
+    }
+}
+
+impl CachedImage {
+    pub(crate) fn name(&self) -> &str {
+        self.0["metadata"]["name"].as_str().unwrap_or_default()
+    }
+
+    fn is_of(&self, image: &ImageReference) -> bool {
+        let own = self.0["spec"]["sourceImage"]
+            .as_str()
+            .and_then(|text| text.parse().ok());
+        own.is_some_and(|own| proxy_name::without_proxy(own, &[]).canonical() == image.canonical())
+    }
+
+    pub(crate) fn is_retained(&self) -> bool {
+        self.0["spec"]["retain"] == true
+    }
+
+    pub(crate) fn is_cached(&self) -> bool {
+        self.0["status"]["isCached"] == true
+    }
+
+    /// Returns a workload or a pod that uses the image, such as `Deployment shop/web`.
+    pub(crate) fn user(&self) -> Option<String> {
+        let users = &self.0["status"]["usedBy"];
+        let user = users["workloads"].get(0).or(users["pods"].get(0))?;
+        let kind = user["kind"].as_str().unwrap_or("Pod");
+        Some(format!("{kind} {}", user["namespacedName"].as_str()?))
+    }
+
+    /// Returns why the image cannot be fetched, if so.
+    pub(crate) fn error(&self) -> Option<&str> {
+        let mut conditions = self.0["status"]["conditions"].as_array()?.iter();
+        let ready = conditions.find(|condition| condition["type"] == "Ready")?;
+        ready["message"]
+            .as_str()
+            .filter(|_| self.0["status"]["phase"] == "ErrImagePull")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn object_is_found_however_its_image_is_written() {
+        let image = "docker.io/library/nginx:latest".parse().unwrap();
+        let is_of = |written: &str| CachedImage(json!({"spec": {"sourceImage": written}})).is_of(&image);
+        assert!(
+            ["nginx", "docker.io/nginx:latest", "localhost:7439/nginx"]
+                .into_iter()
+                .all(is_of)
+        );
+        assert!(!["nginx:1", "registry.test/nginx", "No Image"].into_iter().any(is_of));
+    }
+
+    #[test]
+    fn workload_is_named_before_its_pods() {
+        let user = |used_by: Value| CachedImage(json!({"status": {"usedBy": used_by}})).user();
+        let pods = json!([{"namespacedName": "shop/web-1"}]);
+        let workloads = json!([{"kind": "Deployment", "namespacedName": "shop/web"}]);
+        assert_eq!(
+            user(json!({"pods": pods, "workloads": workloads})).unwrap(),
+            "Deployment shop/web"
+        );
+        assert_eq!(user(json!({"pods": pods, "workloads": []})).unwrap(), "Pod shop/web-1");
+        assert_eq!(user(Value::Null), None);
+    }
+}
