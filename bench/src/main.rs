@@ -12,6 +12,8 @@ mod measure;
 mod metadata;
 mod rate;
 mod report;
+mod scratch;
+mod size;
 mod statistics;
 mod throughput;
 
@@ -59,6 +61,8 @@ enum Command {
     Controller(controller::Size),
     /// Benchmark the replicated metadata against etcd
     Metadata(metadata::Plan),
+    /// Benchmark a cache node with a million tags against one with a thousand
+    Size(size::Plan),
 }
 
 fn main() -> Result<()> {
@@ -68,6 +72,7 @@ fn main() -> Result<()> {
             return report(&controller::run(size)?, Path::new("bench-controller.json"));
         }
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
+        Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         None => {}
     }
     if arguments.rounds == 0 || arguments.connections == 0 || arguments.blob_mib == 0 || arguments.seconds <= 0.0 {

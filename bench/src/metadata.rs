@@ -4,31 +4,28 @@
 //! Three cache nodes and three members of etcd run as processes on this machine, and sync their logs to the same disk.
 //! Both have their default settings, are called over gRPC without TLS, and write records of the same size.
 
-mod client;
+pub(crate) mod client;
 mod etcd;
-mod kuik;
+pub(crate) mod kuik;
 mod members;
 mod report;
-mod writes;
+pub(crate) mod writes;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Args;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use self::members::Members;
 use self::report::{Figures, Gap, Round, SystemFigures};
 use self::writes::SteadyWrites;
+use crate::scratch;
 
 /// Number of writers for the highest rate.
 const WRITERS: u32 = 64;
 /// Duration of steady writes before a disturbance, and after it.
 const STEADY: Duration = Duration::from_secs(1);
-/// Directory for the data. It is on a disk, which the directory for temporary files may not be.
-const CACHE_VARIABLE: &str = "KUIK_CACHE";
 
 /// The number and duration of the measurements.
 #[derive(Args, Clone, Copy, Debug)]
@@ -50,24 +47,11 @@ enum Disturbance {
 
 /// Runs the benchmark.
 pub(crate) fn run(plan: Plan) -> Result<Figures> {
-    // One thread serves all clients, so that they use little CPU time, and the same for both systems.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.context("start a runtime")?.block_on(async {
-        let mut terminated = signal(SignalKind::terminate()).context("handle SIGTERM")?;
-        // An interrupted run leaves neither processes nor data behind.
-        tokio::select! {
-            figures = measure(plan) => figures,
-            _ = tokio::signal::ctrl_c() => bail!("interrupted"),
-            _ = terminated.recv() => bail!("terminated"),
-        }
-    })
+    scratch::run_until_interrupted(measure(plan))
 }
 
 async fn measure(plan: Plan) -> Result<Figures> {
-    let cache = std::env::var_os(CACHE_VARIABLE).map(PathBuf::from);
-    let cache = cache.with_context(|| format!("{CACHE_VARIABLE} is not set: run `make bench ARGS=metadata`"))?;
-    let directory = tempfile::Builder::new().prefix("bench-metadata-").tempdir_in(&cache);
-    let directory = directory.with_context(|| format!("create a directory in {}", cache.display()))?;
+    let directory = scratch::directory("bench-metadata-")?;
     let (kuik, etcd) = (kuik::launches(directory.path())?, etcd::launches(directory.path())?);
     eprintln!("starting three cache nodes and three members of etcd");
     let (mut kuik, mut etcd) = (Members::start(kuik)?, Members::start(etcd)?);

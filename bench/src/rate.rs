@@ -20,7 +20,7 @@ use crate::statistics::{median, percentile};
 const WARM_UP: Duration = Duration::from_millis(300);
 
 /// Timeout of a request; it aborts the measurement.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum size of a response with headers.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
@@ -115,39 +115,50 @@ async fn request_until(mut connection: Connection, begin: Instant, end: Instant)
     }
 }
 
-struct Connection {
+/// A persistent connection that repeats one request.
+pub(crate) struct Connection {
     stream: TcpStream,
+    authority: String,
     request: Vec<u8>,
     method: Method,
     buffer: Vec<u8>,
 }
 
 impl Connection {
-    async fn open(url: &str, method: Method) -> Result<Self> {
+    pub(crate) async fn open(url: &str, method: Method) -> Result<Self> {
         let rest = url.strip_prefix("http://").context("a plain URL")?;
         let (authority, path) = rest.split_once('/').context("a URL with a path")?;
         let stream = TcpStream::connect(authority)
             .await
             .with_context(|| format!("connect to {authority}"))?;
         stream.set_nodelay(true).context("set nodelay")?;
-        let verb = match method {
+        let mut connection = Self {
+            stream,
+            authority: authority.to_owned(),
+            request: Vec::new(),
+            method,
+            buffer: vec![0; RESPONSE_BYTES_MAX],
+        };
+        connection.set_path(path);
+        Ok(connection)
+    }
+
+    /// Sets the path of the following requests, without its first slash.
+    pub(crate) fn set_path(&mut self, path: &str) {
+        let verb = match self.method {
             Method::Get => "GET",
             Method::Head => "HEAD",
         };
         let request = format!(
-            "{verb} /{path} HTTP/1.1\r\nHost: {authority}\r\nUser-Agent: bench\r\n\
-             Accept: application/vnd.oci.image.manifest.v1+json\r\n\r\n"
+            "{verb} /{path} HTTP/1.1\r\nHost: {}\r\nUser-Agent: bench\r\n\
+             Accept: application/vnd.oci.image.manifest.v1+json\r\n\r\n",
+            self.authority
         );
-        Ok(Self {
-            stream,
-            request: request.into_bytes(),
-            method,
-            buffer: vec![0; RESPONSE_BYTES_MAX],
-        })
+        self.request = request.into_bytes();
     }
 
     /// Sends one request and reads the complete response.
-    async fn request(&mut self) -> Result<()> {
+    pub(crate) async fn request(&mut self) -> Result<()> {
         self.stream.write_all(&self.request).await.context("send a request")?;
         let mut filled = 0;
         loop {

@@ -16,40 +16,50 @@ use tonic::transport::Channel;
 use super::client::{Api, Client, MemberStatus, Record};
 use super::members::{Launch, MEMBERS};
 
-struct Ports {
-    registry: u16,
-    grpc: u16,
-    admin: u16,
+/// The ports of a node, on 127.0.0.1.
+#[derive(Clone, Copy)]
+pub(crate) struct Ports {
+    pub(crate) registry: u16,
+    pub(crate) grpc: u16,
+    pub(crate) admin: u16,
+}
+
+impl Ports {
+    pub(crate) fn free() -> Self {
+        Self {
+            registry: free_port(),
+            grpc: free_port(),
+            admin: free_port(),
+        }
+    }
+
+    pub(crate) fn client(self) -> Result<Client> {
+        let admin = format!("http://127.0.0.1:{}", self.admin);
+        Client::new(Api::Kuik { admin }, format!("http://127.0.0.1:{}", self.grpc))
+    }
 }
 
 /// Returns the commands of a new cluster with its data in `directory`.
 pub(crate) fn launches(directory: &Path) -> Result<Vec<Launch>> {
     let program = sandbox::program("kuik-cache-node")?;
-    let ports = [(); MEMBERS].map(|()| Ports {
-        registry: free_port(),
-        grpc: free_port(),
-        admin: free_port(),
-    });
+    let ports = [(); MEMBERS].map(|()| Ports::free());
     let launch = |ordinal: usize| {
         let config = directory.join(format!("node-{ordinal}.toml"));
         let text = configuration(&ports, ordinal, &directory.join(format!("node-{ordinal}")));
         std::fs::write(&config, text).context("write a configuration")?;
         let mut command = Command::new(&program);
         command.arg("--config").arg(config);
-        let Ports { grpc, admin, .. } = ports[ordinal];
-        let api = Api::Kuik {
-            admin: format!("http://127.0.0.1:{admin}"),
-        };
         Ok(Launch {
             command,
             log: directory.join(format!("node-{ordinal}.log")),
-            client: Client::new(api, format!("http://127.0.0.1:{grpc}"))?,
+            client: ports[ordinal].client()?,
         })
     };
     (0..MEMBERS).map(launch).collect()
 }
 
-fn configuration(ports: &[Ports], ordinal: usize, data: &Path) -> String {
+/// Returns the configuration file of one of the nodes with these `ports`.
+pub(crate) fn configuration(ports: &[Ports], ordinal: usize, data: &Path) -> String {
     let Ports { registry, grpc, admin } = ports[ordinal];
     let mut text = format!(
         "ordinal = {ordinal}\ndata_dir = {data:?}\nallow_genesis = true\n[listen]\n\
