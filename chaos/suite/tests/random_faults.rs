@@ -1,11 +1,11 @@
-//! Runs the first dozen faults of one seed.
+//! Runs the first fifty faults of one seed.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
 use std::process::Command;
 
 /// One fault takes about six seconds.
-const DURATION: &str = "75s";
+const DURATION: &str = "5m";
 
 #[test]
 fn cluster_keeps_its_promises_under_random_faults() {
