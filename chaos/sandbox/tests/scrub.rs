@@ -107,6 +107,33 @@ fn cluster_with(images: &[&Image]) -> Cluster {
 
 #[test]
 fn corrupt_and_deleted_files_are_replaced_while_clients_pull() {
+    damage_and_wait(true);
+}
+
+#[test]
+fn corrupt_and_deleted_files_are_all_found_without_a_pull() {
+    damage_and_wait(false);
+}
+
+#[test]
+fn corrupt_last_copy_is_fetched_from_the_source_again() {
+    let (runtime, image) = (Runtime::new().unwrap(), make_image(0));
+    let source = runtime.block_on(FakeRegistry::start());
+    source.push(&image);
+    let builder = Cluster::builder().nodes(1).upstream(HOST, &source.url());
+    let cluster = builder.settings(SETTINGS).start().unwrap();
+    image::digests(cluster.proxy_url(), &name(&image)).unwrap();
+    cluster.wait_complete(&name(&image)).unwrap();
+    let digest = image.blobs().keys().next().unwrap();
+    let copy = StoredCopy { node: 0, digest };
+    copy.damage(&cluster, flip_a_byte);
+    wait::until(REPAIRED_WITHIN, "the copy to be repaired", || {
+        Ok(copy.is_intact(&cluster).then_some(()))
+    })
+    .unwrap();
+}
+
+fn damage_and_wait(has_clients: bool) {
     let images: Vec<Image> = (0..N_IMAGES).map(make_image).collect();
     // Until the check finds them, clients get the wrong bytes of forged copies, and reject them by their digest.
     let forged_image = (0..N_FORGED as u64).fold(make("team/forged"), |image, layer| {
@@ -139,7 +166,7 @@ fn corrupt_and_deleted_files_are_replaced_while_clients_pull() {
     let is_repaired = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
-            for image in images.iter().cycle() {
+            for image in images.iter().cycle().take_while(|_| has_clients) {
                 // Checks every byte.
                 image::digests(cluster.proxy_url(), &name(image)).unwrap();
                 if is_repaired.load(Ordering::Relaxed) {

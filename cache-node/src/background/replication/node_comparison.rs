@@ -257,9 +257,6 @@ impl Comparison for NodeComparison {
             view::blob(&self.parts.metadata.local(), digest)?,
             self.parts.peers.view(),
         );
-        if matches!(self.parts.store.find(digest).await, Ok(None)) {
-            self.parts.provenance.forget(digest).await;
-        }
         match &record {
             Some(record) => self.restore_lost(digest, record).await?,
             None => self.note_unneeded(digest).await?,
@@ -275,6 +272,9 @@ impl Comparison for NodeComparison {
             }]);
         } else {
             self.enqueuer.queue.remove(digest);
+            if matches!(self.parts.store.find(digest).await, Ok(None)) {
+                self.parts.provenance.forget(digest).await;
+            }
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Copies blobs from other cache nodes to this one.
+//! Copies blobs from other cache nodes to this one, or from their source if the last copy was on this disk.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use super::missing::MissingBlob;
 use super::{CopyParts, RESERVED_HOST};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
+use crate::store::provenance::Provenance;
 
 /// Name of the repository under which copies between nodes are recorded.
 const REPOSITORY_NAME: &str = "copies";
@@ -21,6 +22,7 @@ pub(super) struct NodeCopying {
     metadata: MetaHandle,
     peers: Peers,
     blobs: Arc<Blobs>,
+    provenance: Arc<Provenance>,
     repository: Repository,
 }
 
@@ -32,6 +34,7 @@ impl NodeCopying {
             metadata: parts.metadata.clone(),
             peers: parts.peers.clone(),
             blobs: Arc::clone(&parts.blobs),
+            provenance: Arc::clone(&parts.provenance),
             repository: Repository::new(host, name),
         }
     }
@@ -55,6 +58,19 @@ impl Copying for NodeCopying {
             return false;
         }
         let copy = self.blobs.copy_if_missing(&self.repository, digest, blob.size_bytes);
-        !copy.await
+        if copy.await {
+            return false;
+        }
+        // The origin is still known if the file here was corrupt or has vanished.
+        let origin = self
+            .provenance
+            .of(digest)
+            .and_then(|origin| origin.repository.parse::<Repository>().ok());
+        if let Some(repository) = origin.filter(|repository| *repository != self.repository) {
+            self.blobs
+                .fetch_if_missing(&repository, digest, Some(blob.size_bytes))
+                .await;
+        }
+        true
     }
 }
