@@ -232,6 +232,19 @@ impl Infrastructure {
         Recording::start(self.access.script(&["pulls", node, &url]))
     }
 
+    /// Requests a URL from a node so many times a second, until the recording is finished. Each response is a line.
+    ///
+    /// # Errors
+    /// If the script cannot be started.
+    pub fn keep_requesting(&self, node: &str, url: &str, per_second: u32) -> Result<Recording> {
+        let script = r#"curl -s -N --max-time 5 --rate "$2/s" -w '\n' "$1?[1-1000000]" & cat >/dev/null; kill $!"#;
+        let rate = per_second.to_string();
+        Recording::start(
+            self.access
+                .script(&["exec", node, "sh", "-c", script, "sh", url, &rate]),
+        )
+    }
+
     /// Empties released volumes and makes them available again.
     ///
     /// # Errors

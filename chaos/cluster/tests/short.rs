@@ -88,6 +88,32 @@ fn run_everywhere(cluster: &Cluster, name: &str, image: &str) -> Result<()> {
 }
 
 #[test]
+fn image_is_warmed_pinned_and_removed_with_the_plugin() {
+    let Some(fixture) = Fixture::own_with_kuik() else {
+        return;
+    };
+    let image = fixture.must(fixture.infra().publish(Source::Public, "plugin-changes:1"));
+    let kuik = |words: &[&str]| fixture.must(fixture.cluster().kubectl_kuik(words));
+    for (command, expected) in [
+        ("warm", "is cached"),
+        ("pin", "is pinned by CachedImage source.kuik.test-plugin-changes-1"),
+        ("remove", "stays"),
+        ("unpin", "is not pinned any more"),
+        ("remove", "is removed soon"),
+    ] {
+        let output = kuik(&[command, &image]);
+        assert!(
+            output.starts_with(&format!("{image} {expected}")),
+            "{command}: {output}"
+        );
+    }
+    let is_listed = || kuik(&["images"]).contains("plugin-changes");
+    assert!(is_listed(), "it stays for an hour");
+    kuik(&["gc"]);
+    fixture.must(wait::until(CACHED, "its removal", || Ok((!is_listed()).then_some(()))));
+}
+
+#[test]
 fn kubectl_prints_the_columns_of_v1_with_correct_values() {
     let Some(fixture) = Fixture::own_with_kuik() else {
         return;

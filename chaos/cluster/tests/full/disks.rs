@@ -39,7 +39,10 @@ fn volumes_are_replaced_one_by_one_and_two_at_once() {
         }
     }
     fixture.must(lose_volumes(&fixture, &[0, 2]));
-    fixture.must(wait_whole(&fixture, 3, RECOVERED));
+    assert_eq!(
+        fixture.must(wait_whole(&fixture, 3, RECOVERED)).cluster_id,
+        before.cluster_id
+    );
     fixture.must(start_from_the_cache(&fixture, &[image]));
 }
 

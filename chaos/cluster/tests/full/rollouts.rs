@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster::{Cluster, Fixture, Installer, NAMESPACE, PROXY_NAMESPACE, RELEASE, wait};
+use cluster::{Cluster, Fixture, Installer, NAMESPACE, PROXY_NAMESPACE, RELEASE, Recording, wait};
 
 use crate::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, pods_of, proxy_daemon_set, traffic};
 
@@ -18,6 +18,8 @@ const CHANGED: [&str; 8] = [
     "--set",
     "controllers.podAnnotations.changed=yes",
 ];
+
+const STATUSES_PER_SECOND: u32 = 5;
 
 /// Timeout for an upgrade in which one cache node after the other copies all blobs.
 const REPLACED: Duration = Duration::from_secs(400);
@@ -67,6 +69,9 @@ fn no_pull_fails_and_no_pod_restarts_while_cache_nodes_are_added_and_removed() {
     let (nodes, others) = fixture.must(pods(fixture.cluster()));
     let restarts = fixture.must(n_restarts(fixture.cluster()));
     let mut ways = [Resize::Helm, Resize::Scale, Resize::PlainYaml].into_iter().cycle();
+    let images = ["resized-1", "resized-2", "resized-3"].map(|name| cached_image(&fixture, name));
+    let before = fixture.must(disks::wait_whole(&fixture, 3, READY));
+    let statuses = fixture.must(record_statuses(&fixture));
     let tally = fixture.must(traffic::during(&fixture, "resize", || {
         // From here on, only the cache has the image.
         fixture.infra().stop_sources()?;
@@ -74,16 +79,19 @@ fn no_pull_fails_and_no_pod_restarts_while_cache_nodes_are_added_and_removed() {
             for (n_nodes, way) in [5, 3, 1, 3].into_iter().zip(&mut ways) {
                 let started = wait::now();
                 way.resize(&fixture, n_nodes)?;
-                disks::wait_whole(&fixture, n_nodes, READY)
+                let after = disks::wait_whole(&fixture, n_nodes, READY)
                     .with_context(|| format!("round {round}, {n_nodes} nodes by {way:?}"))?;
+                ensure!(after == before, "the quorum was lost: {before:?}, {after:?}");
                 println!(
                     "round {round}: {n_nodes} nodes by {way:?} after {:.0?}",
                     started.elapsed()
                 );
             }
         }
-        fixture.infra().start_sources()
+        Ok(())
     }));
+    println!("{tally}\n{}", quorum_report(&fixture.must(statuses.finish())));
+    fixture.must(disks::start_from_the_cache(&fixture, &images));
     let (nodes_after, others_after) = fixture.must(pods(fixture.cluster()));
     let is_first = |pods: &[String]| pods.first().cloned();
     assert_eq!((nodes_after.len(), is_first(&nodes_after)), (3, is_first(&nodes)));
@@ -92,6 +100,26 @@ fn no_pull_fails_and_no_pod_restarts_while_cache_nodes_are_added_and_removed() {
     fixture.must(tally.check());
     fixture.must(tally.check_all_rewritten());
     fixture.remove_kuik();
+}
+
+/// Records the status of the first cache node, which stays at every size.
+fn record_statuses(fixture: &Fixture) -> Result<Recording> {
+    let pods = pods_of(fixture.cluster(), "registry")?;
+    let address = pods[0]["status"]["podIP"].as_str().context("a pod has an address")?;
+    fixture
+        .infra()
+        .keep_requesting("n1", &format!("http://{address}:8080/status"), STATUSES_PER_SECOND)
+}
+
+/// Describes the longest time in which the node knew no leader with a quorum. It depends on the machine's load.
+fn quorum_report(statuses: &str) -> String {
+    let statuses: Vec<&str> = statuses.lines().filter(|line| !line.is_empty()).collect();
+    let gaps = statuses.split(|status| !status.contains("no quorum") && !status.contains(r#""leader":null"#));
+    let longest = gaps.map(<[_]>::len).max().unwrap_or(0) as f64 / f64::from(STATUSES_PER_SECOND);
+    format!(
+        "at most {longest:.1} s without a quorum, in {} statuses",
+        statuses.len()
+    )
 }
 
 /// A way to change the number of cache nodes.

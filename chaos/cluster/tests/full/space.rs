@@ -24,36 +24,24 @@ fn deleted_images_give_back_their_space_while_used_and_pinned_ones_stay() {
     let kuik = |words: &[&str]| fixture.must(cluster.kubectl_kuik(words));
     let used = cached_image(&fixture, "used");
     let publish = |name| fixture.must(infra.publish_sized(Source::Public, name, OWN_MEGABYTES));
-    let [deleted, removed, pinned] = ["deleted:1", "removed:1", "pinned:1"].map(publish);
+    let [deleted, warmed, pinned] = ["deleted:1", "warmed:1", "pinned:1"].map(publish);
     kuik(&["pin", &pinned]);
     assert_eq!(
-        kuik(&["warm", &deleted, &removed, &pinned])
-            .matches("is cached")
-            .count(),
+        kuik(&["warm", &deleted, &warmed, &pinned]).matches("is cached").count(),
         3
     );
     let missing = cluster.kubectl_kuik(&["warm", &format!("{deleted}-missing")]);
     assert!(format!("{:#}", missing.unwrap_err()).contains("not cached"));
-    kuik(&["pin", &removed]);
-    let refused = kuik(&["remove", &used, &removed, &pinned]);
+    kuik(&["pin", &warmed]);
+    let refused = kuik(&["remove", &used, &warmed, &pinned]);
     assert!(refused.contains("since Pod default/used uses it"), "{refused}");
     assert_eq!(refused.matches("since it is pinned").count(), 2, "{refused}");
-    let objects = [&deleted, &removed, &pinned].map(|image| fixture.must(cluster.wait_cached(image, CACHED)));
+    let objects = [&deleted, &warmed, &pinned].map(|image| fixture.must(cluster.wait_cached(image, CACHED)));
 
     let delete = || cluster.kubectl(&["delete", "cachedimage", name_of(&objects[0])?]);
     println!(
         "free {:.0?} after kubectl delete",
         fixture.must(frees_one_image(&fixture, delete))
-    );
-    kuik(&["unpin", &removed]);
-    let remove = || {
-        cluster
-            .kubectl_kuik(&["remove", &removed])
-            .and_then(|_| cluster.kubectl_kuik(&["gc"]))
-    };
-    println!(
-        "free {:.0?} after remove and gc",
-        fixture.must(frees_one_image(&fixture, remove))
     );
 
     fixture.must(disks::start_from_the_cache(&fixture, &[used, pinned]));
