@@ -11,6 +11,7 @@ use futures::{StreamExt, stream};
 use oci::{Digest, ImageReference};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::report::NodeStatus;
+use proto::shortage::NO_SPACE;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin_client::{self, RequestError};
@@ -100,7 +101,8 @@ async fn report(
 
 async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<(), WarmError> {
     while !object.is_cached() {
-        if let Some(error) = object.error() {
+        // Unused images may still make room.
+        if let Some(error) = object.error().filter(|error| !error.contains(NO_SPACE)) {
             let name = object.name();
             return Err(WarmError::Failed(format!(
                 "{error}; it is retried while CachedImage {name} exists"

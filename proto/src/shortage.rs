@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::units::size;
 
+/// Part of the error of an image for which a disk is too full.
+pub const NO_SPACE: &str = "no space for a layer";
+
 /// The lack of space on one cache node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shortage {
@@ -36,7 +39,7 @@ impl fmt::Display for Shortage {
                 .map(|one| format!("{} ({})", one.image, size(one.size_bytes)));
             names.collect::<Vec<_>>().join(", ")
         };
-        write!(f, "about {} missing per cache node", size(self.missing_bytes))?;
+        write!(f, "about {} missing on a disk", size(self.missing_bytes))?;
         if !self.waiting.is_empty() {
             write!(f, "; no room for {}", list(&self.waiting))?;
         }

@@ -157,6 +157,7 @@ impl Peer for PeerApi {
         let request = request.into_inner();
         let room = RoomRequest {
             missing_bytes: request.missing_bytes,
+            blob_bytes: request.blob_bytes,
             spare_bytes: request.spare_bytes.unwrap_or(u64::MAX),
         };
         parts.collections.note_short(request.ordinal, room);

@@ -246,8 +246,8 @@ impl Cleaner {
                 let needs_removals = spare_bytes > 0 && self.can_remove_images();
                 self.parts.extra_copies.set_needs_removals(needs_removals);
                 if spare_bytes > 0 {
-                    let missing_bytes = missing_bytes.max(bytes_for_waiting_blob(space));
                     self.request_room(RoomRequest {
+                        blob_bytes: bytes_for_waiting_blob(space),
                         missing_bytes,
                         spare_bytes,
                     })
@@ -279,6 +279,7 @@ impl Cleaner {
         let request = RequestRoomRequest {
             ordinal: peers.own(),
             missing_bytes: room.missing_bytes,
+            blob_bytes: room.blob_bytes,
             spare_bytes: Some(room.spare_bytes),
         };
         if leader == peers.own() {

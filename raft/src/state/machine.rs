@@ -188,8 +188,7 @@ impl<RT: Runtime, S: StateStore> RaftStateMachine<TypeConfig<RT>> for StateMachi
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder<S>> {
-        // Take the checkpoint here, not in the builder: only here it is certain that no entry is applied between
-        // reading the applied record and freezing the state.
+        // Begin here, not in the builder: only here no entry is applied between reading the applied record and the call.
         let checkpoint = self.offload(|shared| shared.store.checkpoint(shared.manifest())).await;
         Some(SnapshotBuilder {
             state_machine: self.clone(),

@@ -2,10 +2,9 @@
 
 use std::cmp::Reverse;
 
-use proto::shortage::{ImageSize, Shortage};
+use proto::shortage::{ImageSize, NO_SPACE, Shortage};
 use proto::v1::{ImagePhase, ImageState};
 
-use crate::background::desired::filler::NO_SPACE;
 use crate::store::Space;
 use crate::store::disk::Thresholds;
 
@@ -86,7 +85,7 @@ mod tests {
             image("denied", 900, ImagePhase::Failed, "access denied"),
         ];
         let expected =
-            "about 290 B missing per cache node; no room for new (400 B); largest cached: large (500 B), small (100 B)";
+            "about 290 B missing on a disk; no room for new (400 B); largest cached: large (500 B), small (100 B)";
         assert_eq!(report(&images, 10, 0).unwrap(), expected);
         assert_eq!(report(&images, 500, 0), None);
     }

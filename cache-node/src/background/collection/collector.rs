@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::eviction;
 pub(crate) use super::eviction::RoomRequest;
 pub(crate) use super::selection::Retention;
-use super::selection::{Found, Selection};
+use super::selection::{FOUND_MAX, Found, Selection};
 use crate::peers::Ordinal;
 
 /// Time between two collections. Each is a small entry in the log.
@@ -30,7 +30,7 @@ const URGENT_COLLECTIONS: u32 = 4;
 const INDEXING_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a node looks whether it is the leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looking at all images takes at most this part of the time: a hundredth, or a fifth while nodes need room.
+/// Looking at all images takes at most this part of the time: a hundredth, or a fifth while that makes needed room.
 const SEARCH_SHARE: u32 = 100;
 const URGENT_SEARCH_SHARE: u32 = 5;
 /// Images read at a time.
@@ -105,6 +105,7 @@ pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: Collec
         made_room_at: None,
         searched: None,
         next_search_at_s: 0,
+        has_found_no_room: false,
     };
     tasks.spawn_critical("garbage collection", async move {
         stop.run_until_cancelled_owned(collector.run()).await;
@@ -127,6 +128,8 @@ struct Collector {
     searched: Option<(Instant, Duration)>,
     /// The uptime before which no image is due.
     next_search_at_s: u64,
+    /// Whether the last search was for room, and found no image that can go.
+    has_found_no_room: bool,
 }
 
 impl Collector {
@@ -155,7 +158,7 @@ impl Collector {
         let is_short = room.is_some();
         self.remove_now |= remove_now;
         let remove_now = self.remove_now;
-        if remove_now || is_short {
+        if remove_now {
             self.n_urgent = URGENT_COLLECTIONS;
         }
         let state = self.metadata.local();
@@ -170,7 +173,11 @@ impl Collector {
         self.n_urgent = self.n_urgent.saturating_sub(1);
         // The records of an earlier version are indexed first.
         self.collect_all(Vec::new()).await?;
-        let share = if is_short { URGENT_SEARCH_SHARE } else { SEARCH_SHARE };
+        let share = if is_short && !self.has_found_no_room {
+            URGENT_SEARCH_SHARE
+        } else {
+            SEARCH_SHARE
+        };
         let is_search_due = self.searched.is_none_or(|(at, lasted)| at.elapsed() >= lasted * share);
         let may_find_any = is_short || self.uptime_s()? >= self.next_search_at_s;
         if remove_now || (is_search_due && may_find_any) {
@@ -187,19 +194,20 @@ impl Collector {
         if found.is_grace_extended {
             tracing::warn!("most images were removed at once, they stay for a day unless kuik gc is run");
         }
-        let next_at_s = found.next_at_s;
+        let (next_at_s, has_more) = (found.next_at_s, found.due.len() >= FOUND_MAX);
         let unused = match room {
             Some(room) => eviction::choose(self.metadata.local(), room, found).await?,
             None => found.due,
         };
+        self.has_found_no_room = room.is_some() && unused.is_empty();
         if !unused.is_empty() {
             self.n_urgent = self.n_urgent.max(1);
             if room.is_some() {
-                self.made_room_at = Some(Instant::now());
+                (self.made_room_at, self.n_urgent) = (Some(Instant::now()), URGENT_COLLECTIONS);
             }
             self.collect_all(unused).await?;
         }
-        (self.next_search_at_s, self.remove_now) = (next_at_s, false);
+        (self.next_search_at_s, self.remove_now) = (next_at_s, self.remove_now && has_more);
         Ok(())
     }
 
@@ -301,6 +309,7 @@ mod tests {
     async fn images_make_room_once_per_request_and_only_if_most_disks_are_full() {
         let requests = CollectionRequests::default();
         let room = |missing_bytes| RoomRequest {
+            blob_bytes: 0,
             missing_bytes,
             spare_bytes: 100,
         };

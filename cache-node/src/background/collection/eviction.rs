@@ -6,7 +6,7 @@ use meta::{ManifestReferences, Overlay, Read, ReadError, TagRecord, UnusedImage,
 use oci::{Digest, ImageReference};
 use tokio::task::yield_now;
 
-use super::selection::Found;
+use super::selection::{Found, OLDEST_MAX};
 
 /// For new images that wait for room, up to so many times the missing space is freed at once. More would be a waste if
 /// they cannot be fetched after all.
@@ -15,6 +15,8 @@ const WAITING_FACTOR_MAX: u64 = 4;
 /// The room that a node asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RoomRequest {
+    /// Space that is missing for a refused blob. A part of it is of no use.
+    pub(crate) blob_bytes: u64,
     /// Space that is missing until the node has enough.
     pub(crate) missing_bytes: u64,
     /// No more than this is freed, however much is missing.
@@ -30,22 +32,46 @@ pub(super) async fn choose(
         due, oldest, newest, ..
     }: Found,
 ) -> Result<Vec<UnusedImage>, ReadError> {
-    let waiting_bytes = waiting_bytes(
-        &state,
-        &newest,
-        request.missing_bytes.saturating_mul(WAITING_FACTOR_MAX),
-    )?;
-    let wanted_bytes = request.missing_bytes.max(waiting_bytes).min(request.spare_bytes);
-    let (mut state, n_due) = (Overlay::new(state), due.len());
+    let waiting_max = request.missing_bytes.saturating_mul(WAITING_FACTOR_MAX);
+    let missing_bytes = request.missing_bytes.min(request.spare_bytes);
+    let wanted_bytes = waiting_bytes(&state, &newest, waiting_max)?.clamp(missing_bytes, request.spare_bytes);
+    let blob_bytes = Some(request.blob_bytes)
+        .filter(|bytes| *bytes <= request.spare_bytes)
+        .unwrap_or(0);
+    let (n_due, has_more) = (due.len(), due.len() + oldest.len() >= OLDEST_MAX);
     let mut images = [due, oldest].concat();
-    let (mut n_needed, mut freed_bytes) = (0, 0);
-    while freed_bytes < wanted_bytes && n_needed < images.len() {
-        freed_bytes += simulate_removal(&mut state, &images[n_needed])?;
-        n_needed += 1;
+    let freed = freed_bytes(state, &images, wanted_bytes.max(blob_bytes)).await?;
+    let n_for = |bytes: u64| {
+        freed
+            .iter()
+            .position(|freed| *freed >= bytes)
+            .or(has_more.then_some(images.len()))
+    };
+    // If images in use leave too little, the newest of the others stay all the same, and those that free nothing.
+    let n_that_help = || {
+        let n_old = images
+            .iter()
+            .take_while(|image| !newest.contains(&image.reference))
+            .count();
+        n_for(*freed.get(n_old)?)
+    };
+    let for_disk = n_for(wanted_bytes).or(n_for(missing_bytes)).or_else(n_that_help);
+    images.truncate(for_disk.max(n_for(blob_bytes)).unwrap_or(0).max(n_due));
+    Ok(images)
+}
+
+/// Returns the space that the removal of none, one, two and more of the first images frees, until it is `enough_bytes`.
+async fn freed_bytes(state: impl Read, images: &[UnusedImage], enough_bytes: u64) -> Result<Vec<u64>, ReadError> {
+    let (mut state, mut freed, mut total_bytes) = (Overlay::new(state), vec![0], 0);
+    for image in images {
+        if total_bytes >= enough_bytes {
+            break;
+        }
+        total_bytes += simulate_removal(&mut state, image)?;
+        freed.push(total_bytes);
         yield_now().await;
     }
-    images.truncate(n_needed.max(n_due));
-    Ok(images)
+    Ok(freed)
 }
 
 /// Returns the size of the blobs that are not stored yet, of as many of the images as fit into `bytes_max`.
@@ -118,16 +144,22 @@ mod tests {
     }
 
     async fn n_removed(missing_bytes: u64, spare_bytes: u64, n_due: usize, newest: &[usize]) -> usize {
+        let request = RoomRequest {
+            blob_bytes: 0,
+            missing_bytes,
+            spare_bytes,
+        };
+        n_removed_for(request, n_due, newest).await
+    }
+
+    /// Image 9 is pinned, and so the common layer stays.
+    async fn n_removed_for(request: RoomRequest, n_due: usize, newest: &[usize]) -> usize {
         let state = state();
         let found = Found {
             due: (0..n_due).filter_map(|number| state.unused(number)).collect(),
-            oldest: (n_due..10).filter_map(|number| state.unused(number)).collect(),
+            oldest: (n_due..9).filter_map(|number| state.unused(number)).collect(),
             newest: newest.iter().copied().map(reference).collect(),
             ..Found::default()
-        };
-        let request = RoomRequest {
-            missing_bytes,
-            spare_bytes,
         };
         choose(&state.records, request, found).await.unwrap().len()
     }
@@ -152,5 +184,23 @@ mod tests {
     #[tokio::test]
     async fn no_more_is_freed_than_the_node_can_spare() {
         assert_eq!(n_removed(5000, 20, 0, &[]).await, 3);
+    }
+
+    #[tokio::test]
+    async fn images_go_for_a_large_blob_only_if_it_fits_then() {
+        for (blob_bytes, expected) in [(70, 8), (71, 0)] {
+            let request = RoomRequest {
+                blob_bytes,
+                missing_bytes: 0,
+                spare_bytes: 1000,
+            };
+            assert_eq!(n_removed_for(request, 0, &[]).await, expected, "{blob_bytes}");
+        }
+    }
+
+    #[tokio::test]
+    async fn new_images_and_those_that_free_nothing_stay_if_there_is_never_enough_room() {
+        assert_eq!(n_removed(500, 1000, 0, &[]).await, 8);
+        assert_eq!(n_removed(500, 1000, 0, &[8, 7, 6]).await, 6);
     }
 }

@@ -7,14 +7,14 @@ use meta::{UnusedImage, Usage};
 use oci::ImageReference;
 
 /// Images found in one search. The next one finds the others.
-const FOUND_MAX: usize = 5000;
+pub(super) const FOUND_MAX: usize = 5000;
 /// If more than half of all images were removed at once, their grace is a day: somebody may have deleted all CachedImages by
 /// mistake.
 const GRACE_OF_MOST: Duration = Duration::from_secs(24 * 3600);
 /// Fewer images than this are fetched again quickly.
 const FEW: usize = 10;
 /// Most images that make room at a time.
-const OLDEST_MAX: usize = 1000;
+pub(super) const OLDEST_MAX: usize = 1000;
 /// Most images that room is made for at a time, of those that were used within [`NEW_WITHIN`].
 const NEWEST_MAX: usize = 100;
 const NEW_WITHIN: Duration = Duration::from_secs(10 * 60);

@@ -263,7 +263,8 @@ impl Cluster {
         }
     }
 
-    /// The last copies of some blobs may go with the newer volume. That is a lost disk, whose blobs are recorded as lost.
+    /// The last copies of some blobs may go with the newer volume. That is a lost disk and no deletion, so they are recorded
+    /// as lost at once. Real nodes do that some time later, and only for desired images.
     async fn restore_old_volume(&mut self, node: usize) {
         self.nodes[node].swap_volume().await;
         self.seen.old_volumes += 1;

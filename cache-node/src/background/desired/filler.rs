@@ -13,6 +13,7 @@ use daemon::task::TaskSet;
 use distribution::Source;
 use meta::{Command, DesiredRecord, NoteDesired};
 use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository};
+use proto::shortage::NO_SPACE;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -28,8 +29,6 @@ use crate::pull::tags::Tags;
 use crate::request::RequestScope;
 use crate::sources::Sources;
 
-/// Part of the error of an image for which a disk is too full.
-pub(crate) const NO_SPACE: &str = "no space for a layer";
 /// Images that one node works on at the same time. The limit is low, as clients go first.
 const CONCURRENT_MAX: usize = 8;
 /// Timeout of an attempt. It is shorter than for a client, so that a source that does not respond blocks none of the

@@ -38,8 +38,8 @@ impl Room {
 
 /// Returns the space that is missing for a refused blob. 0 if it is so large that no images are removed for it.
 pub(super) fn bytes_for_waiting_blob(space: Space) -> u64 {
-    let blobs_max = space.total_bytes - Thresholds::of(space.total_bytes).low_bytes;
-    let waiting = space.refused_bytes.filter(|bytes| *bytes <= blobs_max / 2);
+    let bytes_max = Thresholds::of(space.total_bytes).evicting_blob_bytes_max;
+    let waiting = space.refused_bytes.filter(|bytes| *bytes <= bytes_max);
     waiting.map_or(0, |bytes| bytes.saturating_sub(space.free_bytes))
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Thresholds {
     pub exhausted_bytes: u64,
     /// Size of the ballast file: the same, so that removing it makes space for those writes once more.
     pub ballast_bytes: u64,
+    /// Size of the largest blob that images are removed for: half of the space for blobs.
+    pub evicting_blob_bytes_max: u64,
 }
 
 /// Upper limit of `low_bytes`: enough for two rounds of both databases' write-ahead logs and a state of a million tags.
@@ -78,6 +80,7 @@ impl Thresholds {
             critical_bytes: low_bytes / 2,
             exhausted_bytes: low_bytes / 8,
             ballast_bytes: low_bytes / 8,
+            evicting_blob_bytes_max: (total_bytes - low_bytes) / 2,
         }
     }
 }

@@ -72,7 +72,10 @@ impl Budget {
             space.free_bytes = space.free_bytes.min(left);
             space.total_bytes = space.total_bytes.min(quota);
         }
-        space.refused_bytes = self.refusals.larger_than(space.free_bytes, Instant::now());
+        let evicting_max = Thresholds::of(space.total_bytes).evicting_blob_bytes_max;
+        space.refused_bytes = self
+            .refusals
+            .larger_than(space.free_bytes, evicting_max, Instant::now());
         Ok(space)
     }
 
@@ -136,6 +139,7 @@ impl Reservation {
     pub(super) fn commit(mut self, bytes: u64) {
         self.wrote(bytes);
         self.budget.usage.committed();
+        self.budget.refusals.note_stored(bytes, Instant::now());
         self.shrink_by(self.unwritten());
         (self.bytes, self.written) = (0, 0);
     }

@@ -1,47 +1,51 @@
 //! Remembers writes that were refused for lack of space, so that the node can report them. A blob larger than all free
 //! space leaves that space free, so the volume alone looks healthy.
 
-use std::sync::{Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 /// How long a refusal is reported. A client that still needs the blob is refused again within this time.
 const REPORTED_FOR: Duration = Duration::from_hours(1);
+/// Limit of remembered sizes. The largest ones stay.
+const SIZES_MAX: usize = 64;
 
-/// The largest write that was refused recently.
+/// The sizes of the writes that were refused recently, each with the last time.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    largest: Mutex<Option<Refusal>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Refusal {
-    bytes: u64,
-    at: Instant,
-}
-
-impl Refusal {
-    fn is_recent(self, now: Instant) -> bool {
-        now.saturating_duration_since(self.at) < REPORTED_FOR
-    }
+    sizes: Mutex<BTreeMap<u64, Instant>>,
 }
 
 impl Refusals {
     /// Records that a write of `bytes` was refused.
     pub(super) fn note(&self, bytes: u64, now: Instant) {
-        let mut largest = self.largest.lock().unwrap_or_else(PoisonError::into_inner);
-        if largest.is_none_or(|largest| largest.bytes <= bytes || !largest.is_recent(now)) {
-            *largest = Some(Refusal { bytes, at: now });
+        let mut sizes = self.recent(now);
+        sizes.insert(bytes, now);
+        if sizes.len() > SIZES_MAX {
+            sizes.pop_first();
         }
     }
 
-    /// Returns the recorded write if it is recent and still exceeds `free_bytes`.
-    pub(super) fn larger_than(&self, free_bytes: u64, now: Instant) -> Option<u64> {
-        let largest = *self.largest.lock().unwrap_or_else(PoisonError::into_inner);
-        largest
-            .filter(|largest| largest.bytes > free_bytes && largest.is_recent(now))
-            .map(|largest| largest.bytes)
+    /// Records that a blob of `bytes` was stored. It may be one that was refused, also before its size was known, and no more
+    /// room must be made for it. Others that still wait are refused again.
+    pub(super) fn note_stored(&self, bytes: u64, now: Instant) {
+        self.recent(now).retain(|refused, _| *refused > bytes);
+    }
+
+    /// Returns the largest recent write that still exceeds `free_bytes`. One above `evicting_max`, for which no room is made,
+    /// hides no other.
+    pub(super) fn larger_than(&self, free_bytes: u64, evicting_max: u64, now: Instant) -> Option<u64> {
+        let sizes = self.recent(now);
+        let too_large = sizes.keys().copied().filter(|bytes| *bytes > free_bytes);
+        too_large.max_by_key(|bytes| (*bytes <= evicting_max, *bytes))
+    }
+
+    fn recent(&self, now: Instant) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
+        let mut sizes = self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        sizes.retain(|_, at| now.saturating_duration_since(*at) < REPORTED_FOR);
+        sizes
     }
 }
 
@@ -54,22 +58,33 @@ mod tests {
         let start = Instant::now();
         let after = |minutes: u64| start + Duration::from_mins(minutes);
         let refusals = Refusals::default();
-        assert_eq!(refusals.larger_than(0, start), None);
+        assert_eq!(refusals.larger_than(0, 500, start), None);
         refusals.note(300, start);
         refusals.note(200, after(1));
         for (free, minutes, expected) in [
             (100, 2, Some(300)),
             (299, 59, Some(300)),
             (300, 2, None),
-            (100, 60, None),
+            (100, 61, None),
         ] {
             assert_eq!(
-                refusals.larger_than(free, after(minutes)),
+                refusals.larger_than(free, 500, after(minutes)),
                 expected,
                 "{free} free after {minutes}"
             );
         }
         refusals.note(200, after(70));
-        assert_eq!(refusals.larger_than(100, after(71)), Some(200));
+        assert_eq!(refusals.larger_than(100, 500, after(71)), Some(200));
+    }
+
+    #[test]
+    fn blob_waits_for_room_until_it_is_stored_even_beside_one_that_never_fits() {
+        let (refusals, now) = (Refusals::default(), Instant::now());
+        refusals.note(900, now);
+        refusals.note(300, now);
+        refusals.note_stored(10, now);
+        assert_eq!(refusals.larger_than(100, 500, now), Some(300));
+        refusals.note_stored(300, now);
+        assert_eq!(refusals.larger_than(100, 500, now), Some(900));
     }
 }
