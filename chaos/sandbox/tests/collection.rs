@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 const HOST: &str = "registry.test";
 /// The minimum quota.
 const QUOTA_BYTES: u64 = 192 << 20;
+const VOLUME_BYTES: u64 = 512 << 20;
 const LAYER_BYTES: usize = 8 << 20;
 /// Timeout for the nodes to delete the blobs of removed images: some collections, two seconds apart.
 const DELETED_WITHIN: Duration = Duration::from_secs(60);
@@ -173,26 +174,26 @@ fn status_names_the_pinned_image_that_does_not_fit() {
     world.pull(&too_much);
 }
 
-/// Fills the disk of node 0 with another program's file. Returns how many images are left
+/// Fills the disk of the last node with another program's file. Returns how many images are left
 /// of eight, once the nodes have had the time to ask for room twice.
-fn n_images_beside_a_foreign_file(n_nodes: u8) -> Option<usize> {
-    const VOLUME_BYTES: u64 = 512 << 20;
+fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> Option<usize> {
     const ASKED_TWICE_AFTER: Duration = Duration::from_secs(50);
     if !rustix::process::geteuid().is_root() {
         eprintln!("SKIPPED: only root can mount a small volume");
         return None;
     }
-    let mut world = World::start(Cluster::builder().nodes(n_nodes).small_disk(0, VOLUME_BYTES));
+    let mut world = World::start(cluster);
+    let node = world.cluster.nodes().len() - 1;
     let image = |seed: u64| make("team/app").tag(&seed.to_string()).random_layer(LAYER_BYTES, seed);
     let mut images: Vec<Image> = (0..8).map(|seed| world.pull_new(image(seed).build())).collect();
     images
         .iter()
         .for_each(|image| world.cluster.wait_complete(&name(image)).unwrap());
     world.cluster.wait_copies_made().unwrap();
-    world.cluster.fill_disk(0, VOLUME_BYTES / 25).unwrap();
+    world.cluster.fill_disk(node, VOLUME_BYTES / 25).unwrap();
     std::thread::sleep(ASKED_TWICE_AFTER);
     assert_eq!(
-        world.cluster.node_status(0).unwrap().disk.free_bytes,
+        world.cluster.node_status(node).unwrap().disk.free_bytes,
         0,
         "the disk is not full"
     );
@@ -205,14 +206,14 @@ fn n_images_beside_a_foreign_file(n_nodes: u8) -> Option<usize> {
 
 #[test]
 fn foreign_file_on_one_of_three_disks_removes_no_image() {
-    if let Some(n_images) = n_images_beside_a_foreign_file(3) {
+    if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().small_disk(2, VOLUME_BYTES)) {
         assert_eq!(n_images, 8);
     }
 }
 
 #[test]
 fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
-    if let Some(n_images) = n_images_beside_a_foreign_file(1) {
+    if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES)) {
         assert_eq!(n_images, 6);
     }
 }
