@@ -67,10 +67,15 @@ async fn change(images: Images, change: ImageChange) -> Result<String, Failure> 
 fn report(change: ImageChange, images: &[ImageReference], unchanged: &UnchangedImages) -> String {
     let line = |image: &ImageReference| {
         let name = image.canonical();
+        let (is_kept, is_unknown) = (unchanged.kept.contains(&name), unchanged.unknown.contains(&name));
         let result = match change {
-            _ if unchanged.kept.contains(&name) => "stays, since it is pinned or used by the cluster",
-            _ if unchanged.unknown.contains(&name) => "is not cached",
-            ImageChange::Pin => "is pinned; it is fetched if it is not cached yet",
+            _ if is_kept && image.digest.is_some() => {
+                "stays, since a tag has it or it is pinned: remove the tag, or unpin it"
+            }
+            _ if is_kept => "stays, since it is pinned or used by the cluster; kuik unpin ends a pin",
+            ImageChange::Unpin if is_unknown => "was not pinned; kuik images shows pinned tags as desired",
+            _ if is_unknown => "is not cached",
+            ImageChange::Pin => "is pinned, and fetched in the background if it exists; kuik warm waits for that",
             ImageChange::Unpin => "is not pinned any more",
             ImageChange::Remove => "is removed soon, unless it is pulled before; kuik gc removes it now",
         };

@@ -224,13 +224,17 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 }
 
 fn duration(text: &str) -> Result<Duration, &'static str> {
-    proto::units::parse_duration(text).ok_or("not a duration with a unit, such as 90s, 10m or 1h30m")
+    proto::units::parse_duration(text).ok_or("write whole numbers with units, such as 90s, 10m or 1h30m")
 }
 
 /// Parses the name of an image, as [`image`] does.
 fn image_name(text: &str) -> Result<ImageReference, String> {
-    let parsed = ImageReference::bare(text).parse::<ImageReference>();
-    parsed.map_err(|error| daemon::runtime::one_line(&error))
+    match image(text)? {
+        Argument::Image(image) => Ok(image),
+        Argument::Digest(_) | Argument::ShortDigest(_) => {
+            Err("a digest alone is not enough: write NAME:TAG or NAME@DIGEST".to_owned())
+        }
+    }
 }
 
 /// Parses an image. Clap prints an error without its causes, so this adds them to the message.

@@ -4,7 +4,6 @@
 //! Kubernetes, the controllers decide from CachedImages which images stay, so the commands change those.
 
 use std::process::Stdio;
-use std::time::Duration;
 
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
@@ -16,9 +15,6 @@ use crate::ask::{self, RunningCluster};
 use crate::cached_images::{CachedImage, CachedImages};
 use crate::kubectl::KubectlError;
 use crate::{console, node_program, proxy_name};
-
-/// Time for the controllers to tell the cache nodes of CachedImages that were just deleted. They need a fraction of it.
-const CONTROLLER_DELAY: Duration = Duration::from_secs(3);
 
 /// A change of how long images stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +39,6 @@ pub(crate) async fn change(change: Change, arguments: ImagesArguments) -> Result
 
 /// Gives back the space of removed images.
 pub(crate) async fn collect(cluster: ClusterArguments) -> Result<Ended, Failure> {
-    if cluster.is_on_kubernetes() {
-        tokio::time::sleep(CONTROLLER_DELAY).await;
-    }
     run(&cluster, "gc", Vec::new()).await
 }
 

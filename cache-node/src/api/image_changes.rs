@@ -32,12 +32,17 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
     let (pin, unpin) = (parse_references(&request.pin)?, parse_references(&request.unpin)?);
     let mut remove = parse_references(&request.remove)?;
     let mut reply = ChangeImagesReply::default();
-    for image in unpin.iter().chain(&remove) {
+    for image in &remove {
         if view::usage(&metadata.local(), image).map_err(unreadable)?.is_none() {
             reply.unknown.push(image.to_string());
         }
     }
     let is_desired = |image: &ImageReference| view::desired(&metadata.local(), image).map_err(unreadable);
+    for image in &unpin {
+        if is_desired(image)?.is_none() {
+            reply.unknown.push(image.to_string());
+        }
+    }
     for image in &remove {
         if is_desired(image)?.is_some() {
             reply.kept.push(image.to_string());
@@ -63,6 +68,13 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
             released: removed.to_vec(),
         };
         write(metadata, Command::NoteUsage(usage)).await?;
+    }
+    // A digest stays as long as a tag or an index has it.
+    for image in remove.iter().filter(|image| image.digest.is_some()) {
+        let usage = view::usage(&metadata.local(), image).map_err(unreadable)?;
+        if usage.is_some_and(|usage| usage.released_at_s.is_none()) {
+            reply.kept.push(image.to_string());
+        }
     }
     if request.collect {
         parts.collections.remove_now();

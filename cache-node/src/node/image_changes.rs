@@ -1,10 +1,16 @@
 //! The commands `pin`, `unpin`, `remove` and `gc`: change which images stay in the cache.
 
+use std::time::Duration;
+
 use oci::ImageReference;
 use proto::v1::ChangeImagesRequest;
 
 use super::leader_request::{LeaderRequestError, ask_leader};
 use crate::config::Config;
+
+/// Pause before a requested collection. By then the controllers have reported CachedImages that were just deleted, and the
+/// nodes have looked at their last pulls, for which they would otherwise store a removed image again.
+const COLLECT_AFTER: Duration = Duration::from_secs(3);
 
 /// A change of how long images stay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,9 +26,9 @@ pub enum ImageChange {
 /// The images that were not changed, in their canonical form.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UnchangedImages {
-    /// Images to remove that stay, since they are pinned or desired.
+    /// Images to remove that stay, since they are pinned, desired, or part of another image.
     pub kept: Vec<String>,
-    /// Images that are not cached.
+    /// Images to remove that are not cached, and images to unpin that are not pinned.
     pub unknown: Vec<String>,
 }
 
@@ -62,6 +68,7 @@ pub async fn change_images(
 /// # Errors
 /// As [`change_images`].
 pub async fn collect_garbage(config: &Config) -> Result<(), LeaderRequestError> {
+    tokio::time::sleep(COLLECT_AFTER).await;
     let request = ChangeImagesRequest {
         collect: true,
         ..ChangeImagesRequest::default()

@@ -94,7 +94,13 @@ fn removed_image_gives_back_its_space_but_not_the_layers_of_others() {
     let before = world.stored_bytes();
     assert!(before >= 3 * LAYER_BYTES as u64, "{before}");
 
+    let by_digest = format!("{HOST}/team/app@{}", kept.root());
+    let output = String::from_utf8(world.cluster.kuik_text(&["remove", &by_digest]).unwrap()).unwrap();
+    assert!(output.contains("stays, since a tag has it"), "{output}");
+    assert!(world.change("unpin", &[&kept]).contains("was not pinned"));
     world.change("pin", &[&kept]);
+    // A pull just before the removal does not bring the image back.
+    world.pull(&removed);
     assert!(world.change("remove", &[&removed, &kept]).contains("pinned"));
     world.change("gc", &[]);
     wait::until(

@@ -175,11 +175,11 @@ fn news(state: &impl Read, pulled: HashMap<ImageReference, Pulled>, every_s: u64
             continue;
         }
         let is_news = match view::usage(state, &image)? {
-            // A pull before the removal does not bring the image back.
+            // A pull before the removal does not bring the image back. Both times are rounded to seconds.
             Some(Usage {
                 released_at_s: Some(released_at_s),
                 ..
-            }) => at.elapsed().as_secs() < uptime_s.saturating_sub(released_at_s),
+            }) => at.elapsed().as_secs() + 1 < uptime_s.saturating_sub(released_at_s),
             Some(usage) => uptime_s.saturating_sub(usage.used_at_s) >= every_s,
             // It is being stored.
             None => false,
