@@ -157,24 +157,22 @@ async fn lost_content_is_reported_and_fetched_again() {
     desire(&mut control, &[reference(&image)], &["linux/amd64"]).await;
     let mut watch = ImageWatch::start(&mut control, b"").await;
     watch.until_ready(&reference(&image)).await;
-    watch.phases.clear();
-    remove_blobs(&node.data.path().join("node/store"));
-    let started = tokio::time::Instant::now();
-    // A client that wants one blob finds it missing. The node then checks its other copies.
     let (layer, bytes) = image.largest_blob();
+    // Otherwise the node would have the other blobs again before it records their loss.
+    let others = image.blobs().keys().filter(|digest| *digest != layer);
+    let withheld: Vec<_> = others
+        .map(|digest| source.fault(On::blob(digest), Fault::Status(404)))
+        .collect();
+    remove_blobs(&node.data.path().join("node/store"));
+    // A client that wants one blob finds it missing. The node then checks its other copies.
     let (_, body) = node
         .get_with(&format!("/v2/source.example/team/hello/blobs/{layer}"), &[])
         .await;
     assert!(body == *bytes);
-    let not_ready = |state: &pb::ImageState| state.phase() != ImagePhase::Ready;
-    watch.until(&reference(&image), not_ready).await;
+    let is_lost = |state: &pb::ImageState| state.phase() == ImagePhase::Lost;
+    watch.until(&reference(&image), is_lost).await;
+    withheld.iter().for_each(|fault| fault.lift());
     watch.until_ready(&reference(&image)).await;
-    assert!(
-        watch.phases.contains(&ImagePhase::Lost),
-        "{:?} in {:?}",
-        watch.phases,
-        started.elapsed()
-    );
 }
 
 fn remove_blobs(dir: &Path) {
