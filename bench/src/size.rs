@@ -73,7 +73,7 @@ async fn measure(plan: Plan) -> Result<Figures> {
         None,
     );
     figures.add(
-        "CPU time of that walk, s",
+        "CPU time until the longer walk ends, s",
         in_turn(caches, 1, Cache::cpu_seconds).await?,
         None,
     );
@@ -150,7 +150,7 @@ impl Cache {
         Ok(self.node.start_again().await?.as_secs_f64())
     }
 
-    /// Restarts the node, and waits until it has compared all blobs with its disk. It has read all tags before that.
+    /// Restarts the node, and waits until it has compared all blobs with its disk. Its walk over all tags takes about as long.
     async fn walk(&mut self) -> Result<f64> {
         self.restart().await?;
         let n_blobs = u64::from(self.n_tags) * u64::from(records::BLOBS_PER_IMAGE);
