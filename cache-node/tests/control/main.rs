@@ -115,7 +115,6 @@ struct ImageWatch {
     stream: tonic::Streaming<pb::ImageChanges>,
     states: BTreeMap<String, pb::ImageState>,
     resume: Vec<u8>,
-    phases: Vec<ImagePhase>,
 }
 
 impl ImageWatch {
@@ -127,7 +126,6 @@ impl ImageWatch {
             stream: control.watch_images(request).await.unwrap().into_inner(),
             states: BTreeMap::new(),
             resume: Vec::new(),
-            phases: Vec::new(),
         }
     }
 
@@ -136,7 +134,6 @@ impl ImageWatch {
         let changes = message.expect("a message in time").unwrap().expect("an open stream");
         self.resume = changes.resume.to_vec();
         for state in &changes.changed {
-            self.phases.push(state.phase());
             self.states.insert(state.reference.clone(), state.clone());
         }
         for removed in &changes.removed {
