@@ -1,7 +1,6 @@
 //! Sends openraft's requests to the other members, over gRPC.
 
 pub(crate) mod connect;
-mod piggyback;
 pub(crate) mod receive_snapshot;
 mod send_snapshot;
 mod wire;
@@ -10,14 +9,11 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use proto::v1 as pb;
 use proto::v1::raft_client::RaftClient;
@@ -29,9 +25,8 @@ use crate::disk::identity::Member;
 use crate::environment::runtime::Runtime;
 use crate::snapshot::Snapshot;
 use crate::state::machine::RaftSnapshot;
-use crate::types::{Entry, NodeInfo, Payload, TypeConfig, Vote};
+use crate::types::{NodeInfo, TypeConfig, Vote};
 use connect::{Lane, Peers};
-use piggyback::{Content, piggyback};
 pub(crate) use wire::{
     append_from_wire, append_response_to_wire, transfer_from_wire, transfer_response_to_wire, vote_request_from_wire,
     vote_response_to_wire,
@@ -117,15 +112,6 @@ async fn call<RT: Runtime, T>(
     }
 }
 
-fn content<RT: Runtime>(request: &AppendEntriesRequest<TypeConfig<RT>>) -> Content {
-    let is_write = |entry: &Entry| matches!(entry.payload, Payload::Normal(_));
-    match request.entries.as_slice() {
-        [] => Content::Empty,
-        entries if entries.iter().all(is_write) => Content::Writes,
-        _ => Content::Protocol,
-    }
-}
-
 impl<RT: Runtime> RaftNetworkV2<TypeConfig<RT>> for PeerClient {
     type SnapshotData = Snapshot;
 
@@ -138,17 +124,6 @@ impl<RT: Runtime> RaftNetworkV2<TypeConfig<RT>> for PeerClient {
         let request = wire::append_to_wire(self.route(), &rpc);
         let response = call(option.hard_ttl(), client.append(request)).await?;
         wire::append_response_from_wire(response).map_err(malformed)
-    }
-
-    fn stream_append<'s, S>(
-        &'s mut self,
-        input: S,
-        option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig<RT>>, RpcError<RT>>>, RpcError<RT>>>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig<RT>>> + Send + Unpin + 'static,
-    {
-        stream_append_sequential(self, piggyback(input, content).boxed(), option)
     }
 
     async fn vote(
