@@ -1,6 +1,8 @@
 //! Sends openraft's requests to the other members, over gRPC.
 
+mod appender;
 pub(crate) mod connect;
+mod piggyback;
 pub(crate) mod receive_snapshot;
 mod send_snapshot;
 mod wire;
@@ -9,11 +11,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt, TryFutureExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use proto::v1 as pb;
 use proto::v1::raft_client::RaftClient;
@@ -25,12 +30,19 @@ use crate::disk::identity::Member;
 use crate::environment::runtime::Runtime;
 use crate::snapshot::Snapshot;
 use crate::state::machine::RaftSnapshot;
-use crate::types::{NodeInfo, TypeConfig, Vote};
+use crate::types::{Entry, NodeInfo, Payload, TypeConfig, Vote};
+use appender::Appender;
+pub(crate) use appender::STREAM_IDLE_MAX;
 use connect::{Lane, Peers};
+use piggyback::{Content, piggyback};
 pub(crate) use wire::{
     append_from_wire, append_response_to_wire, transfer_from_wire, transfer_response_to_wire, vote_request_from_wire,
     vote_response_to_wire,
 };
+
+/// Timeout of an append. openraft proposes the interval of heartbeats, which a slow disk or link exceeds. Each retry would
+/// bring newer entries and time out again, so nothing would be committed. Heartbeats do not wait behind an append.
+const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Creates clients for the other members.
 pub(crate) struct Network {
@@ -44,6 +56,7 @@ pub(crate) struct PeerClient {
     address: String,
     lane: Lane,
     route: pb::Route,
+    appender: Appender,
 }
 
 impl Network {
@@ -58,6 +71,7 @@ impl Network {
             address: node.address.clone(),
             lane,
             route,
+            appender: Appender::default(),
         }
     }
 }
@@ -112,6 +126,15 @@ async fn call<RT: Runtime, T>(
     }
 }
 
+fn content<RT: Runtime>(request: &AppendEntriesRequest<TypeConfig<RT>>) -> Content {
+    let is_write = |entry: &Entry| matches!(entry.payload, Payload::Normal(_));
+    match request.entries.as_slice() {
+        [] => Content::Empty,
+        entries if entries.iter().all(is_write) => Content::Writes,
+        _ => Content::Protocol,
+    }
+}
+
 impl<RT: Runtime> RaftNetworkV2<TypeConfig<RT>> for PeerClient {
     type SnapshotData = Snapshot;
 
@@ -120,10 +143,21 @@ impl<RT: Runtime> RaftNetworkV2<TypeConfig<RT>> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig<RT>>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig<RT>>, RpcError<RT>> {
-        let mut client = self.client()?;
-        let request = wire::append_to_wire(self.route(), &rpc);
-        let response = call(option.hard_ttl(), client.append(request)).await?;
+        let (client, request) = (self.client()?, wire::append_to_wire(self.route(), &rpc));
+        let append = self.appender.append(client, request).map_ok(Response::new);
+        let response = call(option.hard_ttl().max(APPEND_DEADLINE), append).await?;
         wire::append_response_from_wire(response).map_err(malformed)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig<RT>>, RpcError<RT>>>, RpcError<RT>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig<RT>>> + Send + Unpin + 'static,
+    {
+        stream_append_sequential(self, piggyback(input, content).boxed(), option)
     }
 
     async fn vote(

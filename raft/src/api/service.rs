@@ -3,16 +3,19 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use daemon::kill_point;
+use futures::stream::{self, BoxStream};
 use meta::{Addresses, Command, FeatureLevel, Outcome, RegisterNode, RequestId};
 use proto::status::Failure;
 use proto::v1 as pb;
 use proto::v1::raft_server::{Raft, RaftServer};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::handle::MetaHandle;
 use crate::disk::identity::Member;
 use crate::error::WriteError;
+use crate::network::STREAM_IDLE_MAX;
 use crate::network::connect::MESSAGE_BYTES_MAX;
 use crate::node::{Replica, ReplicaError};
 use crate::types::NodeInfo;
@@ -192,6 +195,23 @@ impl Raft for RaftService {
             .append(request)
             .await
             .map(Response::new)
+    }
+
+    type AppendStreamStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
+
+    async fn append_stream(
+        &self,
+        request: Request<Streaming<pb::AppendRequest>>,
+    ) -> Result<Response<Self::AppendStreamStream>, Status> {
+        let state = (self.clone(), request.into_inner());
+        let responses = stream::try_unfold(state, |(service, mut requests)| async move {
+            let Some(request) = timeout(STREAM_IDLE_MAX, requests.message()).await.unwrap_or(Ok(None))? else {
+                return Ok(None);
+            };
+            let response = service.replica(request.route.as_ref())?.append(request).await?;
+            Ok(Some((response, (service, requests))))
+        });
+        Ok(Response::new(Box::pin(responses)))
     }
 
     async fn transfer_leader(

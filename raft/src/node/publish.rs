@@ -19,6 +19,8 @@ use crate::types::{StoredMembership, TypeConfig};
 
 /// How often the status is checked without news from openraft: time alone can make the last contact too old.
 const REFRESH: Duration = Duration::from_millis(200);
+/// Shortest time between two statuses. Each write brings several pieces of news.
+const PAUSE: Duration = Duration::from_millis(4);
 
 impl<RT: Runtime, S: StateStore> Node<RT, S> {
     /// Publishes the status until the node stops.
@@ -39,7 +41,10 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
                 self.on_fatal.fatal(&format!("consensus has failed: {error}"));
                 return;
             }
-            let refresh = tokio::time::timeout(REFRESH, changes.changed());
+            let refresh = tokio::time::timeout(REFRESH, async {
+                tokio::time::sleep(PAUSE).await;
+                changes.changed().await
+            });
             let refreshed = tokio::select! {
                 biased;
                 () = self.stop.cancelled() => break,
