@@ -6,11 +6,11 @@ use std::time::Duration;
 use meta::{Addresses, FeatureLevel};
 use openraft::SnapshotPolicy;
 
-/// Interval between the heartbeats of a leader. Also the timeout of a replication call, so it must be longer than a
-/// slow disk sync: stalls of 40 ms are common on busy or cloud disks.
+/// Interval between the heartbeats of a leader. Also their timeout, so it must be longer than a slow disk sync:
+/// stalls of 40 ms are common on busy or cloud disks.
 const HEARTBEAT: Duration = Duration::from_millis(200);
-/// Shortest election timeout. A follower waits for [`ELECTION_MAX`] and then for this. Also the timeout of a vote: if a
-/// busy node needs longer to respond, there is no leader.
+/// Shortest election timeout. A follower waits for [`ELECTION_MAX`] and then for this, unless the leader has
+/// crashed. Also the timeout of a vote: if a busy node needs longer to respond, there is no leader.
 const ELECTION_MIN: Duration = Duration::from_millis(400);
 /// Longest election timeout, and how long a follower trusts a leader after its last message.
 const ELECTION_MAX: Duration = Duration::from_millis(700);
@@ -55,7 +55,7 @@ pub struct Peer {
 /// Heartbeat and election timing of Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval between the heartbeats of a leader; also the timeout of one replication call.
+    /// Interval between the heartbeats of a leader; also their timeout.
     pub heartbeat: Duration,
     /// Shortest election timeout.
     pub election_min: Duration,

@@ -1,6 +1,7 @@
 //! One running member: openraft with our stores, behind an interface that names neither.
 
 mod comparison;
+mod early_election;
 mod guard;
 pub(crate) mod membership;
 mod protocol;
@@ -125,11 +126,14 @@ impl LeaderContact {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
+    /// Returns the time since that message; `None` if there was none.
+    fn silence(&self) -> Option<Duration> {
+        let at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        at.map(|at| at.elapsed())
+    }
+
     fn is_within(&self, limit: Duration) -> bool {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|at| at.elapsed() <= limit)
+        self.silence().is_some_and(|silence| silence <= limit)
     }
 }
 

@@ -111,6 +111,8 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
         let tasks = self.dependencies.tasks.clone();
         spawn_critical(&tasks, "raft-membership", membership::run(Arc::clone(&node), requests));
         spawn_critical(&tasks, "raft-guard", Arc::clone(&node).guard());
+        let lease = self.config.timing.election_max;
+        spawn_critical(&tasks, "raft-election", Arc::clone(&node).elect_early(lease));
         spawn_critical(&tasks, "raft-comparison", Arc::clone(&node).compare_states());
         spawn_critical(&tasks, "raft-status", node.publish(status_tx));
         self.service.set_handle(Some(handle.clone()));

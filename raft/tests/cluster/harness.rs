@@ -77,6 +77,8 @@ pub(crate) struct TestNode {
     pub(crate) health: LogDisk,
     /// How many nodes there should be, as a controller says.
     pub(crate) n_nodes: Option<u32>,
+    /// How long a disk in memory takes to sync the log.
+    pub(crate) sync_time: Option<Duration>,
     pub(crate) running: Option<Running>,
 }
 
@@ -115,6 +117,7 @@ pub(crate) fn nodes(n: u32, disk: impl Fn() -> Disk) -> Vec<TestNode> {
             fatal: Observed::default(),
             health: LogDisk::default(),
             n_nodes: None,
+            sync_time: None,
             running: None,
         }
     };
@@ -140,7 +143,9 @@ impl TestNode {
                 let storage = Storage {
                     identity: Arc::new(identity.clone()),
                     log: log.clone(),
-                    driver: Driver::Thread,
+                    driver: self
+                        .sync_time
+                        .map_or(Driver::Thread, |time| Driver::Task(Box::new(move || time))),
                     state: state.clone(),
                 };
                 raft::open::<raft::runtime::Tokio, _, _>(self.config.clone(), dependencies, storage).unwrap()

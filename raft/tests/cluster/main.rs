@@ -17,6 +17,7 @@ mod lost_quorum;
 mod network;
 mod partition;
 mod replaced_disk;
+mod timing;
 
 use harness::{Disk, assert_same_state, layout_version, leader, nodes, short_log, start_all, write_layout};
 use proto::v1 as pb;
