@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -127,7 +127,7 @@ impl SnapshotRoot {
 
     /// Hashes and syncs the files of an unfinished snapshot, and turns it into a finished one.
     pub(crate) fn finish(&self, unfinished: &Path, mut manifest: Manifest) -> io::Result<Snapshot> {
-        manifest.0.files = hash_files(unfinished)?;
+        manifest.0.files = hash_files(unfinished, self.current().as_ref())?;
         write_manifest(unfinished, &manifest)?;
         self.publish(unfinished, unfinished.with_extension(""), manifest)
     }
@@ -221,7 +221,18 @@ fn write_manifest(directory: &Path, manifest: &Manifest) -> io::Result<()> {
     sync_dir(directory)
 }
 
-fn hash_files(directory: &Path) -> io::Result<Vec<pb::SnapshotFile>> {
+/// Returns the entry of a file that is also part of `snapshot`, as a hard link. Such files never change.
+fn shared_entry(snapshot: &Snapshot, name: &str, file: &fs::Metadata) -> Option<pb::SnapshotFile> {
+    let Files::Directory(directory) = &snapshot.files else {
+        return None;
+    };
+    let other = fs::metadata(directory.path.join(name)).ok()?;
+    let entry = snapshot.manifest.0.files.iter().find(|entry| entry.name == name)?;
+    (other.ino() == file.ino() && entry.size_bytes == file.len()).then(|| entry.clone())
+}
+
+/// Reads only the files that are new since the `last` snapshot: the others may be gigabytes.
+fn hash_files(directory: &Path, last: Option<&Snapshot>) -> io::Result<Vec<pb::SnapshotFile>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -230,6 +241,11 @@ fn hash_files(directory: &Path) -> io::Result<Vec<pb::SnapshotFile>> {
             .into_string()
             .map_err(|_| io::ErrorKind::InvalidData)?;
         let file = File::open(entry.path())?;
+        let metadata = file.metadata()?;
+        if let Some(known) = last.and_then(|last| shared_entry(last, &name, &metadata)) {
+            files.push(known);
+            continue;
+        }
         let (size_bytes, sha256) = hash(&file)?;
         file.sync_all()?;
         files.push(pb::SnapshotFile {
@@ -240,4 +256,30 @@ fn hash_files(directory: &Path) -> io::Result<Vec<pb::SnapshotFile>> {
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_hard_links_keep_their_hash_from_the_last_snapshot() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = SnapshotRoot::open(temp.path().join("snap")).unwrap();
+        let table = temp.path().join("table");
+        let take = |content: &str| {
+            let path = root.unfinished_path(1).unwrap();
+            fs::create_dir(&path).unwrap();
+            // A real table never changes. Here, the change shows whether it is read again.
+            fs::write(&table, content).unwrap();
+            fs::hard_link(&table, path.join("linked")).unwrap();
+            fs::copy(&table, path.join("copied")).unwrap();
+            let snapshot = root.finish(&path, Manifest::of(pb::AppliedState::default())).unwrap();
+            root.set_current(&snapshot);
+            snapshot.manifest.0.files.clone()
+        };
+        let (first, second) = (take("one"), take("two"));
+        assert_ne!(first[0], second[0]);
+        assert_eq!(first[1], second[1]);
+    }
 }
