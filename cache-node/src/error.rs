@@ -1,7 +1,9 @@
 //! The errors of a pull, and how the registry API reports them.
 
+use std::error::Error;
 use std::time::Duration;
 
+use daemon::runtime::one_line;
 use distribution::RegistryError;
 use oci::{NameError, SourceHost};
 use proto::node_http::NodeFailure;
@@ -66,6 +68,11 @@ impl PullError {
             why: why.into(),
             after: None,
         }
+    }
+
+    /// Returns the error for a replicated state that cannot be read.
+    pub(crate) fn unreadable_state(error: &(dyn Error + 'static)) -> Self {
+        Self::Internal(one_line(error))
     }
 
     /// Refuses a background request, because waiting clients need the rest of the rate limit of `host`.

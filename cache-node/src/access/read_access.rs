@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::runtime::one_line;
 use distribution::{Client, PeerCertificate, RequestContext};
 use meta::{ReadError, Visibility, view};
 use oci::Repository;
@@ -177,7 +176,7 @@ fn refusal(repository: &Repository, reason: &str) -> String {
 }
 
 fn unreadable(error: ReadError) -> PullError {
-    PullError::Internal(one_line(&error))
+    PullError::unreadable_state(&error)
 }
 
 #[cfg(test)]

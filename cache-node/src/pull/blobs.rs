@@ -16,7 +16,6 @@ mod stored;
 
 use std::sync::{Arc, Mutex};
 
-use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
 use meta::view;
@@ -280,7 +279,7 @@ impl Blobs {
     /// Returns the length in bytes of a blob that any cache node has, according to the replicated state.
     fn cached_size(&self, digest: &Digest) -> Result<Option<u64>, PullError> {
         let blob =
-            view::blob(&self.parts.metadata.local(), digest).map_err(|error| PullError::Internal(one_line(&error)))?;
+            view::blob(&self.parts.metadata.local(), digest).map_err(|error| PullError::unreadable_state(&error))?;
         Ok(blob.filter(|blob| blob.present().is_some()).map(|blob| blob.size))
     }
 }

@@ -81,7 +81,7 @@ impl Listings {
             Some(id) => view::list_tags(&state, id, last, limit),
             None => Ok(Vec::new()),
         };
-        let tags = read().map_err(|error: meta::ReadError| PullError::Internal(one_line(&error)))?;
+        let tags = read().map_err(|error: meta::ReadError| PullError::unreadable_state(&error))?;
         Ok(tags.into_iter().map(|(tag, _)| tag).collect())
     }
 

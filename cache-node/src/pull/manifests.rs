@@ -1,21 +1,23 @@
 //! Finds manifests by digest: in memory, in the replicated state or on disk, at the cache node that owns the digest, or
 //! at the source registry. Records new ones in the state.
 
+mod entry;
 mod storage;
 
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use daemon::runtime::one_line;
 use distribution::Source;
 use lru::LruCache;
 use meta::{Candidate, Command, FeatureLevel, ManifestContent, PutManifest, view};
-use oci::{Digest, Manifest, ManifestReference, MediaType, RawManifest, Repository};
+use oci::{Digest, Manifest, ManifestReference, RawManifest, Repository};
 use raft::MetaHandle;
 use tokio::time::Instant;
 
+use self::entry::EntryContent;
+pub(crate) use self::entry::ManifestEntry;
 use self::storage::StoredParts;
 use crate::error::PullError;
 use crate::peers::{Ordinal, Owner, Peers};
@@ -55,19 +57,6 @@ impl MemoryManifest {
         }
         is_due
     }
-}
-
-/// A manifest in the replicated state.
-struct ManifestEntry {
-    media_type: MediaType,
-    content: EntryContent,
-}
-
-enum EntryContent {
-    /// The state itself has the bytes.
-    Inline(Bytes),
-    /// A blob of this digest has them.
-    Blob(Digest),
 }
 
 /// Finds manifests by digest.
@@ -172,11 +161,11 @@ impl Manifests {
             .map(|cached| (cached.raw.clone(), cached.take_due_check(Instant::now())));
         if let Some((raw, is_check_due)) = cached {
             if is_check_due {
-                self.ensure_recorded(repository, &raw)?;
+                self.ensure_recorded(repository, &raw).await?;
             }
             return Ok(Some(raw));
         }
-        let Some(ManifestEntry { media_type, content }) = self.read_entry(repository, digest)? else {
+        let Some(ManifestEntry { media_type, content }) = self.read_entry(repository, digest).await? else {
             return Ok(None);
         };
         let bytes = match content {
@@ -199,38 +188,25 @@ impl Manifests {
 
     /// Proposes a manifest in memory again if the replicated state does not have it: there was no quorum when it was
     /// fetched, the proposal was lost, or it was removed as unused.
-    fn ensure_recorded(&self, repository: &Repository, raw: &RawManifest) -> Result<(), PullError> {
-        if self.read_entry(repository, raw.digest())?.is_none() {
+    async fn ensure_recorded(&self, repository: &Repository, raw: &RawManifest) -> Result<(), PullError> {
+        if self.read_entry(repository, raw.digest()).await?.is_none() {
             self.store(repository, raw, None);
         }
         Ok(())
     }
 
     /// Returns the entry of a manifest that `repository` has.
-    fn read_entry(&self, repository: &Repository, digest: &Digest) -> Result<Option<ManifestEntry>, PullError> {
+    async fn read_entry(&self, repository: &Repository, digest: &Digest) -> Result<Option<ManifestEntry>, PullError> {
         let state = self.metadata.local();
-        let read = || {
-            let Some(id) = view::repository_id(&state, repository)? else {
-                return Ok(None);
-            };
-            if !view::is_linked(&state, id, digest)? {
-                return Ok(None);
+        let entry = match state.read_from_memory(|state| ManifestEntry::read(&state, repository, digest)) {
+            Some(entry) => entry,
+            None => {
+                let (repository, digest) = (repository.clone(), digest.clone());
+                let read = state.read_from_disk(move |state| ManifestEntry::read(&state, &repository, &digest));
+                read.await.map_err(|error| PullError::unreadable_state(&error))?
             }
-            let Some(record) = view::manifest(&state, digest)? else {
-                return Ok(None);
-            };
-            let inline = match record.inline {
-                true => view::manifest_bytes(&state, digest)?,
-                false => None,
-            };
-            let content = match inline {
-                Some(bytes) => EntryContent::Inline(bytes.into()),
-                None => EntryContent::Blob(storage::content_blob(digest, &record)),
-            };
-            let media_type = record.media_type;
-            Ok(Some(ManifestEntry { media_type, content }))
         };
-        read().map_err(|error: meta::ReadError| PullError::Internal(one_line(&error)))
+        entry.map_err(|error| PullError::unreadable_state(&error))
     }
 
     /// Returns `None` if the owner could not answer.

@@ -122,7 +122,7 @@ impl Tags {
     /// # Errors
     /// [`PullError`] if the source has no answer; a cached tag is then recorded as stale.
     pub(crate) async fn refresh(&self, repository: &Repository, tag: &Tag) -> Result<(), PullError> {
-        let cached = self.cached(repository, tag)?;
+        let cached = self.cached(repository, tag).await?;
         let deadline = Instant::now() + self.parts.sources.response_timeout();
         let tag_request = TagRequest {
             repository,

@@ -11,7 +11,7 @@ use proto::v1 as pb;
 use sha2::{Digest, Sha256};
 
 use crate::snapshot::{Files, Manifest, Snapshot, SnapshotWriter};
-use crate::state::store::{LocalView, StateStore};
+use crate::state::store::{LocalView, StateStore, View};
 
 /// The only file of a snapshot, in the format of `meta::snapshot`.
 const RECORDS: &str = "records";
@@ -30,6 +30,8 @@ struct Disk {
 /// The state at one moment.
 #[derive(Debug, Clone)]
 pub struct MemoryReader(Arc<MemoryState>);
+
+impl View for MemoryReader {}
 
 impl Read for MemoryReader {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {

@@ -5,7 +5,9 @@ use std::fmt;
 use std::io;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use meta::{Family, Mutation, Read, ReadError};
+use tokio::sync::oneshot;
 
 use crate::snapshot::{Manifest, Snapshot, SnapshotWriter};
 
@@ -59,11 +61,53 @@ pub trait StateStore: Send + Sync + 'static {
 }
 
 /// The state of this node as it was at one moment.
-pub struct LocalView(Box<dyn Read + Send + Sync>);
+///
+/// Each read of a record that is not in memory changes threads. Callers that need several records fast try
+/// [`read_from_memory`](Self::read_from_memory), and then [`read_from_disk`](Self::read_from_disk), which does so once.
+pub struct LocalView(Box<dyn View>);
+
+/// Several reads, which may wait for the disk.
+pub(crate) type Reads = Box<dyn FnOnce(&dyn Read) + Send>;
+
+/// The state of a store at one moment. The provided methods are those of a store in memory.
+pub(crate) trait View: Read + Send + Sync {
+    /// Runs `reads` without the disk. Returns `false` if one of them failed for that reason.
+    fn read_from_memory(&self, reads: &mut dyn FnMut(&dyn Read)) -> bool {
+        reads(&self);
+        true
+    }
+
+    /// Runs `reads` where they may wait for the disk.
+    fn read_from_disk(&self, reads: Reads) -> BoxFuture<'_, io::Result<()>> {
+        reads(&self);
+        Box::pin(async { Ok(()) })
+    }
+}
 
 impl LocalView {
-    pub(crate) fn new(read: impl Read + Send + Sync + 'static) -> Self {
-        LocalView(Box::new(read))
+    pub(crate) fn new(view: impl View + 'static) -> Self {
+        LocalView(Box::new(view))
+    }
+
+    /// Returns the result of `read`; `None` if it needs a record that is not in memory.
+    pub fn read_from_memory<T>(&self, read: impl Fn(&dyn Read) -> T) -> Option<T> {
+        let mut result = None;
+        let is_complete = self.0.read_from_memory(&mut |state| result = Some(read(state)));
+        result.filter(|_| is_complete)
+    }
+
+    /// Returns the result of `read`, which runs on a thread that may wait for the disk. Its records are in memory afterwards.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::TimedOut`] if the disk hangs.
+    pub async fn read_from_disk<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&dyn Read) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (done, result) = oneshot::channel();
+        let reads = move |state: &dyn Read| drop(done.send(read(state)));
+        self.0.read_from_disk(Box::new(reads)).await?;
+        result.await.map_err(io::Error::other)
     }
 }
 

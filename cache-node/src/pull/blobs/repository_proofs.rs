@@ -7,7 +7,6 @@
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use daemon::runtime::one_line;
 use lru::LruCache;
 use meta::{Command, Link, view};
 use oci::{Digest, RawManifest, Repository};
@@ -88,6 +87,6 @@ impl Blobs {
             Some(id) => view::is_linked(&state, id, digest),
             None => Ok(false),
         };
-        read().map_err(|error: meta::ReadError| PullError::Internal(one_line(&error)))
+        read().map_err(|error: meta::ReadError| PullError::unreadable_state(&error))
     }
 }

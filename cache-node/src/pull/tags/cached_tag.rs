@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use daemon::runtime::one_line;
 use distribution::CacheIndex;
 use meta::view::completeness;
-use meta::{ReadError, TagRecord, view};
+use meta::{Read, ReadError, TagRecord, view};
 use oci::{Digest, Repository, Tag};
 use tokio::time::{Instant, timeout_at};
 
 use super::{TagAnswer, Tags};
 use crate::clock::now_ms;
 use crate::error::PullError;
+use crate::pull::manifests::ManifestEntry;
 use crate::request::RequestScope;
 
 /// How long a node waits to catch up with a cache index that the client has received from another one.
@@ -78,7 +78,7 @@ impl Tags {
         let mut applied = self.parts.metadata.applied();
         loop {
             applied.borrow_and_update();
-            let (cache_index, cached) = self.read_state(repository, tag)?;
+            let (cache_index, cached) = self.read_state(repository, tag).await?;
             if seen.is_none_or(|seen| seen <= cache_index) {
                 return Ok(cached);
             }
@@ -91,31 +91,51 @@ impl Tags {
     }
 
     /// Returns the cached tag as this node has it now.
-    pub(super) fn cached(&self, repository: &Repository, tag: &Tag) -> Result<Option<CachedTag>, PullError> {
-        self.read_state(repository, tag).map(|(_, cached)| cached)
+    pub(super) async fn cached(&self, repository: &Repository, tag: &Tag) -> Result<Option<CachedTag>, PullError> {
+        self.read_state(repository, tag).await.map(|(_, cached)| cached)
     }
 
-    /// Returns how much of the tag's history this node has, and the image that it can serve.
-    fn read_state(&self, repository: &Repository, tag: &Tag) -> Result<(CacheIndex, Option<CachedTag>), PullError> {
+    async fn read_state(&self, repository: &Repository, tag: &Tag) -> Result<TagState, PullError> {
         let state = self.parts.metadata.local();
-        let read = || {
-            let epoch = view::cluster(&state)?.map_or(0, |cluster| cluster.epoch);
-            let record = match view::repository_id(&state, repository)? {
-                Some(id) => view::tag(&state, id, tag)?,
-                None => None,
-            };
-            let index = record.as_ref().map_or(0, |record| record.serving_index);
-            let cache_index = CacheIndex { epoch, index };
-            let Some(record) = record else {
-                return Ok((cache_index, None));
-            };
-            let cached = completeness::image_to_serve(&state, &record)?.map(|image| CachedTag {
-                record,
-                image,
-                cache_index,
-            });
-            Ok((cache_index, cached))
+        let found = match state.read_from_memory(|state| read_tag(&state, repository, tag)) {
+            Some(found) => found,
+            None => {
+                let (repository, tag) = (repository.clone(), tag.clone());
+                let read = state.read_from_disk(move |state| read_tag_and_manifest(&state, &repository, &tag));
+                read.await.map_err(|error| PullError::unreadable_state(&error))?
+            }
         };
-        read().map_err(|error: ReadError| PullError::Internal(one_line(&error)))
+        found.map_err(|error| PullError::unreadable_state(&error))
     }
+}
+
+/// How much of a tag's history this node has, and the image that it can serve.
+type TagState = (CacheIndex, Option<CachedTag>);
+
+/// Also brings the tag's manifest into memory: it is needed next, and is as unlikely to be there.
+fn read_tag_and_manifest(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<TagState, ReadError> {
+    let (cache_index, cached) = read_tag(state, repository, tag)?;
+    if let Some(cached) = &cached {
+        ManifestEntry::read(state, repository, &cached.image)?;
+    }
+    Ok((cache_index, cached))
+}
+
+fn read_tag(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<TagState, ReadError> {
+    let epoch = view::cluster(state)?.map_or(0, |cluster| cluster.epoch);
+    let record = match view::repository_id(state, repository)? {
+        Some(id) => view::tag(state, id, tag)?,
+        None => None,
+    };
+    let index = record.as_ref().map_or(0, |record| record.serving_index);
+    let cache_index = CacheIndex { epoch, index };
+    let Some(record) = record else {
+        return Ok((cache_index, None));
+    };
+    let cached = completeness::image_to_serve(state, &record)?.map(|image| CachedTag {
+        record,
+        image,
+        cache_index,
+    });
+    Ok((cache_index, cached))
 }

@@ -4,15 +4,18 @@
 
 mod disk;
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use meta::{Family, Read, ReadError};
 use rocksdb::{Direction, IteratorMode, PrefixRange, ReadOptions, ReadTier};
 
 use super::database::{Database, Snapshot};
 use super::generation::Generation;
 use crate::disk::rocks::{NOT_IN_MEMORY, to_io};
+use crate::state::store::{Reads, View};
 
 pub(super) use disk::DiskReads;
 
@@ -32,13 +35,20 @@ struct Pinned {
     generation: Arc<Generation>,
 }
 
+/// Reads the state at one moment on the caller's thread, either from memory only or also from the disk.
+struct TierReader<'pinned> {
+    pinned: &'pinned Pinned,
+    tier: ReadTier,
+    needs_disk: Cell<bool>,
+}
+
 impl PinnedReader {
     pub(super) fn new(generation: Arc<Generation>, disk: Arc<DiskReads>) -> Self {
         let pinned = Arc::new(Pinned::new(generation));
         Self { pinned, disk }
     }
 
-    fn read_from_disk<T: Send + 'static>(
+    fn wait_for_disk<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Pinned) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
@@ -56,6 +66,14 @@ impl Pinned {
         // not leave this struct.
         let snapshot = unsafe { std::mem::transmute::<Snapshot<'_>, Snapshot<'static>>(snapshot) };
         Pinned { snapshot, generation }
+    }
+
+    fn reader(&self, tier: ReadTier) -> TierReader<'_> {
+        TierReader {
+            pinned: self,
+            tier,
+            needs_disk: Cell::new(false),
+        }
     }
 
     fn options(&self, tier: ReadTier) -> ReadOptions {
@@ -159,7 +177,7 @@ impl Read for PinnedReader {
         let mut result = self.pinned.get(ReadTier::BlockCache, family, key);
         if needs_disk(&result) {
             let key = key.to_vec();
-            result = self.read_from_disk(move |pinned| pinned.get(ReadTier::All, family, &key));
+            result = self.wait_for_disk(move |pinned| pinned.get(ReadTier::All, family, &key));
         }
         result.map_err(storage_error(family))
     }
@@ -176,10 +194,46 @@ impl Read for PinnedReader {
             .scan(ReadTier::BlockCache, family, prefix, start_after, limit);
         if needs_disk(&result) {
             let (prefix, start_after) = (prefix.to_vec(), start_after.map(<[u8]>::to_vec));
-            result = self.read_from_disk(move |pinned| {
+            result = self.wait_for_disk(move |pinned| {
                 pinned.scan(ReadTier::All, family, &prefix, start_after.as_deref(), limit)
             });
         }
         result.map_err(storage_error(family))
+    }
+}
+
+impl View for PinnedReader {
+    fn read_from_memory(&self, reads: &mut dyn FnMut(&dyn Read)) -> bool {
+        let reader = self.pinned.reader(ReadTier::BlockCache);
+        reads(&reader);
+        !reader.needs_disk.get()
+    }
+
+    fn read_from_disk(&self, reads: Reads) -> BoxFuture<'_, io::Result<()>> {
+        let pinned = Arc::clone(&self.pinned);
+        Box::pin(self.disk.run_async(move || reads(&pinned.reader(ReadTier::All))))
+    }
+}
+
+impl TierReader<'_> {
+    fn noted<T>(&self, family: Family, result: io::Result<T>) -> Result<T, ReadError> {
+        self.needs_disk.set(self.needs_disk.get() || needs_disk(&result));
+        result.map_err(storage_error(family))
+    }
+}
+
+impl Read for TierReader<'_> {
+    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
+        self.noted(family, self.pinned.get(self.tier, family, key))
+    }
+
+    fn scan(
+        &self,
+        family: Family,
+        prefix: &[u8],
+        start_after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Entries, ReadError> {
+        self.noted(family, self.pinned.scan(self.tier, family, prefix, start_after, limit))
     }
 }

@@ -104,3 +104,20 @@ fn snapshot_has_exactly_the_entries_up_to_its_index_while_commits_go_on() {
         }
     }
 }
+
+#[tokio::test]
+async fn records_that_were_read_from_the_disk_are_in_memory() {
+    let temp = tempfile::tempdir().unwrap();
+    let state = RocksState::open(temp.path().join("state"), temp.path().join("snap")).unwrap();
+    state.commit(record(Family::Tags), Bytes::new()).unwrap();
+    let generation = state.current();
+    let column = generation.db().column(Family::Tags).unwrap();
+    generation.db().flush_cf(&column).unwrap();
+    // An ignored error must not pass for a missing record.
+    let read = |state: &dyn Read| state.get(Family::Tags, b"key").ok().flatten();
+    let (view, value) = (state.view(), Some(b"value".to_vec()));
+
+    assert_eq!(view.read_from_memory(read), None);
+    assert_eq!(view.read_from_disk(read).await.unwrap(), value);
+    assert_eq!(view.read_from_memory(read), Some(value));
+}

@@ -5,14 +5,16 @@
 //! nothing else: a node whose async workers all wait for its disk could not even answer a liveness probe.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use daemon::runtime::BLOCKING_THREADS_MAX;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::block_in_place;
+use tokio::sync::Semaphore;
+use tokio::task::{block_in_place, spawn_blocking};
+use tokio::time::{Instant, timeout};
 
 /// Timeout of one read of some KiB: far longer than a hard disk under load takes.
 const READ_MAX: Duration = Duration::from_secs(5);
@@ -27,6 +29,8 @@ const HUNG_MAX: usize = BLOCKING_THREADS_MAX / 4;
 pub(in crate::state::rocks) struct DiskReads {
     /// Reads that timed out and have not ended.
     hung: Arc<AtomicUsize>,
+    /// Limits the reads that callers await, of which any number may begin before the first one times out.
+    threads: Arc<Semaphore>,
     read_max: Duration,
 }
 
@@ -38,8 +42,11 @@ impl Default for DiskReads {
 
 impl DiskReads {
     fn with_timeout(read_max: Duration) -> Self {
-        let hung = Arc::default();
-        Self { hung, read_max }
+        Self {
+            hung: Arc::default(),
+            threads: Arc::new(Semaphore::new(HUNG_MAX)),
+            read_max,
+        }
     }
 
     /// Runs `read`, and waits for it as long as a healthy disk may take. If the caller is an async worker, other
@@ -55,11 +62,7 @@ impl DiskReads {
             // This is no async thread but, for example, that of a command line tool.
             return read();
         };
-        let limit = match self.hung.load(Ordering::Relaxed) {
-            0 => self.read_max,
-            1..HUNG_MAX => READ_MAX_WHILE_HUNG.min(self.read_max),
-            _ => return Err(hangs()),
-        };
+        let limit = self.limit()?;
         // Without a buffer, a result is either received or, once the caller has timed out, refused.
         let (done, result) = sync_channel(0);
         let hung = Arc::clone(&self.hung);
@@ -80,6 +83,62 @@ impl DiskReads {
             RuntimeFlavor::MultiThread => block_in_place(wait),
             _ => wait(),
         }
+    }
+
+    /// Does the same as [`run`](Self::run) for a caller that can await the end, which saves a change of threads. Cancel safe.
+    pub(super) async fn run_async(&self, read: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let limit = self.limit()?;
+        let running = Arc::new(OnceLock::new());
+        let _waiter = Waiter {
+            running: Arc::downgrade(&running),
+            hung: &self.hung,
+            hung_from: Instant::now() + READ_MAX_WHILE_HUNG.min(limit),
+        };
+        let reading = async {
+            let thread = Arc::clone(&self.threads).acquire_owned().await;
+            let reading = spawn_blocking(move || {
+                let _held = (running, thread);
+                read();
+            });
+            reading.await.map_err(io::Error::other)
+        };
+        timeout(limit, reading).await.map_err(|_| hangs())?
+    }
+
+    /// Returns the timeout of the next read.
+    fn limit(&self) -> io::Result<Duration> {
+        match self.hung.load(Ordering::Relaxed) {
+            0 => Ok(self.read_max),
+            1..HUNG_MAX => Ok(READ_MAX_WHILE_HUNG.min(self.read_max)),
+            _ => Err(hangs()),
+        }
+    }
+}
+
+/// Counts a slow read as hung if it still runs when its caller stops waiting.
+struct Waiter<'reads> {
+    running: Weak<OnceLock<HungRead>>,
+    hung: &'reads Arc<AtomicUsize>,
+    hung_from: Instant,
+}
+
+/// Is dropped when the read ends.
+struct HungRead(Arc<AtomicUsize>);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        if let Some(running) = self.running.upgrade()
+            && Instant::now() >= self.hung_from
+        {
+            self.hung.fetch_add(1, Ordering::Relaxed);
+            running.get_or_init(|| HungRead(Arc::clone(self.hung)));
+        }
+    }
+}
+
+impl Drop for HungRead {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -144,5 +203,18 @@ mod tests {
             ..reads
         };
         assert_eq!(reads.run(|| Ok(2)).unwrap(), 2);
+    }
+
+    #[tokio::test]
+    async fn awaited_read_counts_as_hung_from_its_timeout_until_it_ends() {
+        let reads = DiskReads::with_timeout(Duration::from_millis(1));
+        let (_begun, end, read) = stuck();
+        let error = reads.run_async(|| drop(read())).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(reads.hung.load(Ordering::Relaxed), 1);
+        drop(end);
+        while reads.hung.load(Ordering::Relaxed) > 0 {
+            tokio::task::yield_now().await;
+        }
     }
 }

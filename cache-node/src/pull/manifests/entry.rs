@@ -1,0 +1,45 @@
+//! Reads a manifest from the replicated state.
+
+use bytes::Bytes;
+use meta::{Read, ReadError, view};
+use oci::{Digest, MediaType, Repository};
+
+use super::storage;
+
+/// A manifest in the replicated state.
+pub(crate) struct ManifestEntry {
+    pub(super) media_type: MediaType,
+    pub(super) content: EntryContent,
+}
+
+pub(super) enum EntryContent {
+    /// The state itself has the bytes.
+    Inline(Bytes),
+    /// A blob of this digest has them.
+    Blob(Digest),
+}
+
+impl ManifestEntry {
+    /// Returns the entry of a manifest that `repository` has.
+    pub(crate) fn read(state: &impl Read, repository: &Repository, digest: &Digest) -> Result<Option<Self>, ReadError> {
+        let Some(id) = view::repository_id(state, repository)? else {
+            return Ok(None);
+        };
+        if !view::is_linked(state, id, digest)? {
+            return Ok(None);
+        }
+        let Some(record) = view::manifest(state, digest)? else {
+            return Ok(None);
+        };
+        let inline = match record.inline {
+            true => view::manifest_bytes(state, digest)?,
+            false => None,
+        };
+        let content = match inline {
+            Some(bytes) => EntryContent::Inline(bytes.into()),
+            None => EntryContent::Blob(storage::content_blob(digest, &record)),
+        };
+        let media_type = record.media_type;
+        Ok(Some(Self { media_type, content }))
+    }
+}
