@@ -19,8 +19,20 @@ const COPIES_MAX: usize = 4;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a copy waits for clients. If they keep coming, the last copy of a blob must not wait for ever.
 const YIELD_MAX: Duration = Duration::from_secs(2);
-/// A failed copy keeps its place for this long. On a full disk, thousands would otherwise fail as fast as the CPU allows.
+/// A failed copy keeps its place for this long. Thousands might otherwise fail as fast as the CPU allows.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
+/// The same if the next ones will fail too, perhaps for days.
+const BLOCKED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The result of an attempt to copy a blob.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// The blob is not missing any more.
+    Done,
+    Failed,
+    /// It failed, and so will those after it: the disk is full, or only blobs that no node has are left.
+    Blocked,
+}
 
 /// How copies are made.
 #[async_trait]
@@ -28,8 +40,8 @@ pub(super) trait Copying: Send + Sync {
     /// Whether clients wait for blobs that this node is fetching.
     fn has_waiting_clients(&self) -> bool;
 
-    /// Tries to copy a blob from another cache node. Returns whether it is still missing.
-    async fn copy(&self, blob: &MissingBlob) -> bool;
+    /// Tries to copy a blob from another cache node.
+    async fn copy(&self, blob: &MissingBlob) -> Attempt;
 }
 
 /// The missing copies, shared by the sweep that finds them and the copier.
@@ -123,11 +135,13 @@ pub(super) async fn run(queue: &CopyQueue, copying: &impl Copying) {
         tokio::select! {
             Some((digest, is_missing)) = copies.next() => queue.lock().end(&digest, is_missing, Instant::now()),
             blob = next(queue, copying, &mut turn), if copies.len() < COPIES_MAX => copies.push(async move {
-                let is_missing = copying.copy(&blob).await;
-                if is_missing {
-                    sleep(FAILURE_PAUSE).await;
+                let attempt = copying.copy(&blob).await;
+                match attempt {
+                    Attempt::Done => {}
+                    Attempt::Failed => sleep(FAILURE_PAUSE).await,
+                    Attempt::Blocked => sleep(BLOCKED_PAUSE).await,
                 }
-                (blob.digest, is_missing)
+                (blob.digest, attempt != Attempt::Done)
             }),
         }
     }
@@ -186,11 +200,14 @@ mod tests {
             self.has_waiting_clients.load(Ordering::Relaxed)
         }
 
-        async fn copy(&self, blob: &MissingBlob) -> bool {
+        async fn copy(&self, blob: &MissingBlob) -> Attempt {
             let second = self.created.unwrap().elapsed().as_secs();
             self.started.lock().unwrap().push((second, blob.n_copies.unwrap()));
+            if blob.n_copies == Some(0) {
+                return Attempt::Blocked;
+            }
             sleep(Duration::from_secs(1)).await;
-            false
+            Attempt::Done
         }
     }
 
@@ -226,6 +243,12 @@ mod tests {
         let queue = queue([2, 1, 2, 1, 2, 1]);
         let started = Log::new(false).after(&queue, 10).await;
         assert_eq!(started, [(0, 1), (0, 1), (0, 1), (0, 2), (1, 2), (1, 2)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn blobs_that_no_node_has_are_tried_slowly() {
+        let started = Log::new(false).after(&queue([0; 1000]), 10).await;
+        assert!((40..=44).contains(&started.len()), "{}", started.len());
     }
 
     #[tokio::test(start_paused = true)]

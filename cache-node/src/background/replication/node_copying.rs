@@ -7,11 +7,12 @@ use meta::view;
 use oci::Repository;
 use raft::MetaHandle;
 
-use super::copier::Copying;
+use super::copier::{Attempt, Copying};
 use super::missing::MissingBlob;
 use super::{CopyParts, RESERVED_HOST};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
+use crate::store::BlobStore;
 use crate::store::provenance::Provenance;
 
 /// Name of the repository under which copies between nodes are recorded.
@@ -22,6 +23,7 @@ pub(super) struct NodeCopying {
     metadata: MetaHandle,
     peers: Peers,
     blobs: Arc<Blobs>,
+    store: Arc<dyn BlobStore>,
     provenance: Arc<Provenance>,
     repository: Repository,
 }
@@ -34,6 +36,7 @@ impl NodeCopying {
             metadata: parts.metadata.clone(),
             peers: parts.peers.clone(),
             blobs: Arc::clone(&parts.blobs),
+            store: Arc::clone(&parts.store),
             provenance: Arc::clone(&parts.provenance),
             repository: Repository::new(host, name),
         }
@@ -46,20 +49,20 @@ impl Copying for NodeCopying {
         self.blobs.has_waiting_clients()
     }
 
-    async fn copy(&self, blob: &MissingBlob) -> bool {
+    async fn copy(&self, blob: &MissingBlob) -> Attempt {
         let digest = &blob.digest;
         // The sweep reports that the state is unreadable.
         let Ok(record) = view::blob(&self.metadata.local(), digest) else {
-            return true;
+            return Attempt::Failed;
         };
         // Either may have changed since the blob was queued.
         let is_present = record.is_some_and(|record| record.present().is_some());
         if !is_present || !self.peers.view().is_holder(digest.as_str()) {
-            return false;
+            return Attempt::Done;
         }
         let copy = self.blobs.copy_if_missing(&self.repository, digest, blob.size_bytes);
         if copy.await {
-            return false;
+            return Attempt::Done;
         }
         // The origin is still known if the file here was corrupt or has vanished.
         let origin = self
@@ -70,7 +73,12 @@ impl Copying for NodeCopying {
             self.blobs
                 .fetch_if_missing(&repository, digest, Some(blob.size_bytes))
                 .await;
+        } else if blob.n_copies == Some(0) {
+            return Attempt::Blocked;
         }
-        true
+        match self.store.space().await {
+            Ok(space) if space.free_bytes == 0 => Attempt::Blocked,
+            _ => Attempt::Failed,
+        }
     }
 }
