@@ -149,22 +149,21 @@ impl Scrubber {
         if is_hung || !self.is_writable {
             return LOOK_EVERY;
         }
-        let total = self.parts.store.total();
         let round = self.state.borrow().round.clone();
-        let pause = round.pause(total, self.parts.interval, now_ms);
-        if !pause.is_zero() {
-            return pause.min(LOOK_EVERY);
-        }
         let Ok(next) = self.parts.store.list(round.position(), 1).await else {
             return LOOK_EVERY;
         };
         let Some(copy) = next.into_iter().next() else {
             if round.is_over(self.parts.interval, now_ms) {
-                tracing::info!(blobs = total.count, "all blobs on this disk checked");
+                tracing::info!(blobs = self.parts.store.total().count, "all blobs on this disk checked");
                 self.state.send_modify(|state| state.round = Round::begin(now_ms));
             }
             return LOOK_EVERY;
         };
+        let pause = round.pause(&copy.key.digest, self.parts.interval, now_ms);
+        if !pause.is_zero() {
+            return pause.min(LOOK_EVERY);
+        }
         if let Err(NotChecked(error)) = self.check(&copy).await {
             self.n_failed_attempts += 1;
             if self.n_failed_attempts < ATTEMPTS {

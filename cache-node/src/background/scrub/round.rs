@@ -1,18 +1,19 @@
 //! One round over all copies on a disk: its position, and when the next copy is due.
 //!
-//! Copies are checked in the order of their keys. One that is stored behind the position is due in the next round, at the
-//! same point of the interval. Pure: the time is an argument. It is that of the wall clock, since a round lasts longer
-//! than a process.
+//! Copies are checked in the order of their keys, each at the point of the interval that its digest determines. So one that
+//! is stored behind the position is due within an interval, however the disk has filled. Pure: the time is an argument. It
+//! is that of the wall clock, since a round lasts longer than a process.
 
 use std::time::Duration;
 
+use oci::Digest;
 use proto::report::BlobCount;
 use serde::{Deserialize, Serialize};
 
 use crate::store::{BlobKey, BlobStat};
 
 /// The effort for each copy besides its bytes, in bytes: a hard disk reads about this much in the time in which it finds a
-/// file. It also spreads the smallest blobs.
+/// file.
 pub(super) const BYTES_PER_COPY: u64 = 64 << 10;
 
 /// A round over all copies.
@@ -46,9 +47,14 @@ impl Round {
         self.after = Some(copy.key);
     }
 
-    /// Returns how long the next copy can wait, if `total` is on the disk.
-    pub(super) fn pause(&self, total: BlobCount, interval: Duration, now_ms: u64) -> Duration {
-        self.until(interval.mul_f64(self.share(total)), now_ms)
+    /// Returns how long the `next` copy can wait.
+    pub(super) fn pause(&self, next: &Digest, interval: Duration, now_ms: u64) -> Duration {
+        let leading = next
+            .encoded()
+            .get(..8)
+            .and_then(|hex| u32::from_str_radix(hex, 16).ok());
+        let share = f64::from(leading.unwrap_or(0)) / f64::from(u32::MAX);
+        self.until(interval.mul_f64(share), now_ms)
     }
 
     /// Whether the interval has ended, so that the next round may begin.
@@ -89,58 +95,57 @@ impl Round {
 #[cfg(test)]
 mod tests {
     use meta::{Gen, NodeId};
-    use oci::Digest;
 
     use super::*;
 
     const DAY_MS: u64 = 24 * 3600 * 1000;
     const INTERVAL: Duration = Duration::from_secs(20 * 24 * 3600);
 
-    fn copy(size_bytes: u64) -> BlobStat {
+    /// Returns a copy whose digest begins with this hexadecimal digit.
+    fn copy(digit: char) -> BlobStat {
         let generation = Gen {
             epoch: 1,
             node: NodeId::new(1),
             boot_count: 1,
             counter: 1,
         };
-        let digest = Digest::sha256(&size_bytes.to_le_bytes());
+        let digest = format!("sha256:{digit}{}", "0".repeat(63)).parse().unwrap();
         let key = BlobKey { digest, generation };
-        BlobStat { key, size_bytes }
+        BlobStat { key, size_bytes: 1 }
     }
 
-    /// Checks copies of these sizes when they are due. Returns the day on which each is read.
-    fn days(sizes: &[u64], began_at_ms: u64, mut now_ms: u64) -> Vec<u64> {
-        let total = BlobCount {
-            count: sizes.len() as u64,
-            bytes: sizes.iter().sum(),
-        };
+    /// Checks the copies of these digits when they are due. Returns the day on which each is read.
+    fn days(digits: &str, began_at_ms: u64, mut now_ms: u64) -> Vec<u64> {
         let (mut round, mut days) = (Round::begin(began_at_ms), Vec::new());
-        for size in sizes {
-            now_ms += round.pause(total, INTERVAL, now_ms).as_millis() as u64;
+        for copy in digits.chars().map(copy) {
+            now_ms += round.pause(&copy.key.digest, INTERVAL, now_ms).as_millis() as u64;
             days.push(now_ms / DAY_MS);
-            round.pass(copy(*size));
+            round.pass(copy);
         }
-        assert_eq!(round.percent(total), 100);
+        let count = digits.len() as u64;
+        assert_eq!(round.percent(BlobCount { count, bytes: count }), 100);
         days
     }
 
     #[test]
-    fn copies_are_spread_over_the_interval_by_their_size() {
-        const GIB: u64 = 1 << 30;
-        assert_eq!(days(&[GIB; 4], 0, 0), [0, 5, 10, 15]);
-        assert_eq!(days(&[6 * GIB, GIB, GIB], 0, 0), [0, 14, 17]);
-        assert_eq!(days(&[0; 5], 0, 0), [0, 4, 8, 12, 16], "empty blobs");
+    fn copy_is_due_on_the_same_day_whichever_others_there_are() {
+        assert_eq!(days("048c", 0, 0), [0, 5, 10, 15]);
+        assert_eq!(
+            days("c", 0, 0),
+            [15],
+            "copies that are stored until then are not passed over"
+        );
     }
 
     #[test]
     fn node_that_was_down_catches_up() {
-        assert_eq!(days(&[1 << 30; 4], 0, 12 * DAY_MS), [12, 12, 12, 15]);
-        assert_eq!(days(&[1 << 30; 4], 0, 50 * DAY_MS), [50; 4]);
+        assert_eq!(days("048c", 0, 12 * DAY_MS), [12, 12, 12, 15]);
+        assert_eq!(days("048c", 0, 50 * DAY_MS), [50; 4]);
     }
 
     #[test]
     fn round_from_the_future_ends_at_once() {
-        assert_eq!(days(&[1 << 30; 4], 3650 * DAY_MS, DAY_MS), [1; 4]);
+        assert_eq!(days("048c", 3650 * DAY_MS, DAY_MS), [1; 4]);
         assert!(Round::begin(3650 * DAY_MS).is_over(INTERVAL, DAY_MS));
     }
 
