@@ -21,6 +21,8 @@ use crate::store::{BlobKey, StoreError};
 
 /// Corrupt copies kept for investigation, two files each.
 const QUARANTINED_MAX: usize = 8;
+/// They take at most this part of the volume, or large ones would leave no room for their own replacements.
+const QUARANTINED_SHARE: u64 = 100;
 
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -106,8 +108,17 @@ impl Shared {
 
     fn prune_corrupt(&self) -> Result<(), StoreError> {
         let files = layout::entries(self.layout.corrupt())?;
-        let surplus = files.len().saturating_sub(2 * QUARANTINED_MAX);
-        files[..surplus].iter().try_for_each(|path| layout::remove(path))
+        let (oldest, newest) = files.split_at(files.len().saturating_sub(2 * QUARANTINED_MAX));
+        oldest.iter().try_for_each(|path| layout::remove(path))?;
+        let mut left_bytes = self.budget.space(self.layout.root())?.total_bytes / QUARANTINED_SHARE;
+        for path in newest.iter().rev() {
+            let size_bytes = fs::metadata(path).map_or(0, |file| file.len());
+            match left_bytes.checked_sub(size_bytes) {
+                Some(rest) => left_bytes = rest,
+                None => layout::remove(path)?,
+            }
+        }
+        Ok(())
     }
 
     fn open_files(&self) -> MutexGuard<'_, HashMap<BlobKey, Weak<BlobFile>>> {

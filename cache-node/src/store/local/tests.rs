@@ -174,6 +174,21 @@ async fn quarantine_keeps_only_a_few_copies() {
 }
 
 #[tokio::test]
+async fn quarantine_takes_a_hundredth_of_the_quota_at_most() {
+    let mut harness = LocalHarness::new().await;
+    harness.reopen(Some(1_000_000)).await;
+    for length in [6000, 6001, 20_000] {
+        let content = content(length);
+        let key = key_of(&content, 1);
+        put(&harness.store, &key, &content).await;
+        harness.store.quarantine(&key, "test").await.unwrap();
+    }
+    let files = fs::read_dir(harness.store.shared.layout.corrupt()).unwrap();
+    let sizes = files.map(|file| file.unwrap().metadata().unwrap().len());
+    assert_eq!(sizes.filter(|size| *size >= 6000).count(), 1);
+}
+
+#[tokio::test]
 async fn readers_of_a_blob_share_a_descriptor_and_open_blobs_are_limited() {
     let root = TempDir::new().unwrap();
     let options = LocalOptions {
