@@ -29,21 +29,21 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
             "the controllers decide which images are pinned: set spec.retain of the CachedImage",
         ));
     }
-    let (pin, unpin) = (parse_references(&request.pin)?, parse_references(&request.unpin)?);
+    let (pin, mut unpin) = (parse_references(&request.pin)?, parse_references(&request.unpin)?);
     let mut remove = parse_references(&request.remove)?;
     let mut reply = ChangeImagesReply::default();
-    for image in &remove {
-        if view::usage(&metadata.local(), image).map_err(unreadable)?.is_none() {
-            reply.unknown.push(image.to_string());
-        }
-    }
     let is_desired = |image: &ImageReference| view::desired(&metadata.local(), image).map_err(unreadable);
     for image in &unpin {
         if is_desired(image)?.is_none() {
             reply.unknown.push(image.to_string());
         }
     }
+    // Dropping an image counts as a use, which would cancel an earlier removal.
+    unpin.retain(|image| !reply.unknown.contains(&image.to_string()));
     for image in &remove {
+        if view::usage(&metadata.local(), image).map_err(unreadable)?.is_none() {
+            reply.unknown.push(image.to_string());
+        }
         if is_desired(image)?.is_some() {
             reply.kept.push(image.to_string());
         }
