@@ -10,13 +10,11 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt;
 
 pub use cached_image::{CachedImage, CachedImageSpec, CachedImageStatus, PodName, UsedBy, WorkloadName};
+pub use proto::object_names::ANNOTATION_FORCE_UPDATE;
 pub use repository::{Repository, RepositorySpec, RepositoryStatus};
 
 /// Label of a CachedImage with the name of its Repository, hashed if it is too long for a label.
 pub const LABEL_REPOSITORY: &str = "kuik.enix.io/repository";
-/// Annotation of a CachedImage that requests a check at the source registry now: `"true"`. The controller removes it
-/// after the check.
-pub const ANNOTATION_FORCE_UPDATE: &str = "cachedimage.kuik.enix.io/forceUpdate";
 /// Finalizer that v1 left on CachedImages.
 pub const FINALIZER_CACHED_IMAGE_V1: &str = "cachedimage.kuik.enix.io/finalizer";
 /// Finalizer that v1 left on Repositories.

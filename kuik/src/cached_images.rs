@@ -1,7 +1,7 @@
 //! Reads and changes the CachedImages of a Kubernetes cluster, through the caller's `kubectl`.
 
 use oci::ImageReference;
-use proto::object_names::object_name;
+use proto::object_names::{ANNOTATION_FORCE_UPDATE, object_name};
 use serde_json::{Value, json};
 
 use crate::args::ClusterArguments;
@@ -62,6 +62,25 @@ impl<'cluster> CachedImages<'cluster> {
         Ok(CachedImage(serde_json::from_slice(&output)?))
     }
 
+    /// Has the tag of an object checked at its source registry, and restarts its expiry, as a pull would.
+    pub(crate) async fn renew(&self, object: &CachedImage) -> Result<CachedImage, KubectlError> {
+        let patch = [
+            "patch",
+            RESOURCE,
+            object.name(),
+            "--type=merge",
+            "--output=json",
+            "--patch",
+        ];
+        if object.0["status"]["unusedSince"].is_string() {
+            let unused = [r#"{"status": {"unusedSince": null}}"#, "--subresource=status"];
+            kubectl::run(self.cluster, &[&patch[..], &unused].concat(), "").await?;
+        }
+        let update = json!({"metadata": {"annotations": {ANNOTATION_FORCE_UPDATE: "true"}}}).to_string();
+        let output = kubectl::run(self.cluster, &[&patch[..], &[update.as_str()]].concat(), "").await?;
+        Ok(CachedImage(serde_json::from_slice(&output)?))
+    }
+
     pub(crate) async fn set_retain(&self, object: &CachedImage, retain: bool) -> Result<(), KubectlError> {
         let patch = json!({"spec": {"retain": retain.then_some(true)}}).to_string();
         let words = ["patch", RESOURCE, object.name(), "--type", "merge", "--patch", &patch];
@@ -90,8 +109,14 @@ impl CachedImage {
         self.0["spec"]["retain"] == true
     }
 
-    pub(crate) fn is_cached(&self) -> bool {
-        self.0["status"]["isCached"] == true
+    /// Whether a check at the source registry is pending.
+    pub(crate) fn is_being_checked(&self) -> bool {
+        self.0["metadata"]["annotations"][ANNOTATION_FORCE_UPDATE] == "true"
+    }
+
+    /// Whether the newest image that is known is cached.
+    pub(crate) fn is_current(&self) -> bool {
+        self.0["status"]["isCached"] == true && self.0["status"]["upToDate"] != false
     }
 
     /// Returns a workload or a pod that uses the image, such as `Deployment shop/web`.

@@ -26,6 +26,10 @@ use crate::{console, proxy_name};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of the request for a manifest; longer than the proxy waits for a source registry.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// Every image gets this long, even after the timeout, so that one that is cached already is reported as such.
+const CHECK_MIN: Duration = Duration::from_secs(10);
+/// The result of a check at the source registry is in the status of the CachedImage by then.
+const STATUS_DELAY: Duration = Duration::from_secs(3);
 /// Images that are waited for at the same time. The cache fetches only a few at once anyway.
 const CONCURRENT_MAX: usize = 8;
 
@@ -63,7 +67,7 @@ pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
     let mut objects = Vec::new();
     for image in images.into_iter().map(|image| proxy_name::without_proxy(image, &[])) {
         let object = match all.of(&image).pop() {
-            Some(object) => object,
+            Some(object) => all.renew(&object).await.map_err(Failure::failed)?,
             None => all.create(&image, false).await.map_err(Failure::failed)?,
         };
         objects.push((image, object));
@@ -81,7 +85,7 @@ async fn report(
 ) -> Result<Ended, Failure> {
     let (began_at, n_images, mut n_failed) = (Instant::now(), waits.len(), 0);
     let results = stream::iter(waits).map(|(image, wait)| async move {
-        let result = timeout(time_max.saturating_sub(began_at.elapsed()), wait).await;
+        let result = timeout(time_max.saturating_sub(began_at.elapsed()).max(CHECK_MIN), wait).await;
         (image.canonical(), result.unwrap_or(Err(WarmError::Timeout)))
     });
     let mut results = results.buffer_unordered(CONCURRENT_MAX);
@@ -100,7 +104,15 @@ async fn report(
 }
 
 async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<(), WarmError> {
-    while !object.is_cached() {
+    while object.is_being_checked() {
+        sleep(POLL_INTERVAL).await;
+        object = all.reload(&object).await?;
+        if !object.is_being_checked() {
+            sleep(STATUS_DELAY).await;
+            object = all.reload(&object).await?;
+        }
+    }
+    while !object.is_current() {
         // Unused images may still make room.
         if let Some(error) = object.error().filter(|error| !error.contains(NO_SPACE)) {
             let name = object.name();

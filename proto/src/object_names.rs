@@ -5,6 +5,10 @@ use std::fmt::Write;
 
 use ring::digest::{SHA256, digest};
 
+/// Annotation of a CachedImage that requests a check at the source registry now: `"true"`. The controller removes it
+/// after the check.
+pub const ANNOTATION_FORCE_UPDATE: &str = "cachedimage.kuik.enix.io/forceUpdate";
+
 /// Longest name of an object.
 const NAME_BYTES_MAX: usize = 253;
 /// Longest value of a label.

@@ -94,6 +94,14 @@ fn image_is_warmed_pinned_and_removed_with_the_plugin() {
     };
     let image = fixture.must(fixture.infra().publish(Source::Public, "plugin-changes:1"));
     let kuik = |words: &[&str]| fixture.must(fixture.cluster().kubectl_kuik(words));
+    let digest = || fixture.must(fixture.cluster().wait_cached(&image, CACHED))["status"]["digest"].clone();
+    kuik(&["warm", &image]);
+    let first = digest();
+    fixture.must(fixture.infra().publish(Source::Public, "plugin-changes:1"));
+    kuik(&["warm", &image]);
+    fixture.must(wait::until(CACHED, "the tag's new image", || {
+        Ok((digest() != first).then_some(()))
+    }));
     for (command, expected) in [
         ("warm", "is cached"),
         ("pin", "is pinned by CachedImage source.kuik.test-plugin-changes-1"),

@@ -102,6 +102,7 @@ fn removed_image_gives_back_its_space_but_not_the_layers_of_others() {
     // A pull just before the removal does not bring the image back.
     world.pull(&removed);
     assert!(world.change("remove", &[&removed, &kept]).contains("pinned"));
+    assert!(world.change("unpin", &[&removed]).contains("was not pinned"));
     world.change("gc", &[]);
     wait::until(
         DELETED_WITHIN,
@@ -138,6 +139,8 @@ fn warm_returns_when_the_newest_image_of_a_tag_is_cached_and_does_not_pin_it() {
     let failed = world.cluster.kuik_text(&["warm", &names[0], &names[1], &names[2]]);
     let error = failed.unwrap_err().to_string();
     assert!(error.contains("2 of 3 images not cached"), "{error}");
+
+    world.cluster.kuik_text(&["warm", "--timeout=0s", &names[2]]).unwrap();
 
     world.runtime.block_on(world.source.stop());
     let explained = world.cluster.kuik(&["explain", &name(&second)]).unwrap();
