@@ -22,6 +22,7 @@ use self::executor::{ActionError, Executor, Outcome};
 use self::pending_events::PendingEvents;
 use self::removals::Removals;
 use self::schedule::Schedule;
+use crate::cache_nodes::room::Room;
 use crate::kubernetes::pod::PodKey;
 use crate::metrics;
 use crate::plan::action::{Action, ActionKey};
@@ -53,7 +54,7 @@ pub(crate) struct Reconciler {
     /// When the regular scan last advanced and the metrics of the state were updated.
     last_scan: Option<Instant>,
     /// Whether the cache needs room, in each report of its nodes. `None` if that is unknown.
-    needs_room: watch::Receiver<Option<bool>>,
+    needs_room: watch::Receiver<Option<Room>>,
 }
 
 type Done = (ActionKey, Result<Outcome, ActionError>);
@@ -63,7 +64,7 @@ impl Reconciler {
         policy: Policy,
         executor: Executor,
         objects_max: usize,
-        needs_room: watch::Receiver<Option<bool>>,
+        needs_room: watch::Receiver<Option<Room>>,
     ) -> Self {
         Self {
             state: State::new(policy.proxy_port),
@@ -177,7 +178,10 @@ impl Reconciler {
         if !self.state.is_synced() || !self.needs_room.has_changed().unwrap_or(false) {
             return;
         }
-        let needs_room = *self.needs_room.borrow_and_update() == Some(true);
+        let needs_room = match *self.needs_room.borrow_and_update() {
+            Some(Room::Needed { bytes_min }) => self.state.can_make_room(bytes_min, now),
+            Some(Room::Enough) | None => false,
+        };
         let n_images = self.state.make_room(needs_room, now);
         if n_images > 0 {
             tracing::info!(

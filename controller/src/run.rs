@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cache_nodes::connections::maintain;
 use crate::cache_nodes::heartbeat::{Liveness, send_heartbeats};
+use crate::cache_nodes::room::Room;
 use crate::cache_nodes::{
     CacheNodes, Channels, availability, follow_images, lost_volumes, size, stateful_set, volumes,
 };
@@ -97,7 +98,7 @@ fn start_stateful_set(
     client: &Client,
     cache_nodes: &CacheNodes,
     tasks: &TaskSet,
-) -> watch::Receiver<Option<bool>> {
+) -> watch::Receiver<Option<Room>> {
     let (found, sets) = watch::channel(None);
     let (reported, needs_room) = watch::channel(None);
     let watching = stateful_set::follow(client.clone(), config.install.clone(), config.watch_lasts, found);

@@ -152,11 +152,7 @@ mod wire {
                 log_index: list.log_index,
                 nodes: list.nodes.into_iter().map(node).collect(),
                 left: list.left,
-                has_quorum: None,
-                failure_tolerance: None,
-                missing_copies: None,
-                bad_copies: None,
-                shortage: None,
+                ..Self::default()
             }
         }
     }

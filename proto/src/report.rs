@@ -85,6 +85,10 @@ pub struct NodeStatus {
     /// The images in use that do not fit. `None` if all do, and in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shortage: Option<Shortage>,
+    /// Number of removed images that stay for a day, because they are the majority. `None` if there are none, and on all
+    /// nodes but the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_removed_images: Option<u64>,
 }
 
 /// The regular check of all blobs on a node's disk.

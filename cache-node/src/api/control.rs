@@ -210,6 +210,8 @@ impl pb::control_server::Control for ControlApi {
             missing_copies: parts.reports.missing_copies(),
             bad_copies: parts.reports.bad_copies(),
             shortage: parts.reports.shortage().map(Into::into),
+            scrub: parts.reports.scrub_progress(),
+            kept_removed_images: parts.collections.n_kept_longer(),
             ..list.into()
         }))
     }
@@ -232,6 +234,7 @@ impl pb::control_server::Control for ControlApi {
         size::set(&parts.metadata, &parts.peers, &request).await?;
         Ok(Response::new(pb::SetSizeReply {
             needs_room: Some(parts.extra_copies.needs_removals()),
+            blob_bytes: parts.extra_copies.blob_bytes(),
         }))
     }
 }

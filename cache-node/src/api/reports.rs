@@ -21,10 +21,11 @@ use meta::{ChildReference, Read, Visibility, view};
 use oci::Repository;
 use proto::report::{DiskSpace, FillProgress, NodeStatus, Role, SourceAnswer, SourceTrouble};
 use proto::shortage::Shortage;
-use proto::v1::{BadCopies, MissingCopies};
+use proto::v1::{BadCopies, MissingCopies, ScrubProgress};
 use raft::{MetaHandle, RaftStatus};
 use tokio::sync::watch;
 
+use crate::background::collection::collector::CollectionRequests;
 use crate::background::desired::status_log::ImageStatusLog;
 use crate::background::replication::Sweeps;
 use crate::background::scrub::Scrub;
@@ -62,6 +63,8 @@ pub(crate) struct ReportParts {
     pub inventory: Sweeps,
     /// The regular check of all blobs; `None` if it is disabled.
     pub scrub: Option<Scrub>,
+    /// The garbage collection.
+    pub collections: CollectionRequests,
     /// Whether the disk is full or hangs.
     pub disk: watch::Receiver<DiskState>,
     /// The status of each desired image.
@@ -148,6 +151,7 @@ impl Reports {
             lost_volumes: self.lost_volumes.current(),
             scrub: self.parts.scrub.as_ref().map(Scrub::status),
             shortage: shortage.filter(|shortage| shortage.waiting_count > 0),
+            kept_removed_images: Some(self.parts.collections.n_kept_longer()).filter(|n_images| *n_images > 0),
         };
         (status, problems)
     }
@@ -180,6 +184,16 @@ impl Reports {
         scrub.bad_copy_found_ms_ago.map(|found_ms_ago| BadCopies {
             blobs: scrub.bad_copies,
             found_ms_ago,
+        })
+    }
+
+    /// Returns the progress of the regular check of all blobs. `None` if it is disabled.
+    pub(crate) fn scrub_progress(&self) -> Option<ScrubProgress> {
+        let scrub = self.parts.scrub.as_ref()?.status();
+        Some(ScrubProgress {
+            percent: scrub.percent,
+            began_ms_ago: scrub.began_ms_ago,
+            overdue: scrub.overdue,
         })
     }
 

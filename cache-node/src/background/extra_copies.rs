@@ -12,7 +12,7 @@ mod placement;
 mod room;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -53,6 +53,7 @@ pub(crate) struct ExtraCopies {
     has_made_room: AtomicBool,
     needs_sweep: AtomicBool,
     needs_removals: AtomicBool,
+    blob_bytes: AtomicU64,
 }
 
 impl ExtraCopies {
@@ -89,6 +90,11 @@ impl ExtraCopies {
     /// Whether the disk is nearly full, no extra copy can be deleted, and only the removal of images would make room.
     pub(crate) fn needs_removals(&self) -> bool {
         self.needs_removals.load(Ordering::Relaxed)
+    }
+
+    /// Returns the space that is missing for a refused blob, if removals are needed for nothing else; otherwise 0.
+    pub(crate) fn blob_bytes(&self) -> u64 {
+        self.blob_bytes.load(Ordering::Relaxed)
     }
 
     fn set_needs_removals(&self, needs_removals: bool) {
@@ -230,7 +236,13 @@ impl Cleaner {
             };
             let extra_bytes = self.parts.extra_copies.lock().total_bytes();
             let missing_bytes = self.room.missing_bytes(space, extra_bytes);
-            if missing_bytes == 0 && bytes_for_waiting_blob(space) == 0 {
+            let blob_bytes = bytes_for_waiting_blob(space);
+            let only_for_blob = if missing_bytes == 0 { blob_bytes } else { 0 };
+            self.parts
+                .extra_copies
+                .blob_bytes
+                .store(only_for_blob, Ordering::Relaxed);
+            if missing_bytes == 0 && blob_bytes == 0 {
                 self.parts.extra_copies.set_needs_removals(false);
                 self.parts.extra_copies.lock().rewind();
                 continue;
@@ -247,7 +259,7 @@ impl Cleaner {
                 self.parts.extra_copies.set_needs_removals(needs_removals);
                 if spare_bytes > 0 {
                     self.request_room(RoomRequest {
-                        blob_bytes: bytes_for_waiting_blob(space),
+                        blob_bytes,
                         missing_bytes,
                         spare_bytes,
                     })

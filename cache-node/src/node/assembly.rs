@@ -219,6 +219,7 @@ impl Domain {
         let tags = Arc::new(tags(config, base, &manifests, &completion));
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
         let reports = Arc::new(Reports::new(ReportParts {
+            collections: base.collections.clone(),
             metadata: base.metadata.clone(),
             peers: base.peers.clone(),
             blobs: Arc::clone(&blobs),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kube::Client;
 use proto::shortage::Shortage;
-use proto::v1::{BadCopies, ListNodesReply, MissingCopies};
+use proto::v1::{BadCopies, ListNodesReply, MissingCopies, ScrubProgress};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -18,7 +18,8 @@ use super::connections::list_nodes;
 use super::copies::{self, CopyProgress};
 use super::corrupt_disks::CorruptDisks;
 use super::problem::{Problem, Report};
-use super::room::Fullness;
+use super::room::{Fullness, Room};
+use super::scrub_progress::ScrubReports;
 use super::stateful_set::CacheNodeSet;
 use crate::kubernetes::events::{Events, Notice};
 
@@ -62,6 +63,10 @@ pub(super) struct Health {
     bad_copies: BTreeMap<u32, BadCopies>,
     /// The largest lack of space that a node reports.
     shortage: Option<Shortage>,
+    /// The progress of the regular check of all blobs, by the ordinal of the node.
+    scrubs: BTreeMap<u32, ScrubProgress>,
+    /// Number of removed images that stay for a day.
+    n_kept_removed: u64,
 }
 
 impl CacheNodes {
@@ -75,6 +80,10 @@ impl CacheNodes {
             Some((*ordinal, bad_copies))
         });
         let bad_copies = bad_copies.collect();
+        let scrubs = replies
+            .iter()
+            .filter_map(|(ordinal, reply)| Some((*ordinal, reply.as_ref()?.scrub?)));
+        let scrubs = scrubs.collect();
         let replies: Vec<_> = replies.into_iter().map(|(_, reply)| reply).collect();
         let shortages = replies.iter().filter_map(|reply| reply.as_ref()?.shortage.clone());
         Health {
@@ -82,6 +91,13 @@ impl CacheNodes {
                 .max_by_key(|shortage| (shortage.waiting_count, shortage.missing_bytes))
                 .map(Into::into),
             bad_copies,
+            scrubs,
+            n_kept_removed: replies
+                .iter()
+                .flatten()
+                .map(|reply| reply.kept_removed_images)
+                .max()
+                .unwrap_or(0),
             missing_copies: copies::missing(&replies),
             availability: Availability::of(&replies.into_iter().flatten().collect::<Vec<_>>()),
         }
@@ -144,28 +160,30 @@ fn redundancy_notice(report: Report) -> Notice {
 }
 
 /// Checks the cache again and again, for as long as it is polled. A cache that is paused or being uninstalled has no
-/// problems. `needs_room` says whether the cache needs room, or `None` if that is unknown.
+/// problems. `room` says whether the cache needs room, or `None` if that is unknown.
 pub(crate) async fn watch(
     client: Client,
     cache_nodes: CacheNodes,
     sets: watch::Receiver<Option<CacheNodeSet>>,
-    needs_room: watch::Receiver<Option<bool>>,
+    room: watch::Receiver<Option<Room>>,
 ) -> Infallible {
     let mut conditions = PodConditions::new(client.clone());
     let events = Events::new(client);
     let (mut problems, mut copies, mut fullness) = (Problems::new(), CopyProgress::new(), Fullness::new());
-    let mut corrupt_disks = CorruptDisks::default();
+    let (mut corrupt_disks, mut scrubs) = (CorruptDisks::default(), ScrubReports::default());
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(set) = sets.borrow().clone() else { continue };
         let Some(size) = set.size else { continue };
         let pods = conditions.pods(&set).await;
         let health = cache_nodes.health().await;
-        let (needs_room, now) = (*needs_room.borrow(), Instant::now());
+        let (needs_room, now) = (room.borrow().map(Room::is_needed), Instant::now());
         let mut due = problems.observe(health.availability, size.replicas, now);
         due.extend(copies.observe(health.missing_copies, now));
         due.extend(corrupt_disks.observe(&health.bad_copies, now));
         due.extend(fullness.observe(needs_room, health.shortage.as_ref(), now));
+        due.extend(fullness.observe_kept(health.n_kept_removed, now));
+        due.extend(scrubs.observe(&health.scrubs));
         let is_full = fullness.is_full(needs_room);
         conditions.update(&set, &pods, health.availability, is_full).await;
         for notice in due {

@@ -231,6 +231,9 @@ impl Control for FakeNode {
         }
         self.sizes.lock().unwrap().push(request.into_inner().replicas);
         let needs_room = *self.needs_room.lock().unwrap();
-        Ok(Response::new(SetSizeReply { needs_room }))
+        Ok(Response::new(SetSizeReply {
+            needs_room,
+            blob_bytes: 0,
+        }))
     }
 }

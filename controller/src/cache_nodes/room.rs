@@ -14,26 +14,49 @@ use crate::kubernetes::events::Notice;
 /// Unused images expire in the meantime, the last of them ten minutes after their last use.
 const FULL_AFTER: Duration = Duration::from_secs(15 * 60);
 
+/// Whether images have to be removed to make room for others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Room {
+    Enough,
+    Needed {
+        /// Freeing fewer bytes is of no use, since room is only needed for one large blob.
+        bytes_min: u64,
+    },
+}
+
+impl Room {
+    pub(super) fn is_needed(self) -> bool {
+        self != Self::Enough
+    }
+}
+
 /// Returns whether images have to be removed to make room for others, given the replies of the nodes and their wanted
 /// number. `None` if no node reports it, as before an upgrade.
 ///
 /// An image is removed from all nodes, so most of them have to need room.
-pub(super) fn is_needed(replies: &[SetSizeReply], replicas: u32) -> Option<bool> {
-    let reported: Vec<bool> = replies.iter().filter_map(|reply| reply.needs_room).collect();
-    let n_short = reported.iter().filter(|needs_room| **needs_room).count();
+pub(super) fn of(replies: &[SetSizeReply], replicas: u32) -> Option<Room> {
+    let short = replies.iter().filter(|reply| reply.needs_room());
+    let mut bytes: Vec<u64> = short.map(|reply| reply.blob_bytes).collect();
+    bytes.sort_unstable();
     let n_nodes = replies.len().max(usize::try_from(replicas).unwrap_or(usize::MAX));
-    (!reported.is_empty()).then_some(n_short > n_nodes / 2)
+    let room = bytes
+        .get(n_nodes / 2)
+        .map_or(Room::Enough, |bytes| Room::Needed { bytes_min: *bytes });
+    replies.iter().any(|reply| reply.needs_room.is_some()).then_some(room)
 }
 
 /// Decides when to report that the cache is full.
 pub(super) struct Fullness {
     full: Problem,
+    /// Most images were removed at once, and stay for a day.
+    kept: Problem,
 }
 
 impl Fullness {
     pub(super) fn new() -> Self {
         Self {
             full: Problem::new(FULL_AFTER),
+            kept: Problem::new(Duration::ZERO),
         }
     }
 
@@ -48,6 +71,18 @@ impl Fullness {
         let is_waiting = shortage.is_some_and(|shortage| shortage.waiting_count > 0);
         let report = self.full.observe(if is_waiting { Some(true) } else { needs_room }, now);
         report.map(|report| notice(report, shortage))
+    }
+
+    /// Returns the event that is due while `n_images` removed images stay for a day.
+    pub(super) fn observe_kept(&mut self, n_images: u64, now: Instant) -> Option<Notice> {
+        let Report::Exists = self.kept.observe(Some(n_images > 0), now)? else {
+            return None;
+        };
+        let text = format!(
+            "{n_images} images were removed at once, which may have been a mistake, so they stay on the disks for a day. \
+             Create their CachedImages again to keep them, or run kubectl kuik gc to free their space now"
+        );
+        Some(Notice::warning("RemovalDelayed", text))
     }
 
     /// Returns whether the cache is full. `None` if that is unknown, or if it may still make room.
@@ -84,6 +119,7 @@ mod tests {
     fn reply(needs_room: impl Into<Option<bool>>) -> SetSizeReply {
         SetSizeReply {
             needs_room: needs_room.into(),
+            blob_bytes: 0,
         }
     }
 
@@ -104,8 +140,28 @@ mod tests {
             (vec![short, short, has_room, has_room, has_room], 3, Some(false)),
         ];
         for (replies, replicas, expected) in table {
-            assert_eq!(is_needed(&replies, replicas), expected, "{replies:?}");
+            assert_eq!(of(&replies, replicas).map(Room::is_needed), expected, "{replies:?}");
         }
+    }
+
+    #[test]
+    fn room_for_a_blob_must_be_enough_for_most_nodes() {
+        let replies = [700, 0, 500].map(|blob_bytes| SetSizeReply {
+            blob_bytes,
+            ..reply(true)
+        });
+        assert_eq!(of(&replies, 3), Some(Room::Needed { bytes_min: 500 }));
+    }
+
+    #[test]
+    fn delayed_removal_is_reported_while_it_lasts() {
+        let (mut fullness, now) = (Fullness::new(), Instant::now());
+        assert_eq!(fullness.observe_kept(0, now), None);
+        assert!(fullness.observe_kept(40, now).unwrap().text.starts_with("40 images"));
+        assert_eq!(
+            [40, 0].map(|n_images| fullness.observe_kept(n_images, now)),
+            [None, None]
+        );
     }
 
     #[test]

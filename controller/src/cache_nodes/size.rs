@@ -16,8 +16,9 @@ use proto::v1::{LostVolumes, SetSizeReply, SetSizeRequest};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::room::{self, Room};
 use super::stateful_set::CacheNodeSet;
-use super::{CacheNodes, CacheNodesError, room, with_deadline};
+use super::{CacheNodes, CacheNodesError, with_deadline};
 
 /// Head start of a node before the next one is called too. A node that works responds sooner.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -71,7 +72,7 @@ pub(crate) async fn keep_sending(
     cache_nodes: CacheNodes,
     mut sets: watch::Receiver<Option<CacheNodeSet>>,
     lost_volumes: watch::Receiver<Option<LostVolumes>>,
-    needs_room: watch::Sender<Option<bool>>,
+    needs_room: watch::Sender<Option<Room>>,
 ) {
     loop {
         let size = sets.borrow_and_update().as_ref().and_then(|set| set.size);
@@ -97,14 +98,14 @@ async fn send_repeatedly(
     cache_nodes: &CacheNodes,
     size: Size,
     lost_volumes: &watch::Receiver<Option<LostVolumes>>,
-    needs_room: &watch::Sender<Option<bool>>,
+    needs_room: &watch::Sender<Option<Room>>,
 ) -> Infallible {
     let (mut is_accepted, mut refused_since) = (false, None);
     loop {
         let request = size.request(lost_volumes.borrow().clone());
         let sent = cache_nodes.set_size(&request).await;
         let replies = sent.as_deref().unwrap_or_default();
-        needs_room.send_replace(room::is_needed(replies, size.replicas));
+        needs_room.send_replace(room::of(replies, size.replicas));
         if sent.is_ok() && !is_accepted {
             tracing::info!(replicas = size.replicas, "cache nodes know how many there should be");
         }
@@ -243,7 +244,7 @@ mod tests {
     /// The same for a story that also follows whether the cache needs room.
     async fn while_watching_room(
         nodes: &[&FakeNode],
-        story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<bool>>),
+        story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<Room>>),
     ) {
         let (sets, receiver) = watch::channel(None);
         let (needs_room, room) = watch::channel(None);
@@ -318,7 +319,7 @@ mod tests {
                 one.set_needs_room(first);
                 another.set_needs_room(second);
                 sleep(RESEND_INTERVAL * 2).await;
-                assert_eq!(*room.borrow(), expected, "{first:?}, {second:?}");
+                assert_eq!(room.borrow().map(Room::is_needed), expected, "{first:?}, {second:?}");
             }
             sets.send_replace(set(None));
             sleep(RESEND_INTERVAL).await;

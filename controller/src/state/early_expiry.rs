@@ -54,6 +54,14 @@ fn position(object: &CachedImage, now: Timestamp) -> Option<Position<'_>> {
 }
 
 impl State {
+    /// Whether the unused images could free so many bytes. Shared layers count for each image. Once some have expired, the
+    /// others follow: the cache nodes keep the first ones until there are enough.
+    pub(crate) fn can_make_room(&self, bytes: u64, now: Timestamp) -> bool {
+        let positions = self.images.iter().filter_map(|(_, object)| position(object, now));
+        let states = positions.filter_map(|(_, name)| self.image_states.get(&self.images.image_of(name)?));
+        bytes == 0 || self.early_expiry.last.is_some() || states.map(|state| state.size_bytes).sum::<u64>() >= bytes
+    }
+
     /// Lets a few more unused images expire if the cache needs room. Returns their number.
     pub(crate) fn make_room(&mut self, is_needed: bool, now: Timestamp) -> usize {
         if !is_needed {

@@ -42,6 +42,7 @@ pub(crate) fn node_status(ordinal: u32) -> NodeStatus {
         lost_volumes: Vec::new(),
         scrub: None,
         shortage: None,
+        kept_removed_images: None,
     }
 }
 
@@ -418,4 +419,13 @@ fn disks_are_mentioned_only_if_blobs_were_bad_or_are_not_checked_in_time() {
     let line =
         "\ndisks   node-1: 12 blobs were corrupt or missing, found 3 min ago; node-2: only 40 % checked in 31 d\n";
     assert!(text.contains(line), "{text}");
+}
+
+#[test]
+fn removed_images_that_stay_for_a_day_are_mentioned() {
+    let mut answers = healthy(0..3);
+    assert!(!merge(answers.clone()).to_string().contains("removed images"));
+    answers[1].result.as_mut().unwrap().kept_removed_images = Some(40);
+    let text = merge(answers).to_string();
+    assert!(text.contains("\nspace   40 removed images stay for a day"), "{text}");
 }

@@ -32,6 +32,13 @@ impl fmt::Display for ClusterStatus {
         if let Some(shortage) = shortages.max_by_key(|shortage| shortage.missing_bytes) {
             writeln!(f, "space   images in use do not fit: {shortage}")?;
         }
+        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        if let Some(n_images) = statuses.find_map(|status| status.kept_removed_images) {
+            writeln!(
+                f,
+                "space   {n_images} removed images stay for a day, since they are the majority; kuik gc removes them now"
+            )?;
+        }
         let mut nodes = Table::new([
             "NODE",
             "PID",

@@ -1,6 +1,7 @@
 //! Lets the leader remove unused images from the replicated state, and measure the time by which they are unused.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::peers::Ordinal;
 
 /// Time between two collections. Each is a small entry in the log.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Time between two collections while space is urgently needed. Nodes delete the copies of an image after the next one.
+/// Time between two collections after images were removed. Nodes delete the copies of an image after the next one.
 const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 /// Urgent collections after images were removed, until all nodes have deleted their copies.
 const URGENT_COLLECTIONS: u32 = 4;
@@ -52,11 +53,12 @@ struct Requested {
     is_room_requested: bool,
 }
 
-/// Lets others ask for room. Only the leader's collector acts on it. Clones share it.
+/// Lets others ask for room, and tells them why images stay. Only the leader's collector acts on it. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct CollectionRequests {
     requested: Arc<Mutex<Requested>>,
     changed: Arc<Notify>,
+    n_kept_longer: Arc<AtomicU64>,
 }
 
 impl CollectionRequests {
@@ -71,6 +73,11 @@ impl CollectionRequests {
             requested.short.insert(ordinal, (room, Instant::now()));
             requested.is_room_requested = true;
         });
+    }
+
+    /// Returns the number of removed images that stay for a day, as of the last search.
+    pub(crate) fn n_kept_longer(&self) -> u64 {
+        self.n_kept_longer.load(Ordering::Relaxed)
     }
 
     fn change(&self, change: impl FnOnce(&mut Requested)) {
@@ -148,6 +155,7 @@ impl Collector {
         if !self.metadata.status().borrow().is_leader() {
             // Requests are for the leader of their time.
             self.requests.take(0);
+            self.requests.n_kept_longer.store(0, Ordering::Relaxed);
             (self.last, self.remove_now, self.next_search_at_s) = (None, false, 0);
             return Ok(());
         }
@@ -167,12 +175,11 @@ impl Collector {
         }
         let interval = if self.n_urgent > 0 { URGENT_INTERVAL } else { INTERVAL };
         let is_requested = remove_now || is_short;
-        if last.elapsed() < interval && !is_requested && view::collection(&state)?.is_indexed() {
-            return Ok(());
-        }
-        self.n_urgent = self.n_urgent.saturating_sub(1);
         // The records of an earlier version are indexed first.
-        self.collect_all(Vec::new()).await?;
+        if last.elapsed() >= interval || is_requested || !view::collection(&state)?.is_indexed() {
+            self.n_urgent = self.n_urgent.saturating_sub(1);
+            self.collect_all(Vec::new()).await?;
+        }
         let share = if is_short && !self.has_found_no_room {
             URGENT_SEARCH_SHARE
         } else {
@@ -191,8 +198,12 @@ impl Collector {
         let began_at = Instant::now();
         let found = self.search(room.is_some()).await?;
         self.searched = Some((Instant::now(), began_at.elapsed()));
-        if found.is_grace_extended {
-            tracing::warn!("most images were removed at once, they stay for a day unless kuik gc is run");
+        let n_images = found.n_kept_longer as u64;
+        if self.requests.n_kept_longer.swap(n_images, Ordering::Relaxed) == 0 && n_images > 0 {
+            tracing::warn!(
+                n_images,
+                "most images were removed at once, they stay for a day unless kuik gc is run"
+            );
         }
         let (next_at_s, has_more) = (found.next_at_s, found.due.len() >= FOUND_MAX);
         let unused = match room {
@@ -201,9 +212,9 @@ impl Collector {
         };
         self.has_found_no_room = room.is_some() && unused.is_empty();
         if !unused.is_empty() {
-            self.n_urgent = self.n_urgent.max(1);
+            self.n_urgent = URGENT_COLLECTIONS;
             if room.is_some() {
-                (self.made_room_at, self.n_urgent) = (Some(Instant::now()), URGENT_COLLECTIONS);
+                self.made_room_at = Some(Instant::now());
             }
             self.collect_all(unused).await?;
         }

@@ -11,6 +11,11 @@ pub(super) const FOUND_MAX: usize = 5000;
 /// If more than half of all images were removed at once, their grace is a day: somebody may have deleted all CachedImages by
 /// mistake.
 const GRACE_OF_MOST: Duration = Duration::from_secs(24 * 3600);
+/// Those images are counted again after this time, so that the report ends soon after they are desired again.
+const RECOUNT_AFTER_S: u64 = 60;
+/// Nodes take this long to delete the blobs of an image. It goes earlier by as much, so that its space is free when the grace
+/// ends.
+const DELETION: Duration = Duration::from_secs(30);
 /// Fewer images than this are fetched again quickly.
 const FEW: usize = 10;
 /// Most images that make room at a time.
@@ -61,8 +66,8 @@ pub(super) struct Found {
     pub(super) newest: Vec<ImageReference>,
     /// The uptime before which another search would find nothing that is due, whatever happens until then.
     pub(super) next_at_s: u64,
-    /// Whether removed images stay for longer, because they are the majority.
-    pub(super) is_grace_extended: bool,
+    /// Number of removed images that stay for longer, because they are the majority.
+    pub(super) n_kept_longer: usize,
 }
 
 impl Selection {
@@ -135,19 +140,26 @@ impl Selection {
         };
         let is_due = |image: &UnusedImage| {
             let since = image.usage.released_at_s;
-            since.is_some_and(|since| self.seconds_since(since) >= grace)
+            since.is_some_and(|since| self.seconds_since(since) >= served_for(grace))
         };
         let oldest = self.oldest.iter().map(|((_, _, reference), usage)| UnusedImage {
             reference: reference.clone(),
             usage: *usage,
         });
         let due = self.removed.iter().filter(|image| is_due(image));
+        let n_kept_longer = match grace > self.retention.removed {
+            true => self.n_removed - due.clone().count(),
+            false => 0,
+        };
         Found {
             due: due.chain(&self.expired).cloned().collect(),
             oldest: oldest.filter(|image| !is_due(image)).collect(),
             newest: self.newest.iter().rev().map(|(_, image)| image.clone()).collect(),
-            next_at_s: self.next_at_s(grace),
-            is_grace_extended: grace > self.retention.removed,
+            next_at_s: match n_kept_longer {
+                0 => self.next_at_s(grace),
+                _ => self.next_at_s(grace).min(self.now_s + RECOUNT_AFTER_S),
+            },
+            n_kept_longer,
         }
     }
 
@@ -157,12 +169,19 @@ impl Selection {
         }
         let after = |at_s: u64, time: Duration| at_s.saturating_add(time.as_secs());
         let removed = self.removed.iter().filter_map(|image| image.usage.released_at_s);
-        let ends = removed.map(|at_s| after(at_s, grace)).filter(|at_s| *at_s > self.now_s);
+        let ends = removed
+            .map(|at_s| after(at_s, served_for(grace)))
+            .filter(|at_s| *at_s > self.now_s);
         let expiry = self.retention.unused.map(|unused| after(self.first_used_at_s, unused));
         // Any image may be removed in the next second.
         ends.chain(expiry)
-            .fold(after(self.now_s, self.retention.removed), u64::min)
+            .fold(after(self.now_s, served_for(self.retention.removed)), u64::min)
     }
+}
+
+/// Returns how long a removed image stays in the state: at least half of its grace.
+fn served_for(grace: Duration) -> Duration {
+    grace - DELETION.min(grace / 2)
 }
 
 #[cfg(test)]
@@ -206,11 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn removed_images_go_after_their_grace_and_unused_ones_when_they_expire() {
+    fn removed_images_go_at_the_end_of_their_grace_and_unused_ones_when_they_expire() {
         let month = 30 * 24 * 3600;
         let images = [
-            (usage(7200, Some(3600)), false),
-            (usage(7200, Some(3599)), false),
+            (usage(7200, Some(3570)), false),
+            (usage(7200, Some(3569)), false),
             (usage(month, None), false),
             (usage(month - 1, None), false),
             (usage(month, None), true),
@@ -257,16 +276,19 @@ mod tests {
         assert_eq!(due(RETENTION, &removed(7200, 20)).len(), 20);
         assert_eq!(due(RETENTION, &removed(7200, 21)).len(), 0);
         assert_eq!(due(RETENTION, &removed(24 * 3600, 21)).len(), 21);
+        let n_kept_longer = [(7200, 20), (7200, 21), (24 * 3600, 21)]
+            .map(|(before_s, n_removed)| found(RETENTION, &removed(before_s, n_removed)).n_kept_longer);
+        assert_eq!(n_kept_longer, [0, 21, 0]);
     }
 
     #[test]
     fn next_search_is_when_an_image_can_be_due_at_the_earliest() {
         let month = 30 * 24 * 3600;
         for (image, is_desired, after_s) in [
-            (usage(0, None), false, 3600),
-            (usage(600, Some(600)), false, 3000),
+            (usage(0, None), false, 3570),
+            (usage(600, Some(600)), false, 2970),
             (usage(month - 5, None), false, 5),
-            (usage(month - 5, None), true, 3600),
+            (usage(month - 5, None), true, 3570),
         ] {
             assert_eq!(
                 found(RETENTION, &[(image, is_desired)]).next_at_s,

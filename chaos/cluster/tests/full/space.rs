@@ -9,7 +9,7 @@ use cluster::{Fixture, Source, wait};
 use crate::nodes::status_of;
 use crate::{CACHED, cached_image, disks, pods_of};
 
-/// Timeout for the space of an image: the grace of ten seconds, and two collections.
+/// Timeout for the space of an image: the grace of a minute, and more for a busy machine.
 const FREED: Duration = Duration::from_secs(180);
 /// Size of the layer that each image has of its own. All share the layer with their program.
 const OWN_MEGABYTES: u32 = 10;
@@ -17,7 +17,7 @@ const OWN_MEGABYTES: u32 = 10;
 #[test]
 #[ignore = "long: make e2e"]
 fn deleted_images_give_back_their_space_while_used_and_pinned_ones_stay() {
-    let Some(mut fixture) = Fixture::own_with_values(&["--set", "registry.unusedGrace=10s"]) else {
+    let Some(mut fixture) = Fixture::own_with_values(&["--set", "registry.unusedGrace=1m"]) else {
         return;
     };
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::*;
 use crate::cache_nodes::availability;
 use crate::cache_nodes::fake::FakeNode;
+use crate::cache_nodes::room::Room;
 use crate::cache_nodes::size::Size;
 
 /// A fake API server with the pods of the cache nodes.
@@ -69,7 +70,7 @@ async fn while_watching(story: impl AsyncFnOnce(&Cluster, &FakeNode)) {
 }
 
 /// The same for a story that also sets whether the cache needs room.
-async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeNode, watch::Sender<Option<bool>>)) {
+async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeNode, watch::Sender<Option<Room>>)) {
     let pods = ["r-0", "r-1", "r-2"].map(|name| (name.to_owned(), new_pod()));
     let cluster = Cluster::new(Mutex::new(Objects {
         pods: pods.into(),
@@ -166,7 +167,11 @@ async fn pods_say_that_the_cache_is_full_only_if_it_stays_so() {
             (true, 10, "ImagesInUse"),
             (false, 1, "HasRoom"),
         ] {
-            needs_room.send_replace(Some(is_short));
+            needs_room.send_replace(Some(if is_short {
+                Room::Needed { bytes_min: 0 }
+            } else {
+                Room::Enough
+            }));
             sleep(Duration::from_secs(minutes * 60)).await;
             assert_eq!(reasons_of(FULL, cluster), [expected]);
         }

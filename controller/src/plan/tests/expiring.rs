@@ -156,6 +156,22 @@ fn images_unused_for_the_longest_time_expire_early_until_the_cache_has_room() {
 }
 
 #[test]
+fn no_image_expires_early_for_a_blob_that_would_not_fit_anyway() {
+    let stored = |hours| ImageState {
+        reference: format!("docker.io/library/app-{hours}:latest"),
+        size_bytes: 100,
+        ..image_state(ImagePhase::Ready)
+    };
+    let mut cluster = (1..=3).map(stored).fold(unused_for_hours(3), Cluster::with_state);
+    assert!(cluster.0.can_make_room(300, now()) && !cluster.0.can_make_room(301, now()));
+    cluster.0.make_room(true, now());
+    assert!(
+        cluster.0.can_make_room(301, now()),
+        "the first ones still take their space"
+    );
+}
+
+#[test]
 fn few_unused_images_expire_early_one_by_one() {
     let mut cluster = unused_for_hours(4);
     let mut n_deleted = Vec::new();

@@ -229,6 +229,7 @@ impl Control for FakeCacheNode {
         received.size = Some(request.into_inner());
         Ok(Response::new(SetSizeReply {
             needs_room: Some(received.needs_room),
+            blob_bytes: 0,
         }))
     }
 }
