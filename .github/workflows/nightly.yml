@@ -16,6 +16,7 @@ jobs:
       - run: tools/setup build
       # After a failure, prints its seed and the command that reproduces it.
       - run: tools/with-env cargo test --release --package sim
+      - run: tools/with-env cargo test --release --package cache-node --lib -- --ignored simulation
   # Upgrades from the first release to this version and rolls back, during pulls. Builds the first release from its commit.
   upgrade:
     runs-on: ubuntu-24.04

@@ -232,12 +232,13 @@ impl Infrastructure {
         Recording::start(self.access.script(&["pulls", node, &url]))
     }
 
-    /// Requests a URL from a node so many times a second, until the recording is finished. Each response is a line.
+    /// Requests a URL from a node so many times a second, until the recording is finished. Each response is followed by a tab,
+    /// its duration, such as `0.002s`, and a line break.
     ///
     /// # Errors
     /// If the script cannot be started.
     pub fn keep_requesting(&self, node: &str, url: &str, per_second: u32) -> Result<Recording> {
-        let script = r#"curl -s -N --max-time 5 --rate "$2/s" -w '\n' "$1?[1-1000000]" & cat >/dev/null; kill $!"#;
+        let script = r#"curl -s -N --max-time 5 --rate "$2/s" -w '\t%{time_total}s\n' "$1?[1-1000000]" & cat >/dev/null; kill $!"#;
         let rate = per_second.to_string();
         Recording::start(
             self.access

@@ -15,6 +15,7 @@ const END_DEADLINE: Duration = Duration::from_secs(120);
 /// A background command, which runs until it is stopped or dropped.
 #[derive(Debug)]
 pub struct Recording {
+    command: Command,
     child: Child,
     output: File,
     shown: String,
@@ -29,7 +30,24 @@ impl Recording {
             .stdout(output.try_clone().context("share the output")?)
             .spawn()
             .with_context(|| format!("start {shown}"))?;
-        Ok(Self { child, output, shown })
+        Ok(Self {
+            command,
+            child,
+            output,
+            shown,
+        })
+    }
+
+    /// Starts the command again if it has exited successfully, as `kubectl` does when the API server ends a watch.
+    ///
+    /// # Errors
+    /// If it has failed, or cannot be started.
+    pub fn resume(&mut self) -> Result<()> {
+        if let Some(status) = self.child.try_wait().context("check the child")? {
+            ensure!(status.success(), "{}: {status}", self.shown);
+            self.child = self.command.spawn().with_context(|| format!("start {}", self.shown))?;
+        }
+        Ok(())
     }
 
     /// Returns the output until now; the last line may be incomplete.
@@ -96,6 +114,15 @@ mod tests {
         let written = || Ok((recording.so_far()? == "one\n").then_some(()));
         wait::until(Duration::from_secs(10), "a line", written).unwrap();
         assert_eq!(recording.stop().unwrap(), "one\n");
+    }
+
+    #[test]
+    fn resumed_command_adds_to_the_output() {
+        let mut recording = Recording::start(shell("echo one")).unwrap();
+        recording.child.wait().unwrap();
+        recording.resume().unwrap();
+        recording.child.wait().unwrap();
+        assert_eq!(recording.so_far().unwrap(), "one\none\n");
     }
 
     #[test]

@@ -104,17 +104,27 @@ fn lost_images(history: &History, _: Promise) -> Vec<Violation> {
         .collect()
 }
 
-/// A cluster keeps its id, also if it continues after the loss of most disks.
+/// A cluster keeps its id, also if it continues after the loss of most disks. Only then does it begin a new epoch.
 fn second_clusters(history: &History, _: Promise) -> Vec<Violation> {
     let mut ids: Vec<_> = history.cluster_ids.iter().collect();
     ids.sort_by_key(|(_, at)| **at);
-    ids.into_iter()
-        .skip(1)
-        .map(|(id, at)| Violation {
+    let clusters = ids.into_iter().skip(1).map(|(id, at)| Violation {
+        at: *at,
+        text: format!("a second cluster formed: {id}"),
+    });
+    let recoveries = history
+        .faults
+        .iter()
+        .filter(|fault| fault.fault.kind == Kind::WipedMajority);
+    let epochs = history
+        .epochs
+        .iter()
+        .skip(1 + recoveries.count())
+        .map(|(epoch, at)| Violation {
             at: *at,
-            text: format!("a second cluster formed: {id}"),
-        })
-        .collect()
+            text: format!("epoch {epoch} began, although most disks were not lost"),
+        });
+    clusters.chain(epochs).collect()
 }
 
 fn lost_quorums(history: &History, _: Promise) -> Vec<Violation> {
@@ -250,13 +260,15 @@ mod tests {
             pulls: vec![wrong],
             read_back: vec![failed(90, false, true)],
             cluster_ids: [("b".to_owned(), seconds(30)), ("a".to_owned(), seconds(2))].into(),
+            epochs: [(1, seconds(2)), (1000, seconds(100))].into(),
             ..History::default()
         };
         let texts: Vec<String> = violations(&history, PROMISE)
             .into_iter()
             .map(|found| found.text)
             .collect();
-        assert_eq!(texts.len(), 3, "{texts:?}");
+        assert_eq!(texts.len(), 4, "{texts:?}");
+        assert!(texts[3].starts_with("epoch 1000 began"));
         assert!(texts[0].contains("wrong bytes") && texts[1].ends_with("formed: b") && texts[2].contains("lost"));
     }
 }

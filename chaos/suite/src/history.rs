@@ -17,6 +17,8 @@ pub(crate) struct History {
     pub(crate) commits: Vec<Duration>,
     /// The first time at which a node reported each cluster id.
     pub(crate) cluster_ids: BTreeMap<String, Duration>,
+    /// The same for each epoch.
+    pub(crate) epochs: BTreeMap<u64, Duration>,
     /// The pulls of all acknowledged images at the end, without the source.
     pub(crate) read_back: Vec<Pull>,
     /// Steps that failed, such as the recovery from a fault.

@@ -69,6 +69,9 @@ impl Observer<'_> {
             if let Some(id) = &status.cluster_id {
                 let mut history = self.recorder.history();
                 history.cluster_ids.entry(id.clone()).or_insert(self.recorder.now());
+                if let Some(epoch) = status.epoch {
+                    history.epochs.entry(epoch).or_insert(self.recorder.now());
+                }
             }
             statuses.push(status);
             let images = node.images().map(|report| report.images).unwrap_or_default();

@@ -16,8 +16,8 @@ pub(crate) const READY_DEADLINE: Duration = Duration::from_secs(90);
 /// Timeout for a node that leaves the cluster or waits for others before it stops, and for its normal shutdown.
 pub(crate) const LEAVE_DEADLINE: Duration = Duration::from_secs(LEAVE_SECONDS + 30);
 
-/// Number of logs that are kept per node, since the directory is in memory.
-const LOGS_MAX: usize = 10;
+/// Number of logs that are kept per node, since the directory is in memory: those of some hours.
+const LOGS_MAX: usize = 1000;
 
 /// The running processes of kuik.
 pub(crate) struct Processes<'site> {

@@ -19,7 +19,8 @@ start_control() {
     --service-account-private-key-file="$pki/service-account.key" --root-ca-file="$pki/ca.crt" \
     --cluster-signing-cert-file="$pki/ca.crt" --cluster-signing-key-file="$pki/ca.key" \
     --use-service-account-credentials=true --leader-elect=false --bind-address=127.0.0.1 \
-    --flex-volume-plugin-dir="$state/control/flex" --node-monitor-grace-period=20s --node-monitor-period=2s
+    --flex-volume-plugin-dir="$state/control/flex" --node-monitor-grace-period=20s --node-monitor-period=2s \
+    --terminated-pod-gc-threshold=100
   start control scheduler kube-scheduler --kubeconfig="$pki/scheduler.kubeconfig" \
     --authentication-kubeconfig="$pki/scheduler.kubeconfig" --authorization-kubeconfig="$pki/scheduler.kubeconfig" \
     --leader-elect=false --bind-address=127.0.0.1

@@ -7,6 +7,13 @@ apply_storage() {
   [ "$(cat "$state/storage")" = local ] || return 0
   forget_released_volumes
   volumes | api apply -f - >/dev/null
+  wait_for 120 "the volumes to be available" no_volume_is_pending
+}
+
+# The chart only counts volumes that Kubernetes has marked as available.
+no_volume_is_pending() {
+  local phases
+  phases=$(api get persistentvolumes -o jsonpath='{.items[*].status.phase}') && [[ $phases != *Pending* ]]
 }
 
 # Kubernetes never binds a released volume again, so this empties and deletes it; `volumes` then creates it again.

@@ -36,13 +36,15 @@ fn volumes_are_replaced_one_by_one_and_two_at_once() {
             );
             let took = started.elapsed();
             println!("round {round}: volume {ordinal} replaced after {took:.0?}, leader: {is_leader}");
+            fixture.must(fixture.infra().free_volumes());
         }
     }
     fixture.must(lose_volumes(&fixture, &[0, 2]));
-    assert_eq!(
-        fixture.must(wait_whole(&fixture, 3, RECOVERED)).cluster_id,
-        before.cluster_id
-    );
+    let (after, took) = fixture.must(wait::until(RECOVERED, "a new epoch", || {
+        Ok(Some(wait_whole(&fixture, 3, RECOVERED)?).filter(|after| *after != before))
+    }));
+    println!("two volumes replaced after {took:.0?}");
+    assert_eq!(after.cluster_id, before.cluster_id);
     fixture.must(start_from_the_cache(&fixture, &[image]));
 }
 
@@ -57,10 +59,13 @@ fn leader(fixture: &Fixture) -> Result<u64> {
     bail!("no leader")
 }
 
-/// Deletes the volume claims and the pods of cache nodes, as docs/operations/disks.md says.
+/// Deletes the volume claims and the pods of cache nodes, as docs/operations/disks.md says. Several get no time to stop in
+/// turn.
 fn lose_volumes(fixture: &Fixture, ordinals: &[u64]) -> Result<()> {
     let cluster = fixture.cluster();
     let pods = pods_of(cluster, "registry")?;
+    let mut delete = vec!["delete", "pod", "--namespace", NAMESPACE];
+    delete.extend((ordinals.len() > 1).then_some("--grace-period=1"));
     for ordinal in ordinals {
         let suffix = format!("-{ordinal}");
         let pod = pods
@@ -70,9 +75,9 @@ fn lose_volumes(fixture: &Fixture, ordinals: &[u64]) -> Result<()> {
         let pod = pod.expect("the cache node has a pod");
         let claim = format!("kuik-data-{pod}");
         cluster.kubectl(&["delete", "pvc", "--namespace", NAMESPACE, &claim, "--wait=false"])?;
-        cluster.kubectl(&["delete", "pod", "--namespace", NAMESPACE, pod])?;
+        delete.push(pod);
     }
-    Ok(())
+    cluster.kubectl(&delete).map(drop)
 }
 
 #[test]
@@ -139,7 +144,9 @@ pub(crate) fn wait_whole(fixture: &Fixture, n_nodes: usize, deadline: Duration) 
     cluster::wait_ready(fixture.cluster(), deadline)?;
     let check = || {
         let mut clusters = BTreeSet::new();
-        for pod in pods_of(fixture.cluster(), "registry")? {
+        let pods = pods_of(fixture.cluster(), "registry")?;
+        ensure!(pods.len() == n_nodes, "{} pods", pods.len());
+        for pod in pods {
             let status = status_of(fixture, &pod)?;
             let votes = status["voters"].as_array().map_or(0, Vec::len);
             ensure!(votes == n_nodes && status["copies"]["missing"] == 0, "{status}");

@@ -32,6 +32,7 @@ fn drain_installed(installer: Installer, values: &[&str]) {
     fixture.must(installer.install(fixture.cluster(), fixture.image(), values));
     fixture.must(cluster::wait_ready(fixture.cluster(), READY));
     let images = ["drained-1", "drained-2"].map(|name| cached_image(&fixture, name));
+    fixture.must(fixture.infra().stop_sources());
     let ((), tally) = fixture.must(traffic::under_pulls(&fixture, &images[0], || drain_all(&fixture)));
     fixture.must(tally.check_pulls());
     fixture.must(disks::start_from_the_cache(&fixture, &images));

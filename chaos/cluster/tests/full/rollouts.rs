@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use cluster::{Cluster, Fixture, Installer, NAMESPACE, PROXY_NAMESPACE, RELEASE, Recording, wait};
+use cluster::{Cluster, Fixture, Installer, NAMESPACE, PROXY_NAMESPACE, RELEASE, Recording, Source, wait};
 
-use crate::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, pods_of, proxy_daemon_set, traffic};
+use crate::{CACHED, NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, pods_of, proxy_daemon_set, traffic};
 
 /// Values that change the template of every pod of kuik.
 const CHANGED: [&str; 8] = [
@@ -71,26 +71,34 @@ fn no_pull_fails_and_no_pod_restarts_while_cache_nodes_are_added_and_removed() {
     let mut ways = [Resize::Helm, Resize::Scale, Resize::PlainYaml].into_iter().cycle();
     let images = ["resized-1", "resized-2", "resized-3"].map(|name| cached_image(&fixture, name));
     let before = fixture.must(disks::wait_whole(&fixture, 3, READY));
-    let statuses = fixture.must(record_statuses(&fixture));
     let tally = fixture.must(traffic::during(&fixture, "resize", || {
         // From here on, only the cache has the image.
         fixture.infra().stop_sources()?;
         for round in 0..n_rounds() {
+            let mut spread = Vec::new();
             for (n_nodes, way) in [5, 3, 1, 3].into_iter().zip(&mut ways) {
-                let started = wait::now();
+                let (started, statuses) = (wait::now(), record_statuses(&fixture)?);
                 way.resize(&fixture, n_nodes)?;
                 let after = disks::wait_whole(&fixture, n_nodes, READY)
                     .with_context(|| format!("round {round}, {n_nodes} nodes by {way:?}"))?;
                 ensure!(after == before, "the quorum was lost: {before:?}, {after:?}");
+                let (took, gap) = (started.elapsed(), longest_without_quorum(&statuses.finish()?)?);
                 println!(
-                    "round {round}: {n_nodes} nodes by {way:?} after {:.0?}",
-                    started.elapsed()
+                    "round {round}: {n_nodes} nodes by {way:?} after {took:.0?}, no quorum for {:.1} s",
+                    gap.as_secs_f64()
                 );
+                match n_nodes {
+                    5 => spread = cache_new_images(&fixture, round)?,
+                    1 => spread
+                        .iter()
+                        .try_for_each(|image| fixture.infra().pull("n1", &format!("localhost:7439/{image}")))?,
+                    _ => {}
+                }
             }
         }
         Ok(())
     }));
-    println!("{tally}\n{}", quorum_report(&fixture.must(statuses.finish())));
+    println!("{tally}");
     fixture.must(disks::start_from_the_cache(&fixture, &images));
     let (nodes_after, others_after) = fixture.must(pods(fixture.cluster()));
     let is_first = |pods: &[String]| pods.first().cloned();
@@ -111,15 +119,35 @@ fn record_statuses(fixture: &Fixture) -> Result<Recording> {
         .keep_requesting("n1", &format!("http://{address}:8080/status"), STATUSES_PER_SECOND)
 }
 
-/// Describes the longest time in which the node knew no leader with a quorum. It depends on the machine's load.
-fn quorum_report(statuses: &str) -> String {
-    let statuses: Vec<&str> = statuses.lines().filter(|line| !line.is_empty()).collect();
-    let gaps = statuses.split(|status| !status.contains("no quorum") && !status.contains(r#""leader":null"#));
-    let longest = gaps.map(<[_]>::len).max().unwrap_or(0) as f64 / f64::from(STATUSES_PER_SECOND);
-    format!(
-        "at most {longest:.1} s without a quorum, in {} statuses",
-        statuses.len()
-    )
+/// Returns the longest time in which the node knew no leader with a quorum, or did not respond. It depends on the machine's
+/// load. A node notices a silent leader after 1.4 s at the latest.
+fn longest_without_quorum(responses: &str) -> Result<Duration> {
+    let (mut longest, mut gap) = (None, Duration::ZERO);
+    for response in responses.split_terminator("s\n") {
+        // The last one may be incomplete.
+        let Some((status, seconds)) = response.rsplit_once('\t') else {
+            break;
+        };
+        let took = Duration::from_secs_f64(seconds.parse()?).max(Duration::from_secs(1) / STATUSES_PER_SECOND);
+        let has_quorum = !status.is_empty() && !status.contains("no quorum") && !status.contains(r#""leader":null"#);
+        gap = if has_quorum { Duration::ZERO } else { gap + took };
+        longest = longest.max(Some(gap));
+    }
+    longest.context("no status was recorded")
+}
+
+/// Caches new images. With five cache nodes, each lacks some of their blobs.
+fn cache_new_images(fixture: &Fixture, round: usize) -> Result<Vec<String>> {
+    let (cluster, infra) = (fixture.cluster(), fixture.infra());
+    infra.start_sources()?;
+    let publish = |number| infra.publish(Source::Public, &format!("spread:{round}.{number}"));
+    let images = [publish(1)?, publish(2)?];
+    cluster.kubectl_kuik(&["warm", &images[0], &images[1]])?;
+    for image in &images {
+        cluster.wait_cached(image, CACHED)?;
+    }
+    infra.stop_sources()?;
+    Ok(images.into())
 }
 
 /// A way to change the number of cache nodes.

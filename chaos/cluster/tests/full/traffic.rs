@@ -4,6 +4,7 @@
 //! that has to pull also starts on every node, unless its last pods have not finished: a small machine cannot start so
 //! many.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -33,8 +34,10 @@ const PODS_PERCENT_MIN: usize = 3;
 const FINISHED: Duration = Duration::from_secs(120);
 
 /// The output format of the watch: a line for each state of a pod.
-const STATE: &str =
-    r#"jsonpath={.metadata.name}{" "}{.status.phase}{" "}{.status.containerStatuses[*].state.waiting.reason}{"\n"}"#;
+const STATE: &str = concat!(
+    r#"jsonpath={.metadata.name}{" "}{.status.phase}{" "}{.status.containerStatuses[*].state.waiting.reason}"#,
+    r#"{" "}{.spec.containers[0].image}{"\n"}"#
+);
 
 /// The number of pulls and pods during a change, and the failures.
 #[derive(Debug, Default)]
@@ -119,12 +122,16 @@ pub(crate) fn during(fixture: &Fixture, name: &str, change: impl FnOnce() -> Res
     cluster.wait_cached(&image, CACHED)?;
     cluster.delete(&first)?;
     let under_pods = || under_pods(cluster, &nodes, name, &image, change);
-    let ((n_ticks, states), mut tally) = under_pulls(fixture, &image, under_pods)?;
-    let pods = all_succeeded(cluster, name)?;
+    let ((n_ticks, mut states), mut tally) = under_pulls(fixture, &image, under_pods)?;
+    wait_succeeded(cluster, name)?;
+    // Kubernetes has deleted most of the pods by now.
+    states.resume()?;
+    let states = states.stop()?;
+    let pods = succeeded(&states);
     tally.n_expected = n_ticks * nodes.len();
     tally.n_pods = pods.len();
-    tally.n_rewritten = pods.iter().filter(|pod| is_rewritten(pod)).count();
-    tally.failures.extend(failed_states(&states.stop()?, name));
+    tally.n_rewritten = pods.values().filter(|rest| rest.contains(" localhost:7439/")).count();
+    tally.failures.extend(failed_states(&states, name));
     tally.failures.extend(failed_events(cluster, name)?);
     cluster.kubectl(&["delete", "pods", "--all", "--wait=false"])?;
     Ok(tally)
@@ -155,11 +162,11 @@ fn under_pods(
     image: &str,
     change: impl FnOnce() -> Result<()>,
 ) -> Result<(usize, Recording)> {
-    let states = cluster.watch(&["pods", "--output", STATE])?;
+    let mut states = cluster.watch(&["pods", "--output", STATE])?;
     let is_over = AtomicBool::new(false);
     let pod = |tick: usize, node: &str| Pod::new(&pod_name(name, tick, node), image).on(node).always().ending();
     let (changed, n_ticks) = thread::scope(|scope| {
-        let ticks = scope.spawn(|| start_pods(cluster, nodes, &states, &is_over, &pod));
+        let ticks = scope.spawn(|| start_pods(cluster, nodes, &mut states, &is_over, &pod));
         let changed = change();
         is_over.store(true, Ordering::Relaxed);
         (changed, ticks.join())
@@ -174,7 +181,7 @@ fn under_pods(
 fn start_pods(
     cluster: &Cluster,
     nodes: &[String],
-    states: &Recording,
+    states: &mut Recording,
     is_over: &AtomicBool,
     pod: &dyn Fn(usize, &str) -> Pod,
 ) -> Result<usize> {
@@ -185,6 +192,7 @@ fn start_pods(
     thread::scope(|scope| {
         let mut requests = Vec::new();
         while !is_over.load(Ordering::Relaxed) {
+            states.resume()?;
             let ended = states.so_far()?;
             let mut batch = Vec::new();
             for (node, n_started) in nodes.iter().zip(&mut started) {
@@ -213,19 +221,21 @@ fn pod_name(name: &str, tick: usize, node: &str) -> String {
 
 /// Returns the number of a node's pods that have succeeded, from the output of the watch.
 fn n_ended(states: &str, node: &str) -> usize {
-    let ended = states.lines().filter_map(|line| line.split_once(" Succeeded"));
-    let mut names: Vec<&str> = ended
-        .map(|(name, _)| name)
-        .filter(|name| name.ends_with(&format!("-{node}")))
-        .collect();
-    names.sort_unstable();
-    names.dedup();
-    names.len()
+    let suffix = format!("-{node}");
+    succeeded(states).keys().filter(|name| name.ends_with(&suffix)).count()
 }
 
-/// Waits until all pods have succeeded, and returns them.
-fn all_succeeded(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
-    let (pods, _) = wait::until(FINISHED, "the pods to end", || {
+/// Returns the names of the pods that have succeeded, and the rest of their lines.
+fn succeeded(states: &str) -> HashMap<&str, &str> {
+    states
+        .lines()
+        .filter_map(|line| line.split_once(" Succeeded"))
+        .collect()
+}
+
+/// Waits until all pods have succeeded.
+fn wait_succeeded(cluster: &Cluster, name: &str) -> Result<()> {
+    wait::until(FINISHED, "the pods to end", || {
         let mut pods = cluster.list(&["pods"])?;
         pods.retain(|pod| is_of(&pod["metadata"]["name"], name));
         let late: Vec<&Value> = pods
@@ -233,7 +243,7 @@ fn all_succeeded(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
             .filter(|pod| pod["status"]["phase"] != "Succeeded")
             .collect();
         match late.first() {
-            None => Ok(Some(pods)),
+            None => Ok(Some(())),
             Some(pod) => bail!(
                 "{} have not succeeded, for example {}: {}",
                 late.len(),
@@ -242,13 +252,13 @@ fn all_succeeded(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
             ),
         }
     })?;
-    Ok(pods)
+    Ok(())
 }
 
-/// Returns the states of pods whose image could not be pulled at some time.
+/// Returns the states of pods that failed, or whose image could not be pulled at some time.
 fn failed_states(states: &str, name: &str) -> Vec<String> {
     let ours = states.lines().filter(|line| line.starts_with(&format!("{name}-")));
-    let failed = ours.filter(|line| line.contains("Image"));
+    let failed = ours.filter(|line| line.contains("Image") || line.contains(" Failed"));
     failed.map(str::to_owned).collect()
 }
 
@@ -274,11 +284,6 @@ fn is_of(found: &Value, name: &str) -> bool {
     found
         .as_str()
         .is_some_and(|found| found.starts_with(&format!("{name}-")))
-}
-
-fn is_rewritten(pod: &Value) -> bool {
-    let image = pod["spec"]["containers"][0]["image"].as_str();
-    image.is_some_and(|image| image.starts_with("localhost:7439/"))
 }
 
 #[test]
