@@ -77,7 +77,9 @@ fn report(change: ImageChange, images: &[ImageReference], unchanged: &UnchangedI
             _ if is_unknown => "is not cached",
             ImageChange::Pin => "is pinned, and fetched in the background if it exists; kuik warm waits for that",
             ImageChange::Unpin => "is not pinned any more",
-            ImageChange::Remove => "is removed soon, unless it is pulled before; kuik gc removes it now",
+            ImageChange::Remove => {
+                "is removed after the grace (an hour by default), unless it is pulled before; kuik gc removes it now"
+            }
         };
         format!("{name} {result}\n")
     };

@@ -187,7 +187,7 @@ pub(crate) struct ImagesArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct WarmArguments {
-    /// How long to wait, such as 90s or 1h; the cache goes on fetching afterwards
+    /// How long to wait, such as 90s or 1h, but ten seconds at least; the cache goes on fetching afterwards
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]

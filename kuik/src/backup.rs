@@ -32,7 +32,7 @@ enum BackupError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("the backup did not arrive complete")]
+    #[error("the backup is incomplete or damaged")]
     Incomplete(#[from] SnapshotError),
     #[error("no cache node has joined the cluster: check them with kuik status")]
     NoNode,

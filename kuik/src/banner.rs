@@ -28,8 +28,9 @@ pub(crate) fn text(
     });
     let of = format!("--data {}", data.root().display());
     let n_nodes = ready.nodes.len();
+    let nodes = if n_nodes == 1 { "node" } else { "nodes" };
     let mut text = format!(
-        "\nkuik is up: {n_nodes} cache nodes behind a proxy at {url} (cluster {id})\n\n\
+        "\nkuik is up: {n_nodes} cache {nodes} behind a proxy at {url} (cluster {id})\n\n\
          Pull through it:\n\
          \x20 docker pull {proxy}/{image}\n\
          \x20 podman pull --tls-verify=false {proxy}/{image}\n\

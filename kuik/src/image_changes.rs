@@ -101,7 +101,10 @@ async fn remove(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<Strin
     for object in objects {
         all.delete(object).await?;
     }
-    Ok("is removed soon, unless it is pulled before; kubectl kuik gc removes it now".to_owned())
+    Ok(
+        "is removed after the grace (an hour by default), unless it is pulled before; kubectl kuik gc removes it now"
+            .to_owned(),
+    )
 }
 
 async fn run(cluster: &ClusterArguments, command: &str, images: Vec<ImageReference>) -> Result<Ended, Failure> {

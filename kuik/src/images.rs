@@ -3,6 +3,7 @@
 //! All nodes replicate the same metadata, so the list comes from the node with the newest. "complete" is the state in
 //! the metadata; `kuik explain` checks whether the nodes have the files.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use daemon::runtime::Failure;
@@ -20,6 +21,9 @@ pub(crate) struct Images {
     pub(crate) images: Vec<Image>,
     /// Whether the list was cut because it is too long.
     pub(crate) truncated: bool,
+    /// Pinned images that cannot be fetched, and why.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) failed: BTreeMap<String, String>,
     /// Names of nodes that did not respond.
     pub(crate) unreachable: Vec<String>,
     #[serde(skip)]
@@ -42,13 +46,17 @@ pub(crate) async fn run(arguments: QueryArguments) -> Result<Ended, Failure> {
 pub(crate) fn merge(answers: Vec<Answer<ImagesReport>>) -> Images {
     let failed = answers.iter().filter(|answer| answer.result.is_err());
     let unreachable = failed.map(|answer| answer.node.clone()).collect();
-    let reports = answers.into_iter().filter_map(|answer| answer.result.ok());
+    let reports: Vec<ImagesReport> = answers.into_iter().filter_map(|answer| answer.result.ok()).collect();
+    // Only the node that tried to fetch an image may know of the failure.
+    let failed = reports.iter().flat_map(|report| report.failed.clone()).collect();
     let newest = reports
+        .into_iter()
         .max_by_key(|report| (report.epoch, report.applied_index))
         .unwrap_or_default();
     Images {
         images: newest.images,
         truncated: newest.truncated,
+        failed,
         unreachable,
         environment: Environment::default(),
     }
@@ -71,6 +79,9 @@ impl fmt::Display for Images {
         if self.truncated {
             writeln!(f, "the list is cut: there are more images")?;
         }
+        for (image, error) in &self.failed {
+            writeln!(f, "{image} is desired, but cannot be fetched: {error}")?;
+        }
         if self.environment == Environment::Kubernetes {
             writeln!(f, "to list private images: kubectl get cachedimages")?;
         }
@@ -87,6 +98,7 @@ fn state(image: &Image) -> String {
         (image.stale, "stale"),
         (image.desired, "desired"),
         (image.private, "private"),
+        (image.removed, "removed"),
     ];
     let remarks = remarks
         .into_iter()
@@ -114,12 +126,13 @@ mod tests {
             stale: false,
             desired: false,
             private: false,
+            removed: false,
         };
         ImagesReport {
             epoch: Some(1),
             applied_index,
             images: vec![image],
-            truncated: false,
+            ..ImagesReport::default()
         }
     }
 

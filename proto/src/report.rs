@@ -10,6 +10,8 @@
 //! An absent field and `null` mean the same: unknown. Unknown fields are ignored, so that `kuik` can read reports of
 //! newer nodes. Digests, hosts and names are plain text, because they are only displayed.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::shortage::Shortage;
@@ -245,6 +247,9 @@ pub struct ImagesReport {
     /// Whether the node has more images than this report lists.
     #[serde(default)]
     pub truncated: bool,
+    /// Desired images that cannot be fetched, and why. Empty where private images are protected.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failed: BTreeMap<String, String>,
 }
 
 /// A tag and the image that is served for it.
@@ -270,6 +275,9 @@ pub struct Image {
     /// Whether only namespaces with a grant for the repository may use the image.
     #[serde(default)]
     pub private: bool,
+    /// Whether the image was removed, and only stays until its grace ends.
+    #[serde(default)]
+    pub removed: bool,
 }
 
 /// An image that is missing at its source.

@@ -74,6 +74,8 @@ impl RedactedReports {
         let mut report = self.reports.images()?;
         if self.read_access.is_enforced() {
             report.images.retain(|image| !image.private);
+            // Nobody knows yet whether these are private.
+            report.failed.clear();
         }
         Ok(report)
     }

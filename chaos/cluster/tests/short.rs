@@ -107,7 +107,7 @@ fn image_is_warmed_pinned_and_removed_with_the_plugin() {
         ("pin", "is pinned by CachedImage source.kuik.test-plugin-changes-1"),
         ("remove", "stays"),
         ("unpin", "is not pinned any more"),
-        ("remove", "is removed soon"),
+        ("remove", "is removed after the grace"),
     ] {
         let output = kuik(&[command, &image]);
         assert!(

@@ -95,6 +95,7 @@ mod tests {
             stale: false,
             desired: false,
             private: false,
+            removed: false,
         }
     }
 

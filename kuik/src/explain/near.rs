@@ -73,6 +73,7 @@ mod tests {
             stale: false,
             desired: false,
             private: false,
+            removed: false,
         }
     }
 

@@ -20,7 +20,8 @@ impl fmt::Display for ClusterStatus {
         };
         writeln!(f, "cluster {cluster}, leader {leader}{quorum}{}", self.losses_text())?;
         let desired = self.desired_images;
-        writeln!(f, "copies  {}, {desired} images desired", self.copies_text())?;
+        let images = if desired == 1 { "image" } else { "images" };
+        writeln!(f, "copies  {}, {desired} {images} desired", self.copies_text())?;
         let disks: Vec<String> = self.nodes.iter().filter_map(disk_text).collect();
         if !disks.is_empty() {
             writeln!(f, "disks   {}", disks.join("; "))?;
@@ -92,7 +93,7 @@ impl ClusterStatus {
         self.nodes
             .iter()
             .find(has_id)
-            .map_or_else(|| format!("node id {id}"), |node| node.name.clone())
+            .map_or_else(|| format!("with Raft id {id}"), |node| node.name.clone())
     }
 
     /// Returns how many nodes can still be lost. That of a single node, or without a quorum, is no news.

@@ -95,7 +95,7 @@ pub(super) fn check(node: &Survivor<'_>, peers: &PeerStates) -> Result<WayOut, H
     let lost = lost(node, peers);
     let is_dead = |voters: &BTreeSet<u64>| (voters - &lost.voters).len() * 2 <= voters.len();
     if !node.voter_sets.iter().any(is_dead) {
-        return not_needed("a majority of the voters has its disks and can elect a leader".to_owned());
+        return not_needed("no leader yet, but a majority of the voters has its disks and can elect one".to_owned());
     }
     let rank = |last_log: Option<LogPosition>, id: NodeId| (last_log, Reverse(id));
     let own = rank(Some(node.last_log), node.member.node);

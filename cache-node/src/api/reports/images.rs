@@ -5,6 +5,7 @@ use meta::view::{ImageCursor, completeness};
 use meta::{ManifestRecord, Read, view};
 use oci::ImageReference;
 use proto::report::{Image, ImagesReport};
+use proto::v1::ImagePhase;
 
 use super::{Reports, is_private, platform, unreadable};
 
@@ -25,6 +26,14 @@ impl Reports {
         let mut report = ImagesReport {
             epoch: cluster.map(|cluster| cluster.epoch),
             applied_index,
+            failed: self.parts.status_log.read_all(|images| {
+                let failed = images
+                    .filter(|image| image.phase() == ImagePhase::Failed)
+                    .take(IMAGES_MAX);
+                failed
+                    .map(|image| (image.reference.clone(), image.error.clone()))
+                    .collect()
+            }),
             ..ImagesReport::default()
         };
         let mut cursor: Option<ImageCursor> = None;
@@ -69,6 +78,7 @@ fn image_report(state: &impl Read, image: &view::Image) -> Result<Option<Image>,
         stale: image.record.stale_since_ms.is_some(),
         desired: view::desired(state, &reference(image))?.is_some(),
         private: is_private(state, &image.repository)?,
+        removed: image.record.usage.is_some_and(|usage| usage.released_at_s.is_some()),
     }))
 }
 
