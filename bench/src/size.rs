@@ -67,13 +67,12 @@ async fn measure(plan: Plan) -> Result<Figures> {
     };
     let restart = in_turn(caches, ROUNDS, Cache::restart).await?;
     figures.add("restart after a kill, s", restart, Some(Target::Value(2.0)));
+    let walk = in_turn(caches, 1, Cache::walk).await?;
+    figures.add("walk over all records after a start, s", walk, None);
+    // The walk over all tags reports no end. It takes about as long as that over the blobs, on a busy machine longer.
+    sleep(Duration::from_secs_f64(walk[1] / 2.0)).await;
     figures.add(
-        "walk over all records after a start, s",
-        in_turn(caches, 1, Cache::walk).await?,
-        None,
-    );
-    figures.add(
-        "CPU time until the longer walk ends, s",
+        "CPU time until the walks have ended, s",
         in_turn(caches, 1, Cache::cpu_seconds).await?,
         None,
     );
@@ -150,7 +149,7 @@ impl Cache {
         Ok(self.node.start_again().await?.as_secs_f64())
     }
 
-    /// Restarts the node, and waits until it has compared all blobs with its disk. Its walk over all tags takes about as long.
+    /// Restarts the node, and waits until it has compared all blobs with its disk.
     async fn walk(&mut self) -> Result<f64> {
         self.restart().await?;
         let n_blobs = u64::from(self.n_tags) * u64::from(records::BLOBS_PER_IMAGE);
