@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use daemon::task::TaskSet;
@@ -15,6 +16,9 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
+use tower::util::MapRequestLayer;
 
 /// Long enough for several elections on a busy machine.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
@@ -79,6 +83,8 @@ pub(crate) struct TestNode {
     pub(crate) n_nodes: Option<u32>,
     /// How long a disk in memory takes to sync the log.
     pub(crate) sync_time: Option<Duration>,
+    /// If set, the node does not know the call `AppendStream`, like earlier versions, and counts the attempts.
+    pub(crate) refused_streams: Option<Arc<AtomicUsize>>,
     pub(crate) running: Option<Running>,
 }
 
@@ -118,6 +124,7 @@ pub(crate) fn nodes(n: u32, disk: impl Fn() -> Disk) -> Vec<TestNode> {
             health: LogDisk::default(),
             n_nodes: None,
             sync_time: None,
+            refused_streams: None,
             running: None,
         }
     };
@@ -165,7 +172,18 @@ impl TestNode {
         let Opened { service, formation } = self.open(&tasks).await;
         formation.n_nodes().send_replace(self.n_nodes);
         let listener = TcpListener::bind(&self.config.addresses.grpc).await.unwrap();
+        let refused_streams = self.refused_streams.clone();
+        let hide_streams = move |mut request: Request<Body>| {
+            if let Some(n_refused) = &refused_streams
+                && request.uri().path().ends_with("/AppendStream")
+            {
+                n_refused.fetch_add(1, Ordering::Relaxed);
+                *request.uri_mut() = format!("{}Unknown", request.uri()).parse().unwrap();
+            }
+            request
+        };
         let server = tonic::transport::Server::builder()
+            .layer(MapRequestLayer::new(hide_streams))
             .add_service(service.into_server())
             .serve_with_incoming_shutdown(TcpListenerStream::new(listener), tasks.stop_token().cancelled_owned());
         // A test may give up waiting until the node is a member.

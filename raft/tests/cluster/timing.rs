@@ -1,5 +1,7 @@
-//! Replication to slow followers, and elections after a crash.
+//! Replication to slow followers and to those of earlier versions, and elections after a crash.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use meta::{Command, SetLayout};
@@ -7,7 +9,7 @@ use raft::Timing;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::harness::{Disk, TIMEOUT, leader, nodes, slow_elections, start_all, write_layout};
+use super::harness::{Disk, TIMEOUT, assert_same_state, leader, nodes, slow_elections, start_all, write_layout};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn steady_writes_are_committed_although_each_sync_takes_longer_than_a_heartbeat() {
@@ -36,6 +38,27 @@ async fn steady_writes_are_committed_although_each_sync_takes_longer_than_a_hear
             n_committed += 1;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn followers_without_streams_get_single_appends() {
+    let (mut nodes, n_refused) = (nodes(3, Disk::memory), Arc::new(AtomicUsize::new(0)));
+    for node in &mut nodes {
+        node.config.timing = slow_elections();
+        node.refused_streams = Some(Arc::clone(&n_refused));
+    }
+    start_all(&mut nodes).await;
+    let handle = nodes[leader(&nodes).await].handle();
+    let before = n_refused.load(Ordering::Relaxed);
+
+    for _ in 0..200 {
+        write_layout(handle).await;
+    }
+
+    assert_same_state(&nodes).await;
+    let after = n_refused.load(Ordering::Relaxed);
+    assert!(after > 0, "no stream was tried");
+    assert!(after - before < 20, "the leader keeps trying: {before}, {after}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
