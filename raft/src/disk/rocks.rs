@@ -19,6 +19,8 @@ const DESCRIPTORS_SHARE: usize = 16;
 /// Size and number of the info logs that RocksDB writes, per database.
 const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 const INFO_LOG_FILES: usize = 2;
+/// Tables go to the disk in steps of this size. At once, up to 64 MiB would be ahead of the next sync of the log.
+const TABLE_BYTES_PER_SYNC: u64 = 1 << 20;
 const BACKGROUND_JOBS: i32 = 2;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
@@ -40,6 +42,7 @@ pub(crate) fn common() -> Options {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_max_background_jobs(BACKGROUND_JOBS);
+    options.set_bytes_per_sync(TABLE_BYTES_PER_SYNC);
     options.set_max_total_wal_size(WAL_BYTES_MAX);
     options.set_manifest_preallocation_size(MANIFEST_RESERVED_BYTES);
     options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
