@@ -29,6 +29,7 @@ jobs:
           path: /__w/kuik-cache
           key: kuik-${{ runner.os }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tools/*') }}
           restore-keys: kuik-${{ runner.os }}-${{ runner.arch }}-
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
 
   advisories:

@@ -9,6 +9,7 @@ mod peer;
 pub(crate) mod redacted_reports;
 pub(crate) mod registry;
 pub(crate) mod reports;
+mod store_changes;
 
 pub(crate) use caller::Caller;
 pub(crate) use control::{ControlApi, ControlParts};

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use daemon::config_file::{self, ConfigFileError};
-use meta::FeatureLevel;
+use meta::{BlobHome, FeatureLevel};
 use proto::freshness::LenientPolicies;
+use proto::object_store::{Home, ObjectStoreSettings};
 use proto::settings::{FillSettings, StorageSettings};
 use raft::NODES_SEARCHED;
 use serde::Deserialize;
@@ -18,6 +19,7 @@ use upstream::{Patience, RawUpstreamConfig, UpstreamConfig};
 
 use crate::access::AccessConfig;
 use crate::background::collection::collector::Retention;
+use crate::background::objects::recorded_home;
 use crate::fill::{FILLS_MAX, FillLimits};
 use crate::peers::{AddressPattern, PeerAddress};
 use crate::pull::freshness::FreshnessPolicies;
@@ -34,6 +36,9 @@ const VERSIONS_KEPT_DEFAULT: u32 = 2;
 /// Default time in which all blobs on the disk are checked. If the node is down or late for ten days, each is still read
 /// within a month.
 const SCRUB_INTERVAL_DEFAULT: Duration = Duration::from_secs(20 * 24 * 3600);
+/// Default time without a write of this cluster after which another one may take over its object store: far longer than an
+/// election, or the restart of all nodes.
+const OWNER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
 /// Environment variable with the node's name. If the configuration has no ordinal, the number at the end of this name
 /// is used, so that all pods of a StatefulSet can share one configuration.
 const NODE_NAME_VARIABLE: &str = "KUIK_NODE_NAME";
@@ -53,6 +58,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Maximum size of the data directory. If `None`, only the volume limits it.
     pub quota_bytes: Option<u64>,
+    /// The object store behind the disks, if there is one.
+    pub object_store: Option<ObjectStoreSettings>,
     /// Number of copies of each blob.
     pub copies: NonZeroU8,
     /// Rate at which this node makes missing copies, in bytes per second.
@@ -181,6 +188,7 @@ struct RawConfig {
     fill: FillSettings,
     #[serde(default)]
     storage: StorageSettings,
+    object_store: Option<ObjectStoreSettings>,
     #[serde(default)]
     access: AccessConfig,
 }
@@ -226,6 +234,20 @@ impl Config {
         nodes.map(|node| node.grpc_address()).collect()
     }
 
+    /// Returns where a new cluster keeps its blobs; `None` without an object store.
+    pub(crate) fn first_home(&self) -> Option<BlobHome> {
+        let settings = self.object_store.as_ref()?;
+        Some(recorded_home(settings.home.unwrap_or(Home::Store)))
+    }
+
+    /// Returns the time without a write of this cluster after which another one may take over its object store.
+    pub(crate) fn owner_timeout(&self) -> Duration {
+        let seconds = self.object_store.as_ref().and_then(|store| store.owner_timeout_seconds);
+        seconds.map_or(OWNER_TIMEOUT_DEFAULT, |seconds| {
+            Duration::from_secs(seconds.get().into())
+        })
+    }
+
     /// Returns the address of this node.
     pub fn own_address(&self) -> &PeerAddress {
         self.peers
@@ -263,6 +285,7 @@ impl RawConfig {
             ordinal,
             data_dir: self.data_dir,
             quota_bytes: self.storage.quota_bytes,
+            object_store: self.object_store,
             copies,
             copy_bytes_per_second: self
                 .storage

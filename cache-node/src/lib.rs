@@ -10,25 +10,29 @@
 //! | 4 | [`background`] | completes images, makes copies, caches desired images; the leader's chores |
 //! | 3 | [`pull`], [`access`] | one client's request for a tag, manifest or blob; permission to read private images |
 //! | 2 | [`fill`], [`peers`], [`sources`] | one fetch with many readers; the other cache nodes; source registries |
-//! | 1 | [`store`], [`proposals`], [`request`], [`error`] | this node's disk; writes to the replicated state; the terms of a request; its failures |
+//! | 1 | [`store`], [`bucket`], [`proposals`], [`request`], [`error`] | this node's disk; the object store; writes to the replicated state; the terms of a request; its failures |
 
 mod access;
 mod api;
 mod background;
+mod bucket;
 mod clock;
 mod config;
 mod error;
 mod fill;
 mod node;
 mod peers;
+mod pipe;
 mod proposals;
 mod pull;
 mod request;
 mod sources;
 mod store;
 
+pub use bucket::{BucketError, try_store};
 pub use config::Config;
 pub use node::{
     BackupJobError, ImageChange, LeaderRequestError, RecoverError, Recovery, SavedBackup, StartError, UnchangedImages,
-    change_images, collect_garbage, recover, restore, restore_backup, save_backup, settle, start,
+    change_images, collect_garbage, move_blobs, recover, restore, restore_backup, save_backup, settle, start,
+    take_over_store,
 };

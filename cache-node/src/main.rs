@@ -3,6 +3,7 @@
 mod backup;
 mod fsck;
 mod image_commands;
+mod store_commands;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,8 @@ enum Command {
     Backup(backup::Command),
     #[command(flatten)]
     Images(image_commands::Command),
+    #[command(flatten)]
+    Store(store_commands::Command),
     /// Show why the cluster has no quorum, and continue it without the disks that are lost
     ///
     /// Prints the state of each node. Changes nothing without --apply, and nothing if the cluster has a leader. Connects to
@@ -82,6 +85,7 @@ fn main() -> ExitCode {
         (Some(Command::Fsck { data }), _) => fsck::run(&data),
         (Some(Command::Backup(command)), _) => backup::run(&command),
         (Some(Command::Images(command)), _) => daemon::runtime::run(image_commands::run(command)),
+        (Some(Command::Store(command)), _) => daemon::runtime::run(store_commands::run(command)),
         (Some(Command::Recover { config, apply, lost }), _) => {
             daemon::runtime::run(recover(config, apply.then_some(lost)))
         }

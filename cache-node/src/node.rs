@@ -18,6 +18,7 @@ mod restore;
 mod servers;
 mod settle;
 mod stop_turn;
+mod store_changes;
 mod tls;
 mod wait;
 
@@ -37,6 +38,7 @@ use crate::api::metrics::start_gauges;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::Registry;
 use crate::background::extra_copies::OwnCopies;
+use crate::background::objects;
 use crate::config::Config;
 use crate::peers::PeerUrlError;
 use crate::pull::blobs::Blobs;
@@ -49,6 +51,7 @@ pub use leader_request::LeaderRequestError;
 pub use recover::{RecoverError, Recovery, recover};
 pub use restore::restore;
 pub use settle::settle;
+pub use store_changes::{move_blobs, take_over_store};
 
 use assembly::{Base, Disk, Domain};
 use backup_service::BackupService;
@@ -236,6 +239,9 @@ impl Starting {
         client_listener: Option<tokio::net::TcpListener>,
     ) -> Result<(), StartError> {
         self.stop_raft_last(&metadata);
+        if let Some(home) = self.config.first_home() {
+            objects::claim_if_new(&metadata, home).await;
+        }
         let base = Base::start(&self.config, self.tls.as_ref(), metadata, &self.shutdown)?;
         let limits = (self.usage.clone(), self.descriptors);
         let disk = Disk::open(&self.config, &base, self.disk.clone(), limits).await?;

@@ -13,6 +13,7 @@ pub(crate) mod local;
 #[cfg(test)]
 pub(crate) mod memory;
 pub(crate) mod provenance;
+pub(crate) mod read_times;
 #[cfg(test)]
 pub(crate) mod suite;
 

@@ -203,6 +203,24 @@ registry:
       whenScaled: Retain
     # -- Replaces the volume of a cache node if it is on a machine that left the cluster ten minutes ago. The controllers then delete its claim and its pod, one at a time, while the cache has a quorum and all other cache nodes are ready
     replaceLost: false
+    # -- Keeps blobs in S3 or a compatible store: `bucket`, `region`, `regionendpoint`, `secure`, `rootdirectory`, `forcepathstyle`, `encrypt`, `keyid`, `accesskey`, `secretkey`. See docs/operations/object-store.md
+    s3: {}
+    # -- Secret with the keys `accessKey` and `secretKey`
+    s3ExistingSecret: ""
+    # -- Keeps blobs in Google Cloud Storage: `bucket`, `rootdirectory`, `credentials`, `keyfile`
+    gcs: {}
+    # -- Secret with the key `credentials.json`
+    gcsExistingSecret: ""
+    # -- Keeps blobs in Azure Blob Storage: `container`, `rootdirectory`, `accountname`, `accountkey`, `realm`, `serviceurl`
+    azure: {}
+    # -- Secret with the keys `accountname` and `accountkey`
+    azureExistingSecret: ""
+    # -- Lets cache nodes without other credentials for the store ask the metadata service of their machine, as GKE's Workload Identity requires
+    instanceCredentials: false
+    # -- Where a new cache with a store keeps its blobs: `store` (the volumes are a cache in front), `both` or `nodes`. An existing cache changes it with `kubectl kuik blobs move`
+    blobHome: store
+    # -- Namespaces whose images stay on the volumes, because the store cannot start or be reached without them. So do those of all DaemonSets, of `kube-system`, and of the store's namespace if its endpoint is a Service
+    bootstrapNamespaces: []
   backup:
     # -- Schedule in cron's format, such as `0 3 * * *`, on which a job saves what the cache nodes have recorded (not the layers) to a volume. Empty: no backups
     schedule: ""

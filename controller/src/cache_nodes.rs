@@ -1,6 +1,7 @@
 //! Client for the cache nodes: calls one node after the other until one responds.
 
 pub(crate) mod availability;
+pub(crate) mod bootstrap;
 mod channels;
 mod condition;
 pub(crate) mod connections;
@@ -11,6 +12,7 @@ pub(crate) mod fake;
 pub(crate) mod heartbeat;
 mod image_watch;
 pub(crate) mod lost_volumes;
+mod object_store;
 mod problem;
 pub(crate) mod room;
 mod scrub_progress;

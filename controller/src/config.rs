@@ -50,6 +50,8 @@ pub struct Config {
     pub certificates: Certificates,
     /// Namespaces whose pods get no CachedImages.
     pub ignored_namespaces: BTreeSet<String>,
+    /// Namespaces whose images may be needed to start or reach the object store. `None` if there is no store.
+    pub bootstrap_namespaces: Option<Vec<String>>,
     /// Whether the original images of pods that cannot pull are restored.
     pub restore: bool,
     /// Whether to replace the volume of a cache node whose machine has left the cluster.
@@ -152,6 +154,7 @@ struct RawConfig {
     max_concurrent_reconciles: Option<usize>,
     #[serde(default)]
     ignored_namespaces: BTreeSet<String>,
+    bootstrap_namespaces: Option<Vec<String>>,
     #[serde(default)]
     certificates: RawCertificates,
     #[serde(default)]
@@ -242,6 +245,7 @@ impl RawConfig {
             reconciles_max: self.max_concurrent_reconciles.unwrap_or(RECONCILES_MAX).max(1),
             certificates,
             ignored_namespaces: self.ignored_namespaces,
+            bootstrap_namespaces: self.bootstrap_namespaces,
             restore: self.restore.enabled,
             replace_lost_volumes: self.replace_lost_volumes,
             own_image: self.own_image,

@@ -55,6 +55,13 @@ pub(crate) struct Reconciler {
     last_scan: Option<Instant>,
     /// Whether the cache needs room, in each report of its nodes. `None` if that is unknown.
     needs_room: watch::Receiver<Option<Room>>,
+    bootstrap: Option<Bootstrap>,
+}
+
+/// The namespaces of the bootstrap set, and its images once they are known.
+struct Bootstrap {
+    namespaces: Vec<String>,
+    images: watch::Sender<Option<Vec<String>>>,
 }
 
 type Done = (ActionKey, Result<Outcome, ActionError>);
@@ -77,7 +84,15 @@ impl Reconciler {
             pods_to_check: BTreeSet::new(),
             last_scan: None,
             needs_room,
+            bootstrap: None,
         }
+    }
+
+    /// Returns a receiver for the images of the bootstrap set with these namespaces.
+    pub(crate) fn follow_bootstrap_images(&mut self, namespaces: Vec<String>) -> watch::Receiver<Option<Vec<String>>> {
+        let (images, receiver) = watch::channel(None);
+        self.bootstrap = Some(Bootstrap { namespaces, images });
+        receiver
     }
 
     /// Returns a receiver for the time of the last plan that was based on all pods. `None` while the cache nodes do not
@@ -152,6 +167,10 @@ impl Reconciler {
             let part = self.state.next_scan_step();
             self.state.touch(part);
             metrics::state(&self.state);
+            if let Some(Bootstrap { namespaces, images }) = &self.bootstrap {
+                let now = self.state.bootstrap_images(namespaces);
+                images.send_if_modified(|known| std::mem::replace(known, now) != *known);
+            }
             self.last_scan = Some(Instant::now());
         }
         self.make_room(now);

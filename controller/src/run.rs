@@ -15,7 +15,7 @@ use crate::cache_nodes::connections::maintain;
 use crate::cache_nodes::heartbeat::{Liveness, send_heartbeats};
 use crate::cache_nodes::room::Room;
 use crate::cache_nodes::{
-    CacheNodes, Channels, availability, follow_images, lost_volumes, size, stateful_set, volumes,
+    CacheNodes, Channels, availability, bootstrap, follow_images, lost_volumes, size, stateful_set, volumes,
 };
 use crate::config::{Certificates, Config};
 use crate::kubernetes::lease::Election;
@@ -82,7 +82,15 @@ fn start_work(config: Config, client: Client, tasks: &TaskSet) {
         proxy_port: config.proxy_port,
     };
     let executor = Executor::new(client, cache_nodes.clone());
-    let reconciler = Reconciler::new(policy, executor, config.reconciles_max, needs_room);
+    let mut reconciler = Reconciler::new(policy, executor, config.reconciles_max, needs_room);
+    if let Some(namespaces) = config.bootstrap_namespaces {
+        let images = reconciler.follow_bootstrap_images(namespaces);
+        spawn(
+            tasks,
+            "bootstrap-images",
+            bootstrap::keep_sending(cache_nodes.clone(), images),
+        );
+    }
     let liveness = Liveness {
         last_plan: reconciler.last_plan(),
         last_pod_response,

@@ -1,6 +1,7 @@
 //! Everything that the controller knows: what it watches, and what the cache nodes have acknowledged. One task owns it.
 
 mod acknowledged;
+mod bootstrap;
 mod by_image;
 mod cached_images;
 mod early_expiry;

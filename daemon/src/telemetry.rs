@@ -28,10 +28,11 @@ pub const LOG_FORMAT_ENV: &str = "KUIK_LOG_FORMAT";
 
 /// Minimum levels of libraries with many messages, unless the filter names them. Openraft logs a warning several times
 /// a second for each unreachable node, which kuik itself logs once.
-const QUIET_TARGETS: [(&str, LevelFilter); 6] = [
+const QUIET_TARGETS: [(&str, LevelFilter); 7] = [
     ("h2", LevelFilter::WARN),
     ("hyper", LevelFilter::WARN),
     ("hyper_util", LevelFilter::WARN),
+    ("object_store", LevelFilter::WARN),
     ("openraft", LevelFilter::ERROR),
     ("rustls", LevelFilter::WARN),
     ("tonic", LevelFilter::WARN),

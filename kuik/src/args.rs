@@ -9,6 +9,7 @@ use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 use oci::ImageReference;
+use proto::object_store::{Home, StoreUrl};
 
 use crate::explain::{Argument, ArgumentError};
 use crate::settings::UpstreamRule;
@@ -52,6 +53,9 @@ pub(crate) enum Command {
     Remove(ImagesArguments),
     /// Give back the space of removed images now
     Gc(ClusterArguments),
+    /// Try an object store, or move the blobs to or from it
+    #[command(subcommand)]
+    Blobs(BlobsCommand),
     /// Write manifests, tags, desired images, grants and encrypted credentials of a running cluster to a file
     Backup(BackupArguments),
     /// Continue a running cluster with a backup; blobs stay, and what was recorded after the backup is forgotten
@@ -59,6 +63,28 @@ pub(crate) enum Command {
     /// Serve the sample images of `kuik up --demo`
     #[command(hide = true)]
     DemoSource(DemoSourceArguments),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum BlobsCommand {
+    /// Try an object store, and name what is wrong with it: keys, clock, region, bucket or rights
+    Check {
+        /// The store, such as s3://bucket/prefix?endpoint=URL [default: that of the cluster]
+        #[arg(value_parser = StoreUrls)]
+        url: Option<StoreUrl>,
+        #[command(flatten)]
+        cluster: ClusterArguments,
+    },
+    /// Move the blobs of a running cluster to its object store, or back to the disks of its nodes
+    Move {
+        /// Where blobs should be: store (the disks are a cache), nodes, or both
+        #[arg(long, value_name = "HOME")]
+        to: Home,
+        #[command(flatten)]
+        cluster: ClusterArguments,
+    },
+    /// Make a running cluster the owner of its object store, instead of one that is gone for good
+    TakeOver(ClusterArguments),
 }
 
 #[derive(Debug, Args)]
@@ -78,7 +104,10 @@ pub(crate) struct UpArguments {
     /// Fetch the images of registry HOST from URL, which may be on this machine (repeatable)
     #[arg(long, value_name = "HOST=URL", value_parser = UpstreamRules)]
     pub(crate) upstream: Vec<UpstreamRule>,
-    /// TOML file with the sections upstream, freshness, fill and storage; changes of upstream, except timeouts, apply within 30 s
+    /// Keep blobs in an object store: s3://BUCKET/PREFIX?endpoint=URL, gs://... or az://..., with keys from the environment
+    #[arg(long, value_name = "URL", value_parser = StoreUrls)]
+    pub(crate) blobs: Option<StoreUrl>,
+    /// TOML file with the sections upstream, freshness, fill, storage and object_store; changes of upstream, except timeouts, apply within 30 s
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Write process ids and addresses to this file, as JSON, once pulls work
@@ -106,6 +135,21 @@ impl TypedValueParser for UpstreamRules {
         let rule = value.to_string_lossy().parse::<UpstreamRule>();
         rule.map_err(|error| {
             let text = format!("invalid value for '--upstream <HOST=URL>': {error}\n");
+            clap::Error::raw(ErrorKind::ValueValidation, text).with_cmd(command)
+        })
+    }
+}
+
+/// Parses the URL of an object store, without repeating a wrong one either.
+#[derive(Clone)]
+struct StoreUrls;
+
+impl TypedValueParser for StoreUrls {
+    type Value = StoreUrl;
+
+    fn parse_ref(&self, command: &clap::Command, _: Option<&Arg>, value: &OsStr) -> Result<StoreUrl, clap::Error> {
+        value.to_string_lossy().parse().map_err(|error| {
+            let text = format!("invalid URL of an object store: {error}\n");
             clap::Error::raw(ErrorKind::ValueValidation, text).with_cmd(command)
         })
     }
@@ -286,6 +330,9 @@ mod tests {
             let error = error_of(&["up", "--upstream", rule]);
             assert!(!error.contains("s3cret"), "{error}");
         }
+        let error = error_of(&["up", "--blobs", "s3://key:s3cret@images"]);
+        assert!(error.contains("environment") && !error.contains("s3cret"), "{error}");
+        assert!(error_of(&["blobs", "move", "--to", "s3"]).contains("store, nodes or both"));
         assert!(error_of(&["up", "--listen", "7439"]).contains("such as 127.0.0.1:7439"));
         assert!(error_of(&["up", "--listen", "localhost:port"]).contains("such as 127.0.0.1:7439"));
         assert!(error_of(&["up", "--replicas", "3"]).contains("--replicas"));

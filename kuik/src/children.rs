@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use proto::freshness::FreshnessPolicies;
+use proto::object_store::ObjectStoreSettings;
 use proto::settings::{FillSettings, StorageSettings};
 use serde::{Deserialize, Serialize};
 use upstream::RawUpstreamConfig;
@@ -41,6 +42,8 @@ pub(crate) struct CacheNodeConfig {
     pub(crate) fill: FillSettings,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) storage: StorageSettings,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) object_store: Option<ObjectStoreSettings>,
 }
 
 /// The addresses one cache node listens on.
@@ -130,6 +133,9 @@ pub(crate) fn cache_node_config(
         freshness: settings.freshness,
         fill: settings.fill,
         storage: settings.storage,
+        object_store: settings
+            .object_store
+            .and_then(|section| section.url.clone().map(|url| section.with_url(url))),
     }
 }
 

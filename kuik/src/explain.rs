@@ -84,7 +84,7 @@ pub(crate) struct ManifestExplained {
 pub(crate) struct BlobExplained {
     pub(crate) digest: String,
     pub(crate) size_bytes: u64,
-    /// Names of nodes that have the file.
+    /// Names of nodes that have the file, and `store` for the object store.
     pub(crate) held_by: Vec<String>,
     /// The report of each reachable node.
     pub(crate) nodes: Vec<BlobOnNode>,

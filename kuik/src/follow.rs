@@ -214,6 +214,7 @@ fn changed_until_restart(started: &Settings, now: &Settings) -> Vec<&'static str
         ("[freshness]", started.freshness != now.freshness),
         ("[fill]", started.fill != now.fill),
         ("[storage]", started.storage != now.storage),
+        ("[object_store]", started.object_store != now.object_store),
     ];
     let changed = parts.into_iter().filter(|(_, differs)| *differs);
     changed.map(|(part, _)| part).collect()

@@ -3,12 +3,9 @@
 //! Only a cache node may request this from the others. So these commands run those of the same name where a node runs. On
 //! Kubernetes, the controllers decide from CachedImages which images stay, so the commands change those.
 
-use std::process::Stdio;
-
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::ImageReference;
-use proto::report::NodeStatus;
 
 use crate::args::{ClusterArguments, ImagesArguments};
 use crate::ask::{self, RunningCluster};
@@ -114,10 +111,6 @@ async fn run(cluster: &ClusterArguments, command: &str, images: Vec<ImageReferen
         .map(|image| proxy_name::without_proxy(image, running.proxy()).canonical());
     let images: Vec<String> = images.collect();
     let images: Vec<&str> = images.iter().map(String::as_str).collect();
-    let answers = running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
-    let node = answers.iter().find(|answer| answer.is_reachable());
-    let node = &node.expect("an error if no node responds").node;
-    let streams = (Stdio::null(), Stdio::inherit());
-    node_program::run(cluster, node, (command, &images), streams).await?;
+    node_program::run_on_any_node(cluster, command, &images).await?;
     Ok(ask::done())
 }

@@ -8,6 +8,7 @@ mod args;
 mod ask;
 mod backup;
 mod banner;
+mod blobs;
 mod cached_images;
 mod certificates;
 mod child_log;
@@ -78,6 +79,7 @@ pub fn main() -> ExitCode {
             Command::Remove(arguments) => image_changes::change(Change::Remove, arguments).await,
             Command::Warm(arguments) => warm::run(arguments).await,
             Command::Gc(arguments) => image_changes::collect(arguments).await,
+            Command::Blobs(command) => blobs::run(command).await,
             Command::Recover(arguments) => recover::run(arguments).await,
             Command::Backup(arguments) => backup::backup(arguments).await,
             Command::Restore(arguments) => backup::restore(arguments).await,

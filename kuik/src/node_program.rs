@@ -5,9 +5,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use daemon::runtime::Failure;
+use proto::report::NodeStatus;
 use tokio::process::Command;
 
 use crate::args::ClusterArguments;
+use crate::ask::RunningCluster;
 use crate::data_dir::DataDir;
 use crate::kubectl;
 use crate::programs::Programs;
@@ -49,9 +51,33 @@ pub(crate) async fn run(
             program
         }
     };
-    program.args(options);
+    program.args(options).stdin(input).stdout(output);
+    wait_for(program, node).await
+}
+
+/// Runs `command` with these options on a node that responds, and shows its output.
+///
+/// # Errors
+/// If no node responds, or as [`run`].
+pub(crate) async fn run_on_any_node(
+    arguments: &ClusterArguments,
+    command: &str,
+    options: &[&str],
+) -> Result<(), Failure> {
+    let running = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
+    let answers = running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
+    let node = answers.iter().find(|answer| answer.is_reachable());
+    let node = &node.expect("an error if no node responds").node;
+    run(arguments, node, (command, options), (Stdio::null(), Stdio::inherit())).await
+}
+
+/// Runs `program` to its end. `node` says where it runs.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) async fn wait_for(mut program: Command, node: &str) -> Result<(), Failure> {
     let name = program.as_std().get_program().display().to_string();
-    let status = program.stdin(input).stdout(output).kill_on_drop(true).status();
+    let status = program.kill_on_drop(true).status();
     let status = tokio::time::timeout(TIMEOUT, status).await;
     let status = status.map_err(|_elapsed| Failure::failed(ProgramError::Timeout))?;
     let status = status.map_err(|source| Failure::failed(ProgramError::Start { program: name, source }))?;

@@ -12,6 +12,7 @@ use daemon::config_file::{self, ConfigFileError};
 use daemon::runtime::one_line;
 use oci::SourceHost;
 use proto::freshness::FreshnessPolicies;
+use proto::object_store::{ObjectStoreSettings, StoreUrl};
 use proto::settings::{FillSettings, StorageSettings};
 use serde::Deserialize;
 use upstream::{BaseUrl, BaseUrlError, RawUpstreamConfig};
@@ -29,6 +30,7 @@ pub(crate) struct Settings {
     pub(crate) fill: FillSettings,
     #[serde(default)]
     pub(crate) storage: StorageSettings,
+    pub(crate) object_store: Option<ObjectStoreSettings<Option<StoreUrl>>>,
     /// Problems that do not prevent the start, such as a missing credentials file.
     #[serde(skip)]
     pub(crate) warnings: Vec<String>,
@@ -64,6 +66,8 @@ pub(crate) enum SettingsError {
         first: Box<UpstreamRule>,
         second: Box<UpstreamRule>,
     },
+    #[error("[object_store] has no url: set it, or use --blobs")]
+    NoStoreUrl,
     #[error("configuration key upstream")]
     Upstream(#[from] upstream::ConfigError),
 }
@@ -74,6 +78,14 @@ impl Settings {
         let mut settings: Self = file.map(config_file::read).transpose()?.unwrap_or_default();
         if let Some(file) = file {
             settings.upstream.relative_to(file);
+            if let Some(directory) = settings
+                .object_store
+                .as_mut()
+                .and_then(|store| store.credentials_dir.as_mut())
+            {
+                let joined = file.parent().unwrap_or(file).join(&*directory);
+                *directory = std::path::absolute(&joined).unwrap_or(joined);
+            }
         }
         for (index, rule) in rules.iter().enumerate() {
             if let Some(earlier) = rules[..index].iter().find(|earlier| earlier.contradicts(rule)) {
@@ -99,6 +111,20 @@ impl Settings {
     /// Adds a rule. It replaces the file's URL for that host; the host's other keys stay.
     pub(crate) fn add_rule(&mut self, rule: &UpstreamRule) {
         self.upstream.rule_mut(&rule.host).url = Some(rule.url.clone());
+    }
+
+    /// Returns the settings with the URL of `--blobs`, which replaces that of the file.
+    pub(crate) fn with_store(&self, url: Option<&StoreUrl>) -> Result<Self, SettingsError> {
+        let object_store = match (url.cloned(), self.object_store.clone()) {
+            (Some(url), Some(section)) => Some(section.with_url(Some(url))),
+            (Some(url), None) => Some(ObjectStoreSettings::from(url.clone()).with_url(Some(url))),
+            (None, Some(section)) if section.url.is_none() => return Err(SettingsError::NoStoreUrl),
+            (None, section) => section,
+        };
+        Ok(Self {
+            object_store,
+            ..self.clone()
+        })
     }
 
     /// Returns how long a source may send no data of a layer, if it is set.

@@ -1,11 +1,13 @@
 //! `kuik status`: members, leader, lag, copies and fills in progress, merged from the reports of all reachable nodes.
 
+mod object_store;
 mod view;
 
 use std::collections::BTreeSet;
 
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
+use proto::object_store::ObjectStoreStatus;
 use proto::report::{
     CopyCount, FillProgress, LostVolume, NodeStatus, Role, SourceAnswer, SourceTrouble, source_of_reason,
 };
@@ -28,6 +30,9 @@ pub(crate) struct ClusterStatus {
     pub(crate) voters: Vec<u64>,
     pub(crate) learners: Vec<u64>,
     pub(crate) copies: CopiesStatus,
+    /// The object store, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) object_store: Option<ObjectStoreStatus>,
     /// Number of images that the controllers keep cached: fetched before the first pull, and again if they are lost.
     pub(crate) desired_images: u64,
     /// Number of nodes that can still be lost before there is no quorum, or no copy of an image in use.
@@ -145,6 +150,7 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
         learners: newest.map_or_else(Vec::new, |status| status.learners.clone()),
         voters,
         copies: copies(&statuses, answers.len()),
+        object_store: object_store::merge(&statuses),
         desired_images: newest.map_or(0, |status| status.desired_images),
         failure_tolerance: newest.and_then(|status| failure_tolerance(status, &statuses, answers.len())),
         fills: fills(&answers),

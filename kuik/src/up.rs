@@ -200,7 +200,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     let options = NodeOptions {
         copies,
         n_staying: nodes.into(),
-        settings: &settings,
+        settings: &settings.with_store(arguments.blobs.as_ref())?,
     };
     let configurations = Configurations::new(&cluster, &data, &options)?;
     configurations.write(&data)?;
@@ -307,6 +307,12 @@ async fn serve(
         }
     };
     console::print(&text).map_err(Failure::failed)?;
+    if let Some(url) = arguments.blobs.as_ref().filter(|_| arguments.output == Output::Text) {
+        console.note(&format!(
+            "pulls do not wait for {}: kuik status shows whether it works",
+            url.location()
+        ));
+    }
     let stopping = shutdown.begun_token();
     let Some(file) = file else {
         stopping.cancelled().await;

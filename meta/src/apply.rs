@@ -9,6 +9,7 @@ mod desired;
 mod loss;
 mod manifests;
 mod nodes;
+mod objects;
 mod references;
 mod requests;
 mod tags;
@@ -103,6 +104,12 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::RemoveNodes(command) => nodes::remove(tx, command),
         Command::NoteUsage(command) => usage::note(tx, command),
         Command::CollectGarbage(command) => collection::collect(tx, command),
+        Command::SetObjectStore(command) => objects::set(tx, command),
+        Command::BeginUpload(command) => objects::begin_upload(tx, command),
+        Command::EndUpload(command) => objects::end_upload(tx, command),
+        Command::ReleaseObjects(command) => objects::release(tx, command),
+        Command::ForgetObjects(command) => objects::forget(tx, command),
+        Command::ChangeBootstrapSet(command) => objects::change_bootstrap_set(tx, command),
         Command::Newer(newer) => Err(too_old(newer.feature_level)),
     }
 }

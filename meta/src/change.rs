@@ -15,7 +15,7 @@ pub enum Change {
     Tag(RepositoryId, Tag),
     /// The record of a manifest.
     Manifest(Digest),
-    /// The record of a blob.
+    /// The record of a blob, or whether it is in the bootstrap set.
     Blob(Digest),
     /// A desired image.
     Desired(ImageReference),
@@ -38,7 +38,7 @@ impl Change {
                 Self::Tag(repository, tag)
             }
             Family::Manifests => Self::Manifest(text_of_key(*family, key)?),
-            Family::Blobs => Self::Blob(text_of_key(*family, key)?),
+            Family::Blobs | Family::BootstrapBlobs => Self::Blob(text_of_key(*family, key)?),
             Family::Desired => Self::Desired(text_of_key(*family, key)?),
             Family::Wanted => Self::Wanted,
             Family::Visibilities => Self::Access(text_of_key(*family, key)?),

@@ -7,6 +7,7 @@ mod collection;
 mod desired;
 mod manifests;
 mod nodes;
+mod objects;
 mod tags;
 
 use minicbor::{Decode, Encode};
@@ -26,6 +27,10 @@ pub use manifests::{
     Candidate, CompleteManifest, Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, REFERENCES_MAX,
 };
 pub use nodes::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize};
+pub use objects::{
+    BOOTSTRAP_BLOBS_MAX, BeginUpload, ChangeBootstrapSet, EndUpload, ForgetObjects, OBJECT_SUMS_MAX,
+    OBJECTS_AT_ONCE_MAX, ReleaseObjects, SetObjectStore,
+};
 pub use tags::{PromoteTag, SetCandidate, TagCheck, TagChecked};
 
 /// A change of the state. Each is safe to propose twice.
@@ -116,6 +121,24 @@ pub enum Command {
     /// Removes unused images and what only they needed.
     #[n(26)]
     CollectGarbage(#[n(0)] CollectGarbage),
+    /// Sets where blobs should be, and whose the object store is.
+    #[n(27)]
+    SetObjectStore(#[n(0)] SetObjectStore),
+    /// Records an upload to the object store.
+    #[n(28)]
+    BeginUpload(#[n(0)] BeginUpload),
+    /// Records the result of an upload.
+    #[n(29)]
+    EndUpload(#[n(0)] EndUpload),
+    /// Gives up objects whose blobs are back on the nodes.
+    #[n(30)]
+    ReleaseObjects(#[n(0)] ReleaseObjects),
+    /// Records that objects were deleted.
+    #[n(31)]
+    ForgetObjects(#[n(0)] ForgetObjects),
+    /// Changes which blobs keep their copies although they are in the object store.
+    #[n(32)]
+    ChangeBootstrapSet(#[n(0)] ChangeBootstrapSet),
     /// A command that this version is too old to decode. It is never written as such: its own bytes are.
     #[n(65535)]
     Newer(#[n(0)] NewerCommand),
@@ -151,6 +174,12 @@ impl Command {
             Self::NoteUsage(_) | Self::CollectGarbage(_) => FeatureLevel::COLLECTION,
             Self::CommitBlob(commit) if commit.collection.is_some() => FeatureLevel::COLLECTION,
             Self::PromoteTag(promote) if promote.versions_kept.is_some() => FeatureLevel::COLLECTION,
+            Self::SetObjectStore(_)
+            | Self::BeginUpload(_)
+            | Self::EndUpload(_)
+            | Self::ReleaseObjects(_)
+            | Self::ForgetObjects(_)
+            | Self::ChangeBootstrapSet(_) => FeatureLevel::OBJECT_STORE,
             _ => FeatureLevel::FIRST,
         }
     }
@@ -193,6 +222,12 @@ impl Command {
             Self::RemoveNodes(_) => "remove_nodes",
             Self::NoteUsage(_) => "note_usage",
             Self::CollectGarbage(_) => "collect_garbage",
+            Self::SetObjectStore(_) => "set_object_store",
+            Self::BeginUpload(_) => "begin_upload",
+            Self::EndUpload(_) => "end_upload",
+            Self::ReleaseObjects(_) => "release_objects",
+            Self::ForgetObjects(_) => "forget_objects",
+            Self::ChangeBootstrapSet(_) => "change_bootstrap_set",
             Self::Newer(_) => "newer",
         }
     }

@@ -62,11 +62,15 @@ pub enum Family {
     Unneeded = 25,
     /// The one [`CollectionRecord`](crate::CollectionRecord).
     Collection = 26,
+    /// Object name to [`LooseObjectRecord`](crate::LooseObjectRecord).
+    LooseObjects = 27,
+    /// Digests of blobs that keep their copies although they are in the object store. Values are empty.
+    BootstrapBlobs = 28,
 }
 
 impl Family {
     /// Every family, in the order of snapshots.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 28] = [
         Self::Cluster,
         Self::Repositories,
         Self::RepositoryNames,
@@ -93,6 +97,8 @@ impl Family {
         Self::ManifestUses,
         Self::Unneeded,
         Self::Collection,
+        Self::LooseObjects,
+        Self::BootstrapBlobs,
     ];
 
     /// Returns the name of the column family.
@@ -124,6 +130,8 @@ impl Family {
             Self::ManifestUses => "manifest_uses",
             Self::Unneeded => "unneeded",
             Self::Collection => "collection",
+            Self::LooseObjects => "loose_objects",
+            Self::BootstrapBlobs => "bootstrap_blobs",
         }
     }
 

@@ -26,8 +26,10 @@ impl FeatureLevel {
     pub const REMOVAL: Self = Self(5);
     /// The state knows what each manifest is kept for, and images that are not used are removed.
     pub const COLLECTION: Self = Self(6);
+    /// Blobs can be kept in an object store.
+    pub const OBJECT_STORE: Self = Self(7);
     /// The highest level that this version supports.
-    pub const SUPPORTED: Self = Self::COLLECTION;
+    pub const SUPPORTED: Self = Self::OBJECT_STORE;
 
     /// Returns the level with that number.
     pub const fn new(level: u32) -> Self {

@@ -7,6 +7,7 @@
 mod access;
 mod identities;
 mod manifests;
+mod objects;
 mod tags;
 mod usage;
 
@@ -22,6 +23,7 @@ pub use manifests::{
     complete_manifests_have_all_they_need, inline_bytes_match_their_digest, links_and_referrers_resolve,
     present_generations_could_exist, references_mirror_manifests,
 };
+pub use objects::objects_are_counted_and_no_garbage;
 pub use tags::tags_serve_what_was_complete;
 pub use usage::everything_is_kept_or_unneeded;
 
@@ -43,7 +45,7 @@ pub enum Violation {
 
 type Check<R> = fn(&R) -> Result<(), Violation>;
 
-fn checks<R: Read>() -> [Check<R>; 13] {
+fn checks<R: Read>() -> [Check<R>; 14] {
     [
         complete_manifests_have_all_they_need,
         references_mirror_manifests,
@@ -58,6 +60,7 @@ fn checks<R: Read>() -> [Check<R>; 13] {
         credentials_rest_on_grants,
         requests_are_bounded,
         everything_is_kept_or_unneeded,
+        objects_are_counted_and_no_garbage,
     ]
 }
 

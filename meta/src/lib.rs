@@ -5,7 +5,7 @@
 //! bytes. It reads the state through [`Read`]. Only [`MemoryState`], for tests and the simulation, has all of it in
 //! memory.
 //!
-//! Left out on purpose: where the bytes of blobs are, which node has them, and access times. That is each node's own
+//! Left out on purpose: which nodes have the bytes of a blob, and access times. That is each node's own
 //! business, not the log's.
 
 #![warn(missing_docs)]
@@ -37,13 +37,14 @@ pub use apply::{
 pub use change::Change;
 pub use codec::DecodeError;
 pub use command::{
-    ACCESS_AT_ONCE_MAX, AbandonGens, BootNode, Candidate, ChangeDesired, CollectGarbage, Command, CommitBlob,
-    CompleteManifest, DESIRED_AT_ONCE_MAX, DESIRED_MAX, DesiredImage, InitCluster, KNOWN_HOSTS_MAX, KnowHosts,
-    LAYOUT_SLOTS_MAX, Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess,
-    NoteDesired, NoteUsage, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant, PutManifest, REFERENCES_MAX,
-    RegisterNode, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetCandidate,
-    SetFeatureLevel, SetLayout, SetNodeAccess, SetSize, SetVisibility, TagCheck, TagChecked, USAGE_AT_ONCE_MAX,
-    UnusedImage,
+    ACCESS_AT_ONCE_MAX, AbandonGens, BOOTSTRAP_BLOBS_MAX, BeginUpload, BootNode, Candidate, ChangeBootstrapSet,
+    ChangeDesired, CollectGarbage, Command, CommitBlob, CompleteManifest, DESIRED_AT_ONCE_MAX, DESIRED_MAX,
+    DesiredImage, EndUpload, ForgetObjects, InitCluster, KNOWN_HOSTS_MAX, KnowHosts, LAYOUT_SLOTS_MAX, Link,
+    MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess, NoteDesired, NoteUsage,
+    OBJECT_SUMS_MAX, OBJECTS_AT_ONCE_MAX, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant, PutManifest,
+    REFERENCES_MAX, RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants,
+    SEALED_BYTES_MAX, SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess, SetObjectStore, SetSize, SetVisibility,
+    TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage,
 };
 pub use envelope::Envelope;
 pub use family::Family;
@@ -56,9 +57,10 @@ pub use outcome::{Outcome, Rejected};
 pub use overlay::Overlay;
 pub use read::{Entry, Read, ReadError};
 pub use record::{
-    Addresses, BlobRecord, BlobReference, BlobState, ChildReference, ClusterRecord, ClusterSize, CollectionRecord,
-    Completeness, CredentialRecord, DesiredRecord, GrantRecord, LayoutRecord, ManifestRecord, ManifestReferences,
-    NodeAccessRecord, NodeRecord, Platform, RepositoryRecord, TAG_HISTORY_MAX, TagHistoryEntry, TagRecord, Usage,
-    Visibility, Walk, WalkStep, WantedRecord,
+    Addresses, BlobHome, BlobRecord, BlobReference, BlobState, ChildReference, ClusterRecord, ClusterSize,
+    CollectionRecord, Completeness, CredentialRecord, DesiredRecord, GrantRecord, InvalidObjectName, LayoutRecord,
+    LooseObjectRecord, ManifestRecord, ManifestReferences, NodeAccessRecord, NodeRecord, ObjectName, ObjectStoreRecord,
+    Platform, RepositoryRecord, StoreClaim, TAG_HISTORY_MAX, TagHistoryEntry, TagRecord, Usage, Visibility, Walk,
+    WalkStep, WantedRecord,
 };
 pub use state_hash::StateHash;

@@ -123,6 +123,9 @@ pub enum Outcome {
         #[n(0)]
         pending: bool,
     },
+    /// The change concerning the object store is recorded.
+    #[n(28)]
+    ObjectsChanged,
 }
 
 /// Why a command changed nothing.

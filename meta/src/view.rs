@@ -2,6 +2,7 @@
 
 mod access;
 pub mod completeness;
+mod objects;
 mod usage;
 
 use oci::{Digest, Repository, SourceHost, Tag};
@@ -20,9 +21,15 @@ pub use access::{
     Grant, credential, desired, grant, grants_of, is_known_host, known_hosts, list_credentials, list_desired,
     list_grants, list_node_access, node_access, visibility, wanted,
 };
+pub use objects::{
+    blob_home, bootstrap_set, is_object_known, is_uploading, list_loose_objects, needs_copies, object_store,
+    record_needs_copies, uploads_of,
+};
+pub(crate) use objects::{is_bootstrap_blob, loose_object};
 pub(crate) use usage::uses_in;
 pub use usage::{
-    DigestImageCursor, DigestImages, collection, is_blob_named, last_collection, list_digest_images, usage,
+    DigestImageCursor, DigestImages, collection, is_blob_named, last_collection, list_digest_images,
+    repositories_of_blob, usage,
 };
 
 /// A tag in a listing of all images.

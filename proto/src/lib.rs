@@ -6,6 +6,7 @@ pub mod freshness;
 pub mod node_http;
 pub mod node_list;
 pub mod object_names;
+pub mod object_store;
 pub mod pod;
 pub mod report;
 pub mod settings;

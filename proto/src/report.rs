@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::object_store::ObjectStoreStatus;
 use crate::shortage::Shortage;
 
 /// The status of a node, and its view of the cluster.
@@ -91,6 +92,9 @@ pub struct NodeStatus {
     /// nodes but the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_removed_images: Option<u64>,
+    /// The object store. `None` if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object_store: Option<ObjectStoreStatus>,
 }
 
 /// The regular check of all blobs on a node's disk.
@@ -218,7 +222,7 @@ pub struct FillProgress {
     pub bytes_done: u64,
     /// Size of the blob, if the source reported it.
     pub bytes_total: Option<u64>,
-    /// The source of the bytes: `upstream`, or `node-N`.
+    /// The source of the bytes: `upstream`, `store` or `node-N`.
     pub source: String,
     /// Milliseconds since the download started.
     pub started_ms_ago: u64,
@@ -343,7 +347,10 @@ pub struct BlobHeld {
     pub size_bytes: u64,
     /// Whether the file is on this node's disk. The node checks that for each report.
     pub here: bool,
-    /// The source from which this node downloaded the blob: `upstream`, or `node-N`.
+    /// Whether the object store has it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_store: bool,
+    /// The source from which this node downloaded the blob: `upstream`, `store` or `node-N`.
     pub source: Option<String>,
     /// When this node downloaded the blob, in milliseconds since 1970.
     pub fetched_at_ms: Option<u64>,

@@ -138,6 +138,7 @@ mod tests {
             next_repository_id: RepositoryId::FIRST,
             serving_changes: 0,
             requests_remembered: 0,
+            object_store: None,
         };
         let mut state = MemoryState::new();
         state.apply_mutations([Mutation {

@@ -81,7 +81,7 @@ struct Shared {
 /// The allowed destinations of connections.
 #[derive(Debug)]
 enum Destinations {
-    /// All, for kuik's own servers.
+    /// All, for kuik's own servers and its object store.
     All,
     /// Allowed addresses, and all configured servers with their settings.
     Guarded {
@@ -96,6 +96,38 @@ impl Connector {
     pub(crate) fn guarded(config: &UpstreamConfig) -> Self {
         let shared = Shared::guarded(config, Resolver::default(), Arc::default());
         Self::new(shared, config.connect_timeout)
+    }
+
+    /// Creates a connector for an object store and the services that issue its credentials, which may have any address. It
+    /// uses the proxies of `config`, and the system's CAs.
+    pub fn to_object_store(config: &UpstreamConfig, timeout: Duration) -> Self {
+        let shared = Shared {
+            allowed: Destinations::All,
+            tcp_timeout: timeout,
+            ..Shared::guarded(config, Resolver::default(), Arc::default())
+        };
+        Self::new(shared, timeout)
+    }
+
+    /// Makes a connector for an object store use the system's current CAs for new connections (blocking).
+    pub fn renew_roots(&self) {
+        let old = self.shared();
+        if let Some(roots) = old.roots.renewed() {
+            let new = Shared {
+                allowed: Destinations::All,
+                resolver: old.resolver.clone(),
+                proxies: old.proxies.clone(),
+                roots: Arc::new(roots),
+                default_tls: LazyTls::default(),
+                ..*old
+            };
+            *self.shared.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
+        }
+    }
+
+    /// Returns `Proxy-Authorization` for a request to `uri`, if a proxy reads it.
+    pub fn proxy_authorization_for(&self, uri: &Uri) -> Option<HeaderValue> {
+        self.proxy_authorization(&Origin::of(uri)?)
     }
 
     /// Uses the settings of `config` and the system's current CAs for new connections (blocking). Does nothing if

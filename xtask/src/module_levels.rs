@@ -26,7 +26,9 @@ const CRATES: &[(&str, Levels)] = &[
             ("proposals", 1),
             ("request", 1),
             ("store", 1),
+            ("bucket", 1),
             ("clock", 0),
+            ("pipe", 0),
         ],
     ),
     (
@@ -72,7 +74,15 @@ const CRATES: &[(&str, Levels)] = &[
 ];
 
 /// Files that belong to the program or join everything, and so to no level.
-const ROOTS: &[&str] = &["lib", "main", "backup", "fsck", "image_commands", "store_suite"];
+const ROOTS: &[&str] = &[
+    "lib",
+    "main",
+    "backup",
+    "fsck",
+    "image_commands",
+    "store_commands",
+    "store_suite",
+];
 
 /// Returns a line for every import that does not point down.
 ///

@@ -11,8 +11,8 @@ use proto::v1::control_server::Control;
 use proto::v1::{
     Admission, AdmitReply, AdmitRequest, ChangeDesiredReply, ChangeDesiredRequest, GrantInfo, GrantOutcome, GrantReply,
     GrantRequest, ImageChanges, ImagePhase, ImageState, ListGrantsReply, ListGrantsRequest, ListNodesReply,
-    ListNodesRequest, PlaceReply, PlaceRequest, RefreshReply, RefreshRequest, RevokeReply, RevokeRequest, SetSizeReply,
-    SetSizeRequest, WatchImagesRequest,
+    ListNodesRequest, PlaceReply, PlaceRequest, RefreshReply, RefreshRequest, RevokeReply, RevokeRequest,
+    SetBootstrapImagesReply, SetBootstrapImagesRequest, SetSizeReply, SetSizeRequest, WatchImagesRequest,
 };
 use tokio::sync::broadcast;
 use tokio::time::Instant;
@@ -226,6 +226,10 @@ impl Control for FakeCacheNode {
     }
 
     async fn list_nodes(&self, _: Request<ListNodesRequest>) -> Answer<ListNodesReply> {
+        Err(Status::unimplemented("as before this call existed"))
+    }
+
+    async fn set_bootstrap_images(&self, _: Request<SetBootstrapImagesRequest>) -> Answer<SetBootstrapImagesReply> {
         Err(Status::unimplemented("as before this call existed"))
     }
 

@@ -212,8 +212,18 @@ impl pb::control_server::Control for ControlApi {
             shortage: parts.reports.shortage().map(Into::into),
             scrub: parts.reports.scrub_progress(),
             kept_removed_images: parts.collections.n_kept_longer(),
+            object_store_problem: parts.reports.store_problem().unwrap_or_default(),
             ..list.into()
         }))
+    }
+
+    async fn set_bootstrap_images(
+        &self,
+        request: Request<pb::SetBootstrapImagesRequest>,
+    ) -> Result<Response<pb::SetBootstrapImagesReply>, Status> {
+        let parts = self.parts(&request, &[Role::Controller])?;
+        desired::set_bootstrap_images(&parts.metadata, &request.into_inner().references).await?;
+        Ok(Response::new(pb::SetBootstrapImagesReply {}))
     }
 
     async fn set_size(&self, request: Request<pb::SetSizeRequest>) -> Result<Response<pb::SetSizeReply>, Status> {

@@ -12,6 +12,7 @@ use proto::report::NodeStatus;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::api::reports::{Problem, Reports};
+use crate::bucket::ErrorKind;
 
 /// How often the gauges are updated.
 const GAUGES_EVERY: Duration = Duration::from_secs(5);
@@ -107,6 +108,10 @@ struct Gauges {
     failure_tolerance: Gauge,
     scrub_checked_percent: Gauge,
     scrub_overdue: Gauge,
+    store_objects: Gauge,
+    store_object_bytes: Gauge,
+    store_uploads_waiting: Gauge,
+    store_problems: [(&'static str, Gauge); ErrorKind::ALL.len()],
     degraded: Gauge,
     problems: [(Problem, Gauge); Problem::ALL.len()],
 }
@@ -127,6 +132,11 @@ impl Gauges {
             failure_tolerance: gauge!("kube_image_keeper_node_failure_tolerance"),
             scrub_checked_percent: gauge!("kube_image_keeper_node_scrub_checked_percent"),
             scrub_overdue: gauge!("kube_image_keeper_node_scrub_overdue"),
+            store_objects: gauge!("kube_image_keeper_node_store_objects"),
+            store_object_bytes: gauge!("kube_image_keeper_node_store_object_bytes"),
+            store_uploads_waiting: gauge!("kube_image_keeper_node_store_uploads_waiting"),
+            store_problems: ErrorKind::ALL
+                .map(|(_, name)| (name, gauge!("kube_image_keeper_node_store_problem", "kind" => name))),
             degraded: gauge!("kube_image_keeper_node_degraded_reasons"),
             problems: Problem::ALL
                 .map(|(kind, name)| (kind, gauge!("kube_image_keeper_node_problems", "kind" => name))),
@@ -153,6 +163,16 @@ impl Gauges {
         let scrub = status.scrub.unwrap_or_default();
         self.scrub_checked_percent.set(f64::from(scrub.percent));
         self.scrub_overdue.set(f64::from(u8::from(scrub.overdue)));
+        let store = status.object_store.as_ref();
+        let objects = store.map(|store| store.objects).unwrap_or_default();
+        self.store_objects.set(objects.count as f64);
+        self.store_object_bytes.set(objects.bytes as f64);
+        self.store_uploads_waiting
+            .set(store.map_or(0, |store| store.waiting) as f64);
+        let problem = store.and_then(|store| store.problem.as_ref());
+        for (kind, gauge) in &self.store_problems {
+            gauge.set(u8::from(problem.is_some_and(|problem| problem.kind == *kind)));
+        }
         self.degraded.set(status.degraded.len() as f64);
         for (kind, gauge) in &self.problems {
             gauge.set(problems.iter().filter(|problem| *problem == kind).count() as f64);

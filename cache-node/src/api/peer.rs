@@ -8,14 +8,15 @@ use meta::FeatureLevel;
 use oci::{Digest, Repository};
 use proto::v1::peer_server::Peer;
 use proto::v1::{
-    ChangeImagesReply, ChangeImagesRequest, ConfirmCopiesReply, ConfirmCopiesRequest, ControllerHeardReply,
-    ControllerHeardRequest, GetBootReply, GetBootRequest, HeldReply, HeldRequest, KeepReply, KeepRequest, MayStopReply,
-    MayStopRequest, RequestRoomReply, RequestRoomRequest, SettleReply, SettleRequest, WantedBlob,
+    ChangeImagesReply, ChangeImagesRequest, ChangeObjectStoreReply, ChangeObjectStoreRequest, ConfirmCopiesReply,
+    ConfirmCopiesRequest, ControllerHeardReply, ControllerHeardRequest, GetBootReply, GetBootRequest, HeldReply,
+    HeldRequest, KeepReply, KeepRequest, MayStopReply, MayStopRequest, RequestRoomReply, RequestRoomRequest,
+    SettleReply, SettleRequest, WantedBlob,
 };
 use tonic::{Request, Response, Status};
 
 use super::control::ControlParts;
-use super::image_changes;
+use super::{image_changes, store_changes};
 use crate::background::collection::collector::RoomRequest;
 use crate::background::extra_copies::{LayoutId, OwnCopies};
 use crate::background::feature_level::{self, NotRaised};
@@ -171,6 +172,15 @@ impl Peer for PeerApi {
         let parts = self.control.get().ok_or_else(no_member)?;
         let reply = image_changes::change(parts, request.get_ref()).await?;
         Ok(Response::new(reply))
+    }
+
+    async fn change_object_store(
+        &self,
+        request: Request<ChangeObjectStoreRequest>,
+    ) -> Result<Response<ChangeObjectStoreReply>, Status> {
+        let parts = self.control.get().ok_or_else(no_member)?;
+        store_changes::change(parts, request.get_ref()).await?;
+        Ok(Response::new(ChangeObjectStoreReply {}))
     }
 
     async fn get_boot(&self, _: Request<GetBootRequest>) -> Result<Response<GetBootReply>, Status> {

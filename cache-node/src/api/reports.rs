@@ -19,6 +19,7 @@ use daemon::admin::AdminError;
 use daemon::runtime::one_line;
 use meta::{ChildReference, Read, Visibility, view};
 use oci::Repository;
+use proto::object_store::ObjectStoreStatus;
 use proto::report::{DiskSpace, FillProgress, NodeStatus, Role, SourceAnswer, SourceTrouble};
 use proto::shortage::Shortage;
 use proto::v1::{BadCopies, MissingCopies, ScrubProgress};
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 
 use crate::background::collection::collector::CollectionRequests;
 use crate::background::desired::status_log::ImageStatusLog;
+use crate::background::objects::{self, Objects};
 use crate::background::replication::Sweeps;
 use crate::background::scrub::Scrub;
 use crate::peers::Peers;
@@ -63,6 +65,8 @@ pub(crate) struct ReportParts {
     pub inventory: Sweeps,
     /// The regular check of all blobs; `None` if it is disabled.
     pub scrub: Option<Scrub>,
+    /// The tasks of the object store; `None` if this node has none.
+    pub objects: Option<Arc<Objects>>,
     /// The garbage collection.
     pub collections: CollectionRequests,
     /// Whether the disk is full or hangs.
@@ -152,6 +156,7 @@ impl Reports {
             scrub: self.parts.scrub.as_ref().map(Scrub::status),
             shortage: shortage.filter(|shortage| shortage.waiting_count > 0),
             kept_removed_images: Some(self.parts.collections.n_kept_longer()).filter(|n_images| *n_images > 0),
+            object_store: self.object_store(),
         };
         (status, problems)
     }
@@ -167,6 +172,16 @@ impl Reports {
                     .is_some_and(|info| peers.is_up_at(&info.address))
         };
         failure_tolerance::compute(raft, is_up, self.parts.status_log.fewest_copies())
+    }
+
+    /// Returns the status of the object store. `None` if there is none.
+    pub(crate) fn object_store(&self) -> Option<ObjectStoreStatus> {
+        objects::status(self.parts.objects.as_deref(), &self.parts.metadata)
+    }
+
+    /// Returns the problem with the object store, in one line.
+    pub(crate) fn store_problem(&self) -> Option<String> {
+        Some(self.object_store()?.problem?.message)
     }
 
     /// Returns how many copies this node lacks. `None` before its first sweep.

@@ -5,6 +5,7 @@
 //! ([`status_log`]).
 
 mod assess;
+pub(crate) mod bootstrap;
 mod copy_count;
 pub(crate) mod filler;
 mod images;

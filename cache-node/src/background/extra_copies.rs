@@ -6,30 +6,31 @@
 //! and is the only way to delete one. [`room`] decides when, and how much. The sweep of [`super::replication`] finds
 //! the copies for the [`list`].
 
+mod confirmations;
 mod list;
 mod own_copies;
 mod placement;
 mod room;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
-use futures::future::join_all;
-use meta::{ReadError, view};
+use meta::{BlobHome, ReadError, view};
 use metrics::counter;
-use oci::Digest;
 use proto::report::BlobCount;
-use proto::v1::{ConfirmCopiesRequest, RequestRoomRequest};
+use proto::v1::RequestRoomRequest;
 use raft::MetaHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::background::collection::collector::{CollectionRequests, RoomRequest};
 use crate::peers::{Ordinal, PeerView, Peers};
 use crate::store::{BlobStat, BlobStore, StoreError};
+use confirmations::ask_holders;
+pub(crate) use confirmations::confirmed_by_all_holders;
 use list::{ExtraCopyList, Position};
 use own_copies::DeletionError;
 pub(crate) use own_copies::OwnCopies;
@@ -37,7 +38,8 @@ use placement::Confirmation;
 #[cfg(test)]
 pub(super) use placement::tests::placement_of;
 pub(crate) use placement::{LayoutId, Placement};
-use room::{Room, bytes_for_waiting_blob, spare_bytes};
+use room::bytes_for_waiting_blob;
+pub(crate) use room::{Room, spare_bytes};
 
 /// How often the free space is checked, and the pause between two pages of copies. This limits the rate of deletions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -254,7 +256,10 @@ impl Cleaner {
             };
             if page.is_empty() {
                 self.parts.extra_copies.search_if_empty();
-                let spare_bytes = spare_bytes(space, self.parts.store.total().bytes);
+                let spare_bytes = match self.is_only_a_cache() {
+                    true => 0,
+                    false => spare_bytes(space, self.parts.store.total().bytes),
+                };
                 let needs_removals = spare_bytes > 0 && self.can_remove_images();
                 self.parts.extra_copies.set_needs_removals(needs_removals);
                 if spare_bytes > 0 {
@@ -275,6 +280,12 @@ impl Cleaner {
                 sleep(RETRY_INTERVAL).await;
             }
         }
+    }
+
+    /// Whether this disk is only a cache in front of an object store. Images are not removed for its sake then.
+    fn is_only_a_cache(&self) -> bool {
+        let store = view::object_store(&self.parts.metadata.local()).ok().flatten();
+        store.is_some_and(|store| store.home == BlobHome::Store && store.n_objects > 0)
     }
 
     /// Whether the leader removes images at all. After an upgrade it does so only once their uses are recorded.
@@ -316,7 +327,8 @@ impl Cleaner {
         let candidates = extra_copies.candidates(page, &layout, &peers, store).await?;
         let digests = candidates.iter().map(|copy| copy.position.key.digest.clone());
         self.parts.own_copies.set_candidates(digests.collect()).await;
-        let confirmed = self.ask_holders(&layout, collection, &candidates).await;
+        let blobs = candidates.iter().map(|copy| (&copy.position.key.digest, &copy.holders));
+        let confirmed = ask_holders(&self.parts.peers, &layout, collection, blobs.collect()).await;
         let with_confirmation = |candidate: Candidate| {
             let holders = confirmed.get(&candidate.position.key.digest).cloned();
             let confirmation = Confirmation {
@@ -330,60 +342,6 @@ impl Cleaner {
             .delete(&copies, &self.parts.own_copies, collection, missing_bytes)
             .await?;
         Ok(())
-    }
-
-    /// Asks all holders for their copies at once. Returns which of them confirmed each blob.
-    async fn ask_holders(
-        &self,
-        layout: &Placement,
-        collection: u64,
-        candidates: &[Candidate],
-    ) -> BTreeMap<Digest, BTreeSet<Ordinal>> {
-        let mut questions: BTreeMap<Ordinal, BTreeSet<&Digest>> = BTreeMap::new();
-        for candidate in candidates {
-            for holder in &candidate.holders {
-                questions
-                    .entry(*holder)
-                    .or_default()
-                    .insert(&candidate.position.key.digest);
-            }
-        }
-        let answers = questions.into_iter().map(|(holder, digests)| async move {
-            let digests: Vec<&Digest> = digests.into_iter().collect();
-            let confirmed = self.ask(layout, collection, holder, &digests).await;
-            let confirmed = digests
-                .into_iter()
-                .zip(confirmed)
-                .filter(|(_, is_confirmed)| *is_confirmed);
-            (holder, confirmed.map(|(digest, _)| digest.clone()).collect::<Vec<_>>())
-        });
-        let mut confirmed: BTreeMap<Digest, BTreeSet<Ordinal>> = BTreeMap::new();
-        for (holder, digests) in join_all(answers).await {
-            for digest in digests {
-                confirmed.entry(digest).or_default().insert(holder);
-            }
-        }
-        confirmed
-    }
-
-    /// Returns which copies a node confirms; none if it does not respond, or runs an earlier version.
-    async fn ask(&self, layout: &Placement, collection: u64, holder: Ordinal, digests: &[&Digest]) -> Vec<bool> {
-        let Some(node) = layout.node_at(holder) else {
-            return Vec::new();
-        };
-        let request = ConfirmCopiesRequest {
-            cluster_id: layout.id().cluster.to_string(),
-            layout_version: layout.id().version,
-            node_id: node.get(),
-            digests: digests.iter().map(ToString::to_string).collect(),
-            collection,
-        };
-        let confirmed = self.parts.peers.confirm_copies(holder, request).await;
-        confirmed.unwrap_or_else(|error| {
-            let error = one_line(&error);
-            tracing::debug!(peer = holder, error, "peer did not confirm its copies");
-            Vec::new()
-        })
     }
 }
 

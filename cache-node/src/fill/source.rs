@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 
 use crate::error::PullError;
 
-/// Another cache node or a source registry that may have the blob.
+/// Another cache node, the object store or a source registry that may have the blob.
 #[async_trait]
 pub(crate) trait Source: Send + Sync {
     /// Name for logs and reports, such as `node-2`, or `upstream` for a source registry.
@@ -29,6 +29,9 @@ pub(crate) trait Source: Send + Sync {
     fn patience(&self) -> Option<Duration> {
         None
     }
+
+    /// Is called if the blob does not match its digest after the last bytes came from this source.
+    fn note_wrong_bytes(&self) {}
 }
 
 /// A response of a source.

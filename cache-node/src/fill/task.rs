@@ -129,7 +129,7 @@ impl FillTask {
             let label = source.label();
             self.flight.set_source(&label);
             let error = match self.receive_from(&*source, &mut writer, &mut silent_for).await? {
-                Ok(()) => match writer.verify() {
+                Ok(()) => match writer.verify().inspect_err(|_| source.note_wrong_bytes()) {
                     Ok(verified) => return Ok(verified),
                     Err(error) if !self.flight.restart() => return Err(error),
                     Err(error) => {

@@ -15,6 +15,7 @@ use upstream::{NodeClient, RegistryClient, UpstreamSection};
 
 pub(super) use self::disk::Disk;
 use super::StartError;
+use super::backup_service::restore_and_restart;
 use super::departure::Departure;
 use super::stop_turn::StopTurn;
 use super::tls::{self, NodeTls};
@@ -43,9 +44,11 @@ use crate::background::desired::status_log::ImageStatusLog;
 use crate::background::extra_copies::{self, ExtraCopies, ExtraCopyParts, OwnCopies};
 use crate::background::feature_level;
 use crate::background::layout;
+use crate::background::objects::{self, ObjectParts};
 use crate::background::own_slot;
 use crate::background::replication::{self, CopyParts, Sweeps};
 use crate::background::stop_turns::StopTurns;
+use crate::bucket::Bucket;
 use crate::config::Config;
 use crate::peers::{PeerView, Peers};
 use crate::proposals::{Proposals, StoredCopies};
@@ -56,6 +59,7 @@ use crate::pull::manifests::{ManifestParts, Manifests};
 use crate::pull::tags::{TagParts, Tags};
 use crate::sources::Sources;
 use crate::store::BlobStore;
+use crate::store::read_times::ReadTimes;
 
 /// The lowest layer: the replicated state, the other cache nodes and the source registries.
 pub(super) struct Base {
@@ -177,10 +181,15 @@ impl Domain {
         let unneeded_copies = Arc::new(UnneededCopies::new(Arc::clone(&store)));
         let copies: Arc<dyn StoredCopies> = Arc::<UnneededCopies>::clone(&unneeded_copies);
         base.proposals.set_copies(Arc::clone(&copies));
+        let bucket = config.object_store.clone().map(|settings| {
+            let bucket = Bucket::new(settings, &config.upstream);
+            (Arc::new(bucket), Arc::<ReadTimes>::default())
+        });
         let blobs = Arc::new(Blobs::new(BlobParts {
             store: Arc::clone(&store),
+            bucket: bucket.clone(),
             fills,
-            generations,
+            generations: Arc::clone(&generations),
             peers: base.peers.clone(),
             sources: Arc::clone(&base.sources),
             metadata: base.metadata.clone(),
@@ -191,6 +200,25 @@ impl Domain {
         }));
         let extra_copies = Arc::new(ExtraCopies::default());
         let copies = start_deletions(base, &store, &extra_copies, &unneeded_copies);
+        let objects = bucket.map(|(bucket, read_times)| {
+            let own = config.clone();
+            let restore = move |pieces| restore_and_restart(&own, pieces).map_err(|status| status.message().to_owned());
+            let parts = ObjectParts {
+                bucket,
+                owner_timeout: config.owner_timeout(),
+                blobs: Arc::clone(&blobs),
+                metadata: base.metadata.clone(),
+                peers: base.peers.clone(),
+                store: Arc::clone(&store),
+                provenance: Arc::clone(&provenance),
+                read_times,
+                generations,
+                own_copies: Arc::clone(&copies),
+                extra_copies: Arc::clone(&extra_copies),
+                restore: Arc::new(restore),
+            };
+            objects::start(parts, &base.tasks)
+        });
         let parts = CopyParts {
             metadata: base.metadata.clone(),
             peers: base.peers.clone(),
@@ -228,6 +256,7 @@ impl Domain {
             sources: Arc::clone(&base.sources),
             inventory: inventory.clone(),
             scrub,
+            objects,
             disk,
             status_log: Arc::clone(&status_log),
         }));

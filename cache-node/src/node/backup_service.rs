@@ -1,10 +1,10 @@
 //! Sends the state of this node as a backup over the network, and restores one. The format is that of backup files.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufWriter};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use daemon::runtime::one_line;
 use futures::StreamExt;
 use meta::view;
@@ -19,11 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Member, restore};
 use crate::config::Config;
-
-/// Bytes per message.
-const PART_BYTES: usize = 256 << 10;
-/// Messages that wait for a slow client, or for the disk.
-const PARTS_MAX: usize = 4;
+use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeReader, PipeWriter};
 
 /// Serves jobs that have the certificate of a cache node.
 pub(super) struct BackupService {
@@ -73,7 +69,7 @@ impl Backup for BackupService {
         self.metadata()?;
         let running = Arc::clone(&self.running).try_acquire_owned();
         let running = running.map_err(|_| Status::resource_exhausted("another backup is being made"))?;
-        let (parts, receiver) = mpsc::channel(PARTS_MAX);
+        let (parts, receiver) = mpsc::channel(PIECES_MAX);
         let config = Arc::clone(&self.config);
         spawn_blocking(move || {
             save(&config.data_dir, parts);
@@ -85,7 +81,7 @@ impl Backup for BackupService {
     async fn restore(&self, request: Request<Streaming<BackupPart>>) -> Result<Response<RestoreReply>, Status> {
         self.metadata()?;
         let mut stream = request.into_inner();
-        let (parts, receiver) = mpsc::channel(PARTS_MAX);
+        let (parts, receiver) = mpsc::channel(PIECES_MAX);
         let config = Arc::clone(&self.config);
         let restoring = spawn_blocking(move || restore_and_restart(&config, receiver));
         while let Some(part) = stream.next().await {
@@ -103,8 +99,8 @@ impl Backup for BackupService {
 
 /// Restores the backup that arrives in `parts`, and restarts this process. It does both even if the client has gone in the
 /// meantime: otherwise the cluster would return to the backup at any later restart of this node.
-fn restore_and_restart(config: &Config, parts: mpsc::Receiver<io::Result<Bytes>>) -> Result<(), Status> {
-    let restored = restore(config, &mut PartReader::new(parts));
+pub(super) fn restore_and_restart(config: &Config, parts: mpsc::Receiver<io::Result<Bytes>>) -> Result<(), Status> {
+    let restored = restore(config, &mut PipeReader::new(parts));
     restored.map_err(|error| Status::failed_precondition(one_line(&error)))?;
     tracing::info!("restarting with a restored backup");
     kill_process(getpid(), Signal::TERM).map_err(|error| Status::internal(error.to_string()))
@@ -112,52 +108,11 @@ fn restore_and_restart(config: &Config, parts: mpsc::Receiver<io::Result<Bytes>>
 
 /// Writes the state in `data_dir` to `parts`. Ends early if the client has gone.
 fn save(data_dir: &Path, parts: mpsc::Sender<Result<BackupPart, Status>>) {
-    let mut writer = BufWriter::with_capacity(PART_BYTES, PartWriter(parts.clone()));
+    let mut writer = BufWriter::with_capacity(
+        PIECE_BYTES,
+        PipeWriter::new(parts.clone(), |data| Ok(BackupPart { data })),
+    );
     if let Err(error) = raft::backup(data_dir, &mut writer) {
         parts.blocking_send(Err(Status::unavailable(one_line(&error)))).ok();
-    }
-}
-
-/// Sends what is written. Blocks while the client is slow.
-struct PartWriter(mpsc::Sender<Result<BackupPart, Status>>);
-
-impl Write for PartWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let part = &bytes[..bytes.len().min(PART_BYTES)];
-        let data = Bytes::copy_from_slice(part);
-        let sent = self.0.blocking_send(Ok(BackupPart { data }));
-        sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
-        Ok(part.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Reads what arrives. An error of the connection is an error here, not an end.
-struct PartReader {
-    parts: mpsc::Receiver<io::Result<Bytes>>,
-    rest: Bytes,
-}
-
-impl PartReader {
-    fn new(parts: mpsc::Receiver<io::Result<Bytes>>) -> Self {
-        let rest = Bytes::new();
-        Self { parts, rest }
-    }
-}
-
-impl Read for PartReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while !self.rest.has_remaining() {
-            let Some(part) = self.parts.blocking_recv() else {
-                return Ok(0);
-            };
-            self.rest = part?;
-        }
-        let length = self.rest.len().min(buffer.len());
-        self.rest.copy_to_slice(&mut buffer[..length]);
-        Ok(length)
     }
 }

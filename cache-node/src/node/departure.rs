@@ -170,7 +170,7 @@ impl Departure {
         }
     }
 
-    /// Waits until the other nodes have a copy of every recorded blob on this disk, and the layout without this node.
+    /// Waits until the other nodes have a copy of every blob on this disk that needs one, and the layout without this node.
     async fn hand_over_copies(&self, without_this: &LayoutVersion) -> Result<(), LeaveError> {
         let mut after = None;
         let mut reported = Instant::now();
@@ -179,8 +179,9 @@ impl Departure {
             let Some(last) = page.last().map(|stat| stat.key.clone()) else {
                 return Ok(());
             };
-            let blobs = self.recorded(&page)?;
             loop {
+                // A blob may reach the object store meanwhile.
+                let blobs = self.needing_copies(&page)?;
                 let n_missing = self.count_missing(&blobs, without_this).await;
                 if n_missing == 0 {
                     break;
@@ -195,12 +196,12 @@ impl Departure {
         }
     }
 
-    fn recorded(&self, page: &[BlobStat]) -> Result<Vec<Digest>, ReadError> {
+    fn needing_copies(&self, page: &[BlobStat]) -> Result<Vec<Digest>, ReadError> {
         let state = self.metadata.local();
         let mut blobs = Vec::new();
         for stat in page {
             let digest = &stat.key.digest;
-            if view::blob(&state, digest)?.is_some_and(|blob| blob.present().is_some()) {
+            if view::needs_copies(&state, digest)? {
                 blobs.push(digest.clone());
             }
         }

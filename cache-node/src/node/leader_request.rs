@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::v1::peer_client::PeerClient;
 use raft::{BadAddress, Connect};
+use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -16,6 +17,9 @@ use crate::config::Config;
 
 /// Timeout of the requests. The leader may have to commit some log entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Requests are repeated for as long as an election may take, such as right after a start.
+const ELECTION_MAX: Duration = Duration::from_secs(6);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +52,23 @@ pub(super) async fn ask_leader<T, F>(
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    let connect = PeerConnect::load(config.tls.clone())?;
+    let (connect, began_at) = (PeerConnect::load(config.tls.clone())?, Instant::now());
+    loop {
+        match ask_all(config, &connect, &send).await {
+            Err(LeaderRequestError::NoLeader(_)) if began_at.elapsed() < ELECTION_MAX => sleep(RETRY_AFTER).await,
+            answer => return answer,
+        }
+    }
+}
+
+async fn ask_all<T, F>(
+    config: &Config,
+    connect: &PeerConnect,
+    send: impl Fn(PeerClient<Channel>) -> F,
+) -> Result<T, LeaderRequestError>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
     let mut answers = FuturesUnordered::new();
     // The leader may be a node that joined later. Of the addresses that are only searched, most have no node.
     let configured: BTreeSet<&str> = config.peers.iter().map(|peer| peer.grpc_address()).collect();

@@ -10,6 +10,7 @@ mod background_fetch;
 mod copy_rate;
 mod fetch_plan;
 mod fill_sources;
+mod object_source;
 mod range_request;
 mod repository_proofs;
 mod stored;
@@ -18,11 +19,12 @@ use std::sync::{Arc, Mutex};
 
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
-use meta::view;
+use meta::{ObjectName, view};
 use oci::{Digest, Repository};
 use raft::MetaHandle;
 use tokio::sync::Semaphore;
 
+use crate::bucket::Bucket;
 use crate::error::PullError;
 use crate::fill::{FillPlan, FillReader, FillStatus, Fills};
 use crate::peers::Peers;
@@ -31,6 +33,7 @@ use crate::request::RequestScope;
 use crate::sources::Sources;
 use crate::store::BlobStore;
 use crate::store::generations::Generations;
+use crate::store::read_times::ReadTimes;
 
 use announce::Announcer;
 use answer::{FillAnswer, PeerCopy, StoredAnswer};
@@ -39,6 +42,7 @@ pub(crate) use copy_rate::CopyRate;
 use copy_rate::LimitedCopy;
 use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
 pub(crate) use fill_sources::UPSTREAM;
+use object_source::ObjectSource;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
 use repository_proofs::RepositoryProofs;
 
@@ -46,6 +50,8 @@ use repository_proofs::RepositoryProofs;
 pub(crate) struct BlobParts {
     /// This node's disk.
     pub store: Arc<dyn BlobStore>,
+    /// The object store behind it, if there is one, and the reads by which copies of its blobs are evicted.
+    pub bucket: Option<(Arc<Bucket>, Arc<ReadTimes>)>,
     /// Fills in flight.
     pub fills: Fills,
     /// Identifies each write of a blob.
@@ -108,6 +114,9 @@ impl Blobs {
             && let Some(reader) = self.open(&stat.key).await
         {
             self.parts.copies.note_read(digest);
+            if let Some((_, read_times)) = &self.parts.bucket {
+                read_times.note_read(digest);
+            }
             let notes = Notes::from_source(Source::Local);
             let fallback = PeerCopy {
                 blobs: Arc::clone(self),
@@ -261,6 +270,7 @@ impl Blobs {
             size_bytes,
             limits: *self.parts.fills.limits(),
             allowed,
+            object: self.object_source(digest, limit.clone())?,
             limit,
         });
         let plan = FillPlan {
@@ -269,6 +279,26 @@ impl Blobs {
             sources: Box::new(sources),
         };
         self.parts.fills.attach(digest, plan)
+    }
+
+    /// Returns the object of a blob, if it is in the object store.
+    fn object_source(&self, digest: &Digest, limit: Option<LimitedCopy>) -> Result<Option<ObjectSource>, PullError> {
+        let Some((bucket, _)) = &self.parts.bucket else {
+            return Ok(None);
+        };
+        let blob = view::blob(&self.parts.metadata.local(), digest);
+        let blob = blob.map_err(|error| PullError::unreadable_state(&error))?;
+        Ok(blob.and_then(|blob| {
+            let (digest, generation) = (digest.clone(), blob.object?);
+            Some(ObjectSource {
+                bucket: Arc::clone(bucket),
+                object: ObjectName { digest, generation },
+                size_bytes: blob.size,
+                sums: blob.object_sums.map(Into::into),
+                last_resort_after: None,
+                limit,
+            })
+        }))
     }
 
     /// Whether any cache node has the blob, according to the replicated state.

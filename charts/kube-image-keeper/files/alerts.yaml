@@ -108,6 +108,14 @@
       annotations:
         summary: Files on the disk of a cache node were corrupt or missing
         description: "{{ $labels.pod }} lost cached blobs in the last day, and fetches them again by itself. If the alert returns, replace the disk."
+    - alert: KubeImageKeeperObjectStoreUnhealthy
+      expr: max by (namespace) (max_over_time(kube_image_keeper_node_problems{kind="store"}[5m])) > 0
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: The cache cannot use its object store
+        description: "Pulls in {{ $labels.namespace }} use the disks of the cache nodes and the source registries, and new blobs may wait for their upload. The event ObjectStoreUnhealthy and kubectl kuik status say why."
     - alert: KubeImageKeeperSourceDown
       expr: sum by (namespace) (increase(kube_image_keeper_node_stale_answers_total[5m])) > 0
       for: 15m

@@ -112,6 +112,7 @@ open_images = [{{ include "kuik.image" (dict "root" . "component" "proxy") | toJ
 
 [storage]
 {{ include "kuik.config.storage" . }}
+{{- include "kuik.config.objectStore" . }}
 
 [freshness]
 default = {{ toJson .Values.freshness.default }}
@@ -201,6 +202,9 @@ architectures = {{ toJson .Values.architectures }}
 max_concurrent_reconciles = {{ int .Values.controllers.maxConcurrentCachedImageReconciles }}
 ignored_namespaces = {{ include "kuik.ignoredNamespaces" . }}
 restore = { enabled = {{ .Values.controllers.restoreImages }} }
+{{- if include "kuik.storeProvider" . }}
+bootstrap_namespaces = {{ include "kuik.bootstrapNamespaces" . }}
+{{- end }}
 {{- with include "kuik.ownImagePort" . }}
 own_image = { image = {{ include "kuik.image" (dict "root" $ "component" "proxy") | toJson }}, node_port = {{ . }} }
 {{- end }}

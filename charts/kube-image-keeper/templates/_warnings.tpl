@@ -2,22 +2,16 @@
 Warnings for the notes after an install, one line each: values without effect, and unsafe settings.
 */}}
 
-{{/* Keys of kube-image-keeper v1 that have no effect any more, or not yet, and why. README.md lists them too. */}}
+{{/* Keys of kube-image-keeper v1 that have no effect any more, and why. README.md lists them too. */}}
 {{- define "kuik.obsoleteValues" -}}
-minio: object stores are not supported yet; cache nodes store data themselves
+minio: no store is installed; the cache nodes replicate blobs among their own volumes. To use a store of your own, set registry.persistence.s3
 docker-registry-ui: there is no web UI; use kubectl get cachedimages
 psp: Kubernetes has removed PodSecurityPolicy; the pods comply with Pod Security's restricted profile, except the proxies
 proxy.kubeApiRateLimits: the proxies do not connect to the API server
 proxy.hostIp: the proxies listen on 127.0.0.1 and [::1]
 registry.garbageCollection: there is no garbage collection job, and nothing stops for one
 registry.httpSecret: there are no upload sessions to sign
-registry.persistence.s3: object stores are not supported yet; cache nodes store data themselves
-registry.persistence.s3ExistingSecret: object stores are not supported yet
 registry.persistence.disableS3Redirections: nothing is redirected
-registry.persistence.gcs: object stores are not supported yet; cache nodes store data themselves
-registry.persistence.gcsExistingSecret: object stores are not supported yet
-registry.persistence.azure: object stores are not supported yet; cache nodes store data themselves
-registry.persistence.azureExistingSecret: object stores are not supported yet
 controllers.webhook.createCertificateIssuer: the controllers issue the certificates; see certificates.mode
 controllers.webhook.certificateIssuerRef: the controllers issue the certificates; see certificates.issuerRef
 controllers.readinessProbe.httpGet: the chart sets the handler; only the timing is used
@@ -64,6 +58,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- range .Values.registry.env }}{{ if hasPrefix "REGISTRY_" .name }}
 - registry.env: not used: {{ .name }} was for v1's registry
 {{- end }}{{ end -}}
+{{- include "kuik.storeWarnings" . -}}
 {{- include "kuik.safetyWarnings" . -}}
 {{- end -}}
 

@@ -37,6 +37,8 @@
 {{- fail (printf "\n\nregistry.persistence: the quota of a cache node is %s bytes, but its own databases need 192Mi; raise size or quota\n" $quota) }}
 {{- end }}
 
+{{- if include "kuik.storeProvider" . }}{{ include "kuik.checkStore" . }}{{ end }}
+
 {{- with include "kuik.copyBytesPerSecond" . }}
 {{- if lt (float64 .) 1000000.0 }}
 {{- fail (printf "\n\nregistry.copyBytesPerSecond: %s bytes per second are too few to replace lost copies; set at least 1M\n" .) }}

@@ -74,6 +74,11 @@ spec:
               mountPath: /etc/kuik/credentials
               readOnly: true
             {{- end }}
+            {{- if include "kuik.storeProvider" . }}
+            - name: object-store
+              mountPath: /etc/kuik/object-store
+              readOnly: true
+            {{- end }}
             - name: kuik-data
               mountPath: /var/lib/kuik
             - name: tmp
@@ -100,6 +105,9 @@ spec:
                 path: config.json
               - key: .dockerconfigjson
                 path: config.json
+        {{- end }}
+        {{- if include "kuik.storeProvider" . }}
+        {{- include "kuik.storeVolume" . | nindent 8 }}
         {{- end }}
         - name: tmp
           emptyDir:

@@ -17,6 +17,7 @@ use super::condition::PodConditions;
 use super::connections::list_nodes;
 use super::copies::{self, CopyProgress};
 use super::corrupt_disks::CorruptDisks;
+use super::object_store::StoreReports;
 use super::problem::{Problem, Report};
 use super::room::{Fullness, Room};
 use super::scrub_progress::ScrubReports;
@@ -67,6 +68,8 @@ pub(super) struct Health {
     scrubs: BTreeMap<u32, ScrubProgress>,
     /// Number of removed images that stay for a day.
     n_kept_removed: u64,
+    /// Each responding node's problem with the object store; empty if it has none.
+    store_problems: Vec<String>,
 }
 
 impl CacheNodes {
@@ -98,6 +101,11 @@ impl CacheNodes {
                 .map(|reply| reply.kept_removed_images)
                 .max()
                 .unwrap_or(0),
+            store_problems: replies
+                .iter()
+                .flatten()
+                .map(|reply| reply.object_store_problem.clone())
+                .collect(),
             missing_copies: copies::missing(&replies),
             availability: Availability::of(&replies.into_iter().flatten().collect::<Vec<_>>()),
         }
@@ -171,6 +179,7 @@ pub(crate) async fn watch(
     let events = Events::new(client);
     let (mut problems, mut copies, mut fullness) = (Problems::new(), CopyProgress::new(), Fullness::new());
     let (mut corrupt_disks, mut scrubs) = (CorruptDisks::default(), ScrubReports::default());
+    let mut store = StoreReports::new();
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(set) = sets.borrow().clone() else { continue };
@@ -184,6 +193,7 @@ pub(crate) async fn watch(
         due.extend(fullness.observe(needs_room, health.shortage.as_ref(), now));
         due.extend(fullness.observe_kept(health.n_kept_removed, now));
         due.extend(scrubs.observe(&health.scrubs));
+        due.extend(store.observe(&health.store_problems, now));
         let is_full = fullness.is_full(needs_room);
         conditions.update(&set, &pods, health.availability, is_full).await;
         for notice in due {

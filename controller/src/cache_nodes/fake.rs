@@ -16,7 +16,8 @@ use proto::v1::control_server::{Control, ControlServer};
 use proto::v1::{
     AdmitReply, AdmitRequest, BadCopies, ChangeDesiredReply, ChangeDesiredRequest, GrantReply, GrantRequest,
     ImageChanges, ListGrantsReply, ListGrantsRequest, ListNodesReply, ListNodesRequest, PlaceReply, PlaceRequest,
-    RefreshReply, RefreshRequest, RevokeReply, RevokeRequest, SetSizeReply, SetSizeRequest, WatchImagesRequest,
+    RefreshReply, RefreshRequest, RevokeReply, RevokeRequest, SetBootstrapImagesReply, SetBootstrapImagesRequest,
+    SetSizeReply, SetSizeRequest, WatchImagesRequest,
 };
 use tokio::io::DuplexStream;
 use tokio::net::TcpListener;
@@ -222,6 +223,10 @@ impl Control for FakeNode {
         let list = self.list.lock().unwrap().clone();
         list.map(Response::new)
             .ok_or_else(|| Status::unimplemented("as in the first release"))
+    }
+
+    async fn set_bootstrap_images(&self, _: Request<SetBootstrapImagesRequest>) -> Answer<SetBootstrapImagesReply> {
+        Err(Status::unimplemented("as before this call existed"))
     }
 
     async fn set_size(&self, request: Request<SetSizeRequest>) -> Answer<SetSizeReply> {

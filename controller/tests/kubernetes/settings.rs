@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use controller::crd::CachedImage;
+use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::PostParams;
 use kube::{Api, ResourceExt};
@@ -16,6 +17,7 @@ proxy_port = 7440
 expiry_delay_days = 2
 architectures = ["arm64"]
 ignored_namespaces = ["default"]
+bootstrap_namespaces = ["default"]
 "#;
 
 fn pod(image: &str) -> Value {
@@ -68,6 +70,21 @@ async fn every_configuration_key_has_an_effect() {
         ["quay.io-team-app-1", "unused"],
         "proxy_port, ignored_namespaces"
     );
+
+    let spec = json!({"containers": [{"name": "agent", "image": "agent:1"}]});
+    let template = json!({"metadata": {"labels": {"app": "agent"}}, "spec": spec});
+    let spec = json!({"selector": {"matchLabels": {"app": "agent"}}, "template": template});
+    cluster
+        .create_in::<DaemonSet>(json!({"metadata": {"name": "agent"}, "spec": spec}))
+        .await;
+    let images = cluster.until("the bootstrap set", async || {
+        let received = cluster
+            .cache_node
+            .received(|received| received.bootstrap_images.clone());
+        (received.len() > 1).then_some(received)
+    });
+    let expected = ["docker.io/library/ignored:1", "docker.io/library/agent:1"];
+    assert_eq!(images.await, expected, "bootstrap_namespaces");
 
     let certificate = cluster.until("a certificate", async || {
         let secret = cluster.inside::<Secret>().get_opt("f-registry-tls").await.unwrap()?;

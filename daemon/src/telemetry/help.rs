@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the table in `docs/operations/metrics.md`.
 
 /// Metrics of all programs, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 69] = [
+pub const HELP: [(&str, &str); 77] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -98,6 +98,10 @@ pub const HELP: [(&str, &str); 69] = [
         "Size of the volume of this cache node, or its quota",
     ),
     (
+        "kube_image_keeper_node_evicted_bytes_total",
+        "Size of the copies that this cache node has deleted to make room, since their blobs are in the object store",
+    ),
+    (
         "kube_image_keeper_node_extra_copies_bytes",
         "Size of the copies that this cache node need not have; it deletes them when its disk is nearly full",
     ),
@@ -131,7 +135,7 @@ pub const HELP: [(&str, &str); 69] = [
     ),
     (
         "kube_image_keeper_node_problems",
-        "Current problems of this cache node by kind: disk, lag, peer, quorum, room, source, state",
+        "Current problems of this cache node by kind: disk, lag, peer, quorum, room, source, state, store",
     ),
     (
         "kube_image_keeper_node_refused_requests_total",
@@ -160,6 +164,31 @@ pub const HELP: [(&str, &str); 69] = [
     (
         "kube_image_keeper_node_stale_answers_total",
         "Tags served from the cache because their source registry was unavailable",
+    ),
+    (
+        "kube_image_keeper_node_store_object_bytes",
+        "Size of the blobs in the object store",
+    ),
+    ("kube_image_keeper_node_store_objects", "Blobs in the object store"),
+    (
+        "kube_image_keeper_node_store_objects_deleted_total",
+        "Objects that this cache node has deleted from the store as garbage",
+    ),
+    (
+        "kube_image_keeper_node_store_problem",
+        "1 for the kind of problem that this cache node has with the object store",
+    ),
+    (
+        "kube_image_keeper_node_store_read_bytes_total",
+        "Bytes of blobs that this cache node has read from the object store",
+    ),
+    (
+        "kube_image_keeper_node_store_uploaded_bytes_total",
+        "Size of the blobs that this cache node has uploaded to the object store",
+    ),
+    (
+        "kube_image_keeper_node_store_uploads_waiting",
+        "Blobs that wait for their upload on this cache node; several nodes count the same blob",
     ),
     (
         "kube_image_keeper_node_unneeded_copies_deleted_bytes_total",

@@ -139,6 +139,9 @@ fn explain_manifest(manifest: &ManifestHeld, asked: bool, reports: &[Report<'_>]
     }
 }
 
+/// The name of the object store among those of the nodes.
+const STORE: &str = "store";
+
 fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld)]) -> BlobExplained {
     let on_node = |(node, manifest): &(&str, &ManifestHeld)| {
         let blob = manifest.blobs.iter().find(|blob| blob.digest == digest)?;
@@ -151,10 +154,15 @@ fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld
         })
     };
     let nodes: Vec<BlobOnNode> = manifests.iter().filter_map(on_node).collect();
+    let mut reported = manifests.iter().flat_map(|(_, manifest)| &manifest.blobs);
+    let store = reported
+        .any(|blob| blob.digest == digest && blob.in_store)
+        .then_some(STORE);
+    let holders = nodes.iter().filter(|blob| blob.here).map(|blob| blob.node.as_str());
     BlobExplained {
         digest: digest.to_owned(),
         size_bytes,
-        held_by: names(nodes.iter().filter(|blob| blob.here).map(|blob| blob.node.as_str())),
+        held_by: names(holders.chain(store)),
         nodes,
     }
 }
@@ -188,7 +196,11 @@ fn verdict(manifests: &[ManifestExplained], platform: &PlatformFilter) -> (bool,
     if !requested.iter().all(|manifest| manifest.cached) {
         return (false, "no node that answers lists the blobs of a manifest".to_owned());
     }
-    (true, "every blob is held by a node that answers".to_owned())
+    let or_store = match blobs.clone().any(|blob| blob.held_by == [STORE]) {
+        true => ", or by the object store",
+        false => "",
+    };
+    (true, format!("every blob is held by a node that answers{or_store}"))
 }
 
 #[cfg(test)]

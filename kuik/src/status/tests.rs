@@ -43,6 +43,7 @@ pub(crate) fn node_status(ordinal: u32) -> NodeStatus {
         scrub: None,
         shortage: None,
         kept_removed_images: None,
+        object_store: None,
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::report::{LostVolume, NO_QUORUM, NodeStatus, Role};
 
-use super::{ClusterStatus, FillStatus, MemberState, MemberStatus};
+use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, object_store};
 use crate::text::{Table, advice, age, failure, short_digest, size};
 
 impl fmt::Display for ClusterStatus {
@@ -22,6 +22,9 @@ impl fmt::Display for ClusterStatus {
         let desired = self.desired_images;
         let images = if desired == 1 { "image" } else { "images" };
         writeln!(f, "copies  {}, {desired} {images} desired", self.copies_text())?;
+        if let Some(store) = &self.object_store {
+            writeln!(f, "store   {}", object_store::text(store))?;
+        }
         let disks: Vec<String> = self.nodes.iter().filter_map(disk_text).collect();
         if !disks.is_empty() {
             writeln!(f, "disks   {}", disks.join("; "))?;
@@ -108,6 +111,9 @@ impl ClusterStatus {
 
     fn copies_text(&self) -> String {
         let copies = self.copies;
+        if copies.expected == 0 && self.object_store.as_ref().is_some_and(|store| store.objects.count > 0) {
+            return "none needed besides the store".to_owned();
+        }
         let made = copies.expected.saturating_sub(copies.missing);
         let left = match copies.missing_bytes {
             0 => String::new(),

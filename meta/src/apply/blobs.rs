@@ -79,5 +79,11 @@ fn check_collection<R: Read>(tx: &Transaction<R>, seen: Option<u64>) -> Result<(
 
 fn make_present<R: Read>(tx: &mut Transaction<R>, digest: &Digest, size: u64, generation: Gen) {
     let state = BlobState::Present { generation };
-    tx.put(BlobRecord::key(digest), &BlobRecord { size, state });
+    let record = BlobRecord {
+        size,
+        state,
+        object: None,
+        object_sums: None,
+    };
+    tx.put(BlobRecord::key(digest), &record);
 }

@@ -37,6 +37,7 @@ pub(super) fn init<R: Read>(tx: &mut Transaction<R>, command: &InitCluster) -> R
         next_repository_id: RepositoryId::FIRST,
         serving_changes: 0,
         requests_remembered: 0,
+        object_store: None,
     });
     Ok(Outcome::Initialized)
 }

@@ -9,7 +9,7 @@ use oci::{Digest, ImageReference};
 
 use super::transaction::Transaction;
 use super::usage::{digest_image, is_canonical, is_kept, remove_use, tag_use};
-use super::{Refusal, tidying};
+use super::{Refusal, objects, tidying};
 use crate::command::{CollectGarbage, USAGE_AT_ONCE_MAX, UnusedImage};
 use crate::family::Family;
 use crate::outcome::{Outcome, Rejected};
@@ -182,7 +182,10 @@ fn remove_manifest<R: Read>(tx: &mut Transaction<R>, digest: Digest, n_deleted: 
 
 /// Removes the record of a blob that no manifest names.
 fn remove_blob<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), ReadError> {
-    if !view::is_blob_named(tx, digest)? && view::blob(tx, digest)?.is_some() {
+    if !view::is_blob_named(tx, digest)?
+        && let Some(blob) = view::blob(tx, digest)?
+    {
+        objects::set_object(tx, digest, blob, None);
         tx.delete(BlobRecord::FAMILY, BlobRecord::key(digest).to_vec());
     }
     Ok(())

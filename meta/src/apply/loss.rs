@@ -21,7 +21,7 @@ pub(super) fn mark_lost<R: Read>(tx: &mut Transaction<R>, command: &MarkLost) ->
     };
     match blob.state {
         BlobState::Lost { generation: lost } if lost == *generation => return Ok(Outcome::BlobLost),
-        BlobState::Present { generation: present } if present == *generation => {}
+        BlobState::Present { generation: present } if present == *generation && blob.object.is_none() => {}
         _ => {
             let current = blob.present();
             return Err(Rejected::GenChanged { current }.into());

@@ -41,7 +41,7 @@ pub struct AbandonGens {
     pub boots_below: u64,
 }
 
-/// Records that no node has the bytes of a generation any more.
+/// Records that no node has the bytes of a generation any more. Rejected if the blob is in the object store.
 ///
 /// Manifests that rely on the blob stop being Complete first, a bounded number per entry. While the outcome is
 /// [`Outcome::LossPending`](crate::Outcome::LossPending), propose the command again under a new request id.

@@ -20,7 +20,7 @@ pub struct InitCluster {
     /// the Unix epoch.
     #[n(1)]
     pub epoch: u64,
-    /// Names the prefix in the object store.
+    /// Identifies the cluster in all its epochs.
     #[n(2)]
     pub storage_id: StorageId,
     /// The level that every founding member supports.

@@ -1,6 +1,6 @@
 //! Blobs.
 //!
-//! Key: the digest. Where copies are stored is each node's own business and not recorded.
+//! Key: the digest. Which nodes have copies is each node's own business and not recorded.
 
 use minicbor::{Decode, Encode};
 use oci::Digest;
@@ -18,6 +18,12 @@ pub struct BlobRecord {
     /// Whether its bytes are stored.
     #[n(1)]
     pub state: BlobState,
+    /// The generation of its object, if it is in the object store. It is Present then.
+    #[cbor(n(2), with = "crate::codec::text")]
+    pub object: Option<Gen>,
+    /// The checksums of that object, as in [`EndUpload`](crate::EndUpload).
+    #[n(3)]
+    pub object_sums: Option<Vec<u32>>,
 }
 
 /// Whether the bytes of a blob are stored. Variants 2 (condemned) and 3 (swept) are reserved for garbage collection.

@@ -4,7 +4,7 @@
 
 use minicbor::{Decode, Encode};
 
-use super::Record;
+use super::{ObjectStoreRecord, Record};
 use crate::family::Family;
 use crate::feature_level::FeatureLevel;
 use crate::id::{ClusterId, NodeId, RepositoryId, StorageId};
@@ -18,7 +18,7 @@ pub struct ClusterRecord {
     /// Number of the cluster's incarnation: greater after each creation, and after each recovery from a lost quorum.
     #[n(1)]
     pub epoch: u64,
-    /// Names the prefix in the object store; the same for all epochs.
+    /// Identifies the cluster in all its epochs.
     #[n(2)]
     pub storage_id: StorageId,
     /// The level that every node is known to support.
@@ -40,6 +40,9 @@ pub struct ClusterRecord {
     /// How many requests were remembered so far. Determines which one is forgotten next.
     #[n(8)]
     pub requests_remembered: u64,
+    /// `None` if the cluster has never been told to use an object store.
+    #[n(9)]
+    pub object_store: Option<ObjectStoreRecord>,
 }
 
 impl ClusterRecord {

@@ -1,6 +1,8 @@
 //! Typed reads of which images are used.
 
-use oci::{Digest, ImageReference};
+use std::collections::BTreeSet;
+
+use oci::{Digest, ImageReference, Repository};
 
 use crate::family::Family;
 use crate::feature_level::FeatureLevel;
@@ -148,4 +150,24 @@ pub fn list_digest_images(
 pub fn is_blob_named(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
     let names = state.scan(Family::BlobReferences, &ReferenceKey::prefix(digest), None, 1)?;
     Ok(!names.is_empty())
+}
+
+/// Returns some of the repositories whose images have a blob.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn repositories_of_blob(state: &impl Read, digest: &Digest) -> Result<BTreeSet<Repository>, ReadError> {
+    let (mut manifests, mut repositories) = (Vec::new(), BTreeSet::new());
+    for (key, _) in state.scan(Family::BlobReferences, &ReferenceKey::prefix(digest), None, USES_MAX)? {
+        manifests.push(ReferenceKey::decode(Family::BlobReferences, &key)?.from);
+    }
+    for _ in 0..=INDEXES_ABOVE_MAX {
+        for manifest in std::mem::take(&mut manifests).iter().take(USES_MAX) {
+            for (key, _) in state.scan(Family::ManifestUses, &ManifestUse::prefix(manifest), None, 1)? {
+                repositories.extend(view::repository(state, ManifestUse::decode(&key)?.repository)?);
+            }
+            manifests.extend(view::list_parents(state, manifest, USES_MAX)?);
+        }
+    }
+    Ok(repositories)
 }

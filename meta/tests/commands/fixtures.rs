@@ -7,17 +7,18 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use meta::{
-    AbandonGens, BootNode, Candidate, ChangeDesired, ClusterSize, CollectGarbage, Command, CommitBlob, CredentialId,
-    DesiredImage, Envelope, Family, FeatureLevel, KnowHosts, Link, LogPosition, ManifestContent, MarkGrants, MarkLost,
-    NodeAccess, NodeId, NoteDesired, NoteUsage, Outcome, Platform, PromoteTag, PutGrant, PutManifest, RegisterNode,
-    Rejected, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants, SetCandidate, SetFeatureLevel,
-    SetNodeAccess, SetSize, SetVisibility, TagCheck, TagChecked, UnusedImage, Usage,
+    AbandonGens, BeginUpload, BlobHome, BootNode, Candidate, ChangeBootstrapSet, ChangeDesired, ClusterSize,
+    CollectGarbage, Command, CommitBlob, CredentialId, DesiredImage, EndUpload, Envelope, Family, FeatureLevel,
+    ForgetObjects, KnowHosts, Link, LogPosition, ManifestContent, MarkGrants, MarkLost, NodeAccess, NodeId,
+    NoteDesired, NoteUsage, ObjectName, Outcome, Platform, PromoteTag, PutGrant, PutManifest, RegisterNode, Rejected,
+    ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants, SetCandidate, SetFeatureLevel,
+    SetNodeAccess, SetObjectStore, SetSize, SetVisibility, StoreClaim, TagCheck, TagChecked, UnusedImage, Usage,
 };
 
 use oci::ImageReference;
 
 use crate::replica::{
-    Replica, addresses, commit, complete, envelope, generation, init, layout, promote, put, register,
+    Replica, addresses, commit, complete, envelope, generation, init, layout, promote, put, raising_to, register,
 };
 use crate::universe::{blob, image, image_with, index, large_image, repository, tag};
 
@@ -29,6 +30,8 @@ const RECORDS_OF_LEVEL_2: &str = include_str!("fixtures/records-level-2.txt");
 const RECORDS_OF_LEVEL_5: &str = include_str!("fixtures/records-level-5.txt");
 /// Tags, and the families that are new.
 const RECORDS_OF_LEVEL_6: &str = include_str!("fixtures/records-level-6.txt");
+/// The cluster, blobs, loose objects, and the bootstrap set.
+const RECORDS_OF_LEVEL_7: &str = include_str!("fixtures/records-level-7.txt");
 
 /// A script that proposes every command at least once.
 fn script() -> Vec<Command> {
@@ -213,7 +216,11 @@ fn outcomes() -> Vec<Outcome> {
         Outcome::GarbageCollected { pending: true },
     ];
     let second = second.chain(accepted_since_level_2);
-    first.chain(second).chain(since_level_6).collect()
+    first
+        .chain(second)
+        .chain(since_level_6)
+        .chain([Outcome::ObjectsChanged])
+        .collect()
 }
 
 /// A script that continues after [`script`] and proposes every command of the second level at least once.
@@ -400,6 +407,47 @@ fn script_of_level_6() -> Vec<Command> {
     ]
 }
 
+/// A script that continues after [`script_of_level_6`] and uploads blobs.
+fn script_of_level_7() -> Vec<Command> {
+    let level = FeatureLevel::OBJECT_STORE;
+    let object = |counter| ObjectName {
+        digest: blob(4).digest,
+        generation: generation(1, 5, counter),
+    };
+    let begin = |counter| {
+        Command::BeginUpload(BeginUpload {
+            object: object(counter),
+            upload_id: Some("parts".to_owned()),
+        })
+    };
+    let mut script = raising_to(level);
+    script.extend([
+        Command::SetObjectStore(SetObjectStore {
+            home: Some(BlobHome::Both),
+            claim: Some(StoreClaim::Held),
+        }),
+        begin(7),
+        begin(8),
+        Command::EndUpload(EndUpload {
+            object: object(7),
+            is_complete: true,
+            replaces: None,
+            sums: Some(vec![0xdead_beef]),
+        }),
+        Command::ReleaseObjects(ReleaseObjects {
+            objects: vec![object(7)],
+        }),
+        Command::ForgetObjects(ForgetObjects {
+            objects: vec![object(8)],
+        }),
+        Command::ChangeBootstrapSet(ChangeBootstrapSet {
+            add: vec![blob(4).digest],
+            remove: vec![blob(0).digest],
+        }),
+    ]);
+    script
+}
+
 fn commit_of_unnamed_blob() -> Command {
     let Command::CommitBlob(commit) = commit(&repository(0), &blob(6), generation(1, 5, 1)) else {
         unreachable!("a commit");
@@ -411,7 +459,13 @@ fn commit_of_unnamed_blob() -> Command {
 }
 
 fn envelopes() -> Vec<Envelope> {
-    let commands = [script(), script_of_level_2(), script_of_level_5(), script_of_level_6()];
+    let commands = [
+        script(),
+        script_of_level_2(),
+        script_of_level_5(),
+        script_of_level_6(),
+        script_of_level_7(),
+    ];
     let numbered = (1..).zip(commands.into_iter().flatten());
     numbered
         .map(|(sequence, command)| envelope(sequence, 1000 * sequence, command))
@@ -422,7 +476,7 @@ fn envelopes() -> Vec<Envelope> {
 fn envelopes_keep_their_bytes() {
     let envelopes = envelopes();
     let names: BTreeSet<_> = envelopes.iter().map(|envelope| envelope.command.name()).collect();
-    assert_eq!(names.len(), 27, "a command without a fixture: {names:?}");
+    assert_eq!(names.len(), 33, "a command without a fixture: {names:?}");
     assert!(envelopes.iter().any(|envelope| matches!(
         &envelope.command,
         Command::PutManifest(PutManifest {
@@ -457,7 +511,8 @@ fn records_keep_their_keys_and_bytes() {
     let envelopes = envelopes();
     let (first, later) = envelopes.split_at(script().len());
     let (second, later) = later.split_at(script_of_level_2().len());
-    let (fifth, sixth) = later.split_at(script_of_level_5().len());
+    let (fifth, later) = later.split_at(script_of_level_5().len());
+    let (sixth, seventh) = later.split_at(script_of_level_6().len());
     apply_all(&mut replica, first);
     let lines = record_lines(&replica, |_| true);
     assert_same(&lines, RECORDS);
@@ -469,10 +524,21 @@ fn records_keep_their_keys_and_bytes() {
     let lines = record_lines(&replica, |family| family == Family::Layout);
     assert_same(&lines, RECORDS_OF_LEVEL_5);
     apply_all(&mut replica, sixth);
-    let families: BTreeSet<_> = replica.state.records().map(|(family, _, _)| family).collect();
-    assert_eq!(families.len(), meta::Family::ALL.len(), "a family without a fixture");
     let lines = record_lines(&replica, |family| family == Family::Tags || family > Family::KnownHosts);
     assert_same(&lines, RECORDS_OF_LEVEL_6);
+    apply_all(&mut replica, seventh);
+    let families: BTreeSet<_> = replica.state.records().map(|(family, _, _)| family).collect();
+    assert_eq!(families.len(), meta::Family::ALL.len(), "a family without a fixture");
+    let changed = [
+        Family::Cluster,
+        Family::Blobs,
+        Family::LooseObjects,
+        Family::BootstrapBlobs,
+    ];
+    assert_same(
+        &record_lines(&replica, |family| changed.contains(&family)),
+        RECORDS_OF_LEVEL_7,
+    );
 }
 
 fn record_lines(replica: &Replica, shown: impl Fn(meta::Family) -> bool) -> String {

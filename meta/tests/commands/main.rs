@@ -16,6 +16,7 @@ mod stories_access;
 mod stories_collection;
 mod stories_content;
 mod stories_nodes;
+mod stories_objects;
 mod stories_protocol;
 mod stories_tags;
 mod universe;

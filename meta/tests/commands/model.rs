@@ -295,7 +295,15 @@ impl Model {
         let winner = present.unwrap_or(generation);
         let state = BlobState::Present { generation: winner };
         let size = command.size;
-        self.blobs.insert(command.digest.clone(), BlobRecord { size, state });
+        self.blobs.insert(
+            command.digest.clone(),
+            BlobRecord {
+                size,
+                state,
+                object: None,
+                object_sums: None,
+            },
+        );
         self.repository(&command.repository);
         self.links.insert((command.repository.clone(), command.digest.clone()));
         Ok(match winner == generation {

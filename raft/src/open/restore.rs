@@ -1,8 +1,8 @@
 //! Restores a backup on the disk of one node. The node then continues its cluster alone, in a new epoch, and the other
 //! nodes join it, as after a lost quorum (ADR 22, ADR 23).
 //!
-//! No blob counts as stored afterwards, since a backup cannot know which ones are still on disks. The nodes record again
-//! those that they have.
+//! Only blobs in the object store count as stored afterwards, since a backup cannot know which ones are still on disks. The
+//! nodes record again those that they have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use meta::snapshot::{self, SnapshotError};
 use meta::{
     BlobRecord, BlobState, ClusterId, ClusterRecord, Command, Envelope, Family, FeatureLevel, Gen, JoinNonce, MarkLost,
-    Mutation, NodeId, Outcome, Overlay, RequestId, StateHash, view,
+    Mutation, NodeId, Outcome, Overlay, RequestId, StateHash, StoreClaim, view,
 };
 use prost::Message;
 
@@ -188,9 +188,16 @@ fn converted(record: Mutation, current: Option<&ClusterRecord>) -> Result<Option
     let bytes = record.value.as_deref().unwrap_or_default();
     let value = match (record.family, current) {
         (Family::Layout, _) => return Ok(None),
-        // The other nodes only follow an epoch of their own cluster.
-        (Family::Cluster, Some(current)) => {
-            let backup: ClusterRecord = minicbor::decode(bytes)?;
+        (Family::Cluster, current) => {
+            let mut backup: ClusterRecord = minicbor::decode(bytes)?;
+            // The right to replace another owner of the store was for the time of the backup.
+            if let Some(store) = &mut backup.object_store
+                && matches!(store.claim, StoreClaim::Founded | StoreClaim::TakeOver)
+            {
+                store.claim = StoreClaim::Wanted;
+            }
+            // The other nodes only follow an epoch of their own cluster.
+            let current = current.unwrap_or(&backup);
             encoded(&ClusterRecord {
                 storage_id: current.storage_id,
                 epoch: backup.epoch.max(current.epoch),
@@ -217,7 +224,7 @@ fn encoded(record: &impl minicbor::Encode<()>) -> Vec<u8> {
     minicbor::to_vec(record).expect("writing to memory never fails")
 }
 
-/// Marks all blobs as lost, which demotes the images that rely on them.
+/// Marks all blobs that are not in the object store as lost, which demotes the images that rely on them.
 fn forget_copies(state: &RocksState, now_ms: u64) -> io::Result<()> {
     // A client of its own: the state remembers the requests of earlier restores.
     let bytes = System.draw().to_be_bytes();
@@ -231,7 +238,10 @@ fn forget_copies(state: &RocksState, now_ms: u64) -> io::Result<()> {
         };
         after = Some(last.clone());
         let mut changes = Overlay::new(state.latest());
-        for (digest, _) in page.into_iter().filter(|(_, blob)| blob.present().is_some()) {
+        for (digest, _) in page
+            .into_iter()
+            .filter(|(_, blob)| blob.present().is_some() && blob.object.is_none())
+        {
             let generation = NO_COPY;
             let command = Command::MarkLost(MarkLost { digest, generation });
             // One command demotes a limited number of images.

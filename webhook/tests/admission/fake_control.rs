@@ -179,6 +179,10 @@ impl Control for FakeControl {
             .ok_or_else(|| Status::unimplemented(""))
     }
 
+    async fn set_bootstrap_images(&self, _: Request<SetBootstrapImagesRequest>) -> Answer<SetBootstrapImagesReply> {
+        Err(Status::unimplemented("as before this call existed"))
+    }
+
     async fn set_size(&self, _: Request<SetSizeRequest>) -> Answer<SetSizeReply> {
         Err(Status::unimplemented("as before this call existed"))
     }

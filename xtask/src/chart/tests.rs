@@ -7,6 +7,7 @@ mod helm;
 mod isolation;
 mod kube_image_keeper_v1;
 mod metrics;
+mod object_store;
 mod objects;
 mod platforms;
 mod registries;

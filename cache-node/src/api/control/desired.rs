@@ -11,12 +11,13 @@ use oci::ImageReference;
 use proto::v1 as pb;
 use raft::MetaHandle;
 use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
 use super::wire::{parse_reference, parse_references, write};
-use crate::background::desired::platforms;
 use crate::background::desired::status_log::{ImageStatusLog, WatchCursor};
+use crate::background::desired::{bootstrap, platforms};
 use crate::pull::tags::Tags;
 
 /// A watcher receives a message at least this often, so that it notices a dead connection.
@@ -38,6 +39,21 @@ pub(super) type Changes = Pin<Box<dyn Stream<Item = Result<pb::ImageChanges, Sta
 pub(super) async fn change_all(metadata: &MetaHandle, request: pb::ChangeDesiredRequest) -> Result<(), Status> {
     for command in change_commands(request)? {
         change(metadata, command).await?;
+    }
+    Ok(())
+}
+
+/// Makes the blobs of these images the bootstrap set.
+pub(super) async fn set_bootstrap_images(metadata: &MetaHandle, references: &[String]) -> Result<(), Status> {
+    let images = parse_references(references)?;
+    // A node that lags would remove the blobs of images that it does not know yet.
+    let current = metadata.linearizable().await;
+    current.map_err(|error| Status::unavailable(one_line(&error)))?;
+    let state = metadata.local();
+    let changes = spawn_blocking(move || bootstrap::changes(&state, &images)).await;
+    let changes = changes.map_err(|error| Status::internal(one_line(&error)))?;
+    for change in changes.map_err(|error| Status::internal(one_line(&error)))? {
+        write(metadata, Command::ChangeBootstrapSet(change)).await?;
     }
     Ok(())
 }

@@ -34,11 +34,13 @@ pub(crate) enum Problem {
     Source,
     /// The node's replicated state differs from that of the other nodes.
     State,
+    /// The object store has a problem.
+    Store,
 }
 
 impl Problem {
     /// Every kind, with its label value in metrics.
-    pub(crate) const ALL: [(Self, &'static str); 7] = [
+    pub(crate) const ALL: [(Self, &'static str); 8] = [
         (Self::Disk, "disk"),
         (Self::Lag, "lag"),
         (Self::Peer, "peer"),
@@ -46,6 +48,7 @@ impl Problem {
         (Self::Room, "room"),
         (Self::Source, "source"),
         (Self::State, "state"),
+        (Self::Store, "store"),
     ];
 }
 
@@ -76,6 +79,7 @@ impl Reports {
         let peers = &self.parts.peers.view();
         let down = peers.others().filter(|peer| !peers.is_up(peer.ordinal));
         reasons.extend(down.map(|peer| (Problem::Peer, format!("node-{} is unreachable", peer.ordinal))));
+        reasons.extend(self.store_problem().map(|reason| (Problem::Store, reason)));
         let sources = self.unavailable_sources();
         reasons.extend(sources.iter().map(|(host, ago)| (Problem::Source, outage(host, *ago))));
         reasons

@@ -118,13 +118,23 @@ impl Reports {
     async fn blob(&self, digest: &Digest, size_bytes: u64, space: Option<Space>) -> BlobHeld {
         let here = self.parts.blobs.is_readable(digest).await;
         let origin = self.parts.provenance.of(digest).filter(|_| here);
+        let state = self.parts.metadata.local();
+        let in_store = view::blob(&state, digest)
+            .ok()
+            .flatten()
+            .is_some_and(|blob| blob.object.is_some());
+        let reason = match in_store && !view::needs_copies(&state, digest).unwrap_or(true) {
+            true => here.then(|| "cached until the disk is nearly full".to_owned()),
+            false => Some(self.reason(digest, here, space.filter(|space| space.free_bytes < size_bytes))),
+        };
         BlobHeld {
             digest: digest.to_string(),
             size_bytes,
             here,
+            in_store,
             source: origin.as_ref().map(|origin| origin.source.clone()),
             fetched_at_ms: origin.map(|origin| origin.fetched_at_ms),
-            reason: Some(self.reason(digest, here, space.filter(|space| space.free_bytes < size_bytes))),
+            reason,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use meta::{Completeness, Gen, ManifestRecord, Platform, Read, ReadError, TagRecord, view};
+use meta::{BlobRecord, Completeness, Gen, ManifestRecord, Platform, Read, ReadError, TagRecord, view};
 use oci::{Digest, ImageReference, ManifestReference};
 
 use super::platforms;
@@ -31,6 +31,8 @@ pub(super) struct RequiredBlob {
     pub(super) size_bytes: u64,
     /// Generation of the blob if it is Present.
     pub(super) present: Option<Gen>,
+    /// Whether it is in the object store, so that it outlives all copies.
+    pub(super) has_object: bool,
 }
 
 /// The digests of a desired reference.
@@ -135,8 +137,13 @@ impl Assessment {
         let own = (!record.inline).then_some((digest, record.size));
         let required = record.references.blobs.iter().filter(|blob| blob.required);
         for (blob, size_bytes) in own.into_iter().chain(required.map(|blob| (&blob.digest, blob.size))) {
-            let present = view::blob(state, blob)?.and_then(|blob| blob.present());
-            self.blobs.insert(blob.clone(), RequiredBlob { size_bytes, present });
+            let record = view::blob(state, blob)?;
+            let required = RequiredBlob {
+                size_bytes,
+                present: record.as_ref().and_then(BlobRecord::present),
+                has_object: record.is_some_and(|record| record.object.is_some()),
+            };
+            self.blobs.insert(blob.clone(), required);
         }
         Ok(())
     }
@@ -144,7 +151,7 @@ impl Assessment {
     /// Marks blobs as missing if `is_lost` returns true for them.
     pub(super) fn without_lost_blobs(mut self, is_lost: impl Fn(&Digest) -> bool) -> Self {
         for (digest, blob) in &mut self.blobs {
-            if blob.present.is_some() && is_lost(digest) {
+            if blob.present.is_some() && !blob.has_object && is_lost(digest) {
                 blob.present = None;
                 self.is_complete = false;
                 self.is_degraded = true;

@@ -218,7 +218,17 @@ impl Observer {
                 && self.parts.hosts.learn(&reference.repository.host)? == PathMeaning::NotRecorded;
             has_work = !is_recorded || is_host_missing;
         }
-        let copies = blobs.iter().map(|blob| self.counter.copies(&blob.digest)).min();
+        let copies_wanted = u32::try_from(self.surroundings.copies_wanted).unwrap_or(u32::MAX);
+        let in_store = served
+            .blobs
+            .values()
+            .filter(|blob| blob.has_object)
+            .map(|_| copies_wanted);
+        let copies = blobs
+            .iter()
+            .map(|blob| self.counter.copies(&blob.digest))
+            .chain(in_store)
+            .min();
         let status = image_state(&Facts {
             reference: name.to_string(),
             record,
@@ -226,7 +236,7 @@ impl Observer {
             assessment: &served,
             in_flight,
             copies: copies.unwrap_or(0),
-            copies_wanted: u32::try_from(self.surroundings.copies_wanted).unwrap_or(u32::MAX),
+            copies_wanted,
             private: matches!(visibility, Some(Visibility::Private { .. })),
             source_error: self.parts.sources.client().trouble(&reference.repository),
         });
@@ -242,7 +252,7 @@ impl Observer {
     }
 }
 
-/// Returns the blobs whose copies are counted: the present ones of a complete image.
+/// Returns the blobs whose copies are counted: the present ones of a complete image, unless they are in the object store.
 fn blobs_of(reference: &ImageReference, assessment: &Assessment) -> Vec<DesiredBlob> {
     if !assessment.is_complete {
         return Vec::new();
@@ -251,7 +261,7 @@ fn blobs_of(reference: &ImageReference, assessment: &Assessment) -> Vec<DesiredB
         Some(DesiredBlob {
             digest: digest.clone(),
             size_bytes: blob.size_bytes,
-            generation: blob.present?,
+            generation: blob.present.filter(|_| !blob.has_object)?,
             repository: reference.repository.clone(),
         })
     };

@@ -1,6 +1,6 @@
 //! Parses platforms, and selects the children of an index for the wanted ones. Pure.
 
-use meta::{ChildReference, Platform};
+use meta::{ChildReference, Platform, Read, ReadError, view};
 
 /// The operating system that BuildKit sets for attestations.
 const UNKNOWN: &str = "unknown";
@@ -24,6 +24,15 @@ pub(crate) fn parse(text: &str) -> Result<Platform, PlatformError> {
         [os, architecture, variant] => Ok(platform(os, architecture, Some(variant))),
         _ => Err(wrong()),
     }
+}
+
+/// Returns the platforms that images are cached for.
+pub(super) fn wanted(state: &impl Read) -> Result<Vec<Platform>, ReadError> {
+    let mut platforms = view::wanted(state)?.platforms;
+    if platforms.is_empty() {
+        platforms.push(own());
+    }
+    Ok(platforms)
 }
 
 /// Returns the platform of this node, the default if the platforms of the cluster's nodes are not known.

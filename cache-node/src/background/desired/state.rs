@@ -159,6 +159,7 @@ mod tests {
         };
         let blob = |(number, present): (usize, &bool)| {
             let blob = RequiredBlob {
+                has_object: false,
                 size_bytes: 100,
                 present: present.then_some(generation),
             };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta::{Platform, Read, ReadError, view};
+use meta::{Platform, Read, ReadError};
 use oci::{Repository, RepositoryName, SourceHost};
 use upstream::{Met, RegistryClient};
 
@@ -35,14 +35,10 @@ impl Surroundings {
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
     pub(super) fn read(state: &impl Read, nodes: &PeerView, sources: &RegistryClient) -> Result<Self, ReadError> {
-        let mut platforms = view::wanted(state)?.platforms;
-        if platforms.is_empty() {
-            platforms.push(platforms::own());
-        }
         let others = nodes.others().map(|peer| peer.ordinal);
         let up = others.filter(|ordinal| nodes.is_up(*ordinal)).chain([nodes.own()]);
         Ok(Self {
-            platforms,
+            platforms: platforms::wanted(state)?,
             copies_wanted: nodes.copies(),
             configured_hosts: sources.configured_hosts(),
             nodes: up.map(|ordinal| (ordinal, nodes.is_leaving(ordinal))).collect(),

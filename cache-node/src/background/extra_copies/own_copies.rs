@@ -31,7 +31,10 @@ pub(super) struct Applied {
     /// Number of the last collection. After another one, a blob that is recorded as present may be so anew, with copies on
     /// other nodes.
     pub(super) collection: u64,
+    /// Whether each blob is recorded as present, and nodes have to keep copies of it.
     pub(super) are_present: Vec<bool>,
+    /// Whether each blob is in the object store instead.
+    pub(super) are_evictable: Vec<bool>,
 }
 
 /// The state of a member of the cluster.
@@ -53,7 +56,7 @@ pub(crate) struct OwnCopies {
 
 /// A copy could not be deleted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DeletionError {
+pub(crate) enum DeletionError {
     #[error("read the layout")]
     State(#[from] ReadError),
     #[error("delete an extra copy")]
@@ -70,11 +73,19 @@ impl AppliedState for MemberState {
         let Some(placement) = Placement::read(&state, node, copies_max)? else {
             return Ok(None);
         };
-        let is_present = |digest| Ok(view::blob(&state, digest)?.is_some_and(|blob| blob.present().is_some()));
+        let (mut are_present, mut are_evictable) = (Vec::new(), Vec::new());
+        for digest in digests {
+            let blob = view::blob(&state, digest)?;
+            let needs_copies = |blob| view::record_needs_copies(&state, digest, blob);
+            let needs_copies = blob.as_ref().map_or(Ok(false), needs_copies)?;
+            are_present.push(needs_copies);
+            are_evictable.push(!needs_copies && blob.is_some_and(|blob| blob.object.is_some()));
+        }
         Ok(Some(Applied {
             placement,
             collection: view::collection(&state)?.number,
-            are_present: digests.iter().map(is_present).collect::<Result<_, ReadError>>()?,
+            are_present,
+            are_evictable,
         }))
     }
 }
@@ -171,6 +182,17 @@ impl OwnCopies {
         Ok(may_delete && self.store.delete(copy).await?)
     }
 
+    /// Deletes a copy if its blob is in the object store and needs none. Such a copy is confirmed to nobody. Returns whether it
+    /// did.
+    ///
+    /// # Errors
+    /// [`DeletionError`]. The copy may be gone all the same.
+    pub(crate) async fn evict(&self, copy: &BlobKey) -> Result<bool, DeletionError> {
+        let _candidates = self.candidates.lock().await;
+        let applied = self.state.read(slice::from_ref(&copy.digest))?;
+        Ok(applied.is_some_and(|applied| applied.are_evictable == [true]) && self.store.delete(copy).await?)
+    }
+
     /// Whether the disk has the blob's file, with its full length and its checksums. It is not deleted as unneeded then.
     async fn is_readable(&self, digest: &Digest) -> bool {
         if !self.unneeded.claim(digest).await {
@@ -226,6 +248,7 @@ mod tests {
                 placement,
                 collection: 1,
                 are_present: vec![true],
+                are_evictable: vec![false],
             })));
             Self {
                 copies: OwnCopies::with_state(

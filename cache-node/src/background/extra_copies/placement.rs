@@ -109,7 +109,7 @@ impl Placement {
 
     /// Returns the slots of the nodes that should have a copy. `None` if one of them is to leave the cluster, as its
     /// copies go with it.
-    fn holders(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
+    pub(super) fn holders(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
         let ranking = placement::rank(self.layout.slots.keys().copied(), digest.as_str().as_bytes());
         let holders = ranking.into_iter().take(self.copies_max.get().into());
         let holders: BTreeSet<Ordinal> = holders.collect();

@@ -12,13 +12,13 @@ const KEPT_SHARE: u64 = 10;
 /// that: from half a reserve until a whole one is free, so at 15 % and until 20 % of a small volume. It also makes room
 /// for a blob that was refused, if deleting extra copies is enough.
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(crate) struct Room {
     is_short: bool,
 }
 
 impl Room {
     /// Returns how many bytes to delete now; 0 if there is enough room. `extra_bytes` is the size of the extra copies.
-    pub(super) fn missing_bytes(&mut self, space: Space, extra_bytes: u64) -> u64 {
+    pub(crate) fn missing_bytes(&mut self, space: Space, extra_bytes: u64) -> u64 {
         let reserve = Thresholds::of(space.total_bytes).low_bytes;
         let wanted = if self.is_short { reserve } else { reserve / 2 };
         self.is_short = space.free_bytes < wanted;
@@ -44,7 +44,7 @@ pub(super) fn bytes_for_waiting_blob(space: Space) -> u64 {
 }
 
 /// Returns how many of the stored `blob_bytes` may go to make room.
-pub(super) fn spare_bytes(space: Space, blob_bytes: u64) -> u64 {
+pub(crate) fn spare_bytes(space: Space, blob_bytes: u64) -> u64 {
     blob_bytes.saturating_sub(space.total_bytes / KEPT_SHARE)
 }
 

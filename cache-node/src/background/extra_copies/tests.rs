@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use meta::Family;
+use oci::Digest;
 
 use super::own_copies::{Applied, AppliedState};
 use super::*;
@@ -45,6 +46,7 @@ impl AppliedState for Failing {
             placement: self.placement.clone(),
             collection: 1,
             are_present: vec![true; digests.len()],
+            are_evictable: vec![false; digests.len()],
         }))
     }
 }

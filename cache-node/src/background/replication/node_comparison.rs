@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use meta::{BlobRecord, BlobState, Change, ReadError, view};
+use meta::{BlobHome, BlobRecord, BlobState, Change, ReadError, view};
 use oci::Digest;
 use raft::{ChangeFollower, Changes};
 use tokio::sync::watch;
@@ -31,6 +31,8 @@ pub(super) struct NodeComparison {
     enqueuer: Enqueuer,
     changes: ChangeFollower,
     nodes: Nodes,
+    /// Where blobs should be, as of the last look.
+    home: BlobHome,
     /// The sweep under way.
     round: Round,
     results: watch::Sender<SweepResult>,
@@ -90,6 +92,7 @@ impl NodeComparison {
             parts,
             enqueuer,
             nodes: Nodes::default(),
+            home: BlobHome::Nodes,
             round: Round::default(),
             results,
             is_requested,
@@ -100,7 +103,8 @@ impl NodeComparison {
     fn notice_nodes(&mut self) -> Result<bool, ReadError> {
         let nodes = Nodes::read(&self.parts)?;
         let before = std::mem::replace(&mut self.nodes, nodes);
-        let has_changed = !self.nodes.share_as(&before);
+        let home = view::blob_home(&self.parts.metadata.local())?;
+        let has_changed = std::mem::replace(&mut self.home, home) != home || !self.nodes.share_as(&before);
         let has_made_room = self.parts.extra_copies.has_made_room();
         if has_changed {
             self.outdate_results();
@@ -118,7 +122,9 @@ impl NodeComparison {
     }
 
     async fn copy_state(&self, digest: &Digest, record: &BlobRecord, peers: &PeerView) -> CopyState {
-        if record.present().is_none() || !peers.is_holder(digest.as_str()) {
+        // In doubt it needs them. The sweep reports that the state is unreadable.
+        let needs_copies = view::record_needs_copies(&self.parts.metadata.local(), digest, record).unwrap_or(true);
+        if !needs_copies || !peers.is_holder(digest.as_str()) {
             return CopyState::Unneeded;
         }
         match self.parts.blobs.find(digest).await {

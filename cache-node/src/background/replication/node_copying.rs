@@ -52,12 +52,11 @@ impl Copying for NodeCopying {
     async fn copy(&self, blob: &MissingBlob) -> Attempt {
         let digest = &blob.digest;
         // The sweep reports that the state is unreadable.
-        let Ok(record) = view::blob(&self.metadata.local(), digest) else {
+        let Ok(needs_copies) = view::needs_copies(&self.metadata.local(), digest) else {
             return Attempt::Failed;
         };
         // Either may have changed since the blob was queued.
-        let is_present = record.is_some_and(|record| record.present().is_some());
-        if !is_present || !self.peers.view().is_holder(digest.as_str()) {
+        if !needs_copies || !self.peers.view().is_holder(digest.as_str()) {
             return Attempt::Done;
         }
         let copy = self.blobs.copy_if_missing(&self.repository, digest, blob.size_bytes);

@@ -7,9 +7,11 @@
 //! 1. [`FetchFrom::Copy`]: other nodes, if the replicated state says that a node has a copy. This costs the source
 //!    registry nothing.
 //! 2. [`FetchFrom::Owner`]: the owner, if that is another node.
-//! 3. [`FetchFrom::OngoingFetch`]: other nodes, if this node is the owner and restarted recently. One of them may have
+//! 3. [`FetchFrom::Store`]: the object store, if it has the blob and is healthy.
+//! 4. [`FetchFrom::OngoingFetch`]: other nodes, if this node is the owner and restarted recently. One of them may have
 //!    taken over a fetch while it was down.
-//! 4. [`FetchFrom::SourceRegistry`], if this node is the owner, or another node takes it for the owner.
+//! 5. [`FetchFrom::SourceRegistry`], if this node is the owner, or another node takes it for the owner.
+//! 6. [`FetchFrom::Store`] once more, even if it is slow, if the source registry has failed.
 //!
 //! After a failure the next source is chosen from the nodes that are up then. So if the owner dies, the next node in
 //! the ranking becomes the owner and resumes from the bytes it has.
@@ -23,6 +25,7 @@ use tokio::time::Duration;
 use super::announce::Announcer;
 use super::copy_rate::LimitedCopy;
 use super::fill_sources::{PeerSource, UpstreamSource};
+use super::object_source::ObjectSource;
 use crate::error::PullError;
 use crate::fill::{FillLimits, Source, SourceFailure, SourcePlan};
 use crate::peers::Peers;
@@ -51,6 +54,8 @@ pub(super) struct FetchPlanParts {
     pub(super) allowed: AllowedSources,
     /// The limit of the rate at which other cache nodes send the blob; `None` if a client waits for it.
     pub(super) limit: Option<LimitedCopy>,
+    /// The blob in the object store, if it is there.
+    pub(super) object: Option<ObjectSource>,
 }
 
 /// The sources that a fill may use.
@@ -99,6 +104,8 @@ struct Attempts {
     is_announced: bool,
     /// Whether a node timed out when it was tried for an ongoing fetch.
     has_peer_timed_out: bool,
+    /// Whether the object store is still to be tried before the source registry.
+    is_store_next: bool,
 }
 
 /// The source of the next attempt.
@@ -110,16 +117,20 @@ enum FetchFrom {
     Owner(Ordinal),
     /// A node that may have taken over the fetch while this one was down.
     OngoingFetch(Ordinal),
+    Store,
     SourceRegistry,
 }
 
 impl FetchPlan {
     pub(super) fn new(parts: FetchPlanParts) -> Self {
-        let attempts = Attempts::new(parts.limits);
+        let attempts = Attempts {
+            is_store_next: parts.object.as_ref().is_some_and(ObjectSource::is_promising),
+            ..Attempts::new(parts.limits)
+        };
         Self { parts, attempts }
     }
 
-    fn source(&self, from: FetchFrom) -> Box<dyn Source> {
+    fn source(&self, from: FetchFrom) -> Option<Box<dyn Source>> {
         let (repository, digest) = (self.parts.repository.clone(), self.parts.digest.clone());
         let peer = |peer, hop, patience| PeerSource {
             peers: self.parts.peers.clone(),
@@ -130,7 +141,8 @@ impl FetchPlan {
             patience,
             limit: self.parts.limit.clone(),
         };
-        match from {
+        Some(match from {
+            FetchFrom::Store => Box::new(self.parts.object.clone()?),
             FetchFrom::Copy(ordinal) => Box::new(peer(ordinal, Hops::LocalOnly, Some(COPY_PATIENCE))),
             FetchFrom::Owner(ordinal) => Box::new(peer(ordinal, Hops::Peer, None)),
             FetchFrom::OngoingFetch(ordinal) => Box::new(peer(ordinal, Hops::LocalOnly, Some(ONGOING_FETCH_PATIENCE))),
@@ -140,12 +152,20 @@ impl FetchPlan {
                 repository,
                 digest,
             }),
-        }
+        })
     }
-}
 
-impl SourcePlan for FetchPlan {
-    fn next(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>> {
+    /// Returns the object store once, if the source registry was the last to fail, or the owner has waited for it in vain.
+    fn last_resort(&mut self, error: &PullError) -> Option<Box<dyn Source>> {
+        let is_due = matches!(
+            (self.attempts.last.take(), error),
+            (Some(FetchFrom::SourceRegistry), _) | (Some(FetchFrom::Owner(_)), PullError::Timeout(_))
+        );
+        let object = self.parts.object.take().filter(|_| is_due)?;
+        Some(Box::new(object.as_last_resort(error)?))
+    }
+
+    fn next_in_order(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>> {
         if let Some(failure) = failed
             && !self.attempts.record_failure(failure)
         {
@@ -171,7 +191,14 @@ impl SourcePlan for FetchPlan {
             self.parts.announcer.announce_fetch(repository, digest, *size_bytes);
         }
         self.attempts.last = Some(from);
-        Some(self.source(from))
+        self.attempts.is_store_next &= from != FetchFrom::Store;
+        self.source(from)
+    }
+}
+
+impl SourcePlan for FetchPlan {
+    fn next(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>> {
+        self.next_in_order(failed).or_else(|| self.last_resort(&failed?.error))
     }
 
     fn has_copies(&self) -> bool {
@@ -191,6 +218,7 @@ impl Attempts {
             last: None,
             is_announced: false,
             has_peer_timed_out: false,
+            is_store_next: false,
         }
     }
 
@@ -215,6 +243,7 @@ impl Attempts {
             (Some(FetchFrom::Copy(_) | FetchFrom::OngoingFetch(_)), PullError::NotFound | PullError::Timeout(_)) => {
                 true
             }
+            (Some(FetchFrom::Store), _) => true,
             // The owner passes on the answer of the source registry, which would be the same through any other node.
             (Some(FetchFrom::Owner(_)), PullError::NotFound | PullError::Denied(_) | PullError::Timeout(_)) => false,
             (Some(FetchFrom::Copy(peer) | FetchFrom::Owner(peer) | FetchFrom::OngoingFetch(peer)), _) => {
@@ -259,6 +288,9 @@ impl Attempts {
             && owner != view.own()
         {
             return Some(FetchFrom::Owner(owner));
+        }
+        if self.is_store_next {
+            return Some(FetchFrom::Store);
         }
         if allowed.ongoing_fetches
             && self.may_wait_for_peers()

@@ -33,6 +33,7 @@ pub(crate) struct Received {
     pub(crate) failure_tolerance: Option<u32>,
     /// Whether its disk is full.
     pub(crate) needs_room: bool,
+    pub(crate) bootstrap_images: Vec<String>,
 }
 
 /// A fake cache node. Clones are the same node.
@@ -222,6 +223,14 @@ impl Control for FakeCacheNode {
             failure_tolerance,
             ..ListNodesReply::default()
         }))
+    }
+
+    async fn set_bootstrap_images(
+        &self,
+        request: Request<SetBootstrapImagesRequest>,
+    ) -> Result<Response<SetBootstrapImagesReply>, Status> {
+        self.received.lock().unwrap().bootstrap_images = request.into_inner().references;
+        Ok(Response::new(SetBootstrapImagesReply {}))
     }
 
     async fn set_size(&self, request: Request<SetSizeRequest>) -> Result<Response<SetSizeReply>, Status> {

@@ -15,6 +15,7 @@ fn blob(digest: &str, here: bool) -> BlobHeld {
         digest: digest.to_owned(),
         size_bytes: 10,
         here,
+        in_store: false,
         source: here.then(|| "upstream".to_owned()),
         fetched_at_ms: here.then_some(1000),
         reason: None,

@@ -407,3 +407,21 @@ tests:
       - alertname: KubeImageKeeperVolumeLost
         eval_time: 20m
         exp_alerts: []
+  - name: an object store that fails on and off
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_problems{namespace="kuik",pod="registry-0",kind="store"}'
+        values: 1 0 0 1 1 0 1 0 0 1 0 1 0 0 1 0 0
+    alert_rule_test:
+      - alertname: KubeImageKeeperObjectStoreUnhealthy
+        eval_time: 16m
+        exp_alerts: [{exp_labels: {severity: warning, namespace: kuik}}]
+  - name: a restart of the object store
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_problems{namespace="kuik",pod="registry-0",kind="store"}'
+        values: 1 1 0x15
+    alert_rule_test:
+      - alertname: KubeImageKeeperObjectStoreUnhealthy
+        eval_time: 16m
+        exp_alerts: []

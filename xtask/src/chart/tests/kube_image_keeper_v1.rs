@@ -184,7 +184,7 @@ fn notes_list_all_unused_values() {
     let notes = chart.notes().unwrap();
     let warnings = read("templates/_warnings.tpl").unwrap();
     let obsolete = readme::obsolete(&warnings).unwrap();
-    assert!(obsolete.len() > 20);
+    assert!(obsolete.len() > 15);
     for (key, _) in obsolete {
         assert!(
             notes.contains(&format!("- {key}: not used")),

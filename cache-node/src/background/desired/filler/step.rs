@@ -60,6 +60,7 @@ mod tests {
             ..Assessment::default()
         };
         let missing_blob = RequiredBlob {
+            has_object: false,
             size_bytes: 100_000,
             present: None,
         };

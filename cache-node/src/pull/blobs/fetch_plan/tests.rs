@@ -198,3 +198,17 @@ async fn no_other_node_is_tried_after_one_has_used_up_the_timeout_for_source_reg
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_owner_reads_the_object_store_and_before_the_source_registry() {
+    let ranking = view(0, 3).ranking(digest().as_str());
+    let mut attempts = Attempts {
+        is_store_next: true,
+        ..attempts()
+    };
+    let next = |attempts: &Attempts, own| attempts.choose_next(&view(own, 3), &digest(), UNCACHED);
+    assert_eq!(next(&attempts, ranking[1]), Some(FetchFrom::Owner(ranking[0])));
+    assert_eq!(next(&attempts, ranking[0]), Some(FetchFrom::Store));
+    attempts.last = Some(FetchFrom::Store);
+    assert!(attempts.record_failure(&failure(FetchFrom::Store, 0, connection_reset())));
+}

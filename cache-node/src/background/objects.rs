@@ -1,0 +1,192 @@
+//! Keeps the object store in line with the replicated state (ADR 28).
+//!
+//! [`ownership`] makes sure that only one cluster writes to the store. [`uploader`] puts blobs there, and [`eviction`] then
+//! deletes their copies from a full disk. The leader saves the state and deletes garbage ([`upkeep`]), and gives up objects
+//! whose blobs are back on the nodes ([`release`]). [`repair`] fetches the blobs whose objects are missing or corrupt.
+
+mod eviction;
+mod garbage;
+mod owner;
+mod ownership;
+mod release;
+mod repair;
+mod saved_state;
+mod upkeep;
+mod upload_queue;
+mod uploader;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use daemon::runtime::one_line;
+use daemon::task::TaskSet;
+use meta::{BlobHome, Command, ReadError, Rejected, view};
+use proto::object_store::{Home, ObjectStoreStatus, StoreProblem};
+use proto::report::BlobCount;
+use raft::MetaHandle;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use crate::background::extra_copies::{ExtraCopies, OwnCopies};
+use crate::bucket::{Activity, Bucket, BucketError, ErrorKind};
+use crate::peers::Peers;
+use crate::pull::blobs::Blobs;
+use crate::store::generations::Generations;
+use crate::store::provenance::Provenance;
+use crate::store::read_times::ReadTimes;
+use crate::store::{BlobStore, StoreError};
+pub(crate) use ownership::claim_if_new;
+
+/// Restores the backup that arrives in pieces, and restarts this node. Blocks.
+pub(crate) type Restore = dyn Fn(mpsc::Receiver<io::Result<Bytes>>) -> Result<(), String> + Send + Sync;
+
+/// Dependencies of the tasks.
+pub(crate) struct ObjectParts {
+    pub bucket: Arc<Bucket>,
+    /// Time without a write of this cluster after which another one may take over the store.
+    pub owner_timeout: Duration,
+    pub metadata: MetaHandle,
+    pub peers: Peers,
+    pub blobs: Arc<Blobs>,
+    pub store: Arc<dyn BlobStore>,
+    pub provenance: Arc<Provenance>,
+    pub read_times: Arc<ReadTimes>,
+    pub generations: Arc<Generations>,
+    pub own_copies: Arc<OwnCopies>,
+    pub extra_copies: Arc<ExtraCopies>,
+    pub restore: Arc<Restore>,
+}
+
+/// The tasks' dependencies, and what they tell each other.
+pub(crate) struct Objects {
+    parts: ObjectParts,
+    /// Blobs that wait for their upload.
+    n_waiting: AtomicU64,
+    /// The time of the state that this node saved last.
+    saved_at: watch::Sender<Option<Instant>>,
+    /// The uptime from which on objects of other epochs may be deleted, according to the owner file.
+    inherited_until_s: AtomicU64,
+}
+
+/// Why a task could not do its work now.
+#[derive(Debug, thiserror::Error)]
+enum ObjectError {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error("read the replicated state")]
+    State(#[from] ReadError),
+    #[error("no quorum")]
+    NoQuorum(#[from] raft::ReadError),
+    #[error("record a change")]
+    Write(#[from] raft::WriteError),
+    #[error("record a change")]
+    Rejected(#[from] Rejected),
+    #[error("look for copies on this disk")]
+    Disk(#[from] StoreError),
+    #[error("read a copy on this disk")]
+    Copy(#[from] crate::store::ReadError),
+    #[error("write the state")]
+    Save(#[source] io::Error),
+    #[error("no longer the leader")]
+    Deposed,
+}
+
+/// Starts the tasks in `tasks`.
+pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
+    let objects = Arc::new(Objects {
+        parts,
+        n_waiting: AtomicU64::new(0),
+        saved_at: watch::Sender::new(None),
+        inherited_until_s: AtomicU64::new(u64::MAX),
+    });
+    spawn("store ownership", ownership::run(Arc::clone(&objects)), tasks);
+    spawn("uploads", uploader::run(Arc::clone(&objects)), tasks);
+    spawn("eviction", eviction::run(Arc::clone(&objects)), tasks);
+    spawn("object repair", repair::run(Arc::clone(&objects)), tasks);
+    spawn("store upkeep", upkeep::run(Arc::clone(&objects)), tasks);
+    spawn("object release", release::run(Arc::clone(&objects)), tasks);
+    objects
+}
+
+fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static, tasks: &TaskSet) {
+    let stop = tasks.stop_token();
+    tasks.spawn_critical(name, async move {
+        stop.run_until_cancelled_owned(task).await;
+    });
+}
+
+impl Objects {
+    /// Whether this node leads a cluster that has a quorum.
+    fn leads(&self) -> bool {
+        let status = self.parts.metadata.status();
+        let status = status.borrow();
+        status.is_leader() && status.has_quorum
+    }
+
+    async fn write(&self, command: Command) -> Result<(), ObjectError> {
+        self.parts.metadata.write(command).await?.accepted()?;
+        Ok(())
+    }
+
+    /// Notes what the result of an activity says about the store. Other problems have their own reports.
+    fn note<T>(&self, activity: Activity, result: &Result<T, ObjectError>) {
+        match result {
+            Ok(_) => self.parts.bucket.health.note(activity, None),
+            Err(ObjectError::Bucket(problem)) => self.parts.bucket.health.note(activity, Some(problem)),
+            Err(error) => tracing::debug!(?activity, error = one_line(error), "object store task failed, retrying"),
+        }
+    }
+}
+
+/// Returns the status of the store on a node with these `objects`, or without a store in its configuration.
+pub(crate) fn status(objects: Option<&Objects>, metadata: &MetaHandle) -> Option<ObjectStoreStatus> {
+    let record = view::object_store(&metadata.local()).ok().flatten();
+    let home = record.map_or(BlobHome::Nodes, |record| record.home);
+    let stored = record.map_or_else(BlobCount::default, |record| BlobCount {
+        count: record.n_objects,
+        bytes: record.object_bytes,
+    });
+    let problem = match objects {
+        Some(objects) => objects.parts.bucket.health.problem(),
+        None if home == BlobHome::Nodes && stored.count == 0 => return None,
+        None => Some(BucketError::new(
+            ErrorKind::Misconfigured,
+            "the cluster uses one, but this node has none; configure it again. It can be removed after kuik blobs move \
+             --to nodes has ended",
+        )),
+    };
+    let saved_at = objects.and_then(|objects| *objects.saved_at.borrow());
+    Some(ObjectStoreStatus {
+        url: objects.map(|objects| objects.parts.bucket.url().location()),
+        home: reported_home(home),
+        objects: stored,
+        bootstrap: record.map_or(0, |record| record.n_bootstrap),
+        has_loose_objects: view::list_loose_objects(&metadata.local(), None, 1).is_ok_and(|loose| !loose.is_empty()),
+        waiting: objects.map_or(0, |objects| objects.n_waiting.load(Ordering::Relaxed)),
+        saved_ms_ago: saved_at.and_then(|at| at.elapsed().as_millis().try_into().ok()),
+        problem: problem.map(|problem| StoreProblem {
+            kind: problem.kind.name().to_owned(),
+            message: problem.to_string(),
+        }),
+    })
+}
+
+fn reported_home(home: BlobHome) -> Home {
+    match home {
+        BlobHome::Nodes => Home::Nodes,
+        BlobHome::Store => Home::Store,
+        BlobHome::Both => Home::Both,
+    }
+}
+
+/// Returns the form of a setting in the replicated state.
+pub(crate) fn recorded_home(home: Home) -> BlobHome {
+    match home {
+        Home::Nodes => BlobHome::Nodes,
+        Home::Store => BlobHome::Store,
+        Home::Both => BlobHome::Both,
+    }
+}

@@ -1,0 +1,181 @@
+//! The owner file of a store, and what a cluster does about the one that it finds. Pure.
+
+use meta::StoreClaim;
+use serde::{Deserialize, Serialize};
+
+/// A cluster counts as new for so many seconds of uptime. Later, it would lose too much with the state of another.
+const NEW_FOR_S: u64 = 3600;
+/// A new owner deletes no objects of earlier ones for a week of uptime: these may only have been switched off.
+const INHERITED_FOR_S: u64 = 7 * 24 * 3600;
+
+/// The content of the owner file, as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owner {
+    /// The id of the cluster, as `kuik status` shows it.
+    pub(super) cluster: String,
+    pub(super) epoch: u64,
+    /// Differs with each write.
+    pub(super) heartbeat: u64,
+    /// The cluster has ended if the file stays the same for so long.
+    pub(super) timeout_seconds: u64,
+    /// The cluster's uptime from which on it deletes objects of other epochs.
+    pub(super) inherited_until_seconds: u64,
+    /// The epoch whose state was saved last.
+    pub(super) saved_epoch: Option<u64>,
+}
+
+/// The cluster of this node.
+#[derive(Clone, Debug)]
+pub(super) struct Claimant {
+    pub(super) cluster: String,
+    pub(super) epoch: u64,
+    pub(super) uptime_s: u64,
+    pub(super) claim: StoreClaim,
+}
+
+/// Whether the cluster in the owner file still runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Liveness {
+    Unknown,
+    /// The file has changed within its timeout.
+    Alive,
+    /// The file has stayed the same for its timeout, while the store responded.
+    Ended,
+}
+
+/// The next step of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The store is this cluster's. The leader renews the file.
+    Keep,
+    /// The leader makes it this cluster's.
+    Take,
+    /// The first node makes it this cluster's, and continues with the state of this epoch.
+    Continue { saved_epoch: u64 },
+    /// That has failed for too long. The state and the objects stay until an administrator decides.
+    Abandon { saved_epoch: u64 },
+    /// It is not known yet whether the owner has ended.
+    Watch,
+    /// Another cluster keeps it, unless an administrator decides otherwise.
+    Yield,
+    /// The file that this cluster wrote is not there.
+    Miss,
+}
+
+impl Claimant {
+    pub(super) fn is(&self, owner: &Owner) -> bool {
+        self.cluster == owner.cluster && self.epoch == owner.epoch
+    }
+
+    pub(super) fn next_step(&self, owner: Option<&Owner>, liveness: Liveness) -> Step {
+        let Some(owner) = owner else {
+            return match self.claim {
+                StoreClaim::Held => Step::Miss,
+                StoreClaim::Founded | StoreClaim::Wanted | StoreClaim::TakeOver => Step::Take,
+            };
+        };
+        let is_new = self.claim == StoreClaim::Founded && self.uptime_s < NEW_FOR_S;
+        let is_earlier_epoch = owner.cluster == self.cluster && owner.epoch < self.epoch;
+        let to_continue = owner.saved_epoch.filter(|_| is_new);
+        let to_continue = to_continue.map(|saved_epoch| Step::Continue { saved_epoch });
+        let unrestored = owner.saved_epoch.filter(|_| self.claim == StoreClaim::Founded);
+        let unrestored = unrestored.map(|saved_epoch| Step::Abandon { saved_epoch });
+        match liveness {
+            // A node may have failed after it wrote the file, and before it restored the state.
+            _ if self.is(owner) => to_continue.or(unrestored).unwrap_or(Step::Keep),
+            _ if self.claim == StoreClaim::TakeOver => Step::Take,
+            _ if !is_earlier_epoch && (!is_new || owner.cluster == self.cluster) => Step::Yield,
+            Liveness::Unknown => Step::Watch,
+            Liveness::Alive => Step::Yield,
+            Liveness::Ended => to_continue.unwrap_or(Step::Take),
+        }
+    }
+
+    /// Returns the file with which this cluster renews or replaces the one `before`.
+    pub(super) fn file(&self, before: Option<&Owner>, timeout_seconds: u64, heartbeat: u64) -> Owner {
+        let own = before.filter(|before| self.is(before));
+        Owner {
+            cluster: self.cluster.clone(),
+            epoch: self.epoch,
+            heartbeat,
+            timeout_seconds,
+            inherited_until_seconds: own.map_or(self.uptime_s + INHERITED_FOR_S, |own| own.inherited_until_seconds),
+            saved_epoch: before.and_then(|before| before.saved_epoch),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meta::StoreClaim::{Founded, Held, TakeOver, Wanted};
+
+    use super::Liveness::{Alive, Ended, Unknown};
+    use super::*;
+
+    const CONTINUE: Step = Step::Continue { saved_epoch: 3 };
+
+    fn claimant(claim: StoreClaim) -> Claimant {
+        Claimant {
+            cluster: "ours".to_owned(),
+            epoch: 5,
+            uptime_s: 60,
+            claim,
+        }
+    }
+
+    fn owner(cluster: &str, epoch: u64) -> Owner {
+        let file = r#"{"cluster":"","epoch":0,"heartbeat":1,"timeout_seconds":120,"inherited_until_seconds":9,"saved_epoch":3}"#;
+        Owner {
+            cluster: cluster.to_owned(),
+            epoch,
+            ..serde_json::from_str(file).unwrap()
+        }
+    }
+
+    #[test]
+    fn only_an_administrator_replaces_an_owner_that_runs() {
+        for other in [owner("other", 3), owner("ours", 3), owner("ours", 7)] {
+            let step = |claim| claimant(claim).next_step(Some(&other), Alive);
+            assert_eq!([Founded, Wanted, Held].map(step), [Step::Yield; 3]);
+            assert_eq!(step(TakeOver), Step::Take);
+        }
+    }
+
+    #[test]
+    fn only_a_new_cluster_continues_with_the_state_of_one_that_has_ended() {
+        let other = owner("other", 3);
+        let step = |claim, liveness| claimant(claim).next_step(Some(&other), liveness);
+        assert_eq!((step(Founded, Unknown), step(Founded, Ended)), (Step::Watch, CONTINUE));
+        assert_eq!((step(Wanted, Ended), step(Held, Ended)), (Step::Yield, Step::Yield));
+        let old = Claimant {
+            uptime_s: NEW_FOR_S,
+            ..claimant(Founded)
+        };
+        assert_eq!(old.next_step(Some(&other), Ended), Step::Yield);
+        let interrupted = claimant(Founded).next_step(Some(&owner("ours", 5)), Unknown);
+        assert_eq!(interrupted, CONTINUE);
+        let failed = old.next_step(Some(&owner("ours", 5)), Unknown);
+        assert_eq!(failed, Step::Abandon { saved_epoch: 3 });
+    }
+
+    #[test]
+    fn later_epoch_follows_an_earlier_one_that_has_ended() {
+        let step = |epoch, liveness| claimant(Held).next_step(Some(&owner("ours", epoch)), liveness);
+        assert_eq!([step(3, Unknown), step(3, Ended)], [Step::Watch, Step::Take]);
+        assert_eq!([step(5, Unknown), step(7, Ended)], [Step::Keep, Step::Yield]);
+    }
+
+    #[test]
+    fn store_without_the_file_is_the_wrong_one_once_it_was_written() {
+        let steps = [Founded, Wanted, TakeOver, Held].map(|claim| claimant(claim).next_step(None, Unknown));
+        assert_eq!(steps, [Step::Take, Step::Take, Step::Take, Step::Miss]);
+    }
+
+    #[test]
+    fn new_owner_keeps_the_saved_state_and_waits_a_week() {
+        let file = |before| claimant(Held).file(Some(&before), 120, 2);
+        let (taken, renewed) = (file(owner("other", 3)), file(owner("ours", 5)));
+        assert_eq!((taken.saved_epoch, taken.inherited_until_seconds), (Some(3), 604_860));
+        assert_eq!(renewed.inherited_until_seconds, 9);
+    }
+}

@@ -1,0 +1,79 @@
+//! Finds objects that are missing, and fetches the blobs of bad objects, which the uploader then replaces.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use meta::{ObjectName, ReadError, view};
+use oci::{Digest, Repository};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
+
+use super::{ObjectError, Objects};
+use crate::background::backoff::Backoff;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Pause before a blob is fetched once more. It doubles up to the longest, as the source may have lost it too.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// Fetches that begin per check, so that an emptied bucket does not flood the source registries.
+const FETCHES_MAX: usize = 4;
+const REMEMBERED_MAX: usize = 20_000;
+const PAGE: usize = 1000;
+
+/// Never returns.
+pub(super) async fn run(objects: Arc<Objects>) {
+    let mut retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, REMEMBERED_MAX);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let mut due = objects.parts.bucket.health.bad_objects().into_iter();
+        for _ in 0..FETCHES_MAX {
+            let Some(object) = due.find(|object| retries.try_now(object, Instant::now())) else {
+                break;
+            };
+            match source_of(&objects, &object.digest) {
+                Ok(Some((repository, size_bytes))) => {
+                    let blobs = &objects.parts.blobs;
+                    blobs
+                        .fetch_if_missing(&repository, &object.digest, Some(size_bytes))
+                        .await;
+                }
+                Ok(None) => {}
+                Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
+            }
+        }
+    }
+}
+
+/// Returns a repository with the blob, and its size. Any may have lost it, so the choice is random.
+fn source_of(objects: &Objects, digest: &Digest) -> Result<Option<(Repository, u64)>, ReadError> {
+    let state = objects.parts.metadata.local();
+    let repository = fastrand::choice(view::repositories_of_blob(&state, digest)?);
+    Ok(repository.zip(view::blob(&state, digest)?.map(|blob| blob.size)))
+}
+
+/// Notes the objects of a shard that the state names, and that the store has neither `listed`, nor if it is asked for them.
+pub(super) async fn find_missing(
+    objects: &Objects,
+    shard: u8,
+    listed: &HashSet<ObjectName>,
+) -> Result<(), ObjectError> {
+    let (bucket, prefix) = (&objects.parts.bucket, format!("sha256:{shard:02x}"));
+    let mut after: Digest = format!("{prefix:0<71}").parse().expect("it has 64 digits");
+    loop {
+        let mut page = view::list_blobs(&objects.parts.metadata.local(), Some(&after), PAGE)?;
+        page.retain(|(digest, _)| digest.as_str().starts_with(&prefix));
+        let Some((last, _)) = page.last() else { return Ok(()) };
+        after = last.clone();
+        for (digest, blob) in page {
+            let object = blob.object.map(|generation| ObjectName { digest, generation });
+            if let Some(object) = object.filter(|object| !listed.contains(object) && !bucket.health.is_bad(object))
+                && bucket.size(&bucket.layout.blob(&object)).await?.is_none()
+            {
+                bucket.health.note_missing(&object);
+            }
+        }
+        yield_now().await;
+    }
+}

@@ -1,0 +1,147 @@
+//! The bucket of an object store, behind the disk of this node: puts, opens, deletes and lists whole objects (ADR 28).
+//!
+//! It decides nothing. The replicated state says which objects there are, and `background::objects` keeps the two in line.
+
+pub(crate) mod checksums;
+mod client;
+mod credentials;
+mod error;
+mod health;
+mod layout;
+mod renewal;
+mod transport;
+mod trial;
+mod upload;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, ObjectStoreExt};
+use proto::object_store::{ObjectStoreSettings, StoreUrl};
+use upstream::UpstreamConfig;
+
+use client::Client;
+use credentials::Variables;
+pub use error::BucketError;
+pub(crate) use error::ErrorKind;
+pub(crate) use health::{Activity, Health};
+pub(crate) use layout::Layout;
+use transport::Transport;
+pub use trial::try_store;
+use upload::Budget;
+
+/// Bytes of an object in order. The stream ends after an error.
+pub(crate) type ObjectStream = BoxStream<'static, Result<Bytes, BucketError>>;
+
+/// A client of the store, and what it knows about the store's condition.
+pub(crate) struct Bucket {
+    settings: ObjectStoreSettings,
+    transport: Transport,
+    connected: Mutex<Connected>,
+    budget: Budget,
+    pub(crate) layout: Layout,
+    pub(crate) health: Health,
+}
+
+/// The client for the present credentials.
+struct Connected {
+    variables: Variables,
+    client: Result<Arc<dyn Client>, BucketError>,
+}
+
+impl Bucket {
+    /// Creates a client, without a request. If the credentials are missing or invalid, each call fails with the reason.
+    pub(crate) fn new(settings: ObjectStoreSettings, upstream: &UpstreamConfig) -> Self {
+        let transport = Transport::new(upstream);
+        let variables = Variables::read(settings.credentials_dir.as_deref());
+        let client = client::build(&settings.url, &variables, &transport);
+        Self {
+            layout: Layout::new(settings.url.prefix()),
+            connected: Mutex::new(Connected { variables, client }),
+            settings,
+            transport,
+            budget: Budget::default(),
+            health: Health::default(),
+        }
+    }
+
+    pub(crate) fn url(&self) -> &StoreUrl {
+        &self.settings.url
+    }
+
+    /// Uses other CAs and credentials from now on if their files have changed, or could not be used before. Blocks.
+    pub(crate) fn reload(&self) {
+        self.transport.connector.renew_roots();
+        let variables = Variables::read(self.settings.credentials_dir.as_deref());
+        let lock = || self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.client().is_err() || lock().variables != variables {
+            let client = client::build(self.url(), &variables, &self.transport);
+            *lock() = Connected { variables, client };
+        }
+    }
+
+    fn client(&self) -> Result<Arc<dyn Client>, BucketError> {
+        let connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        connected.client.clone()
+    }
+
+    /// Returns the length of an object, and its bytes from `offset` on. `None` if there is no such object.
+    pub(crate) async fn open(&self, path: &Path, offset: u64) -> Result<Option<(u64, ObjectStream)>, BucketError> {
+        let options = GetOptions::new().with_range((offset > 0).then_some(GetRange::Offset(offset)));
+        match found(self.client()?.get_opts(path, options).await) {
+            Ok(object) => Ok(object.map(|object| (object.meta.size, object.into_stream().err_into().boxed()))),
+            // Stores refuse a range that begins at the end, each with another error.
+            Err(error) if error.kind == ErrorKind::Failing && self.size(path).await? == Some(offset) => {
+                Ok(Some((offset, stream::empty().boxed())))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the length of an object; `None` if there is none. Some stores say the same for a bucket that does not exist.
+    pub(crate) async fn size(&self, path: &Path) -> Result<Option<u64>, BucketError> {
+        Ok(found(self.client()?.head(path).await)?.map(|object| object.size))
+    }
+
+    /// Writes an object that fits into one request.
+    pub(crate) async fn put(&self, path: &Path, content: Bytes) -> Result<(), BucketError> {
+        self.client()?.put(path, content.into()).await?;
+        Ok(())
+    }
+
+    /// Deletes an object, and the parts of its unfinished upload. Succeeds if there is neither.
+    pub(crate) async fn delete(&self, path: &Path, upload_id: Option<&String>) -> Result<(), BucketError> {
+        let client = self.client()?;
+        if let Some(id) = upload_id {
+            match found(client.abort_multipart(path, id).await) {
+                // Not all stores say "not found" about an upload that has ended.
+                Err(error) if error.kind != ErrorKind::Failing => return Err(error),
+                _ => {}
+            }
+        }
+        found(client.delete(path).await).map(drop)
+    }
+
+    /// Lists the objects below a path, in any order.
+    pub(crate) fn list(&self, directory: &Path) -> BoxStream<'static, Result<Path, BucketError>> {
+        match self.client() {
+            Ok(client) => {
+                let objects = client.list(Some(directory));
+                objects.map_ok(|object| object.location).err_into().boxed()
+            }
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        }
+    }
+}
+
+/// Turns "not found" into `None`.
+fn found<T>(result: object_store::Result<T>) -> Result<Option<T>, BucketError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}

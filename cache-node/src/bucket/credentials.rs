@@ -1,0 +1,134 @@
+//! The usual environment variables of the providers, and files of the same names.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use proto::object_store::Provider;
+
+/// Each variable, and the setting of `object_store` that it is. Of two for the same setting, the later one counts.
+const VARIABLES: &[(Provider, &str, &str)] = &[
+    (Provider::S3, "AWS_ACCESS_KEY_ID", "access_key_id"),
+    (Provider::S3, "AWS_SECRET_ACCESS_KEY", "secret_access_key"),
+    (Provider::S3, "AWS_SESSION_TOKEN", "token"),
+    (Provider::S3, "AWS_DEFAULT_REGION", "region"),
+    (Provider::S3, "AWS_REGION", "region"),
+    (Provider::S3, "AWS_ENDPOINT_URL", "endpoint"),
+    (Provider::S3, "AWS_ENDPOINT_URL_S3", "endpoint"),
+    (Provider::S3, "AWS_ENDPOINT_URL_STS", "endpoint_url_sts"),
+    (Provider::S3, "AWS_EC2_METADATA_SERVICE_ENDPOINT", "metadata_endpoint"),
+    (Provider::S3, "AWS_WEB_IDENTITY_TOKEN_FILE", "web_identity_token_file"),
+    (Provider::S3, "AWS_ROLE_ARN", "role_arn"),
+    (Provider::S3, "AWS_ROLE_SESSION_NAME", "role_session_name"),
+    (
+        Provider::S3,
+        "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+        "container_credentials_full_uri",
+    ),
+    (
+        Provider::S3,
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        "container_authorization_token_file",
+    ),
+    (
+        Provider::Gcs,
+        "GOOGLE_APPLICATION_CREDENTIALS",
+        "application_credentials",
+    ),
+    (Provider::Gcs, "GOOGLE_SERVICE_ACCOUNT_KEY", "service_account_key"),
+    (Provider::Azure, "AZURE_STORAGE_ACCOUNT", "account_name"),
+    (Provider::Azure, "AZURE_STORAGE_ACCOUNT_NAME", "account_name"),
+    (Provider::Azure, "AZURE_STORAGE_KEY", "account_key"),
+    (Provider::Azure, "AZURE_STORAGE_ACCOUNT_KEY", "account_key"),
+    (Provider::Azure, "AZURE_STORAGE_SAS_TOKEN", "sas_token"),
+    (Provider::Azure, "AZURE_CLIENT_ID", "client_id"),
+    (Provider::Azure, "AZURE_TENANT_ID", "tenant_id"),
+    (Provider::Azure, "AZURE_CLIENT_SECRET", "client_secret"),
+    (Provider::Azure, "AZURE_FEDERATED_TOKEN_FILE", "federated_token_file"),
+    (Provider::Azure, "AZURE_AUTHORITY_HOST", "authority_host"),
+    (Provider::Azure, "IDENTITY_ENDPOINT", "msi_endpoint"),
+];
+
+/// The variables that are set, by name. It has no `Debug`, since they are secret.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Variables(BTreeMap<&'static str, String>);
+
+/// Settings of `object_store`, by name.
+pub(super) type Settings = BTreeMap<&'static str, String>;
+
+impl Variables {
+    /// Reads the files in `directory`, and the environment for those that do not exist. Blocks.
+    pub(super) fn read(directory: Option<&Path>) -> Self {
+        Self::from_source(|name| {
+            let file = directory.and_then(|directory| std::fs::read_to_string(directory.join(name)).ok());
+            file.or_else(|| std::env::var(name).ok())
+        })
+    }
+
+    pub(super) fn from_source(get: impl Fn(&str) -> Option<String>) -> Self {
+        let values = VARIABLES.iter().filter_map(|(_, name, _)| {
+            // Editors add a line end, some also a byte order mark.
+            let value = get(name)?.trim_start_matches('\u{feff}').trim().to_owned();
+            (!value.is_empty()).then_some((*name, value))
+        });
+        Self(values.collect())
+    }
+
+    /// Returns the settings for a provider.
+    pub(super) fn settings(&self, provider: Provider) -> Settings {
+        let own = VARIABLES.iter().filter(|(of, _, _)| *of == provider);
+        own.filter_map(|(_, name, setting)| Some((*setting, self.0.get(name)?.clone())))
+            .collect()
+    }
+}
+
+/// Returns what to set if `settings` have no credentials. `object_store` would then ask the metadata service of the machine.
+pub(super) fn missing(provider: Provider, settings: &Settings) -> Option<&'static str> {
+    let (complete, advice): (&[&[&str]], _) = match provider {
+        Provider::S3 => (
+            &[
+                &["access_key_id", "secret_access_key"],
+                &["web_identity_token_file", "role_arn"],
+                &["container_credentials_full_uri", "container_authorization_token_file"],
+            ],
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        ),
+        Provider::Gcs => (
+            &[&["application_credentials"], &["service_account_key"]],
+            "GOOGLE_APPLICATION_CREDENTIALS",
+        ),
+        Provider::Azure => (
+            &[
+                &["account_key"],
+                &["sas_token"],
+                &["client_id", "tenant_id", "client_secret"],
+                &["client_id", "tenant_id", "federated_token_file"],
+            ],
+            "AZURE_STORAGE_ACCOUNT_KEY",
+        ),
+    };
+    let are_set = |names: &&[&str]| names.iter().all(|name| settings.contains_key(name));
+    (!complete.iter().any(are_set)).then_some(advice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_read_as_editors_save_them() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("AZURE_STORAGE_ACCOUNT_KEY"), "\u{feff}key\r\n").unwrap();
+        let settings = Variables::read(Some(directory.path())).settings(Provider::Azure);
+        assert_eq!(settings["account_key"], "key");
+    }
+
+    #[test]
+    fn half_of_a_credential_is_none() {
+        let with = |names: &[&str]| {
+            let variables = Variables::from_source(|name| names.contains(&name).then(|| "value".to_owned()));
+            missing(Provider::S3, &variables.settings(Provider::S3))
+        };
+        assert!(with(&["AWS_ROLE_ARN", "AWS_REGION"]).is_some());
+        assert_eq!(with(&["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"]), None);
+    }
+}

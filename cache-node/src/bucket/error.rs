@@ -1,0 +1,220 @@
+//! The problems of an object store, by what an operator can do about them.
+
+use std::error::Error;
+use std::time::{Duration, SystemTime};
+
+use http::header::DATE;
+use http::{HeaderMap, StatusCode};
+
+/// S3 and Azure refuse requests from a clock that is further off.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(15 * 60);
+/// Longest quotation of a store's message.
+const QUOTE_CHARS_MAX: usize = 200;
+
+/// A problem with the object store. Its text has no secrets.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("object store {}: {detail}", kind.phrase())]
+pub struct BucketError {
+    pub(crate) kind: ErrorKind,
+    detail: String,
+}
+
+/// The kind of a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    /// There is no response, or a server error.
+    Unreachable,
+    /// It responds, but a pull would be faster without it.
+    Slow,
+    Throttling,
+    /// Credentials or rights are missing.
+    Refusing,
+    /// The clock of this node is wrong.
+    Clock,
+    /// The bucket, the region or the prefix is wrong.
+    Misconfigured,
+    Full,
+    /// It lacks what it has acknowledged, or returns other bytes.
+    Corrupt,
+    /// Another cluster owns it.
+    Foreign,
+    /// Anything else.
+    Failing,
+}
+
+impl ErrorKind {
+    /// Every kind, with its name in reports and metrics.
+    pub(crate) const ALL: [(Self, &'static str); 10] = [
+        (Self::Unreachable, "unreachable"),
+        (Self::Slow, "slow"),
+        (Self::Throttling, "throttling"),
+        (Self::Refusing, "refusing"),
+        (Self::Clock, "clock"),
+        (Self::Misconfigured, "misconfigured"),
+        (Self::Full, "full"),
+        (Self::Corrupt, "corrupt"),
+        (Self::Foreign, "foreign"),
+        (Self::Failing, "failing"),
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        let named = Self::ALL.iter().find(|(kind, _)| *kind == self);
+        named.expect("all kinds are listed").1
+    }
+
+    fn phrase(self) -> &'static str {
+        match self {
+            Self::Unreachable => "is unreachable",
+            Self::Slow => "is slow",
+            Self::Throttling => "is throttling",
+            Self::Refusing => "refuses access",
+            Self::Clock => "has another time",
+            Self::Misconfigured => "is misconfigured",
+            Self::Full => "is full",
+            Self::Corrupt => "has lost data",
+            Self::Foreign => "is not this cluster's now",
+            Self::Failing => "fails",
+        }
+    }
+
+    /// Whether the same request may succeed in a moment.
+    pub(super) fn is_temporary(self) -> bool {
+        matches!(self, Self::Unreachable | Self::Throttling)
+    }
+}
+
+impl BucketError {
+    pub(crate) fn new(kind: ErrorKind, detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        Self { kind, detail }
+    }
+
+    /// Adds the usual cause of responses that make no sense.
+    pub(super) fn with_endpoint_advice(mut self) -> Self {
+        if self.kind == ErrorKind::Failing {
+            self.detail += "; check that the endpoint is that of the store's API, without the bucket";
+        }
+        self
+    }
+
+    /// Returns the problem that an error response shows. `None` if the response is an answer, such as "no such object".
+    pub(super) fn of_response(status: StatusCode, headers: &HeaderMap, body: &str, now: SystemTime) -> Option<Self> {
+        let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        let code = element(body, "Code").or(header("x-ms-error-code")).unwrap_or_default();
+        let theirs = header(DATE.as_str()).and_then(|date| httpdate::parse_http_date(date).ok());
+        let skew = theirs.map(|theirs| now.duration_since(theirs).unwrap_or_else(|ahead| ahead.duration()));
+        let skew = skew.unwrap_or_default();
+        let (kind, advice) = match (status.as_u16(), code) {
+            (400..=403, _) if skew > CLOCK_SKEW_MAX || code == "RequestTimeTooSkewed" => {
+                let minutes = skew.as_secs() / 60;
+                let detail = format!("the clock of this machine differs by {minutes} minutes; synchronize it");
+                return Some(Self::new(ErrorKind::Clock, detail));
+            }
+            (507, _) | (_, "QuotaExceeded" | "InsufficientStorage" | "XMinioAdminBucketQuotaExceeded") => {
+                (ErrorKind::Full, "; raise its quota")
+            }
+            (429, _) | (_, "SlowDown" | "ServerBusy" | "TooManyRequests") => (ErrorKind::Throttling, ""),
+            (_, "NoSuchBucket" | "ContainerNotFound" | "InvalidBucketName") => {
+                (ErrorKind::Misconfigured, "; create the bucket, or correct its name")
+            }
+            (300..=303 | 307 | 308, _) | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException") => {
+                (ErrorKind::Misconfigured, "; check the region and the endpoint")
+            }
+            (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AuthenticationFailed" | "ExpiredToken") => {
+                (ErrorKind::Refusing, "; check the keys")
+            }
+            (401 | 403, _) => (ErrorKind::Refusing, "; check the credentials and their rights"),
+            (408 | 500 | 502.., _) | (_, "RequestTimeout") => (ErrorKind::Unreachable, ""),
+            (404, _) => return None,
+            _ => (ErrorKind::Failing, ""),
+        };
+        // Other elements, and the other lines of Azure's message, may repeat the key and the signature.
+        let message = element(body, "Message").and_then(|message| message.lines().next());
+        let words = [Some(code), message, header("x-amz-bucket-region")];
+        let words: Vec<&str> = words.into_iter().flatten().filter(|word| !word.is_empty()).collect();
+        let quote = match words.is_empty() {
+            true => status.to_string(),
+            false => printable(&words.join(": ")),
+        };
+        Some(Self::new(kind, format!("{}{advice}", quote.trim_end_matches('.'))))
+    }
+}
+
+impl From<object_store::Error> for BucketError {
+    fn from(error: object_store::Error) -> Self {
+        let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
+        let causes: Vec<&(dyn Error + 'static)> = causes.collect();
+        let known = causes.iter().find_map(|cause| cause.downcast_ref::<Self>());
+        known.cloned().unwrap_or_else(|| {
+            // The outer errors have the URL, which may contain a signature.
+            let innermost = causes.last().map(ToString::to_string);
+            Self::new(ErrorKind::Failing, printable(&innermost.unwrap_or_default()))
+        })
+    }
+}
+
+/// Returns the text of the first XML element with this name.
+fn element<'body>(body: &'body str, name: &str) -> Option<&'body str> {
+    let (_, rest) = body.split_once(&format!("<{name}>"))?;
+    rest.split('<').next()
+}
+
+fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(QUOTE_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn problem(status: u16, body: &str, skew_minutes: u64) -> Option<BucketError> {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
+        let theirs = httpdate::fmt_http_date(now + Duration::from_secs(60 * skew_minutes));
+        let headers = HeaderMap::from_iter([(DATE, theirs.parse().unwrap())]);
+        BucketError::of_response(StatusCode::from_u16(status).unwrap(), &headers, body, now)
+    }
+
+    #[test]
+    fn responses_are_told_apart() {
+        for (status, code, expected) in [
+            (404, "NoSuchKey", None),
+            (404, "NoSuchBucket", Some(ErrorKind::Misconfigured)),
+            (301, "PermanentRedirect", Some(ErrorKind::Misconfigured)),
+            (400, "AuthorizationHeaderMalformed", Some(ErrorKind::Misconfigured)),
+            (403, "AccessDenied", Some(ErrorKind::Refusing)),
+            (400, "ExpiredToken", Some(ErrorKind::Refusing)),
+            (403, "QuotaExceeded", Some(ErrorKind::Full)),
+            (503, "SlowDown", Some(ErrorKind::Throttling)),
+            (503, "", Some(ErrorKind::Unreachable)),
+            (416, "InvalidRange", Some(ErrorKind::Failing)),
+        ] {
+            let problem = problem(status, &format!("<Error><Code>{code}</Code></Error>"), 0);
+            assert_eq!(problem.map(|problem| problem.kind), expected, "{status} {code}");
+        }
+    }
+
+    #[test]
+    fn wrong_clock_is_named_with_its_difference() {
+        let text = problem(403, "", 20).unwrap().to_string();
+        assert!(text.contains("clock of this machine differs by 20 minutes"), "{text}");
+    }
+
+    #[test]
+    fn keys_in_a_response_are_not_quoted() {
+        let body = "<Code>SignatureDoesNotMatch</Code><Message>No match.\nhunter2</Message><Key>hunter2</Key>";
+        assert_eq!(
+            problem(403, body, 0).unwrap().to_string(),
+            "object store refuses access: SignatureDoesNotMatch: No match; check the keys"
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn any_body_gives_one_short_line(status in 300_u16..600, body in "(<Code>|<Message>|</|\n|\\PC){0,400}") {
+            let text = problem(status, &body, 0).map(|problem| problem.to_string()).unwrap_or_default();
+            prop_assert!(!text.contains('\n') && text.chars().count() < 2 * QUOTE_CHARS_MAX);
+        }
+    }
+}

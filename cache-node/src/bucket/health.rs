@@ -1,0 +1,148 @@
+//! The condition of the store, as the requests of this node show it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use meta::ObjectName;
+use tokio::time::Instant;
+
+use super::{BucketError, ErrorKind};
+
+/// Limit of remembered objects that are missing or corrupt. Others are found again.
+const BAD_OBJECTS_MAX: usize = 10_000;
+/// A store that was slow twice within this time is reported as slow, also while pulls try it again.
+const SLOW_WITHIN: Duration = Duration::from_secs(180);
+
+/// A kind of requests. A store may serve one and refuse another. The problem of the first is the one that is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Activity {
+    /// Reading the owner file, and blobs.
+    Read,
+    /// Being the store's owner.
+    Own,
+    Upload,
+    /// Saving the state, and deleting garbage.
+    Upkeep,
+}
+
+/// The condition of the store.
+#[derive(Default)]
+pub(crate) struct Health(Mutex<Known>);
+
+#[derive(Default)]
+struct Known {
+    problems: BTreeMap<Activity, BucketError>,
+    bad_objects: BTreeSet<ObjectName>,
+    owned_until: Option<Instant>,
+    /// The last two times at which it became slow, the earlier one first.
+    slow: [Option<(Instant, BucketError)>; 2],
+}
+
+impl Health {
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes how the last request of a kind ended.
+    pub(crate) fn note(&self, activity: Activity, problem: Option<&BucketError>) {
+        let mut known = self.lock();
+        let Some(problem) = problem else {
+            known.problems.remove(&activity);
+            return;
+        };
+        if known.problems.insert(activity, problem.clone()).is_none() && problem.kind == ErrorKind::Slow {
+            known.slow = [known.slow[1].take(), Some((Instant::now(), problem.clone()))];
+        }
+    }
+
+    /// Returns the most important problem.
+    pub(crate) fn problem(&self) -> Option<BucketError> {
+        let known = self.lock();
+        let slow = known.slow[0].as_ref().filter(|(at, _)| at.elapsed() < SLOW_WITHIN);
+        let first = known.problems.values().next().or(slow.map(|(_, slow)| slow)).cloned();
+        first.or_else(|| {
+            let (digest, n_bad) = (&known.bad_objects.first()?.digest, known.bad_objects.len());
+            let detail = format!(
+                "missing or corrupt blobs: {n_bad}, such as {digest}; they are fetched and uploaded again. Check that no \
+                 lifecycle rule expires objects"
+            );
+            Some(BucketError::new(ErrorKind::Corrupt, detail))
+        })
+    }
+
+    /// Whether a pull should try to read this object before it asks the source registry.
+    pub(crate) fn is_readable(&self, object: &ObjectName) -> bool {
+        let known = self.lock();
+        !known.problems.contains_key(&Activity::Read) && !known.bad_objects.contains(object)
+    }
+
+    /// Whether reads work, however slowly.
+    pub(crate) fn responds(&self) -> bool {
+        let known = self.lock();
+        known
+            .problems
+            .get(&Activity::Read)
+            .is_none_or(|problem| problem.kind == ErrorKind::Slow)
+    }
+
+    /// Notes until when no other cluster can have taken over the store. `None` if it is not this cluster's.
+    pub(crate) fn set_owned_until(&self, until: Option<Instant>) {
+        self.lock().owned_until = until;
+    }
+
+    /// Whether this cluster may write and delete objects.
+    pub(crate) fn is_owned(&self) -> bool {
+        self.lock().owned_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Notes that an object is missing. That means nothing unless the store is known to be the right one.
+    pub(crate) fn note_missing(&self, object: &ObjectName) {
+        if self.is_owned() {
+            self.note_bad(object);
+        }
+    }
+
+    /// Notes that an object has to be replaced.
+    pub(crate) fn note_bad(&self, object: &ObjectName) {
+        let mut known = self.lock();
+        if known.bad_objects.len() < BAD_OBJECTS_MAX && known.bad_objects.insert(object.clone()) {
+            tracing::warn!(%object, "object missing or corrupt, replacing it");
+        }
+    }
+
+    pub(crate) fn is_bad(&self, object: &ObjectName) -> bool {
+        self.lock().bad_objects.contains(object)
+    }
+
+    pub(crate) fn bad_objects(&self) -> Vec<ObjectName> {
+        self.lock().bad_objects.iter().cloned().collect()
+    }
+
+    /// Forgets a bad object that no blob has any more.
+    pub(crate) fn forget_bad(&self, object: &ObjectName) {
+        self.lock().bad_objects.remove(object);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn store_that_is_slow_again_and_again_stays_reported() {
+        let (health, slow) = (Health::default(), BucketError::new(ErrorKind::Slow, "slow"));
+        let is_reported_after_slow_reads = || {
+            for problem in [Some(&slow), Some(&slow), None] {
+                health.note(Activity::Read, problem);
+            }
+            health.problem().is_some()
+        };
+        assert_eq!(
+            [is_reported_after_slow_reads(), is_reported_after_slow_reads()],
+            [false, true]
+        );
+        tokio::time::advance(SLOW_WITHIN).await;
+        assert_eq!(health.problem(), None);
+    }
+}

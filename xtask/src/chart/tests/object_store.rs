@@ -1,0 +1,131 @@
+//! Tests of the values for object stores, which are those of kube-image-keeper v1.
+
+use serde_json::{Value, json};
+
+use super::helm::Chart;
+use super::{Objects, chart};
+
+fn with(persistence: &Value) -> Option<Chart> {
+    let mut values = persistence.as_object().unwrap().iter();
+    values.try_fold(chart()?, |chart, (key, value)| {
+        Some(chart.set_json(&format!("registry.persistence.{key}={value}")))
+    })
+}
+
+/// Returns the URL and the home, as a cache node reads them.
+fn settings(objects: &Objects) -> String {
+    let section = objects.configuration("cache-node.toml")["object_store"].clone();
+    let settings: proto::object_store::ObjectStoreSettings = section.try_into().unwrap();
+    format!("{} {}", settings.url, settings.home.unwrap())
+}
+
+#[test]
+fn values_of_v1_become_a_url() {
+    for (values, expected) in [
+        (json!({ "s3": { "bucket": "images" } }), "s3://images store"),
+        (
+            json!({ "s3": { "bucket": 2024, "regionendpoint": "minio.store.svc:9000", "secure": false, "rootdirectory": "/a b?/" } }),
+            "s3://2024/a%20b%3F?endpoint=http://minio.store.svc:9000 store",
+        ),
+        (
+            json!({ "s3": { "bucket": "images", "region": "eu-west-1", "forcepathstyle": "false", "encrypt": true, "keyid": "alias/a" } }),
+            "s3://images?encryption=aws:kms&kms_key_id=alias/a&region=eu-west-1&style=virtual store",
+        ),
+        (
+            json!({ "gcs": { "bucket": "images" }, "instanceCredentials": true, "blobHome": "both" }),
+            "gs://images?credentials=instance both",
+        ),
+        (
+            json!({ "azure": { "container": "images", "accountname": "corp", "realm": "cloud.test" } }),
+            "az://images?endpoint=https://corp.blob.cloud.test store",
+        ),
+    ] {
+        let Some(chart) = with(&values) else { return };
+        assert_eq!(settings(&chart.render()), expected);
+    }
+}
+
+#[test]
+fn images_in_the_namespace_of_the_store_stay_on_the_nodes() {
+    for (endpoint, expected) in [
+        ("https://s3.eu.store.test", "network kube-system"),
+        ("http://127.0.0.1:9000", "network kube-system"),
+        ("minio:9000", "kuik-system network kube-system"),
+        ("minio.storage", "storage network kube-system"),
+        (
+            "http://minio-0.minio.storage.svc.cluster.local:9000/",
+            "storage network kube-system",
+        ),
+    ] {
+        let values =
+            json!({ "s3": { "bucket": "images", "regionendpoint": endpoint }, "bootstrapNamespaces": ["network"] });
+        let Some(chart) = with(&values) else { return };
+        let namespaces = chart.render().configuration("controller.toml")["bootstrap_namespaces"].clone();
+        assert_eq!(namespaces.try_into::<Vec<String>>().unwrap().join(" "), expected);
+    }
+}
+
+#[test]
+fn keys_are_only_in_secrets() {
+    let values = json!({ "s3": { "bucket": "images", "secretkey": "hunter2" }, "s3ExistingSecret": "own" });
+    let Some(chart) = with(&values) else { return };
+    assert!(!chart.text().unwrap().contains("hunter2"));
+    let objects = chart.render();
+    let secret = objects.of("Secret").next().unwrap();
+    assert_eq!(secret["data"], json!({ "AWS_SECRET_ACCESS_KEY": "aHVudGVyMg==" }));
+    let volumes = &objects.of("StatefulSet").next().unwrap()["spec"]["template"]["spec"]["volumes"];
+    let volume = volumes
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|volume| volume["name"] == "object-store");
+    let sources = &volume.unwrap()["projected"]["sources"];
+    assert_eq!(sources[0]["secret"]["name"], secret["metadata"]["name"]);
+    let first_key = json!({ "key": "accessKey", "path": "AWS_ACCESS_KEY_ID" });
+    assert_eq!(sources[1]["secret"]["items"][0], first_key);
+}
+
+#[test]
+fn values_that_cannot_work_are_refused_with_the_way_out() {
+    for (s3, expected) in [
+        (
+            json!({ "bucket": "images", "skipverify": true }),
+            "rootCertificateAuthorities",
+        ),
+        (json!({ "bucket": "images", "v4auth": false }), "version 4"),
+        (
+            json!({ "bucket": "images", "endpoint": "store.test" }),
+            "regionendpoint",
+        ),
+        (json!({ "bucket": "images/kuik" }), "rootdirectory"),
+        (
+            json!({ "bucket": "images", "rootdirectory": "a/../b" }),
+            "between slashes",
+        ),
+        (
+            json!({ "bucket": "images", "regionendpoint": "a:hunter2@store.test" }),
+            "without a user",
+        ),
+    ] {
+        let Some(chart) = with(&json!({ "s3": s3 })) else {
+            return;
+        };
+        let error = chart.text().unwrap_err();
+        assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn notes_name_unused_values_and_missing_keys() {
+    let values = json!({ "s3": { "bucket": "images", "chunksize": 5 }, "gcs": { "bucket": "images" }, "azure": { "realm": "a" } });
+    let Some(chart) = with(&values) else { return };
+    let warnings = chart.warnings();
+    for expected in [
+        "s3.chunksize: not used",
+        "gcs: not used: there is one object store",
+        "azure: not used: it has no container",
+        "instanceCredentials=true",
+    ] {
+        assert!(warnings.contains(expected), "{warnings}");
+    }
+}
