@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{BufRead, BufReader};
 use std::ops::AddAssign;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
@@ -60,7 +60,24 @@ impl fmt::Display for Counts {
 /// without a count is one failed test.
 pub(crate) fn run_all(arguments: &[&str]) -> Result<Counts> {
     build_programs()?;
-    count(&[&["test", "--locked", "--workspace", "--no-fail-fast"], arguments].concat())
+    let mut counts = count(cargo(&[&TEST[..], arguments].concat()))?;
+    if arguments.is_empty() {
+        counts += run_with_a_store(&WITH_A_STORE_IN_THE_GATE)?;
+    }
+    Ok(counts)
+}
+
+const TEST: [&str; 4] = ["test", "--locked", "--workspace", "--no-fail-fast"];
+/// The programs of the sandbox that the gate runs a second time, with blobs in an object store.
+const WITH_A_STORE_IN_THE_GATE: [&str; 2] = ["pull", "crash"];
+/// Those that `make e2e` does not run a second time: their clusters have a store of their own, or cannot have one.
+const NEVER_WITH_A_STORE: [&str; 2] = ["object_store", "releases"];
+
+fn run_with_a_store(programs: &[&str]) -> Result<Counts> {
+    let mut command = cargo(&TEST);
+    command.args(programs.iter().flat_map(|name| ["--test", name]));
+    command.env("KUIK_E2E_BLOBS", "store");
+    count(command)
 }
 
 /// Runs only the end-to-end tests, also those that are too long for the gate; `arguments` select tests by name.
@@ -69,17 +86,18 @@ pub(crate) fn run_all(arguments: &[&str]) -> Result<Counts> {
 /// As [`run_all`].
 pub(crate) fn run_end_to_end(arguments: &[&str]) -> Result<Counts> {
     build_programs()?;
-    let files = end_to_end_files()?;
-    let files: Vec<&str> = files.iter().flat_map(|name| ["--test", name]).collect();
-    let counts = count(
-        &[
-            &["test", "--locked", "--workspace", "--no-fail-fast"],
-            files.as_slice(),
-            &["--", "--include-ignored"],
-            arguments,
-        ]
-        .concat(),
-    )?;
+    let mut command = cargo(&TEST);
+    command.args(end_to_end_files(&END_TO_END)?.iter().flat_map(|name| ["--test", name]));
+    command.args(["--", "--include-ignored"]).args(arguments);
+    let mut counts = count(command)?;
+    if arguments.is_empty() {
+        let files = end_to_end_files(&END_TO_END[..1])?;
+        let files = files
+            .iter()
+            .map(String::as_str)
+            .filter(|name| !NEVER_WITH_A_STORE.contains(name));
+        counts += run_with_a_store(&files.collect::<Vec<_>>())?;
+    }
     ensure!(
         counts.passed + counts.failed > 0,
         "no end-to-end test matches {arguments:?}"
@@ -87,14 +105,14 @@ pub(crate) fn run_end_to_end(arguments: &[&str]) -> Result<Counts> {
     Ok(counts)
 }
 
-/// The directories of the end-to-end tests.
+/// The directories of the end-to-end tests, the sandbox's first.
 const END_TO_END: [&str; 3] = ["chaos/sandbox/tests", "chaos/cluster/tests", "chaos/suite/tests"];
 
 /// Returns the names of the end-to-end test programs. They are selected by name and not by package, because cargo would
 /// enable other features for a selection of packages, and rebuild everything.
-fn end_to_end_files() -> Result<Vec<String>> {
+fn end_to_end_files(directories: &[&str]) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for directory in END_TO_END {
+    for directory in directories {
         for entry in std::fs::read_dir(workspace_root().join(directory)).context("list the end-to-end tests")? {
             let path = entry.context("list the end-to-end tests")?.path();
             let is_program =
@@ -112,11 +130,8 @@ fn build_programs() -> Result<()> {
     run(cargo(&["build", "--locked", "--workspace", "--bins", "--tests"])).context("build the programs")
 }
 
-fn count(arguments: &[&str]) -> Result<Counts> {
-    let mut child = cargo(arguments)
-        .stdout(Stdio::piped())
-        .spawn()
-        .context("start cargo test")?;
+fn count(mut command: Command) -> Result<Counts> {
+    let mut child = command.stdout(Stdio::piped()).spawn().context("start cargo test")?;
     let stdout = child.stdout.take().context("cargo test has no output")?;
     let mut total = Counts::default();
     for line in BufReader::new(stdout).split(b'\n') {
@@ -154,7 +169,7 @@ mod tests {
 
     #[test]
     fn end_to_end_tests_in_directories_are_found() {
-        let files = end_to_end_files().unwrap();
+        let files = end_to_end_files(&END_TO_END).unwrap();
         for name in ["short", "full", "faults"] {
             assert!(files.iter().any(|file| file == name), "{name} in {files:?}");
         }

@@ -61,6 +61,16 @@ impl Installer {
     pub fn uninstall(self, cluster: &Cluster, image: &str, values: &[&str]) -> Result<()> {
         if self == Self::PlainYaml {
             cluster.delete_manifests(&rendered(cluster, image, values)?)?;
+            // Kubernetes puts off the deletion of a namespace by half the grace period of any pod that is still in it.
+            wait::until(DELETE_DEADLINE, "the cache nodes to stop", || {
+                let pods = [
+                    "pods",
+                    "--namespace",
+                    NAMESPACE,
+                    "--selector=app.kubernetes.io/component=registry",
+                ];
+                Ok(cluster.list(&pods)?.is_empty().then_some(()))
+            })?;
         } else {
             let command = ["uninstall", RELEASE, "--ignore-not-found", "--namespace", NAMESPACE];
             let wait = ["--wait", "--timeout", "100s"];

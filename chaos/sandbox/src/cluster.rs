@@ -383,6 +383,15 @@ impl Cluster {
         serde_json::from_slice(&output).context("parse kuik's output")
     }
 
+    /// Stops the cluster, and starts it with another file of `kuik up --config`.
+    ///
+    /// # Errors
+    /// If it does not stop or start.
+    pub fn restart_with_settings(&mut self, toml: &str) -> Result<()> {
+        self.builder = self.builder.clone().settings(toml);
+        self.restart()
+    }
+
     /// Runs a `kuik` command and returns its output.
     ///
     /// # Errors

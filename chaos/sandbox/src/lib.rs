@@ -14,6 +14,7 @@ mod relay;
 mod release;
 mod small_disk;
 pub mod source;
+mod store_server;
 pub mod wait;
 
 pub use cluster::{Cluster, ClusterBuilder, NodeStatus};
@@ -23,3 +24,4 @@ pub use relay::{Fault, Relay};
 pub use release::{FIRST_RELEASE, Programs, current_programs, released};
 pub use small_disk::SmallDisk;
 pub use source::SourceRegistry;
+pub use store_server::StoreServer;

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use proto::report::{Image, ImagesReport, NodeStatus};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use serde::de::DeserializeOwned;
@@ -41,7 +41,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until every blob has all its copies and no node has a fill in progress.
+    /// Waits until every blob has all its copies and no node has a fill or an upload in progress.
     ///
     /// # Errors
     /// If a node does not respond, or it takes too long.
@@ -57,6 +57,10 @@ impl Cluster {
                         status.fills.len()
                     );
                 }
+                ensure!(
+                    status.object_store.is_none_or(|store| store.waiting == 0),
+                    "node {node} uploads"
+                );
                 expected += status.copies.expected;
             }
             let images = self.images()?;

@@ -32,6 +32,17 @@ pub enum Fault {
     SilenceAfter(u64),
     /// In each connection, one bit is flipped in the byte of the responses at this offset.
     FlipBitAt(u64),
+    /// Requests with this method whose path has this part do not reach the server. They get this status and XML error code.
+    Respond {
+        /// The method.
+        method: &'static str,
+        /// A part of the path.
+        path: &'static str,
+        /// The status of the response.
+        status: u16,
+        /// The error code in its body.
+        code: &'static str,
+    },
 }
 
 /// A relay to one address. Dropping it closes every connection.
@@ -200,26 +211,61 @@ fn relay(client: &TcpStream, shared: &Arc<Shared>) -> io::Result<()> {
     result
 }
 
+/// Finds the requests in the bytes of one connection.
+#[derive(Default)]
+struct RequestHeads {
+    unread: Vec<u8>,
+    /// The rest of the last request's body.
+    body_bytes: usize,
+}
+
+impl RequestHeads {
+    /// Returns the first line of each request whose head ends in these bytes.
+    fn read(&mut self, bytes: &[u8]) -> Vec<String> {
+        let mut lines = Vec::new();
+        self.unread.extend_from_slice(bytes);
+        loop {
+            self.body_bytes -= self.unread.drain(..self.body_bytes.min(self.unread.len())).len();
+            let Some(end) = self.unread.windows(4).position(|window| window == b"\r\n\r\n") else {
+                return lines;
+            };
+            let head = String::from_utf8_lossy(self.unread.drain(..end + 4).as_slice()).into_owned();
+            let length = |line: &str| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok();
+            self.body_bytes = head.lines().find_map(length).unwrap_or(0);
+            lines.extend(head.lines().next().map(str::to_owned));
+        }
+    }
+}
+
 fn forward_requests(mut from: &TcpStream, mut to: &TcpStream, shared: &Shared) -> io::Result<()> {
-    let mut head = Vec::new();
+    let mut heads = RequestHeads::default();
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let n = match read_some(&mut from, &mut buffer, shared)? {
             0 => return to.shutdown(Shutdown::Write),
             n => n,
         };
-        head.extend_from_slice(&buffer[..n]);
-        // A cache only sends GET and HEAD, so requests have no body.
-        while let Some(end) = head.windows(4).position(|window| window == b"\r\n\r\n") {
-            let line = String::from_utf8_lossy(&head)
-                .lines()
-                .next()
-                .unwrap_or_default()
-                .to_owned();
+        for line in heads.read(&buffer[..n]) {
             let mut state = shared.lock();
             let at = state.started.elapsed();
-            state.requests.push((at, line));
-            head.drain(..end + 4);
+            let fault = state.fault;
+            state.requests.push((at, line.clone()));
+            drop(state);
+            if let Fault::Respond {
+                method,
+                path,
+                status,
+                code,
+            } = fault
+                && line.starts_with(method)
+                && line.contains(path)
+            {
+                from.set_read_timeout(None)?;
+                io::copy(&mut from.take(heads.body_bytes as u64), &mut io::sink())?;
+                let head = format!("HTTP/1.1 {status} Injected\r\nconnection: close\r\netag: \"0\"\r\n\r\n");
+                from.write_all(format!("{head}<Error><Code>{code}</Code></Error>").as_bytes())?;
+                return to.shutdown(Shutdown::Both);
+            }
         }
         if !shared.may_pass(0) {
             return Ok(());

@@ -163,7 +163,7 @@ fn warm_returns_when_the_newest_image_of_a_tag_is_cached_and_does_not_pin_it() {
 #[test]
 fn status_names_the_pinned_image_that_does_not_fit() {
     let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
-    let world = World::start(Cluster::builder().nodes(1).settings(&settings));
+    let world = World::start(Cluster::builder().with_copies().nodes(1).settings(&settings));
     let [fits, too_much] = [(1, 110), (2, 70)].map(|(seed, mebibytes)| {
         let image = make("team/app").tag(&seed.to_string());
         image.random_layer(mebibytes << 20, seed).build()

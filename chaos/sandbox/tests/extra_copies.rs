@@ -32,6 +32,7 @@ impl World {
         let runtime = Runtime::new().unwrap();
         let source = runtime.block_on(FakeRegistry::start());
         let cluster = Cluster::builder()
+            .with_copies()
             .upstream(HOST, &source.url())
             .settings(&format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n"));
         Self {

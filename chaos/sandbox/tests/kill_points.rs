@@ -39,6 +39,8 @@ const REPLACING: [&str; 2] = ["new-identity-recorded", "old-log-removed"];
 const RECOVERING: [&str; 2] = ["epoch-identity-stored", "epoch-log-written"];
 /// While a node continues the cluster with the state of a backup.
 const RESTORING: [&str; 1] = ["backup-partly-adopted"];
+/// While a node uploads a blob. Its test is in `object_store/storing.rs`.
+const UPLOADING: [&str; 1] = ["object-uploaded"];
 
 /// The directory in which the tests choose the points.
 struct KillPoints(TempDir);
@@ -58,7 +60,11 @@ impl KillPoints {
     }
 
     fn start(&self, source: &SourceRegistry, nodes: u8) -> Cluster {
-        let cluster = Cluster::builder().nodes(nodes).restart(true).kill_points(self.0.path());
+        let cluster = Cluster::builder()
+            .with_copies()
+            .nodes(nodes)
+            .restart(true)
+            .kill_points(self.0.path());
         cluster.upstream(HOST, &source.url()).start().unwrap()
     }
 }
@@ -206,7 +212,7 @@ fn each_point_in_the_sources_has_a_test() {
             found.extend(points(&text, "kill_point!(\""));
         }
     }
-    let tested = [&JOINING[..], &LEAVING, &REPLACING, &RECOVERING, &RESTORING].concat();
+    let tested = [&JOINING[..], &LEAVING, &REPLACING, &RECOVERING, &RESTORING, &UPLOADING].concat();
     // Those that a leader reaches while nodes leave need nodes whose leader the test chooses.
     let others = fs::read_to_string(root.join("cache-node/tests/leaving/main.rs")).unwrap();
     let tested = tested.into_iter().map(str::to_owned);

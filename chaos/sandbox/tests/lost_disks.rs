@@ -22,6 +22,7 @@ const COPIED_WITHIN: Duration = Duration::from_secs(30);
 fn cluster_with_image() -> (Cluster, String) {
     let mut source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder()
+        .with_copies()
         .copies(3)
         .restart(true)
         .upstream(HOST, &source.url())

@@ -17,7 +17,10 @@ const COPIES_DEADLINE: Duration = Duration::from_secs(60);
 /// Starts a cluster that has cached the images completely, and stops the source.
 fn cluster_with_images(nodes: u8) -> Cluster {
     let mut source = SourceRegistry::start().unwrap();
-    let cluster = Cluster::builder().nodes(nodes).upstream(HOST, &source.url());
+    let cluster = Cluster::builder()
+        .with_copies()
+        .nodes(nodes)
+        .upstream(HOST, &source.url());
     let cluster = cluster.start().unwrap();
     assert_served(&cluster);
     cluster.wait_copies_made().unwrap();

@@ -94,7 +94,7 @@ fn cluster_with(images: &[&Image]) -> Cluster {
     let runtime = Runtime::new().unwrap();
     let mut source = runtime.block_on(FakeRegistry::start());
     images.iter().for_each(|image| source.push(image));
-    let builder = Cluster::builder().copies(3).upstream(HOST, &source.url());
+    let builder = Cluster::builder().with_copies().copies(3).upstream(HOST, &source.url());
     let cluster = builder.settings(SETTINGS).start().unwrap();
     for image in images {
         image::digests(cluster.proxy_url(), &name(image)).unwrap();
@@ -120,7 +120,7 @@ fn corrupt_last_copy_is_fetched_from_the_source_again() {
     let (runtime, image) = (Runtime::new().unwrap(), make_image(0));
     let source = runtime.block_on(FakeRegistry::start());
     source.push(&image);
-    let builder = Cluster::builder().nodes(1).upstream(HOST, &source.url());
+    let builder = Cluster::builder().with_copies().nodes(1).upstream(HOST, &source.url());
     let cluster = builder.settings(SETTINGS).start().unwrap();
     image::digests(cluster.proxy_url(), &name(&image)).unwrap();
     cluster.wait_complete(&name(&image)).unwrap();

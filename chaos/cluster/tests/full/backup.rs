@@ -49,7 +49,7 @@ fn run(cluster: &Cluster, job: &str, restores: bool) -> Result<()> {
     Ok(())
 }
 
-fn lose_all_volumes(cluster: &Cluster) -> Result<()> {
+pub(crate) fn lose_all_volumes(cluster: &Cluster) -> Result<()> {
     let sets = cluster.list(&["statefulsets", "--namespace", NAMESPACE])?;
     let set = format!("statefulset/{}", name_of(&sets[0])?);
     cluster.kubectl(&["scale", "--namespace", NAMESPACE, &set, "--replicas=0"])?;
@@ -65,7 +65,7 @@ fn lose_all_volumes(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn is_complete(cluster: &Cluster, image: &str) -> Result<bool> {
+pub(crate) fn is_complete(cluster: &Cluster, image: &str) -> Result<bool> {
     let images: serde_json::Value = serde_json::from_str(&cluster.kubectl_kuik(&["images", "--output", "json"])?)?;
     let images = images["images"].as_array().cloned().unwrap_or_default();
     let has_name = |found: &&serde_json::Value| {
@@ -78,7 +78,7 @@ fn is_complete(cluster: &Cluster, image: &str) -> Result<bool> {
         .is_some_and(|found| found["complete"] == true))
 }
 
-fn wait_complete(cluster: &Cluster, image: &str) -> Result<()> {
+pub(crate) fn wait_complete(cluster: &Cluster, image: &str) -> Result<()> {
     let check = || Ok(is_complete(cluster, image)?.then_some(()));
     cluster::wait::until(CACHED, "the image to be completely cached", check)?;
     Ok(())

@@ -14,6 +14,7 @@ mod installs;
 mod issuer;
 mod leak;
 mod nodes;
+mod object_store;
 mod private;
 mod releases;
 mod rollouts;

@@ -3,15 +3,16 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
+use proto::object_store::Home;
 use testkit::free_port;
 
 use super::{Cluster, READY_DEADLINE, READY_FILE, ReadyFile, read_ready_file};
 use crate::process::{Process, program};
 use crate::small_disk::{Kind, SmallDisk};
-use crate::wait;
+use crate::{StoreServer, wait};
 
 /// Lock file of clusters with data from an archive, which contains their ports.
 const PORTS_LOCK: &str = "kuik-ports-of-archives.lock";
@@ -38,6 +39,9 @@ pub struct ClusterBuilder {
     programs: Option<PathBuf>,
     data: Option<PathBuf>,
     kill_points: Option<PathBuf>,
+    /// Where the blobs are if `KUIK_E2E_BLOBS` is `store`.
+    home: Home,
+    store: Option<Arc<StoreServer>>,
 }
 
 impl Default for ClusterBuilder {
@@ -53,6 +57,8 @@ impl Default for ClusterBuilder {
             programs: None,
             data: None,
             kill_points: None,
+            home: Home::Store,
+            store: None,
         }
     }
 }
@@ -149,12 +155,24 @@ impl ClusterBuilder {
         self
     }
 
-    /// Starts the cluster and waits until pulls work.
+    /// Keeps the usual copies on the nodes also if `KUIK_E2E_BLOBS` is `store`, for tests that count them.
+    #[must_use]
+    pub fn with_copies(mut self) -> Self {
+        self.home = Home::Both;
+        self
+    }
+
+    /// Starts the cluster and waits until pulls work. If `KUIK_E2E_BLOBS` is `store`, a new cluster of this version gets an
+    /// object store.
     ///
     /// # Errors
     /// If it is not ready in time, with the end of its output.
-    pub fn start(self) -> Result<Cluster> {
+    pub fn start(mut self) -> Result<Cluster> {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_new = self.programs.is_none() && self.data.is_none();
+        if is_new && std::env::var_os("KUIK_E2E_BLOBS").is_some_and(|blobs| blobs == "store") {
+            self.store = StoreServer::start()?.map(Arc::new);
+        }
         let directory = tempfile::tempdir().context("create a data directory")?;
         let ports = match &self.data {
             Some(archive) => {
@@ -230,7 +248,17 @@ impl ClusterBuilder {
         for (host, url) in &self.upstreams {
             command.arg("--upstream").arg(format!("{host}={url}"));
         }
-        if let Some(settings) = &self.settings {
+        let mut settings = self.settings.clone();
+        if let Some(store) = &self.store {
+            command.envs(store.keys());
+            let section = format!(
+                "\n[object_store]\nurl = {:?}\nhome = \"{}\"\n",
+                store.url("cache"),
+                self.home
+            );
+            settings.get_or_insert_default().push_str(&section);
+        }
+        if let Some(settings) = settings {
             let file = directory.join("settings.toml");
             std::fs::write(&file, settings).context("write the settings")?;
             command.arg("--config").arg(file);

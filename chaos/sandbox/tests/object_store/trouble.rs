@@ -1,0 +1,100 @@
+//! Pulls go on while the store is unreachable, refuses the keys, or loses objects.
+
+use sandbox::Fault;
+
+use crate::world::{MIB, PREFIX, World, until};
+
+#[test]
+fn pulls_go_on_without_the_store_and_uploads_follow_later() {
+    let Some(mut world) = World::start() else { return };
+    let old = world.cache(1, MIB);
+    world.wait_stored(&[&old]);
+    world.store.relay.set_fault(Fault::Silence);
+    world.delete_copies();
+
+    world.pull(&old);
+    let new = world.cache(2, MIB);
+
+    world.wait_problem(&["unreachable", "slow"]);
+    (0..3).for_each(|node| world.cluster.wait_ready(node).unwrap());
+    world.store.relay.set_fault(Fault::Reset);
+    let metric = "kube_image_keeper_node_store_problem{kind=\"unreachable\"} 1";
+    until("the metric", || world.metrics(0).contains(metric));
+    world.store.relay.set_fault(Fault::None);
+    world.wait_stored(&[&old, &new]);
+}
+
+#[test]
+fn new_keys_are_used_without_a_restart_and_never_shown() {
+    let Some(world) = World::start() else { return };
+    world.store.set_keys(&world.store.wrong_keys());
+    world.wait_problem(&["refusing"]);
+    let image = world.cache(1, MIB);
+    let shown = [world.kuik(&["status"]), world.metrics(0), world.cluster.log_tail()].concat();
+    assert!(!shown.contains("canary"), "{shown}");
+
+    world.store.set_keys(&world.store.server.keys());
+
+    world.wait_stored(&[&image]);
+}
+
+#[test]
+fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
+    let Some(mut world) = World::start() else { return };
+    let (missing, corrupt) = (world.cache(1, MIB), world.cache(2, 3 * MIB));
+    world.wait_stored(&[&missing, &corrupt]);
+    let objects = [&missing, &corrupt].map(|image| world.store.layer_of(image).unwrap());
+    let mut content = world.store.server.get(&objects[1]).unwrap();
+    content[MIB + 1] ^= 1;
+    world.store.server.put(&objects[1], content).unwrap();
+    world.store.server.delete(&objects[0]).unwrap();
+    world.delete_copies();
+    world.wait_store("a save", |store| !store["saved_ms_ago"].is_null());
+
+    world.pull(&corrupt);
+    world.pull(&missing);
+
+    for (image, bad) in [&missing, &corrupt].into_iter().zip(objects) {
+        until("a new object", || {
+            world.store.layer_of(image).is_some_and(|object| object != bad)
+        });
+    }
+    world.wait_stored(&[&missing, &corrupt]);
+    world.stop_source();
+    world.delete_copies();
+    [missing, corrupt].iter().for_each(|image| world.pull(image));
+}
+
+#[test]
+fn each_refusal_and_lie_is_named_and_loses_nothing() {
+    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
+        return;
+    };
+    let mut images = Vec::new();
+    for (method, path, status, code, kind) in [
+        ("PUT", "blobs", 200, "", "corrupt"),
+        ("PUT", "", 503, "SlowDown", "throttling"),
+        ("PUT", "", 403, "QuotaExceeded", "full"),
+        ("", "", 403, "RequestTimeTooSkewed", "clock"),
+        ("", "", 404, "NoSuchBucket", "misconfigured"),
+    ] {
+        world.store.relay.set_fault(Fault::Respond {
+            method,
+            path,
+            status,
+            code,
+        });
+        images.push(world.cache(images.len() as u64, 1000));
+        world.wait_problem(&[kind]);
+        let metric = format!("kube_image_keeper_node_store_problem{{kind=\"{kind}\"}} 1");
+        until("the metric", || world.metrics(0).contains(&metric));
+        world.cluster.wait_ready(0).unwrap();
+    }
+    world.stop_source();
+
+    world.store.relay.set_fault(Fault::None);
+
+    world.wait_stored(&images.iter().collect::<Vec<_>>());
+    world.delete_copies();
+    images.iter().for_each(|image| world.pull(image));
+}
