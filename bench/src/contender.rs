@@ -257,7 +257,8 @@ fn nginx_configuration(directory: &Path, root: &Path, authority: &str) -> String
     )
 }
 
-fn start(command: &mut Command, authority: &str, log: &Path) -> Result<Process> {
+/// Starts a server, and waits until it responds.
+pub(crate) fn start(command: &mut Command, authority: &str, log: &Path) -> Result<Process> {
     let mut process = Process::start(command, log)?;
     let url = format!("http://{authority}/");
     wait::until(START_DEADLINE, "a server to respond", || {

@@ -15,6 +15,7 @@ mod report;
 mod scratch;
 mod size;
 mod statistics;
+mod store;
 mod throughput;
 
 use std::fmt::Display;
@@ -63,6 +64,8 @@ enum Command {
     Metadata(metadata::Plan),
     /// Benchmark a cache node with a million tags against one with a thousand
     Size(size::Plan),
+    /// Benchmark a cache node with an object store against distribution's S3 driver
+    Store(store::Plan),
 }
 
 fn main() -> Result<()> {
@@ -73,6 +76,7 @@ fn main() -> Result<()> {
         }
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
+        Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),
         None => {}
     }
     if arguments.rounds == 0 || arguments.connections == 0 || arguments.blob_mib == 0 || arguments.seconds <= 0.0 {

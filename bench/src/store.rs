@@ -1,0 +1,218 @@
+//! Benchmarks a cache node with an object store against distribution's S3 driver on the same server, and against a file.
+//!
+//! An upload lasts from the first byte that the server gets until the store has the layer. For kuik that is a pull of an
+//! uncached layer, and for distribution a push. kuik's first read begins with an empty disk.
+
+mod distribution;
+mod generated;
+mod report;
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use sandbox::{Cluster, StoreServer, http, resident_bytes, wait};
+use tokio::time::Instant;
+
+use self::distribution::Distribution;
+use self::generated::Layer;
+use self::report::{Figures, Round, Transfer};
+use crate::image::REPOSITORY;
+use crate::scratch;
+
+const HOST: &str = "bench.test";
+const UPLOAD_DEADLINE: Duration = Duration::from_secs(1800);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The number and size of the layers.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct Plan {
+    /// Number of measurements per server; the result is their median
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// Size of their layers in MiB
+    #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u64).range(1..1_000_000))]
+    blob_mib: u64,
+    /// Also measure kuik's memory with one layer of this many GB; needs twice the disk space
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    large_gb: Option<u16>,
+}
+
+/// Runs the benchmark.
+pub(crate) fn run(plan: Plan) -> Result<Figures> {
+    let directory = scratch::directory("bench-store-")?;
+    eprintln!("computing the digests of the layers");
+    let layers = (1..=plan.rounds).map(|seed| Layer::new(plan.blob_mib, seed.into()));
+    let layers = layers.collect::<Result<Vec<_>>>()?;
+    let large = plan
+        .large_gb
+        .map(|gigabytes| Layer::new((u64::from(gigabytes) * 1_000_000_000).div_ceil(1 << 20), 0));
+    let large = large.transpose()?;
+    let source = generated::serve(layers.iter().chain(&large).cloned().collect())?;
+    let store = StoreServer::start()?.context("there is no S3 server")?;
+    let distribution = Distribution::start(&store, directory.path())?;
+    let mut kuik = Kuik::start(&store, &source, directory.path())?;
+    let (idle_mebibytes, mut rounds) = (mebibytes(kuik.pid()?)?, Vec::new());
+    for layer in &layers {
+        eprintln!("round {} of {}", rounds.len() + 1, plan.rounds);
+        rounds.push(measure_round(
+            &mut kuik,
+            &distribution,
+            layer,
+            &directory.path().join("layer"),
+        )?);
+    }
+    let large = large.map(|layer| kuik.measure(&layer)).transpose()?;
+    Ok(Figures {
+        idle_mebibytes,
+        rounds,
+        large,
+    })
+}
+
+fn measure_round(kuik: &mut Kuik, distribution: &Distribution, layer: &Layer, path: &Path) -> Result<Round> {
+    let (own, their) = (std::process::id(), distribution.process.pid());
+    let write = || {
+        let mut file = File::create(path)?;
+        layer.each_block(|block| file.write_all(block))?;
+        Ok(file.sync_data()?)
+    };
+    let [kuik_upload, kuik_read] = kuik.measure(layer)?;
+    Ok(Round {
+        kuik_upload,
+        kuik_read,
+        kuik_read_again: measure(kuik.pid()?, layer, || download(&kuik.blob_url(layer), layer))?,
+        distribution_upload: measure(their, layer, || distribution.push(layer))?,
+        distribution_read: measure(their, layer, || {
+            download(&distribution.blob_url(layer.digest.as_str()), layer)
+        })?,
+        file_write: measure(own, layer, write)?,
+        file_read: measure(own, layer, || read_all(File::open(path)?, layer))?,
+    })
+}
+
+/// One cache node with a store.
+struct Kuik(Cluster);
+
+impl Kuik {
+    fn start(store: &StoreServer, source: &str, keys: &Path) -> Result<Self> {
+        for (name, key) in store.keys() {
+            std::fs::write(keys.join(name), key).context("write a key")?;
+        }
+        let settings = format!(
+            "[object_store]\nurl = {:?}\ncredentials_dir = {keys:?}\n",
+            store.url("kuik")
+        );
+        let cluster = Cluster::builder().nodes(1).upstream(HOST, source).settings(&settings);
+        let kuik = Self(cluster.start()?);
+        kuik.wait_for_the_store()?;
+        Ok(kuik)
+    }
+
+    fn wait_for_the_store(&self) -> Result<()> {
+        wait::until(UPLOAD_DEADLINE, "a save", || {
+            Ok(self.0.node_status(0)?.object_store.and_then(|store| store.saved_ms_ago))
+        })
+        .map(drop)
+    }
+
+    fn pid(&self) -> Result<u32> {
+        self.0.nodes()[0].pid.context("the node runs")
+    }
+
+    fn blob_url(&self, layer: &Layer) -> String {
+        format!(
+            "{}/v2/{HOST}/{REPOSITORY}/blobs/{}",
+            self.0.nodes()[0].url,
+            layer.digest
+        )
+    }
+
+    fn stored_bytes(&self) -> Result<u64> {
+        Ok(self.0.node_status(0)?.object_store.context("no store")?.objects.bytes)
+    }
+
+    /// Measures the upload of a layer, and its read after the node has lost its copy.
+    fn measure(&mut self, layer: &Layer) -> Result<[Transfer; 2]> {
+        let stored_bytes = self.stored_bytes()? + layer.size_bytes;
+        let upload = measure(self.pid()?, layer, || {
+            http::get_bytes(&format!(
+                "{}/v2/{HOST}/{REPOSITORY}/manifests/{}",
+                self.0.nodes()[0].url,
+                layer.tag()
+            ))?;
+            download(&self.blob_url(layer), layer)?;
+            wait::until(UPLOAD_DEADLINE, "the upload", || {
+                Ok((self.stored_bytes()? >= stored_bytes).then_some(()))
+            })
+        })?;
+        self.0.stop()?;
+        std::fs::remove_dir_all(self.0.nodes()[0].data.join("store")).context("delete the copies")?;
+        self.0.restart()?;
+        self.wait_for_the_store()?;
+        let read = measure(self.pid()?, layer, || download(&self.blob_url(layer), layer))?;
+        let explained = self
+            .0
+            .kuik_text(&["explain", &format!("{HOST}/{REPOSITORY}:{}", layer.tag())])?;
+        ensure!(
+            !String::from_utf8_lossy(&explained).contains(": upstream"),
+            "the layer came from the source"
+        );
+        wait::until(UPLOAD_DEADLINE, "the copy", || {
+            Ok(self.0.node_status(0)?.fills.is_empty().then_some(()))
+        })?;
+        Ok([upload, read])
+    }
+}
+
+/// Times a transfer, and samples the memory of a process meanwhile.
+#[expect(clippy::cast_precision_loss, reason = "far less than 2^52 bytes")]
+fn measure(pid: u32, layer: &Layer, transfer: impl FnOnce() -> Result<()>) -> Result<Transfer> {
+    // Data of earlier transfers would still be written meanwhile.
+    rustix::fs::sync();
+    let (is_over, began_at) = (AtomicBool::new(false), Instant::now());
+    thread::scope(|scope| {
+        let samples = scope.spawn(|| {
+            let mut peak = mebibytes(pid)?;
+            while !is_over.load(Ordering::Relaxed) {
+                thread::sleep(SAMPLE_INTERVAL);
+                peak = peak.max(mebibytes(pid)?);
+            }
+            anyhow::Ok(peak)
+        });
+        let seconds = transfer().map(|()| began_at.elapsed().as_secs_f64());
+        is_over.store(true, Ordering::Relaxed);
+        Ok(Transfer {
+            megabytes_per_second: layer.size_bytes as f64 / 1e6 / seconds?,
+            peak_mebibytes: samples.join().ok().context("sample the memory")??,
+        })
+    })
+}
+
+#[expect(clippy::cast_precision_loss, reason = "far less than 2^52 bytes")]
+fn mebibytes(pid: u32) -> Result<f64> {
+    Ok(resident_bytes(pid)? as f64 / f64::from(1 << 20))
+}
+
+fn download(url: &str, layer: &Layer) -> Result<()> {
+    let response = http::get(url)?;
+    ensure!(response.status == 200, "{url}: status {}", response.status);
+    read_all(response.body, layer).context(url.to_owned())
+}
+
+/// Reads a layer, and compares each byte.
+fn read_all(mut from: impl Read, layer: &Layer) -> Result<()> {
+    let mut read = Vec::new();
+    Ok(layer.each_block(|block| {
+        read.resize(block.len(), 0);
+        from.read_exact(&mut read)?;
+        (read == block)
+            .then_some(())
+            .ok_or_else(|| io::Error::other("wrong bytes"))
+    })?)
+}
