@@ -122,8 +122,12 @@ impl NodeComparison {
     }
 
     async fn copy_state(&self, digest: &Digest, record: &BlobRecord, peers: &PeerView) -> CopyState {
-        // In doubt it needs them. The sweep reports that the state is unreadable.
-        let needs_copies = view::record_needs_copies(&self.parts.metadata.local(), digest, record).unwrap_or(true);
+        let needs_copies = match record.object {
+            // A view of the state for each of millions of records would slow the sweep down.
+            None => record.present().is_some(),
+            // In doubt it needs them. The sweep reports that the state is unreadable.
+            Some(_) => view::record_needs_copies(&self.parts.metadata.local(), digest, record).unwrap_or(true),
+        };
         if !needs_copies || !peers.is_holder(digest.as_str()) {
             return CopyState::Unneeded;
         }
