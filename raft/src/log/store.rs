@@ -13,6 +13,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -36,6 +37,10 @@ const READ_BYTES_MAX: usize = 1 << 20;
 
 /// Most changes waiting for the writer. openraft awaits each vote and bounds its appends, so this only smooths bursts.
 const QUEUE_LEN_MAX: usize = 4096;
+
+/// The commit index waits at most this long for an append to share a write with. A node that is killed meanwhile has the
+/// entries, and applies them once there is a leader, as after a power cut.
+const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 /// The log of one node. Clones read the same log.
 pub(crate) struct LogStore<IO> {
@@ -97,6 +102,20 @@ impl<IO: LogIo> LogStore<IO> {
             .send(request)
             .await
             .map_err(|_| io::Error::other("the log writer has stopped"))
+    }
+
+    /// Queues the commit index after [`COMMIT_DELAY`], unless an append has taken it along. The log stays open until then.
+    async fn queue_commit_later(self) {
+        tokio::time::sleep(COMMIT_DELAY).await;
+        let Ok(place) = self.queue.reserve().await else { return };
+        // Under the lock, so that it cannot overtake a later index.
+        let mut tail = self.shared.tail();
+        tail.has_commit_timer = false;
+        if let Some(committed) = tail.unqueued_commit.take() {
+            place.send(Request::Committed {
+                record: log_id_record(&committed),
+            });
+        }
     }
 
     async fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -199,11 +218,12 @@ impl<RT: Runtime, IO: LogIo> RaftLogStorage<TypeConfig<RT>> for LogStore<IO> {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        self.shared.tail().committed = Some(committed);
-        self.submit(Request::Committed {
-            record: log_id_record(&committed),
-        })
-        .await
+        let mut tail = self.shared.tail();
+        (tail.committed, tail.unqueued_commit) = (Some(committed), Some(committed));
+        if !std::mem::replace(&mut tail.has_commit_timer, true) {
+            drop(RT::spawn(self.clone().queue_commit_later()));
+        }
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -216,10 +236,12 @@ impl<RT: Runtime, IO: LogIo> RaftLogStorage<TypeConfig<RT>> for LogStore<IO> {
         I::IntoIter: OptionalSend,
     {
         let (sequence, entries) = self.shared.tail().append(entries);
+        let committed = self.shared.tail().unqueued_commit.take();
         let done = Box::new(move |result| callback.io_completed(result));
         self.submit(Request::Append {
             sequence,
             entries,
+            committed: committed.as_ref().map(log_id_record),
             done,
         })
         .await

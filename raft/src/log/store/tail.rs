@@ -19,6 +19,10 @@ const CACHED_BYTES_MAX: usize = 4 << 20;
 pub(in crate::log) struct Tail {
     pub(in crate::log) vote: Option<Vote>,
     pub(in crate::log) committed: Option<LogId>,
+    /// `committed`, until it is queued for the writer.
+    pub(super) unqueued_commit: Option<LogId>,
+    /// Whether a task is waiting to queue it.
+    pub(super) has_commit_timer: bool,
     pub(in crate::log) purged: Option<LogId>,
     pub(in crate::log) last: Option<LogId>,
     // A contiguous tail of the log. Entries that are neither here nor purged are on disk.

@@ -180,3 +180,54 @@ async fn a_read_for_replication_is_small_but_never_empty() {
         assert_eq!(entries[0].log_id.index, from);
     }
 }
+
+async fn commit(store: &mut LogStore<MemoryLog>, index: u64) -> Option<LogId> {
+    let committed = Some(entry(1, index).log_id);
+    RaftLogStorage::<Config>::save_committed(store, committed)
+        .await
+        .unwrap();
+    committed
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_commit_index_shares_the_write_of_the_next_append_or_follows_soon() {
+    let disk = MemoryLog::new();
+    let (mut store, _) = open(&disk);
+    append(&mut store, [entry(1, 0)]).await.await.unwrap().unwrap();
+
+    let shared = commit(&mut store, 0).await;
+    tokio::time::sleep(COMMIT_DELAY / 4).await;
+    assert_eq!(disk.unsynced_writes(), 0);
+    append(&mut store, [entry(1, 1)]).await.await.unwrap().unwrap();
+    tokio::time::sleep(COMMIT_DELAY * 2).await;
+    assert_eq!(disk.unsynced_writes(), 0);
+
+    commit(&mut store, 1).await;
+    tokio::time::sleep(COMMIT_DELAY * 2).await;
+    assert_eq!(disk.unsynced_writes(), 1);
+
+    disk.crash(0);
+    let (mut store, _) = open(&disk);
+    assert_eq!(
+        RaftLogStorage::<Config>::read_committed(&mut store).await.unwrap(),
+        shared
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_commit_index_is_written_before_the_log_closes() {
+    let (disk, driver) = (MemoryLog::new(), Driver::Task(Box::new(Duration::default)));
+    let (mut store, closed) =
+        LogStore::open(disk.clone(), driver, Arc::new(Observed::default()), LogDisk::default()).unwrap();
+    append(&mut store, [entry(1, 0)]).await.await.unwrap().unwrap();
+    let committed = commit(&mut store, 0).await;
+
+    drop(store);
+    closed.wait().await;
+
+    let (mut store, _) = open(&disk);
+    assert_eq!(
+        RaftLogStorage::<Config>::read_committed(&mut store).await.unwrap(),
+        committed
+    );
+}

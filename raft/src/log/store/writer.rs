@@ -23,6 +23,8 @@ pub(super) enum Request {
     Append {
         sequence: u64,
         entries: Vec<(u64, Bytes)>,
+        /// The record of the commit index, if that has changed.
+        committed: Option<Bytes>,
         done: Box<dyn FnOnce(io::Result<()>) + Send>,
     },
     Vote {
@@ -54,10 +56,13 @@ impl Request {
 
     fn ops(&self, ops: &mut Vec<LogOp>) {
         match self {
-            Request::Append { entries, .. } => ops.extend(entries.iter().map(|(index, value)| LogOp::Put {
-                index: *index,
-                value: value.clone(),
-            })),
+            Request::Append { entries, committed, .. } => {
+                ops.extend(entries.iter().map(|(index, value)| LogOp::Put {
+                    index: *index,
+                    value: value.clone(),
+                }));
+                ops.extend(committed.clone().map(LogOp::Committed));
+            }
             Request::Vote { record, .. } => ops.push(LogOp::Vote(record.clone())),
             Request::Committed { record } => ops.push(LogOp::Committed(record.clone())),
             Request::Truncate(range) => ops.push(LogOp::Truncate(range.clone())),
