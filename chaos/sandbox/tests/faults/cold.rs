@@ -1,6 +1,7 @@
 //! Tests of pulls that are not cached: they get the source's response, or fail in bounded time, but never complete with
 //! wrong bytes.
 
+use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
@@ -55,6 +56,8 @@ struct Case {
     expected: Expected,
     image: Image,
     host: String,
+    /// The time of its first request. Later ones may share that one's fetch, and so its timeout.
+    began_at: OnceLock<Instant>,
 }
 
 impl Case {
@@ -67,6 +70,7 @@ impl Case {
                 .random_layer(LAYER_BYTES, n as u64)
                 .build(),
             host: format!("cold-{n}.test"),
+            began_at: OnceLock::new(),
         }
     }
 
@@ -79,11 +83,11 @@ impl Case {
     }
 
     fn check(&self, base: &str, path: &str, right: &Digest) {
-        let started = Instant::now();
+        let (began_at, started) = (self.began_at.get_or_init(Instant::now), Instant::now());
         let end = end_of(&format!("{base}/v2/{}/{path}", self.host));
-        let took = started.elapsed();
+        let (took, since_first) = (started.elapsed(), began_at.elapsed());
         let context = format!(
-            "{:?}, then {:?} of {path} at {base}: {end:?} after {took:?}",
+            "{:?}, then {:?} of {path} at {base}: {end:?} after {took:?}, {since_first:?} after the first request",
             self.first, self.fault
         );
         if let End::Complete(found) = &end {
@@ -98,18 +102,19 @@ impl Case {
             }
             Expected::NoProgress => {
                 assert!(matches!(end, End::Incomplete | End::Status(500..=599)), "{context}");
-                assert!(took > NO_PROGRESS_MIN, "{context}");
+                assert!(since_first > NO_PROGRESS_MIN, "{context}");
             }
             Expected::RightOrFailed => assert!(!matches!(end, End::Status(400..=499)), "{context}"),
             Expected::RightAndSlow => {
                 assert_eq!(end, End::Complete(right.clone()), "{context}");
-                assert!(took > NO_PROGRESS_MIN, "{context}");
+                assert!(since_first > NO_PROGRESS_MIN, "{context}");
             }
         }
     }
 
     /// Checks the same request of a client that has another host to try. It must fail early.
     fn check_with_next_host(&self, base: &str, path: &str) {
+        self.began_at.get_or_init(Instant::now);
         let started = Instant::now();
         let end = end_of(&format!("{base}/v2/{path}?ns={}", self.host));
         let took = started.elapsed();
