@@ -2,6 +2,7 @@
 //!
 //! [`Schedule`] decides which action starts when. This module contains the loop around it.
 
+mod bad_objects;
 pub(crate) mod executor;
 mod pending_events;
 mod removals;
@@ -18,6 +19,7 @@ use kube::ResourceExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::bad_objects::BadObjectReports;
 use self::executor::{ActionError, Executor, Outcome};
 use self::pending_events::PendingEvents;
 use self::removals::Removals;
@@ -55,6 +57,9 @@ pub(crate) struct Reconciler {
     last_scan: Option<Instant>,
     /// Whether the cache needs room, in each report of its nodes. `None` if that is unknown.
     needs_room: watch::Receiver<Option<Room>>,
+    /// Images with a blob that the cache nodes have lately found missing or corrupt in the object store.
+    images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
+    bad_object_reports: BadObjectReports,
     bootstrap: Option<Bootstrap>,
 }
 
@@ -72,6 +77,7 @@ impl Reconciler {
         executor: Executor,
         objects_max: usize,
         needs_room: watch::Receiver<Option<Room>>,
+        images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     ) -> Self {
         Self {
             state: State::new(policy.proxy_port),
@@ -84,6 +90,8 @@ impl Reconciler {
             pods_to_check: BTreeSet::new(),
             last_scan: None,
             needs_room,
+            images_with_bad_objects,
+            bad_object_reports: BadObjectReports::default(),
             bootstrap: None,
         }
     }
@@ -293,6 +301,8 @@ impl Reconciler {
         });
         let mut events = self.removals.started(request);
         events.extend(self.pending_events.take(&self.state.repositories));
+        let (images, now) = (self.images_with_bad_objects.borrow().clone(), Instant::now());
+        events.extend(self.bad_object_reports.observe(&images, &self.state.images, now));
         self.schedule_events(events);
     }
 
@@ -340,7 +350,13 @@ mod tests {
             name: "r".to_owned(),
             images: (0..1000).map(|n| format!("h.io/app:{n}")).collect(),
         };
-        let reconciler = Reconciler::new(policy, executor, 1, watch::channel(None).1);
+        let reconciler = Reconciler::new(
+            policy,
+            executor,
+            1,
+            watch::channel(None).1,
+            watch::Sender::default().subscribe(),
+        );
         let (_, done) = reconciler.start(update).await;
         assert!(matches!(done, Ok(Outcome::Repository(_))), "{done:?}");
         assert_eq!(node.refreshed().concat().len(), 1000);

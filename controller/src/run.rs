@@ -1,5 +1,6 @@
 //! Starts and stops the controller: waits for leadership, works while leading, stops when leadership is lost.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -72,7 +73,8 @@ fn start_work(config: Config, client: Client, tasks: &TaskSet) {
     let watching_images = follow_images(channels.clone(), changes_tx.clone());
     spawn(tasks, "watch-image-states", watching_images);
     let cache_nodes = CacheNodes::new(channels);
-    let needs_room = start_stateful_set(&config, &client, &cache_nodes, tasks);
+    let (found, images_with_bad_objects) = watch::channel(BTreeSet::new());
+    let needs_room = start_stateful_set(&config, &client, &cache_nodes, found, tasks);
     let policy = Policy {
         expiry_delay: config.expiry_delay,
         ignored_namespaces: config.ignored_namespaces,
@@ -82,7 +84,13 @@ fn start_work(config: Config, client: Client, tasks: &TaskSet) {
         proxy_port: config.proxy_port,
     };
     let executor = Executor::new(client, cache_nodes.clone());
-    let mut reconciler = Reconciler::new(policy, executor, config.reconciles_max, needs_room);
+    let mut reconciler = Reconciler::new(
+        policy,
+        executor,
+        config.reconciles_max,
+        needs_room,
+        images_with_bad_objects,
+    );
     if let Some(namespaces) = config.bootstrap_namespaces {
         let images = reconciler.follow_bootstrap_images(namespaces);
         spawn(
@@ -105,13 +113,20 @@ fn start_stateful_set(
     config: &Config,
     client: &Client,
     cache_nodes: &CacheNodes,
+    images_with_bad_objects: watch::Sender<BTreeSet<String>>,
     tasks: &TaskSet,
 ) -> watch::Receiver<Option<Room>> {
     let (found, sets) = watch::channel(None);
     let (reported, needs_room) = watch::channel(None);
     let watching = stateful_set::follow(client.clone(), config.install.clone(), config.watch_lasts, found);
     spawn(tasks, "watch-stateful-set", watching);
-    let checking = availability::watch(client.clone(), cache_nodes.clone(), sets.clone(), needs_room.clone());
+    let checking = availability::watch(
+        client.clone(),
+        cache_nodes.clone(),
+        sets.clone(),
+        needs_room.clone(),
+        images_with_bad_objects,
+    );
     spawn(tasks, "availability", checking);
     let lost_volumes = lost_volumes::Watch::new(
         client.clone(),

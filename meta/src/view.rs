@@ -28,7 +28,7 @@ pub use objects::{
 pub(crate) use objects::{is_bootstrap_blob, loose_object};
 pub(crate) use usage::uses_in;
 pub use usage::{
-    DigestImageCursor, DigestImages, collection, is_blob_named, last_collection, list_digest_images,
+    DigestImageCursor, DigestImages, collection, images_of_blob, is_blob_named, last_collection, list_digest_images,
     repositories_of_blob, usage,
 };
 

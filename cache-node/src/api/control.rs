@@ -213,6 +213,7 @@ impl pb::control_server::Control for ControlApi {
             scrub: parts.reports.scrub_progress(),
             kept_removed_images: parts.collections.n_kept_longer(),
             object_store_problem: parts.reports.store_problem().unwrap_or_default(),
+            images_with_bad_objects: parts.reports.images_with_bad_objects(),
             ..list.into()
         }))
     }

@@ -184,6 +184,12 @@ impl Reports {
         Some(self.object_store()?.problem?.message)
     }
 
+    /// Returns some of the images with a blob that was lately missing or corrupt in the object store.
+    pub(crate) fn images_with_bad_objects(&self) -> Vec<String> {
+        let objects = self.parts.objects.as_deref();
+        objects.map(Objects::images_with_bad_objects).unwrap_or_default()
+    }
+
     /// Returns how many copies this node lacks. `None` before its first sweep.
     pub(crate) fn missing_copies(&self) -> Option<MissingCopies> {
         let copies = self.parts.inventory.inventory().copies;

@@ -4,6 +4,7 @@
 //! deletes their copies from a full disk. The leader saves the state and deletes garbage ([`upkeep`]), and gives up objects
 //! whose blobs are back on the nodes ([`release`]). [`repair`] fetches the blobs whose objects are missing or corrupt.
 
+mod affected;
 mod eviction;
 mod garbage;
 mod owner;
@@ -30,6 +31,7 @@ use raft::MetaHandle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::affected::AffectedImages;
 use crate::background::extra_copies::{ExtraCopies, OwnCopies};
 use crate::bucket::{Activity, Bucket, BucketError, ErrorKind};
 use crate::peers::Peers;
@@ -69,6 +71,7 @@ pub(crate) struct Objects {
     saved_at: watch::Sender<Option<Instant>>,
     /// The uptime from which on objects of other epochs may be deleted, according to the owner file.
     inherited_until_s: AtomicU64,
+    affected: AffectedImages,
 }
 
 /// Why a task could not do its work now.
@@ -101,6 +104,7 @@ pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
         n_waiting: AtomicU64::new(0),
         saved_at: watch::Sender::new(None),
         inherited_until_s: AtomicU64::new(u64::MAX),
+        affected: AffectedImages::default(),
     });
     spawn("store ownership", ownership::run(Arc::clone(&objects)), tasks);
     spawn("uploads", uploader::run(Arc::clone(&objects)), tasks);
@@ -119,6 +123,11 @@ fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static, ta
 }
 
 impl Objects {
+    /// Returns some of the images with a blob whose object this node has lately found missing or corrupt.
+    pub(crate) fn images_with_bad_objects(&self) -> Vec<String> {
+        self.affected.list()
+    }
+
     /// Whether this node leads a cluster that has a quorum.
     fn leads(&self) -> bool {
         let status = self.parts.metadata.status();

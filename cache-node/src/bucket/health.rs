@@ -5,12 +5,15 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use meta::ObjectName;
+use oci::Digest;
 use tokio::time::Instant;
 
 use super::{BucketError, ErrorKind};
 
 /// Limit of remembered objects that are missing or corrupt. Others are found again.
 const BAD_OBJECTS_MAX: usize = 10_000;
+/// Limit of the findings between two calls of [`Health::take_newly_bad`].
+const NEWLY_BAD_MAX: usize = 20;
 /// A store that was slow twice within this time is reported as slow, also while pulls try it again.
 const SLOW_WITHIN: Duration = Duration::from_secs(180);
 
@@ -34,6 +37,7 @@ pub(crate) struct Health(Mutex<Known>);
 struct Known {
     problems: BTreeMap<Activity, BucketError>,
     bad_objects: BTreeSet<ObjectName>,
+    newly_bad: Vec<Digest>,
     owned_until: Option<Instant>,
     /// The last two times at which it became slow, the earlier one first.
     slow: [Option<(Instant, BucketError)>; 2],
@@ -108,7 +112,14 @@ impl Health {
         let mut known = self.lock();
         if known.bad_objects.len() < BAD_OBJECTS_MAX && known.bad_objects.insert(object.clone()) {
             tracing::warn!(%object, "object missing or corrupt, replacing it");
+            known.newly_bad.push(object.digest.clone());
+            known.newly_bad.truncate(NEWLY_BAD_MAX);
         }
+    }
+
+    /// Returns the first blobs whose objects were found bad since the last call, also if they have been replaced.
+    pub(crate) fn take_newly_bad(&self) -> Vec<Digest> {
+        std::mem::take(&mut self.lock().newly_bad)
     }
 
     pub(crate) fn is_bad(&self, object: &ObjectName) -> bool {

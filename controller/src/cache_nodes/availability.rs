@@ -1,7 +1,7 @@
 //! Reports where `kubectl` shows it whether the cache has a quorum, would survive the loss of another cache node, and has
 //! room: in events on the StatefulSet of the cache nodes, and in conditions on their pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -70,6 +70,8 @@ pub(super) struct Health {
     n_kept_removed: u64,
     /// Each responding node's problem with the object store; empty if it has none.
     store_problems: Vec<String>,
+    /// Images with a blob that is missing or corrupt in the object store.
+    images_with_bad_objects: BTreeSet<String>,
 }
 
 impl CacheNodes {
@@ -105,6 +107,11 @@ impl CacheNodes {
                 .iter()
                 .flatten()
                 .map(|reply| reply.object_store_problem.clone())
+                .collect(),
+            images_with_bad_objects: replies
+                .iter()
+                .flatten()
+                .flat_map(|reply| reply.images_with_bad_objects.iter().cloned())
                 .collect(),
             missing_copies: copies::missing(&replies),
             availability: Availability::of(&replies.into_iter().flatten().collect::<Vec<_>>()),
@@ -174,6 +181,7 @@ pub(crate) async fn watch(
     cache_nodes: CacheNodes,
     sets: watch::Receiver<Option<CacheNodeSet>>,
     room: watch::Receiver<Option<Room>>,
+    images_with_bad_objects: watch::Sender<BTreeSet<String>>,
 ) -> Infallible {
     let mut conditions = PodConditions::new(client.clone());
     let events = Events::new(client);
@@ -199,6 +207,7 @@ pub(crate) async fn watch(
         for notice in due {
             set.report(&events, "Replicating", &notice).await;
         }
+        images_with_bad_objects.send_replace(health.images_with_bad_objects);
     }
 }
 
@@ -307,7 +316,7 @@ mod tests {
         let (_sets, receiver) = watch::channel(Some(set));
         let client = Client::new(routes, "kuik-system");
         tokio::select! {
-            never = watch(client, FakeNode::client(&[node]), receiver, watch::channel(None).1) => match never {},
+            never = watch(client, FakeNode::client(&[node]), receiver, watch::channel(None).1, watch::Sender::default()) => match never {},
             () = sleep(NO_REDUNDANCY_AFTER * 2) => {}
         }
         events.lock().unwrap().clone()

@@ -157,17 +157,33 @@ pub fn is_blob_named(state: &impl Read, digest: &Digest) -> Result<bool, ReadErr
 /// # Errors
 /// [`ReadError`].
 pub fn repositories_of_blob(state: &impl Read, digest: &Digest) -> Result<BTreeSet<Repository>, ReadError> {
-    let (mut manifests, mut repositories) = (Vec::new(), BTreeSet::new());
+    let images = images_of_blob(state, digest)?;
+    Ok(images.into_iter().map(|image| image.repository).collect())
+}
+
+/// Returns some of the images that have a blob.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn images_of_blob(state: &impl Read, digest: &Digest) -> Result<Vec<ImageReference>, ReadError> {
+    let (mut manifests, mut images) = (Vec::new(), Vec::new());
     for (key, _) in state.scan(Family::BlobReferences, &ReferenceKey::prefix(digest), None, USES_MAX)? {
         manifests.push(ReferenceKey::decode(Family::BlobReferences, &key)?.from);
     }
     for _ in 0..=INDEXES_ABOVE_MAX {
         for manifest in std::mem::take(&mut manifests).iter().take(USES_MAX) {
-            for (key, _) in state.scan(Family::ManifestUses, &ManifestUse::prefix(manifest), None, 1)? {
-                repositories.extend(view::repository(state, ManifestUse::decode(&key)?.repository)?);
+            for (key, _) in state.scan(Family::ManifestUses, &ManifestUse::prefix(manifest), None, USES_MAX)? {
+                let ManifestUse { repository, tag, .. } = ManifestUse::decode(&key)?;
+                let digest = tag.is_none().then(|| manifest.clone());
+                let repository = view::repository(state, repository)?;
+                images.extend(repository.map(|repository| ImageReference {
+                    repository,
+                    tag,
+                    digest,
+                }));
             }
             manifests.extend(view::list_parents(state, manifest, USES_MAX)?);
         }
     }
-    Ok(repositories)
+    Ok(images)
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use meta::{
     BeginUpload, BlobHome, BootNode, ChangeBootstrapSet, CollectGarbage, Command, EndUpload, FeatureLevel,
-    ForgetObjects, Gen, MarkLost, NodeId, ObjectName, Rejected, ReleaseObjects, SetObjectStore, view,
+    ForgetObjects, Gen, MarkLost, NodeId, ObjectName, Rejected, ReleaseObjects, SetCandidate, SetObjectStore, view,
 };
 use proptest::prelude::*;
 
-use crate::replica::{Replica, generation};
-use crate::universe::{blob, image, repository};
+use crate::replica::{Replica, generation, promote};
+use crate::universe::{blob, image, index, repository, tag};
 
 /// A cluster with a store, and an image with blobs 0 and 1.
 fn storing() -> Replica {
@@ -149,6 +149,27 @@ fn blobs_of_the_bootstrap_set_keep_their_copies() {
 fn repository_of_a_blob_is_found() {
     let found = |number| view::repositories_of_blob(&storing().state, &blob(number).digest).unwrap();
     assert_eq!([found(1), found(2)], [[repository(0)].into(), BTreeSet::new()]);
+}
+
+#[test]
+fn images_of_a_blob_are_found_also_through_an_index() {
+    let (mut replica, platform) = (Replica::raised(), image(&[0, 1]));
+    let (all, children) = (index(&[&platform.digest]), [platform.digest.clone()]);
+    replica.store_whole(&repository(0), &platform);
+    replica.store_whole(&repository(0), &all);
+    replica.accept(Command::SetCandidate(SetCandidate {
+        repository: repository(0),
+        tag: tag(1),
+        digest: all.digest.clone(),
+        upstream_etag: None,
+        expected_serving: None,
+    }));
+    replica.accept(promote(&repository(0), &tag(1), &all.digest, &children));
+
+    let found = view::images_of_blob(&replica.state, &blob(1).digest).unwrap();
+
+    let found: Vec<String> = found.iter().map(oci::ImageReference::canonical).collect();
+    assert!(found.contains(&"docker.io/library/nginx:1.27".to_owned()), "{found:?}");
 }
 
 proptest! {

@@ -27,11 +27,16 @@ pub(super) async fn run(objects: Arc<Objects>) {
     let mut retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, REMEMBERED_MAX);
     loop {
         sleep(CHECK_INTERVAL).await;
+        for digest in objects.parts.bucket.health.take_newly_bad() {
+            note_affected(&objects, &digest);
+            yield_now().await;
+        }
         let mut due = objects.parts.bucket.health.bad_objects().into_iter();
         for _ in 0..FETCHES_MAX {
             let Some(object) = due.find(|object| retries.try_now(object, Instant::now())) else {
                 break;
             };
+            note_affected(&objects, &object.digest);
             match source_of(&objects, &object.digest) {
                 Ok(Some((repository, size_bytes))) => {
                     let blobs = &objects.parts.blobs;
@@ -43,6 +48,13 @@ pub(super) async fn run(objects: Arc<Objects>) {
                 Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
             }
         }
+    }
+}
+
+fn note_affected(objects: &Objects, digest: &Digest) {
+    match view::images_of_blob(&objects.parts.metadata.local(), digest) {
+        Ok(images) => images.iter().for_each(|image| objects.affected.add(image.canonical())),
+        Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
     }
 }
 

@@ -52,17 +52,18 @@ fn store_inside_the_cluster_starts_without_sources_and_outlives_all_volumes() {
     let images: Vec<String> = (0..12)
         .map(|number| fixture.must(store_image(&fixture, &nodes[0], number)))
         .collect();
+    let lost = fixture.must(store_image(&fixture, &nodes[0], 12));
     let explained = fixture.must(cluster.kubectl_kuik(&["explain", &images[0]]));
     assert!(explained.contains("or by the object store"), "not evicted: {explained}");
 
     fixture.must(infra.stop_sources());
     fixture.must(start_cold(&fixture, &store));
     fixture.must(pull_all(&fixture, &nodes[1], &images));
-    fixture.must(start_on_empty_volumes(&fixture, &images[11]));
+    fixture.must(start_on_empty_volumes(&fixture, &lost));
     fixture.must(pull_all(&fixture, &nodes[2], &images));
 
     println!("{}", fixture.must(cluster.kubectl_kuik(&["status"])));
-    fixture.must(infra.start_sources());
+    fixture.must(lose_objects(&fixture, &store, &Pod::new("lost", &lost).on(&nodes[1])));
     fixture.must(cluster.kubectl(&["delete", "pod/store", "service/store"]));
     fixture.remove_kuik();
 }
@@ -110,6 +111,26 @@ fn start_on_empty_volumes(fixture: &Fixture, image: &str) -> Result<()> {
     let ((), after) = wait::until(CONTINUED, "the saved state", is_back)?;
     println!("the new cache had the saved state {after:.0?} after it was ready");
     wait_saved(cluster)
+}
+
+/// Empties the store while only it has the image of a pod, and starts the sources once the CachedImage reports that.
+fn lose_objects(fixture: &Fixture, store: &Store, pod: &Pod) -> Result<()> {
+    let cluster = fixture.cluster();
+    store.request(fixture, "DELETE", "v1/blobs?recursive=true")?;
+    cluster.apply(&pod.manifest())?;
+    wait::until(CACHED, "the event", || {
+        let events = cluster.list(&[
+            "events",
+            "--field-selector=reason=BadObjectInStore,involvedObject.kind=CachedImage",
+        ])?;
+        let mut names = events
+            .iter()
+            .filter_map(|event| event["involvedObject"]["name"].as_str());
+        Ok(names.any(|name| name.ends_with("stored-12")).then_some(()))
+    })?;
+    fixture.infra().start_sources()?;
+    cluster.wait_running(pod, CONTINUED)?;
+    cluster.delete(pod)
 }
 
 fn wait_saved(cluster: &Cluster) -> Result<()> {
@@ -164,19 +185,20 @@ impl Store {
         Ok(())
     }
 
+    /// Sends a request for a path in the bucket to the file interface of SeaweedFS.
+    fn request(&self, fixture: &Fixture, method: &str, path: &str) -> Result<()> {
+        let address = fixture.cluster().pod(&self.pod())?["status"]["podIP"].take();
+        let address = address.as_str().context("the pod's address")?;
+        let url = format!("http://{address}:8888/buckets/images/{path}");
+        let curl = ["curl", "--silent", "--fail", "--request", method, &url];
+        fixture.infra().exec(&self.node, &curl).map(drop)
+    }
+
     /// Starts it, and creates its bucket and its Service.
     fn install(&self, fixture: &Fixture) -> Result<()> {
         let cluster = fixture.cluster();
         self.start(cluster)?;
-        let address = cluster.pod(&self.pod())?["status"]["podIP"].take();
-        let bucket = format!(
-            "http://{}:8888/buckets/images/",
-            address.as_str().context("the pod's address")?
-        );
-        let create = ["curl", "--silent", "--fail", "--request", "POST", &bucket];
-        wait::until(READY, "the bucket", || {
-            Ok(fixture.infra().exec(&self.node, &create).ok())
-        })?;
+        wait::until(READY, "the bucket", || Ok(self.request(fixture, "POST", "").ok()))?;
         cluster.apply(&json!({
             "apiVersion": "v1",
             "kind": "Service",

@@ -97,7 +97,13 @@ async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeNode, watch:
     let (_sets, receiver) = watch::channel(Some(set));
     let (node, (needs_room, room)) = (FakeNode::default(), watch::channel(None));
     let client = Client::new(routes, "default");
-    let watching = availability::watch(client, FakeNode::client(&[&node]), receiver, room);
+    let watching = availability::watch(
+        client,
+        FakeNode::client(&[&node]),
+        receiver,
+        room,
+        watch::Sender::default(),
+    );
     tokio::select! {
         never = watching => match never {},
         () = story(&cluster, &node, needs_room) => {}
