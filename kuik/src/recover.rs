@@ -15,7 +15,7 @@ use crate::node_program;
 pub(crate) async fn run(arguments: RecoverArguments) -> Result<Ended, Failure> {
     let RecoverArguments { apply, lost, cluster } = arguments;
     let node = running_node(&cluster).await?;
-    let lost = lost.join(",");
+    let lost = ordinals(&lost);
     let options: &[&str] = match apply {
         true => &["--apply", "--lost", &lost],
         false => &[],
@@ -23,6 +23,15 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<Ended, Failure> {
     let streams = (Stdio::null(), Stdio::inherit());
     node_program::run(&cluster, &node, ("recover", options), streams).await?;
     Ok(ask::done())
+}
+
+/// Returns the value of the node's `--lost`. People also use the names that `kuik status` shows.
+fn ordinals(nodes: &[String]) -> String {
+    let ordinals = nodes.iter().map(|node| {
+        let ordinal = node.rsplit_once('-').map(|(_, ordinal)| ordinal);
+        ordinal.filter(|ordinal| ordinal.parse::<u32>().is_ok()).unwrap_or(node)
+    });
+    ordinals.collect::<Vec<_>>().join(",")
 }
 
 /// Returns a node that responds, whether or not it has joined the cluster.
@@ -48,6 +57,12 @@ mod tests {
     use super::*;
     use crate::admin_client::RequestError;
     use crate::status::tests::node_status;
+
+    #[test]
+    fn lost_nodes_may_be_given_by_name() {
+        let nodes = ["0", "node-1", "kuik-registry-12", "cache-3:7443"].map(str::to_owned);
+        assert_eq!(ordinals(&nodes), "0,1,12,cache-3:7443");
+    }
 
     #[test]
     fn node_with_a_quorum_is_asked_first() {

@@ -137,7 +137,7 @@ async fn remove_surplus(prepared: &mut Prepared, children: &mut Children, consol
         .keep_staying(formed.members.cluster_id)
         .map_err(Failure::failed)?;
     console.note(&format!(
-        "removed {names}. Their data stays in {}: kuik up --nodes {n_nodes} uses it again; delete it if you need the \
+        "removed {names}. The data stays in {}: kuik up --nodes {n_nodes} uses it again; delete it if you need the \
          space",
         prepared.data.root().display()
     ));

@@ -362,8 +362,11 @@ fn number_of_nodes_that_can_be_lost_is_that_of_the_leader() {
         ..node_status(0)
     };
     answers[0] = answer(at_risk);
-    let text = merge(answers).to_string();
+    let text = merge(answers.clone()).to_string();
     assert!(text.contains("; cannot lose another node now"), "{text}");
+    answers[0].result.as_mut().unwrap().copies_per_blob = Some(1);
+    let text = merge(answers).to_string();
+    assert!(text.contains("; cannot lose a node: each blob has one copy"), "{text}");
     let alone = merge(healthy(0..1)).to_string();
     assert!(!alone.contains("lose"), "{alone}");
 }

@@ -101,7 +101,12 @@ impl ClusterStatus {
 
     /// Returns how many nodes can still be lost. That of a single node, or without a quorum, is no news.
     fn losses_text(&self) -> String {
+        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        let has_one_copy = statuses.any(|status| status.copies_per_blob == Some(1));
         match self.failure_tolerance {
+            Some(0) if self.quorum && self.nodes.len() > 1 && has_one_copy => {
+                "; cannot lose a node: each blob has one copy".to_owned()
+            }
             Some(0) if self.quorum && self.nodes.len() > 1 => "; cannot lose another node now".to_owned(),
             Some(1) if self.quorum => "; can lose 1 more node".to_owned(),
             Some(n) if self.quorum && n > 1 => format!("; can lose {n} more nodes"),

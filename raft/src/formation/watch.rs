@@ -62,7 +62,9 @@ impl RecoveryWait {
                 self.n_missed = 0;
                 let since = *self.since.get_or_insert_with(|| {
                     tracing::warn!(?way_out, after = ?wanted, "quorum lost for good unless lost disks return");
-                    self.reason = format!("most disks are lost: the cluster continues without them after {wanted:?}");
+                    self.reason = format!(
+                        "most disks are lost: the cluster continues without them once that has lasted for {wanted:?}"
+                    );
                     Instant::now()
                 });
                 return (since.elapsed() >= wanted).then_some(way_out);
