@@ -71,7 +71,10 @@ pub(super) fn fill(node: &NodeMachine) -> Result<Evidence> {
 
 /// Frees the space that [`fill`] took.
 pub(super) fn empty(node: &NodeMachine) -> Result<()> {
-    std::fs::remove_file(filler(node)).context("remove a filler")
+    std::fs::remove_file(filler(node)).context("remove a filler")?;
+    // A power cut would bring the filler back otherwise.
+    let synced = File::open(&node.data).and_then(|directory| directory.sync_all());
+    synced.context("sync the removal of a filler")
 }
 
 fn write_block(file: &mut File) -> std::io::Result<()> {
