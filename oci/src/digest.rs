@@ -3,8 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sha2::Digest as _;
 
 use crate::verifier::{UnsupportedAlgorithm, Verifier};
 
@@ -45,7 +45,7 @@ pub struct DigestError {
 impl Digest {
     /// Returns the SHA-256 digest of `content`.
     pub fn sha256(content: &[u8]) -> Self {
-        Self::from_hash("sha256", &sha2::Sha256::digest(content))
+        Self::from_hash("sha256", digest(&SHA256, content).as_ref())
     }
 
     pub(crate) fn from_hash(algorithm: &str, hash: &[u8]) -> Self {

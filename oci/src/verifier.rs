@@ -1,8 +1,10 @@
 //! Verifies content against a digest, chunk by chunk.
+//!
+//! The hashes are those of `ring`: on CPUs without SHA extensions, `sha2` is about half as fast and would slow pulls down.
 
 use std::fmt;
 
-use sha2::{Digest as _, Sha256, Sha512};
+use ring::digest::{Context, SHA256, SHA512};
 
 use crate::digest::{Algorithm, Digest};
 
@@ -12,13 +14,9 @@ use crate::digest::{Algorithm, Digest};
 #[derive(Clone)]
 pub struct Verifier {
     expected: Digest,
-    state: State,
-}
-
-#[derive(Clone)]
-enum State {
-    Sha256(Sha256),
-    Sha512(Sha512),
+    /// The algorithm, as digests name it.
+    name: &'static str,
+    hash: Context,
 }
 
 /// The error for a digest with an unsupported algorithm.
@@ -41,9 +39,9 @@ pub struct DigestMismatch {
 
 impl Verifier {
     pub(crate) fn new(expected: &Digest) -> Result<Self, UnsupportedAlgorithm> {
-        let state = match expected.algorithm() {
-            Algorithm::Sha256 => State::Sha256(Sha256::new()),
-            Algorithm::Sha512 => State::Sha512(Sha512::new()),
+        let (name, algorithm) = match expected.algorithm() {
+            Algorithm::Sha256 => ("sha256", &SHA256),
+            Algorithm::Sha512 => ("sha512", &SHA512),
             Algorithm::Other => {
                 return Err(UnsupportedAlgorithm {
                     digest: expected.clone(),
@@ -52,7 +50,8 @@ impl Verifier {
         };
         Ok(Self {
             expected: expected.clone(),
-            state,
+            name,
+            hash: Context::new(algorithm),
         })
     }
 
@@ -63,10 +62,7 @@ impl Verifier {
 
     /// Adds the next chunk of the content.
     pub fn update(&mut self, bytes: &[u8]) {
-        match &mut self.state {
-            State::Sha256(hash) => hash.update(bytes),
-            State::Sha512(hash) => hash.update(bytes),
-        }
+        self.hash.update(bytes);
     }
 
     /// Compares the hash of all chunks with the digest.
@@ -74,10 +70,7 @@ impl Verifier {
     /// # Errors
     /// [`DigestMismatch`] with both digests.
     pub fn finish(self) -> Result<(), DigestMismatch> {
-        let actual = match self.state {
-            State::Sha256(hash) => Digest::from_hash("sha256", &hash.finalize()),
-            State::Sha512(hash) => Digest::from_hash("sha512", &hash.finalize()),
-        };
+        let actual = Digest::from_hash(self.name, self.hash.finish().as_ref());
         if actual == self.expected {
             Ok(())
         } else {
