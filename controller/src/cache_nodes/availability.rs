@@ -191,7 +191,10 @@ pub(crate) async fn watch(
     loop {
         sleep(CHECK_INTERVAL).await;
         let Some(set) = sets.borrow().clone() else { continue };
-        let Some(size) = set.size else { continue };
+        let Some(size) = set.size else {
+            images_with_bad_objects.send_replace(BTreeSet::new());
+            continue;
+        };
         let pods = conditions.pods(&set).await;
         let health = cache_nodes.health().await;
         let (needs_room, now) = (room.borrow().map(Room::is_needed), Instant::now());
