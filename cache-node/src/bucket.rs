@@ -8,19 +8,23 @@ mod credentials;
 mod error;
 mod health;
 mod layout;
+mod read_ahead;
 mod renewal;
 mod transport;
 mod trial;
 mod upload;
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStoreExt};
 use proto::object_store::{ObjectStoreSettings, StoreUrl};
+use tokio::time::Instant;
 use upstream::UpstreamConfig;
 
 use client::Client;
@@ -29,6 +33,7 @@ pub use error::BucketError;
 pub(crate) use error::ErrorKind;
 pub(crate) use health::{Activity, Health};
 pub(crate) use layout::Layout;
+use read_ahead::{FirstResponse, ReadAhead};
 use transport::Transport;
 pub use trial::try_store;
 use upload::Budget;
@@ -42,6 +47,7 @@ pub(crate) struct Bucket {
     transport: Transport,
     connected: Mutex<Connected>,
     budget: Budget,
+    read_ahead: ReadAhead,
     pub(crate) layout: Layout,
     pub(crate) health: Health,
 }
@@ -64,6 +70,7 @@ impl Bucket {
             settings,
             transport,
             budget: Budget::default(),
+            read_ahead: ReadAhead::default(),
             health: Health::default(),
         }
     }
@@ -101,6 +108,28 @@ impl Bucket {
         }
     }
 
+    /// As [`open`](Self::open), for an object that never changes. It may be read in several ranges at once.
+    pub(crate) async fn open_with_read_ahead(
+        self: &Arc<Self>,
+        path: &Path,
+        offset: u64,
+    ) -> Result<Option<(u64, ObjectStream)>, BucketError> {
+        let requested_at = Instant::now();
+        let Some((size_bytes, content)) = self.open(path, offset).await? else {
+            return Ok(None);
+        };
+        let first = FirstResponse {
+            content,
+            range: offset..size_bytes,
+            latency: requested_at.elapsed(),
+        };
+        let object = StoredObject {
+            bucket: Arc::clone(self),
+            path: path.clone(),
+        };
+        Ok(Some((size_bytes, self.read_ahead.read(Arc::new(object), first))))
+    }
+
     /// Returns the length of an object; `None` if there is none. Some stores say the same for a bucket that does not exist.
     pub(crate) async fn size(&self, path: &Path) -> Result<Option<u64>, BucketError> {
         Ok(found(self.client()?.head(path).await)?.map(|object| object.size))
@@ -134,6 +163,25 @@ impl Bucket {
             }
             Err(error) => stream::iter([Err(error)]).boxed(),
         }
+    }
+}
+
+/// An object that is being read.
+struct StoredObject {
+    bucket: Arc<Bucket>,
+    path: Path,
+}
+
+#[async_trait]
+impl read_ahead::Object for StoredObject {
+    async fn open(&self, range: Range<u64>) -> Result<ObjectStream, BucketError> {
+        let options = GetOptions::new().with_range(Some(range));
+        let object = found(self.bucket.client()?.get_opts(&self.path, options).await)?;
+        // An object that was deleted meanwhile ends early. Other objects are still readable, so that is no error.
+        Ok(object.map_or_else(
+            || stream::empty().boxed(),
+            |object| object.into_stream().err_into().boxed(),
+        ))
     }
 }
 

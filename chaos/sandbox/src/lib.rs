@@ -20,7 +20,7 @@ pub mod wait;
 pub use cluster::{Cluster, ClusterBuilder, NodeStatus};
 pub use observe::stored_blobs;
 pub use process::{Process, cpu_seconds, program, resident_bytes, with_children};
-pub use relay::{Fault, Relay};
+pub use relay::{ConnectionLimit, Fault, Relay};
 pub use release::{FIRST_RELEASE, Programs, current_programs, released};
 pub use small_disk::SmallDisk;
 pub use source::SourceRegistry;

@@ -2,6 +2,8 @@
 //!
 //! It works on bytes, so it can be used with a real registry, and faults can start in the middle of a response.
 
+mod pace;
+
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -10,6 +12,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::Instant;
+
+pub use pace::ConnectionLimit;
+use pace::Pace;
 
 /// Small enough for a steady flow at the rates that the tests use.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -63,6 +68,7 @@ struct Shared {
 struct State {
     fault: Fault,
     bytes_per_second: Option<u64>,
+    connection_limit: Option<ConnectionLimit>,
     /// When the bandwidth, which all connections share, allows the next chunk.
     free_at: Instant,
     started: Instant,
@@ -83,6 +89,7 @@ impl Relay {
         let state = State {
             fault: Fault::None,
             bytes_per_second: None,
+            connection_limit: None,
             free_at: Instant::now(),
             started: Instant::now(),
             requests: Vec::new(),
@@ -113,6 +120,11 @@ impl Relay {
     /// Limits the bandwidth of all responses together; `None` removes the limit.
     pub fn set_rate(&self, bytes_per_second: Option<u64>) {
         self.shared.lock().bytes_per_second = bytes_per_second;
+    }
+
+    /// Limits each connection on its own, as the object stores of clouds do.
+    pub fn set_connection_limit(&self, limit: ConnectionLimit) {
+        self.shared.lock().connection_limit = Some(limit);
     }
 
     /// Returns the request lines so far that contain `part`.
@@ -238,14 +250,16 @@ impl RequestHeads {
 }
 
 fn forward_requests(mut from: &TcpStream, mut to: &TcpStream, shared: &Shared) -> io::Result<()> {
-    let mut heads = RequestHeads::default();
+    let (mut heads, mut pace) = (RequestHeads::default(), Pace::new());
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let n = match read_some(&mut from, &mut buffer, shared)? {
             0 => return to.shutdown(Shutdown::Write),
             n => n,
         };
+        let limit = shared.lock().connection_limit;
         for line in heads.read(&buffer[..n]) {
+            thread::sleep(limit.map_or(Duration::ZERO, |limit| limit.latency));
             let mut state = shared.lock();
             let at = state.started.elapsed();
             let fault = state.fault;
@@ -270,12 +284,13 @@ fn forward_requests(mut from: &TcpStream, mut to: &TcpStream, shared: &Shared) -
         if !shared.may_pass(0) {
             return Ok(());
         }
+        pace.wait(n, limit);
         to.write_all(&buffer[..n])?;
     }
 }
 
 fn forward_responses(mut from: &TcpStream, mut to: &TcpStream, shared: &Shared) -> io::Result<()> {
-    let mut passed: u64 = 0;
+    let (mut passed, mut pace) = (0_u64, Pace::new());
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let n = match read_some(&mut from, &mut buffer, shared)? {
@@ -293,6 +308,8 @@ fn forward_responses(mut from: &TcpStream, mut to: &TcpStream, shared: &Shared) 
             *byte ^= 1;
         }
         thread::sleep(shared.account(n as u64));
+        let limit = shared.lock().connection_limit;
+        pace.wait(n, limit);
         to.write_all(&buffer[..n])?;
         passed += n as u64;
     }

@@ -113,7 +113,10 @@ impl Source for ObjectSource {
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
         let (path, mut allowance) = (self.bucket.layout.blob(&self.object), Allowance::new(self));
         let start = self.sums.as_ref().map_or(offset, |_| checksums::chunk_start(offset));
-        let opened = allowance.wait(self.bucket.open(&path, start)).await;
+        let opened = match self.limit.is_none() && self.last_resort_after.is_none() {
+            true => allowance.wait(self.bucket.open_with_read_ahead(&path, start)).await,
+            false => allowance.wait(self.bucket.open(&path, start)).await,
+        };
         let opened = opened.map_err(|problem| self.failed(&problem))?;
         let Some((_, content)) = opened.filter(|(size_bytes, _)| *size_bytes == self.size_bytes) else {
             self.bucket.health.note_missing(&self.object);

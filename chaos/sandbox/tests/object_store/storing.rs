@@ -1,9 +1,11 @@
 //! Blobs reach the store, are served from it, move back, and are deleted.
 
-use sandbox::stored_blobs;
+use std::time::Duration;
+
+use sandbox::{ConnectionLimit, stored_blobs, wait};
 use testkit::Image;
 
-use crate::world::{MIB, PREFIX, World, name, small_image, until};
+use crate::world::{DEADLINE, MIB, PREFIX, World, name, small_image, until};
 
 #[test]
 fn images_are_served_from_the_store_without_copies_and_without_the_source() {
@@ -26,6 +28,32 @@ fn images_are_served_from_the_store_without_copies_and_without_the_source() {
         "{status}"
     );
     assert_eq!(world.cluster.kuik(&["status"]).unwrap()["copies"]["missing"], 0);
+}
+
+#[test]
+fn large_layer_is_read_in_several_ranges_if_the_store_limits_each_connection() {
+    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
+        return;
+    };
+    let image = world.cache(1, 41 * MIB);
+    world.wait_stored(&[&image]);
+    world.stop_source();
+    world.store.relay.set_connection_limit(ConnectionLimit {
+        bytes_per_second: 25_000_000,
+        latency: Duration::from_millis(5),
+    });
+    let hex = image.largest_blob().0.as_str().trim_start_matches("sha256:");
+
+    // A node on a busy machine may find that the connection is not its limit.
+    let read = wait::until(DEADLINE, "a read in ranges", || {
+        let n_before = world.store.relay.requests(hex).len();
+        world.delete_copies();
+        world.pull(&image);
+        Ok((world.store.relay.requests(hex).len() > n_before + 4).then_some(()))
+    });
+
+    read.unwrap();
+    world.wait_stored(&[&image]);
 }
 
 #[test]

@@ -1,0 +1,224 @@
+//! Reads a large object in several ranges at once, if one connection is the limit. S3 sends about 90 MB/s on each.
+//!
+//! A read begins as one request, which also measures the store. If ranges promise to be faster, they take over, and their
+//! number grows while they arrive quickly. If one fails or stalls, the rest is one request again.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{BucketError, ObjectStream};
+
+const RANGE_BYTES: u64 = 4 << 20;
+/// Ranges that are requested and not yet read. With the one that is being read, a node has eight in memory.
+const WINDOW_MAX: usize = 7;
+const WINDOW_AT_FIRST: usize = 3;
+/// A shorter rest of an object is not worth new connections.
+const REST_BYTES_MIN: u64 = 4 * RANGE_BYTES;
+/// A range that takes longer suggests that the network is the limit, which more connections would only share.
+const QUICK: Duration = Duration::from_millis(400);
+/// The wait for a range after which the rest is one request. It leaves that request most of the time that a pull has.
+const STALLED: Duration = Duration::from_secs(1);
+
+/// An object that never changes.
+#[async_trait]
+pub(super) trait Object: Send + Sync + 'static {
+    /// Requests some of its bytes.
+    async fn open(&self, range: Range<u64>) -> Result<ObjectStream, BucketError>;
+}
+
+/// The memory for ranges. One read has all of it: with a few ranges each, several reads would be slower than with none.
+#[derive(Clone)]
+pub(super) struct ReadAhead(Arc<Semaphore>);
+
+impl Default for ReadAhead {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(1)))
+    }
+}
+
+/// The response to the request for all the rest of an object.
+pub(super) struct FirstResponse {
+    pub(super) content: ObjectStream,
+    /// The bytes of the object that it has.
+    pub(super) range: Range<u64>,
+    /// The time from the request to the response.
+    pub(super) latency: Duration,
+}
+
+impl ReadAhead {
+    /// Returns the same bytes as `first`.
+    pub(super) fn read(&self, object: Arc<dyn Object>, first: FirstResponse) -> ObjectStream {
+        let speed = Speed {
+            latency: first.latency,
+            waited: Duration::ZERO,
+            n_bytes: 0,
+        };
+        let reader = Reader {
+            memory: self.clone(),
+            object,
+            unread: first.range,
+            current: first.content,
+            mode: Mode::Measuring(speed),
+        };
+        let pieces = stream::try_unfold(reader, |mut reader| async move {
+            Ok(reader.next().await?.map(|piece| (piece, reader)))
+        });
+        pieces.boxed()
+    }
+}
+
+struct Reader {
+    memory: ReadAhead,
+    object: Arc<dyn Object>,
+    unread: Range<u64>,
+    /// Begins with the first unread byte.
+    current: ObjectStream,
+    mode: Mode,
+}
+
+enum Mode {
+    Measuring(Speed),
+    Ranges(Ranges),
+    OneRequest,
+}
+
+impl Reader {
+    async fn next(&mut self) -> Result<Option<Bytes>, BucketError> {
+        if let Mode::Ranges(ranges) = &mut self.mode
+            && ranges.requested.start == self.unread.start
+            && !self.unread.is_empty()
+        {
+            // This ends the first request.
+            self.current = stream::empty().boxed();
+            self.current = if let Some(pieces) = ranges.next().await {
+                stream::iter(pieces).map(Ok).boxed()
+            } else {
+                self.mode = Mode::OneRequest;
+                self.object.open(self.unread.clone()).await?
+            };
+        }
+        let began_at = Instant::now();
+        let Some(mut piece) = self.current.try_next().await? else {
+            return Ok(None);
+        };
+        if let Mode::Ranges(ranges) = &self.mode {
+            piece.truncate(usize::try_from(ranges.requested.start - self.unread.start).unwrap_or(usize::MAX));
+        }
+        self.unread.start += piece.len() as u64;
+        if let Mode::Measuring(speed) = &mut self.mode {
+            speed.waited += began_at.elapsed();
+            speed.n_bytes += piece.len() as u64;
+            if speed.favours_ranges() {
+                self.try_ranges();
+            }
+        }
+        Ok(Some(piece))
+    }
+
+    fn try_ranges(&mut self) {
+        if self.unread.end.saturating_sub(self.unread.start) >= REST_BYTES_MIN
+            && let Ok(memory) = Arc::clone(&self.memory.0).try_acquire_owned()
+        {
+            // The first request goes on until the first range can have arrived.
+            let rest = self.unread.start + RANGE_BYTES..self.unread.end;
+            self.mode = Mode::Ranges(Ranges::start(Arc::clone(&self.object), rest, memory));
+        }
+    }
+}
+
+/// The speed of the first request. Time in which nobody waited for it does not count.
+struct Speed {
+    latency: Duration,
+    waited: Duration,
+    n_bytes: u64,
+}
+
+impl Speed {
+    /// Whether a full window would be at least 1.4 times as fast, although each range has the latency of a request.
+    #[expect(clippy::cast_precision_loss, reason = "an estimate")]
+    fn favours_ranges(&self) -> bool {
+        if self.n_bytes < RANGE_BYTES {
+            return false;
+        }
+        let transfer = self.waited.mul_f64(RANGE_BYTES as f64 / self.n_bytes as f64);
+        self.latency < 4 * transfer && self.latency + transfer < QUICK
+    }
+}
+
+/// The pieces of a range, and the time from the response to the last of them. `None` after a failure.
+type Received = Option<(Vec<Bytes>, Duration)>;
+
+/// Consecutive ranges that arrive in tasks of their own, so that they go on while the reader writes to its disk.
+struct Ranges {
+    object: Arc<dyn Object>,
+    tasks: VecDeque<AbortOnDropHandle<Received>>,
+    /// The bytes of all tasks together.
+    requested: Range<u64>,
+    end: u64,
+    window: usize,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl Ranges {
+    fn start(object: Arc<dyn Object>, rest: Range<u64>, memory: OwnedSemaphorePermit) -> Self {
+        let mut ranges = Self {
+            object,
+            tasks: VecDeque::new(),
+            requested: rest.start..rest.start,
+            end: rest.end,
+            window: WINDOW_AT_FIRST,
+            _memory: memory,
+        };
+        ranges.fill_window();
+        ranges
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the tasks end with their handles")]
+    fn fill_window(&mut self) {
+        while self.tasks.len() < self.window && self.requested.end < self.end {
+            let range = self.range_at(self.requested.end);
+            self.requested.end = range.end;
+            let task = tokio::spawn(receive(Arc::clone(&self.object), range));
+            self.tasks.push_back(AbortOnDropHandle::new(task));
+        }
+    }
+
+    fn range_at(&self, start: u64) -> Range<u64> {
+        start..self.end.min(start + RANGE_BYTES)
+    }
+
+    /// Returns the pieces of the next range; `None` if it has failed or stalls.
+    async fn next(&mut self) -> Option<Vec<Bytes>> {
+        let (pieces, took) = timeout(STALLED, self.tasks.pop_front()?).await.ok()?.ok()??;
+        self.requested.start = self.range_at(self.requested.start).end;
+        if took < QUICK {
+            self.window = WINDOW_MAX.min(self.window + 1);
+        }
+        self.fill_window();
+        Some(pieces)
+    }
+}
+
+/// Errors are dropped: the request that replaces the ranges reports them if they last.
+async fn receive(object: Arc<dyn Object>, range: Range<u64>) -> Received {
+    let mut missing_bytes = range.end - range.start;
+    let mut content = object.open(range).await.ok()?;
+    let (began_at, mut pieces) = (Instant::now(), Vec::new());
+    while let Some(piece) = content.try_next().await.ok()? {
+        missing_bytes = missing_bytes.checked_sub(piece.len() as u64)?;
+        pieces.extend((!piece.is_empty()).then_some(piece));
+    }
+    (missing_bytes == 0).then(|| (pieces, began_at.elapsed()))
+}
+
+#[cfg(test)]
+mod tests;
