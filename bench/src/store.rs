@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use sandbox::{Cluster, StoreServer, http, resident_bytes, wait};
+use sandbox::{Cluster, ConnectionLimit, Relay, StoreServer, http, resident_bytes, wait};
 use tokio::time::Instant;
 
 use self::distribution::Distribution;
@@ -28,8 +28,13 @@ use crate::scratch;
 const HOST: &str = "bench.test";
 const UPLOAD_DEADLINE: Duration = Duration::from_secs(1800);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// The rate is the one that AWS states for a connection to S3.
+const CLOUD: ConnectionLimit = ConnectionLimit {
+    bytes_per_second: 90_000_000,
+    latency: Duration::from_millis(30),
+};
 
-/// The number and size of the layers.
+/// The number and size of the layers, and the way to the store.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Plan {
     /// Number of measurements per server; the result is their median
@@ -41,6 +46,9 @@ pub(crate) struct Plan {
     /// Also measure kuik's memory with one layer of this many GB; needs twice the disk space
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     large_gb: Option<u16>,
+    /// Limit each connection to the store to 90 MB/s and delay each request by 30 ms, as in a cloud
+    #[arg(long)]
+    cloud: bool,
 }
 
 /// Runs the benchmark.
@@ -55,8 +63,14 @@ pub(crate) fn run(plan: Plan) -> Result<Figures> {
     let large = large.transpose()?;
     let source = generated::serve(layers.iter().chain(&large).cloned().collect())?;
     let store = StoreServer::start()?.context("there is no S3 server")?;
-    let distribution = Distribution::start(&store, directory.path())?;
-    let mut kuik = Kuik::start(&store, &source, directory.path())?;
+    let (direct, relay) = (
+        format!("http://{}", store.authority()),
+        Relay::start(store.authority())?,
+    );
+    relay.set_connection_limit(CLOUD);
+    let endpoint = if plan.cloud { relay.url() } else { direct };
+    let distribution = Distribution::start(&store, &endpoint, directory.path())?;
+    let mut kuik = Kuik::start(&store, &endpoint, &source, directory.path())?;
     let (idle_mebibytes, mut rounds) = (mebibytes(kuik.pid()?)?, Vec::new());
     for layer in &layers {
         eprintln!("round {} of {}", rounds.len() + 1, plan.rounds);
@@ -100,14 +114,12 @@ fn measure_round(kuik: &mut Kuik, distribution: &Distribution, layer: &Layer, pa
 struct Kuik(Cluster);
 
 impl Kuik {
-    fn start(store: &StoreServer, source: &str, keys: &Path) -> Result<Self> {
+    fn start(store: &StoreServer, endpoint: &str, source: &str, keys: &Path) -> Result<Self> {
         for (name, key) in store.keys() {
             std::fs::write(keys.join(name), key).context("write a key")?;
         }
-        let settings = format!(
-            "[object_store]\nurl = {:?}\ncredentials_dir = {keys:?}\n",
-            store.url("kuik")
-        );
+        let url = format!("{}?endpoint={endpoint}", store.location("kuik"));
+        let settings = format!("[object_store]\nurl = {url:?}\ncredentials_dir = {keys:?}\n");
         let cluster = Cluster::builder().nodes(1).upstream(HOST, source).settings(&settings);
         let kuik = Self(cluster.start()?);
         kuik.wait_for_the_store()?;

@@ -20,14 +20,14 @@ pub(super) struct Distribution {
 }
 
 impl Distribution {
-    pub(super) fn start(store: &StoreServer, directory: &Path) -> Result<Self> {
+    pub(super) fn start(store: &StoreServer, endpoint: &str, directory: &Path) -> Result<Self> {
         let (authority, keys) = (format!("127.0.0.1:{}", free_port()), store.keys());
         let location = store.location("distribution");
         let place = location.strip_prefix("s3://").and_then(|place| place.split_once('/'));
         let (bucket, prefix) = place.context("the store does not have S3's API")?;
         let s3 = json!({
             "bucket": bucket, "rootdirectory": prefix, "region": "us-east-1", "forcepathstyle": true,
-            "regionendpoint": format!("http://{}", store.authority()), "accesskey": keys[0].1, "secretkey": keys[1].1,
+            "regionendpoint": endpoint, "accesskey": keys[0].1, "secretkey": keys[1].1,
         });
         let config = json!({
             "version": "0.1",
