@@ -38,7 +38,7 @@ pub struct ClusterBuilder {
     small_disks: Vec<(Volume, u64, Kind)>,
     programs: Option<PathBuf>,
     data: Option<PathBuf>,
-    kill_points: Option<PathBuf>,
+    variables: Vec<(&'static str, PathBuf)>,
     /// Where the blobs are if `KUIK_E2E_BLOBS` is `store`.
     home: Home,
     store: Option<Arc<StoreServer>>,
@@ -56,7 +56,7 @@ impl Default for ClusterBuilder {
             small_disks: Vec::new(),
             programs: None,
             data: None,
-            kill_points: None,
+            variables: Vec::new(),
             home: Home::Store,
             store: None,
         }
@@ -151,7 +151,14 @@ impl ClusterBuilder {
     /// Lets the nodes die at the points that have a file in this directory (`daemon::kill_point`).
     #[must_use]
     pub fn kill_points(mut self, directory: &Path) -> Self {
-        self.kill_points = Some(directory.to_owned());
+        self.variables.push(("KUIK_KILL_POINTS", directory.to_owned()));
+        self
+    }
+
+    /// Replaces the system's CAs by those in a file.
+    #[must_use]
+    pub fn system_cas(mut self, file: &Path) -> Self {
+        self.variables.push(("SSL_CERT_FILE", file.to_owned()));
         self
     }
 
@@ -232,7 +239,7 @@ impl ClusterBuilder {
             None => Command::new(program("kuik")?),
         };
         command.envs(self.programs.iter().map(|programs| ("KUIK_BIN_DIR", programs)));
-        command.envs(self.kill_points.iter().map(|directory| ("KUIK_KILL_POINTS", directory)));
+        command.envs(self.variables.iter().cloned());
         command.args(["up", "--listen", listen, "--nodes", &self.nodes.to_string()]);
         command
             .arg("--data")

@@ -7,5 +7,6 @@ mod identity;
 mod large;
 mod ownership;
 mod storing;
+mod tls;
 mod trouble;
 mod world;
