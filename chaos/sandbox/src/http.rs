@@ -8,7 +8,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use sha2::{Digest as _, Sha256};
+use ring::digest;
 
 /// Read timeout. Longer than the 30 s after which a pull without progress fails, and longer than a slow source needs
 /// for a manifest, which clients receive only when it is complete.
@@ -94,11 +94,11 @@ pub fn digest_of(url: &str) -> Result<String> {
     if response.status != 200 {
         bail!("GET {url}: {}", response.status);
     }
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&digest::SHA256);
     let mut buffer = vec![0; DIGEST_BUFFER_BYTES];
     loop {
         match response.body.read(&mut buffer).with_context(|| format!("GET {url}"))? {
-            0 => return Ok(format!("sha256:{}", hex(&hash.finalize()))),
+            0 => return Ok(format!("sha256:{}", hex(hash.finish().as_ref()))),
             n => hash.update(&buffer[..n]),
         }
     }
