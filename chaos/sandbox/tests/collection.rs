@@ -232,6 +232,8 @@ fn foreign_file_on_one_of_three_disks_removes_no_image() {
 #[test]
 fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
     if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES)) {
-        assert_eq!(n_images, 6);
+        // With an object store, the disk drops copies instead of images.
+        let has_store = std::env::var_os("KUIK_E2E_BLOBS").is_some_and(|blobs| blobs == "store");
+        assert_eq!(n_images, if has_store { 8 } else { 6 });
     }
 }
