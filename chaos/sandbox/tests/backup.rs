@@ -2,11 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use sandbox::{Cluster, SourceRegistry, image, wait};
+use sandbox::{Cluster, SourceRegistry, image, stored_blobs, wait};
 use tempfile::TempDir;
 
 const HOST: &str = "registry.test";
@@ -23,6 +24,11 @@ fn assert_served(cluster: &Cluster, images: &[&str]) {
     for image in images {
         image::digests(cluster.proxy_url(), image).unwrap();
     }
+}
+
+fn blobs_on_disks(cluster: &Cluster) -> BTreeSet<String> {
+    let nodes = cluster.nodes().iter();
+    nodes.flat_map(|node| stored_blobs(&node.data).unwrap()).collect()
 }
 
 fn back_up(cluster: &Cluster, directory: &TempDir) -> PathBuf {
@@ -92,6 +98,7 @@ fn new_cluster_gets_the_images_of_a_lost_one() {
     lost.wait_copies_made().unwrap();
     let directory = tempfile::tempdir().unwrap();
     let backup = back_up(&lost, &directory);
+    let blobs = blobs_on_disks(&lost);
     drop(lost);
     let cluster = start(&source);
 
@@ -99,6 +106,9 @@ fn new_cluster_gets_the_images_of_a_lost_one() {
 
     // Nobody pulls them, but the cache fetches what its tags need.
     wait_restored(&cluster, &IMAGES);
+    // With an object store, images count as complete until its objects have been found missing.
+    let are_fetched = || Ok((blobs_on_disks(&cluster) == blobs).then_some(()));
+    wait::until(RESTORE_DEADLINE, "the blobs to be fetched", are_fetched).unwrap();
     source.stop();
     assert_served(&cluster, &IMAGES);
 }

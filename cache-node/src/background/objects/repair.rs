@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
+use futures::TryStreamExt;
 use meta::{ObjectName, ReadError, view};
 use oci::{Digest, Repository};
 use tokio::task::yield_now;
@@ -65,14 +66,32 @@ fn source_of(objects: &Objects, digest: &Digest) -> Result<Option<(Repository, u
     Ok(repository.zip(view::blob(&state, digest)?.map(|blob| blob.size)))
 }
 
+/// Lists a shard, unless the state has no blobs in it, and notes its missing objects.
+pub(super) async fn search_shard(objects: &Objects, shard: u8) -> Result<(), ObjectError> {
+    let (bucket, (prefix, start)) = (&objects.parts.bucket, digests_of(shard));
+    let first = view::list_blobs(&objects.parts.metadata.local(), Some(&start), 1)?;
+    if !first.iter().any(|(digest, _)| digest.as_str().starts_with(&prefix)) {
+        return Ok(());
+    }
+    let paths = bucket.list(&bucket.layout.shard(shard));
+    let listed = paths.try_filter_map(|path| std::future::ready(Ok(bucket.layout.blob_at(&path))));
+    find_missing(objects, shard, &listed.try_collect().await?).await
+}
+
+/// Returns how the digests of a shard begin, and a digest that comes before them.
+fn digests_of(shard: u8) -> (String, Digest) {
+    let prefix = format!("sha256:{shard:02x}");
+    let start = format!("{prefix:0<71}").parse().expect("it has 64 digits");
+    (prefix, start)
+}
+
 /// Notes the objects of a shard that the state names, and that the store has neither `listed`, nor if it is asked for them.
 pub(super) async fn find_missing(
     objects: &Objects,
     shard: u8,
     listed: &HashSet<ObjectName>,
 ) -> Result<(), ObjectError> {
-    let (bucket, prefix) = (&objects.parts.bucket, format!("sha256:{shard:02x}"));
-    let mut after: Digest = format!("{prefix:0<71}").parse().expect("it has 64 digits");
+    let (bucket, (prefix, mut after)) = (&objects.parts.bucket, digests_of(shard));
     loop {
         let mut page = view::list_blobs(&objects.parts.metadata.local(), Some(&after), PAGE)?;
         page.retain(|(digest, _)| digest.as_str().starts_with(&prefix));

@@ -19,6 +19,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// One 256th of the store is searched for orphans and for missing objects per hour of uptime.
 const SHARD_EVERY_S: u64 = 3600;
+const N_SHARDS: u16 = 256;
+/// The part of a round for the search of all shards, which must not delay the next save for long.
+const SEARCH_PER_ROUND: Duration = Duration::from_secs(10);
 
 struct Upkeep {
     objects: Arc<Objects>,
@@ -28,6 +31,10 @@ struct Upkeep {
     saved_home: Option<BlobHome>,
     /// The hour of uptime of the last such search.
     searched_hour: Option<u64>,
+    /// The shards that are still to be searched for missing objects since this node became responsible. A restored state may
+    /// name deleted objects, the bucket may be another one, and the findings of an earlier leader are lost.
+    n_unsearched: u16,
+    next_shard: u8,
     pause: Duration,
 }
 
@@ -39,6 +46,8 @@ pub(super) async fn run(objects: Arc<Objects>) {
         has_changed: true,
         saved_home: None,
         searched_hour: None,
+        n_unsearched: N_SHARDS,
+        next_shard: fastrand::u8(..),
         pause: PAUSE_MIN,
     };
     loop {
@@ -50,7 +59,7 @@ pub(super) async fn run(objects: Arc<Objects>) {
         } else {
             upkeep.objects.saved_at.send_if_modified(|at| at.take().is_some());
             upkeep.objects.parts.bucket.health.note(Activity::Upkeep, None);
-            upkeep.has_changed = true;
+            (upkeep.has_changed, upkeep.n_unsearched) = (true, N_SHARDS);
             sleep(CHECK_INTERVAL).await;
         }
     }
@@ -72,7 +81,7 @@ impl Upkeep {
         let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
         let saved = match self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() {
             true => saved_state::save(objects).await,
-            false => return self.compare_shard().await,
+            false => return self.compare_with_store().await,
         };
         match &saved {
             Ok(size_bytes) => {
@@ -89,16 +98,21 @@ impl Upkeep {
         }
         garbage::delete(objects, garbage).await?;
         saved?;
-        self.compare_shard().await
+        self.compare_with_store().await
     }
 
-    async fn compare_shard(&mut self) -> Result<(), ObjectError> {
+    async fn compare_with_store(&mut self) -> Result<(), ObjectError> {
         let hour = view::collection(&self.objects.parts.metadata.local())?.uptime_s / SHARD_EVERY_S;
         if self.searched_hour != Some(hour) {
             let shard = hour.to_le_bytes()[0];
             let listed = garbage::delete_orphans(&self.objects, shard).await?;
             repair::find_missing(&self.objects, shard, &listed).await?;
             self.searched_hour = Some(hour);
+        }
+        let began_at = Instant::now();
+        while self.n_unsearched > 0 && began_at.elapsed() < SEARCH_PER_ROUND && self.is_responsible() {
+            repair::search_shard(&self.objects, self.next_shard).await?;
+            (self.n_unsearched, self.next_shard) = (self.n_unsearched - 1, self.next_shard.wrapping_add(1));
         }
         Ok(())
     }

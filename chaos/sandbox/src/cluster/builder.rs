@@ -259,7 +259,7 @@ impl ClusterBuilder {
         if let Some(store) = &self.store {
             command.envs(store.keys());
             let section = format!(
-                "\n[object_store]\nurl = {:?}\nhome = \"{}\"\n",
+                "\n[object_store]\nurl = {:?}\nhome = \"{}\"\nowner_timeout_seconds = 12\n",
                 store.url("cache"),
                 self.home
             );

@@ -35,6 +35,28 @@ fn images_outlive_all_disks() {
 }
 
 #[test]
+fn restored_backup_gets_its_deleted_objects_back_without_a_pull() {
+    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
+        return;
+    };
+    let (image, directory) = (world.cache(1, MIB), tempfile::tempdir().unwrap());
+    let backup = directory.path().join("kuik.backup");
+    world.wait_stored(&[&image]);
+    world.kuik(&["backup", backup.to_str().unwrap()]);
+    world.kuik(&["remove", &name(&image)]);
+    world.kuik(&["gc"]);
+    until("the objects to be deleted", || world.store.blobs().is_empty());
+
+    world.kuik(&["restore", backup.to_str().unwrap()]);
+
+    until("new objects", || world.store.blobs().len() == 2);
+    world.wait_stored(&[&image]);
+    world.stop_source();
+    world.delete_copies();
+    world.pull(&image);
+}
+
+#[test]
 fn second_cluster_and_wrong_prefix_change_nothing() {
     let Some(mut world) = World::start() else { return };
     let image = world.cache(1, MIB);
