@@ -229,6 +229,8 @@ fn cold_pull_ends_like_a_direct_one_and_never_with_wrong_bytes() {
             case.host,
             case.manifest_path("latest")
         );
+        // The cache begins to fetch the layer when it has the manifest.
+        case.began_at.get_or_init(Instant::now);
         sandbox::http::get_bytes(&url).unwrap();
     }
     let listeners = world.listeners();
