@@ -122,6 +122,11 @@ impl Health {
         std::mem::take(&mut self.lock().newly_bad)
     }
 
+    /// Whether a search for bad objects can go on. Half of the limit is left for its next findings.
+    pub(crate) fn has_room_for_bad(&self) -> bool {
+        self.lock().bad_objects.len() < BAD_OBJECTS_MAX / 2
+    }
+
     pub(crate) fn is_bad(&self, object: &ObjectName) -> bool {
         self.lock().bad_objects.contains(object)
     }

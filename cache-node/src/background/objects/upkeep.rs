@@ -110,7 +110,11 @@ impl Upkeep {
             self.searched_hour = Some(hour);
         }
         let began_at = Instant::now();
-        while self.n_unsearched > 0 && began_at.elapsed() < SEARCH_PER_ROUND && self.is_responsible() {
+        while self.n_unsearched > 0
+            && began_at.elapsed() < SEARCH_PER_ROUND
+            && self.is_responsible()
+            && self.objects.parts.bucket.health.has_room_for_bad()
+        {
             repair::search_shard(&self.objects, self.next_shard).await?;
             (self.n_unsearched, self.next_shard) = (self.n_unsearched - 1, self.next_shard.wrapping_add(1));
         }

@@ -47,11 +47,12 @@ fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
     let mut content = world.store.server.get(&objects[1]).unwrap();
     content[MIB + 1] ^= 1;
     world.store.server.put(&objects[1], content).unwrap();
-    world.store.server.delete(&objects[0]).unwrap();
     world.delete_copies();
     world.wait_store("a save", |store| !store["saved_ms_ago"].is_null());
 
     world.pull(&corrupt);
+    // Before this, the search for missing objects would have found it.
+    world.store.server.delete(&objects[0]).unwrap();
     world.pull(&missing);
 
     for (image, bad) in [&missing, &corrupt].into_iter().zip(objects) {
