@@ -34,7 +34,7 @@ const CLOUD: ConnectionLimit = ConnectionLimit {
     latency: Duration::from_millis(30),
 };
 
-/// The number and size of the layers, and the way to the store.
+/// The number and size of the layers, and the connection to the store.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct Plan {
     /// Number of measurements per server; the result is their median

@@ -177,7 +177,7 @@ impl read_ahead::Object for StoredObject {
     async fn open(&self, range: Range<u64>) -> Result<ObjectStream, BucketError> {
         let options = GetOptions::new().with_range(Some(range));
         let object = found(self.bucket.client()?.get_opts(&self.path, options).await)?;
-        // An object that was deleted meanwhile ends early. Other objects are still readable, so that is no error.
+        // An object that was deleted meanwhile ends early. An error would count against the whole store.
         Ok(object.map_or_else(
             || stream::empty().boxed(),
             |object| object.into_stream().err_into().boxed(),

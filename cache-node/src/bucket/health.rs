@@ -81,13 +81,13 @@ impl Health {
         !known.problems.contains_key(&Activity::Read) && !known.bad_objects.contains(object)
     }
 
-    /// Whether reads work, however slowly.
+    /// Whether reads work, however slowly or rarely.
     pub(crate) fn responds(&self) -> bool {
         let known = self.lock();
         known
             .problems
             .get(&Activity::Read)
-            .is_none_or(|problem| problem.kind == ErrorKind::Slow)
+            .is_none_or(|problem| matches!(problem.kind, ErrorKind::Slow | ErrorKind::Throttling))
     }
 
     /// Notes until when no other cluster can have taken over the store. `None` if it is not this cluster's.
@@ -144,6 +144,16 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn store_that_throttles_is_still_a_last_resort() {
+        let responds = [ErrorKind::Throttling, ErrorKind::Unreachable].map(|kind| {
+            let health = Health::default();
+            health.note(Activity::Read, Some(&BucketError::new(kind, "")));
+            health.responds()
+        });
+        assert_eq!(responds, [true, false]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn store_that_is_slow_again_and_again_stays_reported() {

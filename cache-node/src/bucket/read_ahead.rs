@@ -23,6 +23,8 @@ const WINDOW_MAX: usize = 7;
 const WINDOW_AT_FIRST: usize = 3;
 /// A shorter rest of an object is not worth new connections.
 const REST_BYTES_MIN: u64 = 4 * RANGE_BYTES;
+/// A connection that sends a range in less time is fast enough: 420 MB/s.
+const FAST_ENOUGH: Duration = Duration::from_millis(10);
 /// A range that takes longer suggests that the network is the limit, which more connections would only share.
 const QUICK: Duration = Duration::from_millis(400);
 /// The wait for a range after which the rest is one request. It leaves that request most of the time that a pull has.
@@ -97,21 +99,27 @@ impl Reader {
             && ranges.requested.start == self.unread.start
             && !self.unread.is_empty()
         {
-            // This ends the first request.
-            self.current = stream::empty().boxed();
-            self.current = if let Some(pieces) = ranges.next().await {
-                stream::iter(pieces).map(Ok).boxed()
+            let has_taken_over = ranges.has_delivered;
+            if let Some(pieces) = ranges.next().await {
+                self.current = stream::iter(pieces).map(Ok).boxed();
             } else {
+                // A store that refuses new requests may still continue the first one.
                 self.mode = Mode::OneRequest;
-                self.object.open(self.unread.clone()).await?
-            };
+                if has_taken_over {
+                    self.current = self.object.open(self.unread.clone()).await?;
+                }
+            }
         }
         let began_at = Instant::now();
         let Some(mut piece) = self.current.try_next().await? else {
             return Ok(None);
         };
-        if let Mode::Ranges(ranges) = &self.mode {
-            piece.truncate(usize::try_from(ranges.requested.start - self.unread.start).unwrap_or(usize::MAX));
+        if let Mode::Ranges(ranges) = &self.mode
+            && let Ok(n_before) = usize::try_from(ranges.requested.start - self.unread.start)
+            && n_before < piece.len()
+        {
+            let later = std::mem::replace(&mut self.current, stream::empty().boxed());
+            self.current = stream::iter([Ok(piece.split_off(n_before))]).chain(later).boxed();
         }
         self.unread.start += piece.len() as u64;
         if let Mode::Measuring(speed) = &mut self.mode {
@@ -150,7 +158,7 @@ impl Speed {
             return false;
         }
         let transfer = self.waited.mul_f64(RANGE_BYTES as f64 / self.n_bytes as f64);
-        self.latency < 4 * transfer && self.latency + transfer < QUICK
+        transfer > FAST_ENOUGH && self.latency < 4 * transfer && self.latency + transfer < QUICK
     }
 }
 
@@ -165,6 +173,7 @@ struct Ranges {
     requested: Range<u64>,
     end: u64,
     window: usize,
+    has_delivered: bool,
     _memory: OwnedSemaphorePermit,
 }
 
@@ -176,6 +185,7 @@ impl Ranges {
             requested: rest.start..rest.start,
             end: rest.end,
             window: WINDOW_AT_FIRST,
+            has_delivered: false,
             _memory: memory,
         };
         ranges.fill_window();
@@ -200,6 +210,7 @@ impl Ranges {
     async fn next(&mut self) -> Option<Vec<Bytes>> {
         let (pieces, took) = timeout(STALLED, self.tasks.pop_front()?).await.ok()?.ok()??;
         self.requested.start = self.range_at(self.requested.start).end;
+        self.has_delivered = true;
         if took < QUICK {
             self.window = WINDOW_MAX.min(self.window + 1);
         }

@@ -21,6 +21,8 @@ static CONTENT: LazyLock<Bytes> = LazyLock::new(|| {
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Refusal,
+    /// Also of all later requests.
+    LastingRefusal,
     Silence,
     TooShort,
     TooLong,
@@ -63,8 +65,12 @@ impl Object for Store {
     async fn open(&self, mut range: Range<u64>) -> Result<ObjectStream, BucketError> {
         let number = self.n_requests.fetch_add(1, Ordering::Relaxed);
         sleep(self.latency).await;
-        match self.fault.filter(|(at, _)| *at == number).map(|(_, fault)| fault) {
-            Some(Fault::Refusal) => return Err(BucketError::new(ErrorKind::Throttling, "SlowDown")),
+        let hits =
+            |(at, fault): &(u64, Fault)| *at == number || (*at < number && matches!(fault, Fault::LastingRefusal));
+        match self.fault.filter(hits).map(|(_, fault)| fault) {
+            Some(Fault::Refusal | Fault::LastingRefusal) => {
+                return Err(BucketError::new(ErrorKind::Throttling, "SlowDown"));
+            }
             Some(Fault::Silence) => return Ok(stream::pending().boxed()),
             Some(Fault::TooShort) => range.end -= 1,
             Some(Fault::TooLong) => range.start -= 1,
@@ -144,7 +150,8 @@ async fn read_is_never_much_slower_than_one_request() {
 #[tokio::test(start_paused = true)]
 async fn fast_connection_and_slow_network_get_one_request() {
     let fast = Store {
-        connection_rate: 2000 * MB,
+        latency: Duration::from_millis(1),
+        connection_rate: 1000 * MB,
         ..Store::like_s3()
     };
     let slow = Store {
@@ -152,6 +159,16 @@ async fn fast_connection_and_slow_network_get_one_request() {
         ..Store::like_s3()
     };
     assert_eq!([gain(fast).await.1, gain(slow).await.1], [1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_request_goes_on_if_the_store_refuses_all_others() {
+    let store = Arc::new(Store {
+        fault: Some((1, Fault::LastingRefusal)),
+        ..Store::like_s3()
+    });
+    check(open(&ReadAhead::default(), &store, 0..SIZE).await, 0..SIZE).await;
+    assert!(store.n_requests() > 1);
 }
 
 #[tokio::test(start_paused = true)]

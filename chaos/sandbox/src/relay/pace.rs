@@ -29,7 +29,7 @@ impl Pace {
         }
     }
 
-    /// Waits until so many bytes may pass.
+    /// Waits until `n_bytes` may pass.
     pub(super) fn wait(&mut self, n_bytes: usize, limit: Option<ConnectionLimit>) {
         let Some(limit) = limit else { return };
         let now = Instant::now();
