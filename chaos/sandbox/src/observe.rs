@@ -47,7 +47,7 @@ impl Cluster {
     /// If a node does not respond, or it takes too long.
     pub fn wait_copies_made(&self) -> Result<()> {
         wait::until(BACKGROUND_DEADLINE, "every copy to be made", || {
-            let mut expected = 0;
+            let mut has_blobs = false;
             for node in 0..self.nodes().len() {
                 let status = self.node_status(node)?;
                 if status.copies.missing > 0 || !status.fills.is_empty() {
@@ -57,15 +57,14 @@ impl Cluster {
                         status.fills.len()
                     );
                 }
-                ensure!(
-                    status.object_store.is_none_or(|store| store.waiting == 0),
-                    "node {node} uploads"
-                );
-                expected += status.copies.expected;
+                let store = status.object_store.as_ref();
+                ensure!(store.is_none_or(|store| store.waiting == 0), "node {node} uploads");
+                // Blobs in an object store need no copies.
+                has_blobs |= status.copies.expected > 0 || store.is_some_and(|store| store.objects.count > 0);
             }
             let images = self.images()?;
             let complete = !images.is_empty() && images.iter().all(|image| image.complete);
-            Ok((expected > 0 && complete).then_some(()))
+            Ok((has_blobs && complete).then_some(()))
         })
     }
 

@@ -27,8 +27,9 @@ fn assert_served(cluster: &Cluster, images: &[&str]) {
 }
 
 fn blobs_on_disks(cluster: &Cluster) -> BTreeSet<String> {
-    let nodes = cluster.nodes().iter();
-    nodes.flat_map(|node| stored_blobs(&node.data).unwrap()).collect()
+    // A node without blobs has no directory for them.
+    let blobs = cluster.nodes().iter().filter_map(|node| stored_blobs(&node.data).ok());
+    blobs.flatten().collect()
 }
 
 fn back_up(cluster: &Cluster, directory: &TempDir) -> PathBuf {
@@ -99,6 +100,7 @@ fn new_cluster_gets_the_images_of_a_lost_one() {
     let directory = tempfile::tempdir().unwrap();
     let backup = back_up(&lost, &directory);
     let blobs = blobs_on_disks(&lost);
+    assert!(!blobs.is_empty());
     drop(lost);
     let cluster = start(&source);
 
