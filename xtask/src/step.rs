@@ -96,6 +96,13 @@ pub(crate) fn cargo(arguments: &[&str]) -> Command {
     let root = crate::metadata::workspace_root();
     let mut command = Command::new(root.join("tools/with-env"));
     command.arg("cargo").args(arguments).current_dir(root);
+    // `cargo run` has set these for xtask. ring's build script watches them, so they would rebuild most of the workspace.
+    let is_about_xtask = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(is_about_xtask) {
+            command.env_remove(name);
+        }
+    }
     command
 }
 
