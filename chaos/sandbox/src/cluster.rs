@@ -1,6 +1,7 @@
 //! A complete cluster of `kuik up`: cache nodes and a proxy, each a process.
 
 mod builder;
+mod logs;
 mod stops;
 
 use std::fs::File;
@@ -15,11 +16,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::{Process, is_alive, program, signal, tail_of};
+use crate::process::{Process, is_alive, program, signal};
 use crate::small_disk::SmallDisk;
 use crate::{http, wait};
 
-pub use builder::ClusterBuilder;
+pub use builder::{ClusterBuilder, is_store_mode};
 
 /// Timeout of the start, which is an election and opening RocksDB; long enough for debug builds on a busy machine.
 const READY_DEADLINE: Duration = Duration::from_secs(120);
@@ -31,9 +32,6 @@ const KILLED_DEADLINE: Duration = Duration::from_secs(10);
 const END_DEADLINE: Duration = Duration::from_secs(40);
 
 const READY_FILE: &str = "ready.json";
-
-/// The log message of a node when another one does not respond any more.
-const NODE_UNRESPONSIVE: &str = "cache node unreachable";
 
 /// A cache node in the ready file.
 #[derive(Clone, Debug, Deserialize)]
@@ -72,8 +70,8 @@ pub struct Cluster {
     listen: String,
     kuik: Process,
     ready: ReadyFile,
-    /// Clusters of one test program run one after another, so that they do not slow each other down.
-    _turn: MutexGuard<'static, ()>,
+    /// Clusters of one test program run one after another by default, so that they do not slow each other down.
+    _turn: Option<MutexGuard<'static, ()>>,
     /// Clusters with data from an archive run one after another even in several test programs, because the archive
     /// contains their ports.
     _ports: Option<File>,
@@ -419,30 +417,6 @@ impl Cluster {
         wait::until(deadline, "a node to be ready", || {
             Ok(http::get(&url).ok().filter(|answer| answer.status == 200).map(|_| ()))
         })
-    }
-
-    /// Returns the ends of the logs of `kuik up` and its children, for error messages.
-    pub fn log_tail(&self) -> String {
-        let mut text = self.kuik.log_tail();
-        for path in self.logs() {
-            text.push_str(&format!("\n--- {}:\n{}", path.display(), tail_of(&path)));
-        }
-        text
-    }
-
-    /// Returns how often a node has considered another one unresponsive so far. On a busy machine this also happens to
-    /// healthy nodes, and then another node repeats their work.
-    pub fn n_unresponsive(&self) -> usize {
-        let texts = self.logs().map(|path| std::fs::read(path).unwrap_or_default());
-        texts
-            .map(|text| String::from_utf8_lossy(&text).matches(NODE_UNRESPONSIVE).count())
-            .sum()
-    }
-
-    /// Returns the log files of the children of `kuik up`.
-    fn logs(&self) -> impl Iterator<Item = PathBuf> {
-        let entries = std::fs::read_dir(self.directory.path().join("data/log"));
-        entries.into_iter().flatten().flatten().map(|entry| entry.path())
     }
 
     fn kill_all(&self) -> Result<()> {

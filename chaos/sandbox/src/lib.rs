@@ -17,7 +17,7 @@ pub mod source;
 mod store_server;
 pub mod wait;
 
-pub use cluster::{Cluster, ClusterBuilder, NodeStatus};
+pub use cluster::{Cluster, ClusterBuilder, NodeStatus, is_store_mode};
 pub use observe::stored_blobs;
 pub use process::{Process, cpu_seconds, program, resident_bytes, with_children};
 pub use relay::{ConnectionLimit, Fault, Relay};

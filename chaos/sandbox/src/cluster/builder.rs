@@ -1,5 +1,6 @@
 //! Configures and starts a cluster.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,6 +19,11 @@ use crate::{StoreServer, wait};
 const PORTS_LOCK: &str = "kuik-ports-of-archives.lock";
 
 static TURN: Mutex<()> = Mutex::new(());
+
+/// Whether `KUIK_E2E_BLOBS` gives every new cluster an object store.
+pub fn is_store_mode() -> bool {
+    std::env::var_os("KUIK_E2E_BLOBS").is_some_and(|blobs| blobs == "store")
+}
 
 /// Where a small disk is mounted.
 #[derive(Clone, Copy, Debug)]
@@ -38,10 +44,11 @@ pub struct ClusterBuilder {
     small_disks: Vec<(Volume, u64, Kind)>,
     programs: Option<PathBuf>,
     data: Option<PathBuf>,
-    variables: Vec<(&'static str, PathBuf)>,
+    variables: Vec<(&'static str, OsString)>,
     /// Where the blobs are if `KUIK_E2E_BLOBS` is `store`.
     home: Home,
     store: Option<Arc<StoreServer>>,
+    runs_alone: bool,
 }
 
 impl Default for ClusterBuilder {
@@ -59,6 +66,7 @@ impl Default for ClusterBuilder {
             variables: Vec::new(),
             home: Home::Store,
             store: None,
+            runs_alone: true,
         }
     }
 }
@@ -150,15 +158,20 @@ impl ClusterBuilder {
 
     /// Lets the nodes die at the points that have a file in this directory (`daemon::kill_point`).
     #[must_use]
-    pub fn kill_points(mut self, directory: &Path) -> Self {
-        self.variables.push(("KUIK_KILL_POINTS", directory.to_owned()));
-        self
+    pub fn kill_points(self, directory: &Path) -> Self {
+        self.variable("KUIK_KILL_POINTS", directory)
     }
 
     /// Replaces the system's CAs by those in a file.
     #[must_use]
-    pub fn system_cas(mut self, file: &Path) -> Self {
-        self.variables.push(("SSL_CERT_FILE", file.to_owned()));
+    pub fn system_cas(self, file: &Path) -> Self {
+        self.variable("SSL_CERT_FILE", file)
+    }
+
+    /// Sets an environment variable of `kuik up`.
+    #[must_use]
+    pub fn variable(mut self, name: &'static str, value: impl Into<OsString>) -> Self {
+        self.variables.push((name, value.into()));
         self
     }
 
@@ -169,15 +182,24 @@ impl ClusterBuilder {
         self
     }
 
+    /// Lets the cluster run at the same time as others, for tests that mostly wait and expect no speed.
+    #[must_use]
+    pub fn beside_others(mut self) -> Self {
+        self.runs_alone = false;
+        self
+    }
+
     /// Starts the cluster and waits until pulls work. If `KUIK_E2E_BLOBS` is `store`, a new cluster of this version gets an
     /// object store.
     ///
     /// # Errors
     /// If it is not ready in time, with the end of its output.
     pub fn start(mut self) -> Result<Cluster> {
-        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = self
+            .runs_alone
+            .then(|| TURN.lock().unwrap_or_else(PoisonError::into_inner));
         let is_new = self.programs.is_none() && self.data.is_none();
-        if is_new && std::env::var_os("KUIK_E2E_BLOBS").is_some_and(|blobs| blobs == "store") {
+        if is_new && is_store_mode() {
             self.store = StoreServer::start()?.map(Arc::new);
         }
         let directory = tempfile::tempdir().context("create a data directory")?;
