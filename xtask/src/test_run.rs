@@ -62,7 +62,7 @@ pub(crate) fn run_all(arguments: &[&str]) -> Result<Counts> {
     build_programs()?;
     let mut counts = count(cargo(&[&TEST[..], arguments].concat()))?;
     if arguments.is_empty() {
-        counts += run_with_a_store(&WITH_A_STORE_IN_THE_GATE)?;
+        counts += run_with_a_store(&WITH_A_STORE_IN_THE_GATE, &[])?;
     }
     Ok(counts)
 }
@@ -73,10 +73,10 @@ const WITH_A_STORE_IN_THE_GATE: [&str; 2] = ["pull", "crash"];
 /// Those that `make e2e` does not run a second time: their clusters have a store of their own, or cannot have one.
 const NEVER_WITH_A_STORE: [&str; 2] = ["object_store", "releases"];
 
-fn run_with_a_store(programs: &[&str]) -> Result<Counts> {
+fn run_with_a_store(programs: &[&str], arguments: &[&str]) -> Result<Counts> {
     let mut command = cargo(&TEST);
     command.args(programs.iter().flat_map(|name| ["--test", name]));
-    command.env("KUIK_E2E_BLOBS", "store");
+    command.arg("--").args(arguments).env("KUIK_E2E_BLOBS", "store");
     count(command)
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn run_end_to_end(arguments: &[&str]) -> Result<Counts> {
             .iter()
             .map(String::as_str)
             .filter(|name| !NEVER_WITH_A_STORE.contains(name));
-        counts += run_with_a_store(&files.collect::<Vec<_>>())?;
+        counts += run_with_a_store(&files.collect::<Vec<_>>(), &["--include-ignored"])?;
     }
     ensure!(
         counts.passed + counts.failed > 0,

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sandbox::{Cluster, ClusterBuilder, http, image, wait};
+use sandbox::{Cluster, ClusterBuilder, http, image, is_store_mode, wait};
 use testkit::{FakeRegistry, Image, image as make};
 use tokio::runtime::Runtime;
 
@@ -30,7 +30,7 @@ impl World {
     fn start(cluster: ClusterBuilder) -> Self {
         let runtime = Runtime::new().unwrap();
         let source = runtime.block_on(FakeRegistry::start());
-        let cluster = cluster.upstream(HOST, &source.url());
+        let cluster = cluster.beside_others().upstream(HOST, &source.url());
         Self {
             cluster: cluster.start().unwrap(),
             source,
@@ -233,7 +233,6 @@ fn foreign_file_on_one_of_three_disks_removes_no_image() {
 fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
     if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES)) {
         // With an object store, the disk drops copies instead of images.
-        let has_store = std::env::var_os("KUIK_E2E_BLOBS").is_some_and(|blobs| blobs == "store");
-        assert_eq!(n_images, if has_store { 8 } else { 6 });
+        assert_eq!(n_images, if is_store_mode() { 8 } else { 6 });
     }
 }

@@ -90,6 +90,7 @@ fn one_node_of_three_is_enough_once_all_copies_are_made() {
 }
 
 #[test]
+#[ignore = "long: make e2e"]
 fn cluster_of_five_serves_without_its_source_and_two_nodes() {
     let mut source = SourceRegistry::start().unwrap();
     let builder = Cluster::builder().nodes(5).copies(3).upstream(HOST, &source.url());
