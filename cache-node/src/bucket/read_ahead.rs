@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
@@ -18,7 +18,9 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{BucketError, ObjectStream};
 
 const RANGE_BYTES: u64 = 4 << 20;
-/// Ranges that are requested and not yet read. With the one that is being read, a node has eight in memory.
+/// A range is passed on in pieces of about the size that a connection delivers.
+const PIECE_BYTES: usize = 256 << 10;
+/// Ranges that are requested and not yet read. With the two that the reader may still use, a node has nine buffers.
 const WINDOW_MAX: usize = 7;
 const WINDOW_AT_FIRST: usize = 3;
 /// A shorter rest of an object is not worth new connections.
@@ -162,8 +164,8 @@ impl Speed {
     }
 }
 
-/// The pieces of a range, and the time from the response to the last of them. `None` after a failure.
-type Received = Option<(Vec<Bytes>, Duration)>;
+/// The bytes of a range, and the time from the response to the last of them. `None` after a failure.
+type Received = Option<(Bytes, Duration)>;
 
 /// Consecutive ranges that arrive in tasks of their own, so that they go on while the reader writes to its disk.
 struct Ranges {
@@ -174,6 +176,8 @@ struct Ranges {
     end: u64,
     window: usize,
     has_delivered: bool,
+    /// The buffers of delivered ranges. They are reused, because the allocator would keep freed ones for each thread.
+    spent: Vec<Bytes>,
     _memory: OwnedSemaphorePermit,
 }
 
@@ -186,6 +190,7 @@ impl Ranges {
             end: rest.end,
             window: WINDOW_AT_FIRST,
             has_delivered: false,
+            spent: Vec::new(),
             _memory: memory,
         };
         ranges.fill_window();
@@ -197,9 +202,19 @@ impl Ranges {
         while self.tasks.len() < self.window && self.requested.end < self.end {
             let range = self.range_at(self.requested.end);
             self.requested.end = range.end;
-            let task = tokio::spawn(receive(Arc::clone(&self.object), range));
+            let task = tokio::spawn(receive(Arc::clone(&self.object), range, self.empty_buffer()));
             self.tasks.push_back(AbortOnDropHandle::new(task));
         }
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "a few MiB")]
+    fn empty_buffer(&mut self) -> BytesMut {
+        let Some(unused) = self.spent.iter().position(Bytes::is_unique) else {
+            return BytesMut::with_capacity(RANGE_BYTES as usize);
+        };
+        let mut buffer = BytesMut::from(self.spent.swap_remove(unused));
+        buffer.clear();
+        buffer
     }
 
     fn range_at(&self, start: u64) -> Range<u64> {
@@ -208,27 +223,32 @@ impl Ranges {
 
     /// Returns the pieces of the next range; `None` if it has failed or stalls.
     async fn next(&mut self) -> Option<Vec<Bytes>> {
-        let (pieces, took) = timeout(STALLED, self.tasks.pop_front()?).await.ok()?.ok()??;
+        let (content, took) = timeout(STALLED, self.tasks.pop_front()?).await.ok()?.ok()??;
         self.requested.start = self.range_at(self.requested.start).end;
         self.has_delivered = true;
         if took < QUICK {
             self.window = WINDOW_MAX.min(self.window + 1);
         }
         self.fill_window();
+        let pieces = content.chunks(PIECE_BYTES).map(|piece| content.slice_ref(piece));
+        let pieces = pieces.collect();
+        self.spent.push(content);
         Some(pieces)
     }
 }
 
+/// Copies a range into `buffer`: each piece of a response would keep a larger buffer of its connection in memory.
+///
 /// Errors are dropped: the request that replaces the ranges reports them if they last.
-async fn receive(object: Arc<dyn Object>, range: Range<u64>) -> Received {
+async fn receive(object: Arc<dyn Object>, range: Range<u64>, mut buffer: BytesMut) -> Received {
     let mut missing_bytes = range.end - range.start;
     let mut content = object.open(range).await.ok()?;
-    let (began_at, mut pieces) = (Instant::now(), Vec::new());
+    let began_at = Instant::now();
     while let Some(piece) = content.try_next().await.ok()? {
         missing_bytes = missing_bytes.checked_sub(piece.len() as u64)?;
-        pieces.extend((!piece.is_empty()).then_some(piece));
+        buffer.extend_from_slice(&piece);
     }
-    (missing_bytes == 0).then(|| (pieces, began_at.elapsed()))
+    (missing_bytes == 0).then(|| (buffer.freeze(), began_at.elapsed()))
 }
 
 #[cfg(test)]
