@@ -114,6 +114,9 @@ impl BucketError {
                 (ErrorKind::Full, "; raise its quota")
             }
             (429, _) | (_, "SlowDown" | "ServerBusy" | "TooManyRequests") => (ErrorKind::Throttling, ""),
+            (_, "InvalidObjectState" | "BlobArchived") => {
+                (ErrorKind::Corrupt, "; let no lifecycle rule archive objects")
+            }
             (_, "NoSuchBucket" | "ContainerNotFound" | "InvalidBucketName") => {
                 (ErrorKind::Misconfigured, "; create the bucket, or correct its name")
             }
@@ -186,6 +189,8 @@ mod tests {
             (403, "AccessDenied", Some(ErrorKind::Refusing)),
             (400, "ExpiredToken", Some(ErrorKind::Refusing)),
             (403, "QuotaExceeded", Some(ErrorKind::Full)),
+            (403, "InvalidObjectState", Some(ErrorKind::Corrupt)),
+            (409, "BlobArchived", Some(ErrorKind::Corrupt)),
             (503, "SlowDown", Some(ErrorKind::Throttling)),
             (503, "", Some(ErrorKind::Unreachable)),
             (416, "InvalidRange", Some(ErrorKind::Failing)),

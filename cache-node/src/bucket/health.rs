@@ -1,6 +1,7 @@
 //! The condition of the store, as the requests of this node show it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,8 +21,10 @@ const SLOW_WITHIN: Duration = Duration::from_secs(180);
 /// A kind of requests. A store may serve one and refuse another. The problem of the first is the one that is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
-    /// Reading the owner file, and blobs.
+    /// Reading the owner file, which shows whether the store responds.
     Read,
+    /// Reading blobs. A problem may concern only one of them, and lasts until the owner file has been read again.
+    Download,
     /// Being the store's owner.
     Own,
     Upload,
@@ -38,7 +41,8 @@ struct Known {
     problems: BTreeMap<Activity, BucketError>,
     bad_objects: BTreeSet<ObjectName>,
     newly_bad: Vec<Digest>,
-    owned_until: Option<Instant>,
+    /// The time in which the store is this cluster's, without a gap.
+    owned: Option<Range<Instant>>,
     /// The last two times at which it became slow, the earlier one first.
     slow: [Option<(Instant, BucketError)>; 2],
 }
@@ -53,6 +57,9 @@ impl Health {
         let mut known = self.lock();
         let Some(problem) = problem else {
             known.problems.remove(&activity);
+            if activity == Activity::Read {
+                known.problems.remove(&Activity::Download);
+            }
             return;
         };
         if known.problems.insert(activity, problem.clone()).is_none() && problem.kind == ErrorKind::Slow {
@@ -68,8 +75,8 @@ impl Health {
         first.or_else(|| {
             let (digest, n_bad) = (&known.bad_objects.first()?.digest, known.bad_objects.len());
             let detail = format!(
-                "missing or corrupt blobs: {n_bad}, such as {digest}; they are fetched and uploaded again. Check that no \
-                 lifecycle rule expires objects"
+                "missing or corrupt blobs: {n_bad}, such as {digest}; they are uploaded again if a disk or their source \
+                 has them. Check that no lifecycle rule expires or archives objects"
             );
             Some(BucketError::new(ErrorKind::Corrupt, detail))
         })
@@ -78,7 +85,8 @@ impl Health {
     /// Whether a pull should try to read this object before it asks the source registry.
     pub(crate) fn is_readable(&self, object: &ObjectName) -> bool {
         let known = self.lock();
-        !known.problems.contains_key(&Activity::Read) && !known.bad_objects.contains(object)
+        let reads = [Activity::Read, Activity::Download];
+        !reads.iter().any(|read| known.problems.contains_key(read)) && !known.bad_objects.contains(object)
     }
 
     /// Whether reads work, however slowly or rarely.
@@ -92,12 +100,19 @@ impl Health {
 
     /// Notes until when no other cluster can have taken over the store. `None` if it is not this cluster's.
     pub(crate) fn set_owned_until(&self, until: Option<Instant>) {
-        self.lock().owned_until = until;
+        let since = self.owned_since().unwrap_or_else(Instant::now);
+        self.lock().owned = until.map(|until| since..until);
+    }
+
+    /// Returns since when the store has been this cluster's without a gap, if it is now.
+    pub(crate) fn owned_since(&self) -> Option<Instant> {
+        let owned = self.lock().owned.clone()?;
+        (Instant::now() < owned.end).then_some(owned.start)
     }
 
     /// Whether this cluster may write and delete objects.
     pub(crate) fn is_owned(&self) -> bool {
-        self.lock().owned_until.is_some_and(|until| Instant::now() < until)
+        self.owned_since().is_some()
     }
 
     /// Notes that an object is missing. That means nothing unless the store is known to be the right one.
@@ -135,7 +150,7 @@ impl Health {
         self.lock().bad_objects.iter().cloned().collect()
     }
 
-    /// Forgets a bad object that no blob has any more.
+    /// Forgets a bad object.
     pub(crate) fn forget_bad(&self, object: &ObjectName) {
         self.lock().bad_objects.remove(object);
     }
@@ -153,6 +168,30 @@ mod tests {
             health.responds()
         });
         assert_eq!(responds, [true, false]);
+    }
+
+    #[test]
+    fn failed_download_puts_the_source_first_until_the_store_responds_again() {
+        let (health, object) = (
+            Health::default(),
+            format!("{}/1-1-1-1", Digest::sha256(b"")).parse().unwrap(),
+        );
+        health.note(Activity::Download, Some(&BucketError::new(ErrorKind::Unreachable, "")));
+        assert!(!health.is_readable(&object) && health.responds());
+        health.note(Activity::Read, None);
+        assert!(health.is_readable(&object) && health.problem().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ownership_begins_again_after_a_gap() {
+        let (health, began_at, lease) = (Health::default(), Instant::now(), Duration::from_secs(60));
+        let mut since = Vec::new();
+        for pause in [Duration::ZERO, lease / 2, lease * 2] {
+            tokio::time::advance(pause).await;
+            health.set_owned_until(Some(Instant::now() + lease));
+            since.extend(health.owned_since());
+        }
+        assert_eq!(since, [began_at, began_at, Instant::now()]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::ObjectName;
 use metrics::counter;
@@ -74,7 +75,7 @@ impl ObjectSource {
     fn failed(&self, problem: &BucketError) -> PullError {
         match problem.kind {
             ErrorKind::Corrupt => self.note_wrong_bytes(),
-            _ => self.bucket.health.note(Activity::Read, Some(problem)),
+            _ => self.bucket.health.note(Activity::Download, Some(problem)),
         }
         self.error(problem.to_string())
     }
@@ -85,22 +86,63 @@ impl ObjectSource {
             .unwrap_or_else(|| PullError::unavailable(why))
     }
 
-    fn paced(&self, content: ObjectStream, allowance: Allowance) -> ObjectStream {
-        let pieces = stream::try_unfold(
-            (content, allowance, self.clone()),
-            |(mut content, mut allowance, source)| async move {
-                let Some(piece) = allowance.wait(content.try_next()).await? else {
-                    return Ok(None);
-                };
-                counter!("kube_image_keeper_node_store_read_bytes_total").increment(piece.len() as u64);
-                allowance.n_bytes += piece.len() as u64;
-                if source.last_resort_after.is_some() || allowance.n_bytes >= STEP_BYTES {
-                    allowance = Allowance::new(&source);
-                }
-                Ok(Some((piece, (content, allowance, source))))
-            },
-        );
+    /// Requests the bytes from `offset` on. `None` if there is no object of the right length.
+    async fn request(&self, offset: u64) -> Result<Option<ObjectStream>, BucketError> {
+        let path = self.bucket.layout.blob(&self.object);
+        let opened = match self.limit.is_none() && self.last_resort_after.is_none() {
+            true => self.bucket.open_with_read_ahead(&path, offset).await?,
+            false => self.bucket.open(&path, offset).await?,
+        };
+        Ok(opened.and_then(|(size_bytes, content)| (size_bytes == self.size_bytes).then_some(content)))
+    }
+}
+
+/// The bytes of an object, within their [`Allowance`].
+struct Download {
+    source: ObjectSource,
+    content: ObjectStream,
+    allowance: Allowance,
+    /// The first byte of the current response, and the next one to be read.
+    requested_from: u64,
+    offset: u64,
+}
+
+impl Download {
+    fn into_stream(self) -> ObjectStream {
+        let pieces = stream::try_unfold(self, |mut download| async move {
+            Ok(download.next().await?.map(|piece| (piece, download)))
+        });
         pieces.boxed()
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, BucketError> {
+        let piece = loop {
+            let can_resume = (self.requested_from + 1..self.source.size_bytes).contains(&self.offset);
+            match self.allowance.wait(self.content.try_next()).await {
+                Ok(Some(piece)) => break piece,
+                Err(problem) if problem.kind == ErrorKind::Slow => return Err(problem),
+                // The client of the store resumes only the first seconds of a response.
+                Ok(None) | Err(_) if can_resume => self.resume().await?,
+                end => return end,
+            }
+        };
+        counter!("kube_image_keeper_node_store_read_bytes_total").increment(piece.len() as u64);
+        self.offset += piece.len() as u64;
+        self.allowance.n_bytes += piece.len() as u64;
+        if self.source.last_resort_after.is_some() || self.allowance.n_bytes >= STEP_BYTES {
+            self.allowance = Allowance::new(&self.source);
+        }
+        Ok(Some(piece))
+    }
+
+    async fn resume(&mut self) -> Result<(), BucketError> {
+        // This frees the memory for ranges.
+        self.content = stream::empty().boxed();
+        let content = self.allowance.wait(self.source.request(self.offset)).await?;
+        self.content =
+            content.ok_or_else(|| BucketError::new(ErrorKind::Corrupt, "an object vanished during a read"))?;
+        self.requested_from = self.offset;
+        Ok(())
     }
 }
 
@@ -111,22 +153,25 @@ impl Source for ObjectSource {
     }
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
-        let (path, mut allowance) = (self.bucket.layout.blob(&self.object), Allowance::new(self));
+        let mut allowance = Allowance::new(self);
         let start = self.sums.as_ref().map_or(offset, |_| checksums::chunk_start(offset));
-        let opened = match self.limit.is_none() && self.last_resort_after.is_none() {
-            true => allowance.wait(self.bucket.open_with_read_ahead(&path, start)).await,
-            false => allowance.wait(self.bucket.open(&path, start)).await,
-        };
-        let opened = opened.map_err(|problem| self.failed(&problem))?;
-        let Some((_, content)) = opened.filter(|(size_bytes, _)| *size_bytes == self.size_bytes) else {
+        let requested = allowance.wait(self.request(start)).await;
+        let Some(content) = requested.map_err(|problem| self.failed(&problem))? else {
             self.bucket.health.note_missing(&self.object);
             return Err(self.error("the object store lacks the blob".to_owned()));
         };
-        let source = self.clone();
-        let stream = match self.sums.clone() {
-            Some(sums) => checksums::verified(self.paced(content, allowance), sums, offset),
-            None => self.paced(content, allowance),
+        let download = Download {
+            source: self.clone(),
+            content,
+            allowance,
+            requested_from: start,
+            offset: start,
         };
+        let stream = match self.sums.clone() {
+            Some(sums) => checksums::verified(download.into_stream(), sums, offset),
+            None => download.into_stream(),
+        };
+        let source = self.clone();
         let stream = stream.map_err(move |problem| source.failed(&problem)).boxed();
         Ok(SourceStream {
             total: Some(self.size_bytes),
