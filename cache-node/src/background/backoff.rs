@@ -51,6 +51,11 @@ impl<K: Hash + Eq + Clone> Backoff<K> {
         true
     }
 
+    /// Returns whether `key` has been tried so often that its pause no longer grows.
+    pub(crate) fn has_longest_pause(&self, key: &K) -> bool {
+        self.attempts.get(key).is_some_and(|last| last.pause >= self.longest)
+    }
+
     /// Resets the pauses of a key after a success.
     pub(crate) fn forget(&mut self, key: &K) {
         self.attempts.remove(key);

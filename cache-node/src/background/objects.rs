@@ -12,6 +12,7 @@ mod ownership;
 mod release;
 mod repair;
 mod saved_state;
+mod search_plan;
 mod upkeep;
 mod upload_queue;
 mod uploader;

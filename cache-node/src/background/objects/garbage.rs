@@ -3,7 +3,6 @@
 //! The state lists its garbage. Only orphans need a listing of the store: objects that a restored state never knew, and those
 //! whose upload ended after it was given up.
 
-use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -73,9 +72,8 @@ pub(super) async fn delete(objects: &Objects, garbage: Vec<Garbage>) -> Result<(
     failure.map_or(Ok(()), |problem| Err(problem.into()))
 }
 
-/// Deletes the objects of one shard that the state does not know. Returns the others.
-pub(super) async fn delete_orphans(objects: &Objects, shard: u8) -> Result<HashSet<ObjectName>, ObjectError> {
-    let mut kept = HashSet::new();
+/// Deletes the objects of one shard that the state does not know.
+pub(super) async fn delete_orphans(objects: &Objects, shard: u8) -> Result<(), ObjectError> {
     let (bucket, metadata) = (&objects.parts.bucket, &objects.parts.metadata);
     let mut pages = bucket.list(&bucket.layout.shard(shard)).try_chunks(PAGE);
     while let Some(page) = pages.try_next().await.map_err(|error| error.1)? {
@@ -86,11 +84,9 @@ pub(super) async fn delete_orphans(objects: &Objects, shard: u8) -> Result<HashS
         for object in page.iter().filter_map(|path| bucket.layout.blob_at(path)) {
             if !view::is_object_known(&state, &object)? && may_delete(&state, &object, inherited_until_s)? {
                 orphans.push((object, None));
-            } else {
-                kept.insert(object);
             }
         }
         delete(objects, orphans).await?;
     }
-    Ok(kept)
+    Ok(())
 }

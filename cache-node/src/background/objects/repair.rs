@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{ObjectError, Objects};
 use crate::background::backoff::Backoff;
-use crate::bucket::{Bucket, BucketError};
+use crate::bucket::{Bucket, BucketError, Health};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause before a blob is fetched once more. It doubles up to the longest, as the source may have lost it too.
@@ -34,11 +34,7 @@ pub(super) async fn run(objects: Arc<Objects>) {
             note_affected(&objects, &digest);
             yield_now().await;
         }
-        let mut due = objects.parts.bucket.health.bad_objects().into_iter();
-        for _ in 0..FETCHES_MAX {
-            let Some(object) = due.find(|object| retries.try_now(object, Instant::now())) else {
-                break;
-            };
+        for object in due(&objects.parts.bucket.health, &mut retries, Instant::now()) {
             note_affected(&objects, &object.digest);
             match source_of(&objects, &object.digest) {
                 Ok(Some((repository, size_bytes))) => {
@@ -52,6 +48,22 @@ pub(super) async fn run(objects: Arc<Objects>) {
             }
         }
     }
+}
+
+/// Returns the bad objects whose blobs are to be fetched now. Those that seem lost make room for the findings of the search.
+fn due(health: &Health, retries: &mut Backoff<ObjectName>, now: Instant) -> Vec<ObjectName> {
+    let due = health
+        .bad_objects()
+        .into_iter()
+        .filter(|object| retries.try_now(object, now));
+    let due: Vec<ObjectName> = due.take(FETCHES_MAX).collect();
+    for object in &due {
+        if retries.has_longest_pause(object) && !health.has_room_for_bad() {
+            health.forget_bad(object);
+            retries.forget(object);
+        }
+    }
+    due
 }
 
 fn note_affected(objects: &Objects, digest: &Digest) {
@@ -93,11 +105,7 @@ fn digests_of(shard: u8) -> [(String, Digest); 2] {
 }
 
 /// Notes the objects of a shard that the state names, and that the store has neither `listed`, nor if it is asked for them.
-pub(super) async fn find_missing(
-    objects: &Objects,
-    shard: u8,
-    listed: &HashSet<ObjectName>,
-) -> Result<(), ObjectError> {
+async fn find_missing(objects: &Objects, shard: u8, listed: &HashSet<ObjectName>) -> Result<(), ObjectError> {
     let bucket = &*objects.parts.bucket;
     for (prefix, mut after) in digests_of(shard) {
         loop {
@@ -123,4 +131,40 @@ async fn note_if_missing(bucket: &Bucket, object: ObjectName) -> Result<(), Buck
         bucket.health.note_missing(&object);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(number: u32) -> ObjectName {
+        format!("{}/1-1-1-1", Digest::sha256(&number.to_le_bytes()))
+            .parse()
+            .unwrap()
+    }
+
+    /// Returns the number of bad objects after each of so many attempts to repair the first ones.
+    fn n_bad_after_attempts(health: &Health, n_attempts: u32) -> Vec<usize> {
+        let (mut retries, now) = (
+            Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, REMEMBERED_MAX),
+            Instant::now(),
+        );
+        let attempt = |number| {
+            assert!(!due(health, &mut retries, now + RETRY_AFTER_MAX * number).is_empty());
+            health.bad_objects().len()
+        };
+        (0..n_attempts).map(attempt).collect()
+    }
+
+    #[test]
+    fn blobs_that_stay_lost_are_forgotten_only_to_let_the_search_go_on() {
+        let health = Health::default();
+        health.note_bad(&object(0));
+        assert_eq!(n_bad_after_attempts(&health, 12), [1; 12]);
+
+        let numbers = (1..).take_while(|_| health.has_room_for_bad());
+        numbers.for_each(|number| health.note_bad(&object(number)));
+        let n_bad = n_bad_after_attempts(&health, 12);
+        assert!(n_bad[0] == n_bad[8] && health.has_room_for_bad(), "{n_bad:?}");
+    }
 }

@@ -1,4 +1,5 @@
-//! The leader's chores for the store: saves the state, and then deletes the garbage that the saved state no longer needs.
+//! The leader's chores for the store: saves the state, deletes the garbage that the saved state no longer needs, and searches for
+//! missing objects.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use meta::{BlobHome, StoreClaim, view};
 use raft::ChangeFollower;
 use tokio::time::{Instant, sleep};
 
+use super::search_plan::SearchPlan;
 use super::{ObjectError, Objects, garbage, repair, saved_state};
 use crate::bucket::{Activity, ErrorKind};
 
@@ -17,10 +19,9 @@ const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How often a node looks whether it has become responsible.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// One 256th of the store is searched for orphans and for missing objects per hour of uptime.
+/// One shard of the store is searched for orphans, and one for missing objects, per hour of uptime.
 const SHARD_EVERY_S: u64 = 3600;
-const N_SHARDS: u16 = 256;
-/// The part of a round for the search of all shards, which must not delay the next save for long.
+/// The part of a round for the search for missing objects, which must not delay the next save for long.
 const SEARCH_PER_ROUND: Duration = Duration::from_secs(10);
 
 struct Upkeep {
@@ -29,12 +30,9 @@ struct Upkeep {
     /// Whether the store may have an older state.
     has_changed: bool,
     saved_home: Option<BlobHome>,
-    /// The hour of uptime of the last such search.
-    searched_hour: Option<u64>,
-    /// The shards that are still to be searched for missing objects since this node became responsible. A restored state may
-    /// name deleted objects, the bucket may be another one, and the findings of an earlier leader are lost.
-    n_unsearched: u16,
-    next_shard: u8,
+    /// The hour of uptime in which orphans were last deleted.
+    cleaned_hour: Option<u64>,
+    search: SearchPlan,
     pause: Duration,
 }
 
@@ -45,9 +43,8 @@ pub(super) async fn run(objects: Arc<Objects>) {
         objects,
         has_changed: true,
         saved_home: None,
-        searched_hour: None,
-        n_unsearched: N_SHARDS,
-        next_shard: fastrand::u8(..),
+        cleaned_hour: None,
+        search: SearchPlan::new(fastrand::u8(..)),
         pause: PAUSE_MIN,
     };
     loop {
@@ -59,7 +56,8 @@ pub(super) async fn run(objects: Arc<Objects>) {
         } else {
             upkeep.objects.saved_at.send_if_modified(|at| at.take().is_some());
             upkeep.objects.parts.bucket.health.note(Activity::Upkeep, None);
-            (upkeep.has_changed, upkeep.n_unsearched) = (true, N_SHARDS);
+            upkeep.has_changed = true;
+            upkeep.search.restart();
             sleep(CHECK_INTERVAL).await;
         }
     }
@@ -73,7 +71,14 @@ impl Upkeep {
         is_held && self.objects.leads() && !parts.metadata.status().borrow().state_differs
     }
 
+    /// A store that refuses to write or to delete is searched all the same.
     async fn round(&mut self) -> Result<(), ObjectError> {
+        let hour = view::collection(&self.objects.parts.metadata.local())?.uptime_s / SHARD_EVERY_S;
+        let saved = self.save_and_delete(hour).await;
+        saved.and(self.search_missing(hour).await)
+    }
+
+    async fn save_and_delete(&mut self, hour: u64) -> Result<(), ObjectError> {
         let (objects, began_at) = (&*self.objects, Instant::now());
         let garbage = garbage::find(objects).await?;
         // Not all changes can be followed, such as those of the cluster's settings.
@@ -81,7 +86,7 @@ impl Upkeep {
         let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
         let saved = match self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() {
             true => saved_state::save(objects).await,
-            false => return self.compare_with_store().await,
+            false => return self.delete_orphans(hour).await,
         };
         match &saved {
             Ok(size_bytes) => {
@@ -96,27 +101,30 @@ impl Upkeep {
                 return saved.map(drop);
             }
         }
-        garbage::delete(objects, garbage).await?;
-        saved?;
-        self.compare_with_store().await
+        let deleted = garbage::delete(objects, garbage).await;
+        if saved.is_err() {
+            return deleted.and(saved.map(drop));
+        }
+        deleted.and(self.delete_orphans(hour).await)
     }
 
-    async fn compare_with_store(&mut self) -> Result<(), ObjectError> {
-        let hour = view::collection(&self.objects.parts.metadata.local())?.uptime_s / SHARD_EVERY_S;
-        if self.searched_hour != Some(hour) {
-            let shard = hour.to_le_bytes()[0];
-            let listed = garbage::delete_orphans(&self.objects, shard).await?;
-            repair::find_missing(&self.objects, shard, &listed).await?;
-            self.searched_hour = Some(hour);
+    async fn delete_orphans(&mut self, hour: u64) -> Result<(), ObjectError> {
+        if self.cleaned_hour != Some(hour) {
+            garbage::delete_orphans(&self.objects, hour.to_le_bytes()[0]).await?;
+            self.cleaned_hour = Some(hour);
         }
-        let began_at = Instant::now();
-        while self.n_unsearched > 0
-            && began_at.elapsed() < SEARCH_PER_ROUND
+        Ok(())
+    }
+
+    async fn search_missing(&mut self, hour: u64) -> Result<(), ObjectError> {
+        let (health, began_at) = (&self.objects.parts.bucket.health, Instant::now());
+        while began_at.elapsed() < SEARCH_PER_ROUND
             && self.is_responsible()
-            && self.objects.parts.bucket.health.has_room_for_bad()
+            && health.has_room_for_bad()
+            && let Some(shard) = self.search.due(hour, health.owned_since())
         {
-            repair::search_shard(&self.objects, self.next_shard).await?;
-            (self.n_unsearched, self.next_shard) = (self.n_unsearched - 1, self.next_shard.wrapping_add(1));
+            repair::search_shard(&self.objects, shard).await?;
+            self.search.advance();
         }
         Ok(())
     }

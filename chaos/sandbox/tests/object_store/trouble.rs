@@ -1,8 +1,10 @@
 //! Pulls go on while the store is unreachable, refuses the keys, or loses objects.
 
-use sandbox::Fault;
+use proto::object_store::Provider;
+use sandbox::{Fault, image};
+use testkit::Image;
 
-use crate::world::{MIB, PREFIX, World, until};
+use crate::world::{MIB, PREFIX, World, name, until};
 
 #[test]
 fn pulls_go_on_without_the_store_and_uploads_follow_later() {
@@ -64,6 +66,66 @@ fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
     world.stop_source();
     world.delete_copies();
     [missing, corrupt].iter().for_each(|image| world.pull(image));
+}
+
+#[test]
+fn broken_connections_and_one_unreadable_object_fail_no_other_pull() {
+    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
+        return;
+    };
+    let [large, unreadable, other] =
+        [(1, 24 * MIB), (2, MIB), (3, MIB)].map(|(number, bytes)| world.cache(number, bytes));
+    world.wait_stored(&[&large, &unreadable, &other]);
+    world.stop_source();
+    world.delete_copies();
+    // The proxy would hide a failure of the node by trying again.
+    let pull = |image: &Image| image::digests(&world.cluster.nodes()[0].url, &name(image));
+    let path = &*unreadable.largest_blob().0.as_str().replace("sha256:", "").leak();
+    let response = |status, code| Fault::Respond {
+        method: "GET",
+        path,
+        status,
+        code,
+    };
+
+    world.store.relay.set_fault(Fault::CutAfter(2 * MIB as u64));
+    pull(&large).unwrap();
+
+    world.store.relay.set_fault(response(500, "InternalError"));
+    pull(&unreadable).unwrap_err();
+    pull(&other).unwrap();
+
+    world.store.relay.set_fault(response(403, "InvalidObjectState"));
+    pull(&unreadable).unwrap_err();
+    assert!(world.wait_problem(&["corrupt"]).contains(path));
+}
+
+#[test]
+fn missing_objects_are_found_although_the_store_refuses_to_delete() {
+    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
+        return;
+    };
+    let (kept, removed) = (world.cache(1, 1000), world.cache(2, 1000));
+    world.wait_stored(&[&kept, &removed]);
+    let (object, locked) = (world.store.layer_of(&kept).unwrap(), world.store.layer_of(&removed));
+    let is_azure = world.store.server.provider() == Provider::Azure;
+    world.store.relay.set_fault(Fault::Respond {
+        method: if is_azure { "POST" } else { "DELETE" },
+        path: "",
+        status: 403,
+        code: "AccessDenied",
+    });
+    world.kuik(&["remove", &name(&removed)]);
+    world.kuik(&["gc"]);
+    world.wait_problem(&["refusing"]);
+    world.store.server.delete(&object).unwrap();
+
+    world.delete_copies();
+
+    until("a new object", || {
+        world.store.layer_of(&kept).is_some_and(|new| new != object)
+    });
+    assert_eq!(world.store.layer_of(&removed), locked);
 }
 
 #[test]
