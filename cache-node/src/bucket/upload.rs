@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::kill_point;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -86,6 +87,9 @@ impl Upload<'_> {
         let sent = match &self.id {
             Some(id) => {
                 let sent_parts = self.send_parts(id, &mut parts).await?;
+                if !self.may_replace {
+                    kill_point!("object-parts-sent");
+                }
                 let client = self.bucket.client()?;
                 client.complete_multipart(&self.path, id, sent_parts).await
             }

@@ -40,7 +40,7 @@ const RECOVERING: [&str; 2] = ["epoch-identity-stored", "epoch-log-written"];
 /// While a node continues the cluster with the state of a backup.
 const RESTORING: [&str; 1] = ["backup-partly-adopted"];
 /// While a node uploads a blob. Its test is in `object_store/storing.rs`.
-const UPLOADING: [&str; 1] = ["object-uploaded"];
+const UPLOADING: [&str; 2] = ["object-parts-sent", "object-uploaded"];
 
 /// The directory in which the tests choose the points.
 struct KillPoints(TempDir);

@@ -38,6 +38,20 @@ fn check_passes_on_a_good_store_and_names_each_mistake() {
     fails_with(&store.wrong_keys(), "refuses access");
     store.relay.set_fault(Fault::FlipBitAt(3 << 20));
     fails_with(&keys, "has other bytes");
+    for (status, code, expected) in [
+        (403, "RequestTimeTooSkewed", "the clock of this machine"),
+        (301, "PermanentRedirect", "check the region"),
+        (404, "NoSuchBucket", "create the bucket"),
+        (403, "AccessDenied", "and their rights"),
+    ] {
+        store.relay.set_fault(Fault::Respond {
+            method: "",
+            path: "",
+            status,
+            code,
+        });
+        fails_with(&keys, expected);
+    }
     store.relay.set_fault(Fault::Reset);
     fails_with(&keys, "write: object store is unreachable: 127.0.0.1");
 }

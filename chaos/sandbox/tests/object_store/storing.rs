@@ -2,14 +2,26 @@
 
 use std::time::Duration;
 
-use sandbox::{ConnectionLimit, stored_blobs, wait};
+use sandbox::{ConnectionLimit, Fault, stored_blobs, wait};
 use testkit::Image;
 
 use crate::world::{DEADLINE, MIB, PREFIX, World, name, small_image, until};
 
+const REFUSED_UPLOADS: Fault = Fault::Respond {
+    method: "PUT",
+    path: "blobs",
+    status: 403,
+    code: "AccessDenied",
+};
+
 #[test]
 fn images_are_served_from_the_store_without_copies_and_without_the_source() {
-    let Some(mut world) = World::start() else { return };
+    let world = World::start_with(|cluster, store| {
+        let cluster = cluster.argument("--blobs").argument(&store.url(PREFIX));
+        let keys = store.server.keys().into_iter();
+        keys.fold(cluster, |cluster, (name, key)| cluster.variable(name, key))
+    });
+    let Some(mut world) = world else { return };
     let images = [world.cache(1, 11 * MIB), world.cache(2, 10 * MIB), world.cache(3, 1)];
     world.wait_stored(&images.each_ref());
     world.stop_source();
@@ -97,8 +109,15 @@ fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
     images.iter().for_each(|image| world.pull(image));
     assert_eq!(world.store.relay.requests(" /"), [""; 0]);
 
-    world.kuik(&["blobs", "move", "--to", "store"]);
+    // The move cannot end before the restart.
+    world.store.relay.set_fault(REFUSED_UPLOADS);
+    world.kuik(&["blobs", "move", "--to", "both"]);
+    world.wait_store("the move to begin", |store| store["waiting"].as_u64() > Some(0));
+    world.cluster.stop().unwrap();
+    world.store.relay.set_fault(Fault::None);
+    world.cluster.restart().unwrap();
     world.wait_stored(&images.each_ref());
+    world.kuik(&["blobs", "move", "--to", "store"]);
     world.delete_copies();
     world.kuik(&["blobs", "move", "--to", "nodes"]);
     world.wait_stored(&[]);
@@ -113,24 +132,27 @@ fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
 }
 
 #[test]
-fn objects_of_removed_images_and_of_a_killed_upload_are_deleted() {
+fn objects_of_removed_images_and_of_killed_uploads_are_deleted() {
     let points = tempfile::tempdir().unwrap();
-    let point = points.path().join("object-uploaded");
     let world =
         World::start_with(|cluster, store| cluster.kill_points(points.path()).settings(&store.settings(PREFIX)));
     let Some(mut world) = world else { return };
     let (kept, removed) = (world.cache(1, 6 * MIB), world.cache(2, 1000));
     world.wait_stored(&[&kept, &removed]);
-    std::fs::write(&point, "").unwrap();
+    let files = ["object-parts-sent", "object-uploaded"].map(|point| points.path().join(point));
+    files.iter().for_each(|file| std::fs::write(file, "").unwrap());
     let interrupted = world.cache(3, 6 * MIB);
     world.wait_stored(&[&kept, &removed, &interrupted]);
-    assert!(!point.exists(), "no node was killed");
+    assert!(!files.iter().any(|file| file.exists()), "a node was not killed");
 
     world.kuik(&["remove", &name(&removed)]);
     world.kuik(&["gc"]);
 
     world.wait_stored(&[&kept, &interrupted]);
     until("the garbage to be deleted", || world.store.blobs().len() == 4);
+    until("the parts to be deleted", || {
+        !world.store.server.has_unfinished_uploads().unwrap()
+    });
     world.stop_source();
     world.delete_copies();
     [kept, interrupted].iter().for_each(|image| world.pull(image));

@@ -103,6 +103,10 @@ impl Chart {
         self.with(&["--api-versions", version])
     }
 
+    pub(super) fn upgrade(self) -> Self {
+        self.with(&["--is-upgrade"])
+    }
+
     fn with(mut self, arguments: &[&str]) -> Self {
         self.arguments.extend(arguments.iter().map(ToString::to_string));
         self

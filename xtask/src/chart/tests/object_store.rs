@@ -129,3 +129,17 @@ fn notes_name_unused_values_and_missing_keys() {
         assert!(warnings.contains(expected), "{warnings}");
     }
 }
+
+#[test]
+fn notes_of_an_upgrade_say_that_it_moves_no_blobs() {
+    let Some(chart) = with(&json!({ "s3": { "bucket": "images" } })) else {
+        return;
+    };
+    let note = "an upgrade moves no blobs";
+    assert!(!chart.clone().warnings().contains(note));
+    let warnings = chart.upgrade().warnings();
+    assert!(
+        warnings.contains(note) && warnings.contains("kuik blobs move --to store"),
+        "{warnings}"
+    );
+}
