@@ -2,7 +2,8 @@
 //!
 //! [`ownership`] makes sure that only one cluster writes to the store. [`uploader`] puts blobs there, and [`eviction`] then
 //! deletes their copies from a full disk. The leader saves the state and deletes garbage ([`upkeep`]), and gives up objects
-//! whose blobs are back on the nodes ([`release`]). [`repair`] fetches the blobs whose objects are missing or corrupt.
+//! whose blobs are back on the nodes ([`release`]). [`search`] finds missing objects, and [`repair`] fetches the blobs of
+//! those and of corrupt ones.
 
 mod affected;
 mod eviction;
@@ -12,7 +13,7 @@ mod ownership;
 mod release;
 mod repair;
 mod saved_state;
-mod search_plan;
+mod search;
 mod upkeep;
 mod upload_queue;
 mod uploader;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
-use meta::{BlobHome, Command, ReadError, Rejected, view};
+use meta::{BlobHome, Command, ReadError, Rejected, StoreClaim, view};
 use proto::object_store::{Home, ObjectStoreStatus, StoreProblem};
 use proto::report::BlobCount;
 use raft::MetaHandle;
@@ -111,6 +112,7 @@ pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
     spawn("uploads", uploader::run(Arc::clone(&objects)), tasks);
     spawn("eviction", eviction::run(Arc::clone(&objects)), tasks);
     spawn("object repair", repair::run(Arc::clone(&objects)), tasks);
+    spawn("object search", search::run(Arc::clone(&objects)), tasks);
     spawn("store upkeep", upkeep::run(Arc::clone(&objects)), tasks);
     spawn("object release", release::run(Arc::clone(&objects)), tasks);
     objects
@@ -134,6 +136,20 @@ impl Objects {
         let status = self.parts.metadata.status();
         let status = status.borrow();
         status.is_leader() && status.has_quorum
+    }
+
+    /// Whether the store is this cluster's, and this node's state says which objects it should have.
+    fn holds_store(&self) -> bool {
+        let metadata = &self.parts.metadata;
+        let store = view::object_store(&metadata.local()).ok().flatten();
+        let is_held = store.is_some_and(|store| store.claim == StoreClaim::Held) && self.parts.bucket.health.is_owned();
+        let status = metadata.status();
+        let status = status.borrow();
+        is_held && status.has_quorum && !status.state_differs
+    }
+
+    fn hour_of_uptime(&self) -> Result<u64, ReadError> {
+        Ok(view::collection(&self.parts.metadata.local())?.uptime_s / 3600)
     }
 
     async fn write(&self, command: Command) -> Result<(), ObjectError> {

@@ -30,6 +30,8 @@ pub(crate) enum Activity {
     Upload,
     /// Saving the state, and deleting garbage.
     Upkeep,
+    /// Searching for missing objects.
+    Search,
 }
 
 /// The condition of the store.
@@ -41,6 +43,7 @@ struct Known {
     problems: BTreeMap<Activity, BucketError>,
     bad_objects: BTreeSet<ObjectName>,
     newly_bad: Vec<Digest>,
+    has_newly_missing: bool,
     /// The time in which the store is this cluster's, without a gap.
     owned: Option<Range<Instant>>,
     /// The last two times at which it became slow, the earlier one first.
@@ -117,9 +120,15 @@ impl Health {
 
     /// Notes that an object is missing. That means nothing unless the store is known to be the right one.
     pub(crate) fn note_missing(&self, object: &ObjectName) {
-        if self.is_owned() {
+        if self.is_owned() && !self.is_bad(object) {
             self.note_bad(object);
+            self.lock().has_newly_missing = true;
         }
+    }
+
+    /// Returns whether another object was noted as missing since the last call. The store has probably lost more then.
+    pub(crate) fn take_newly_missing(&self) -> bool {
+        std::mem::take(&mut self.lock().has_newly_missing)
     }
 
     /// Notes that an object has to be replaced.

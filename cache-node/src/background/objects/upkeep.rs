@@ -1,15 +1,13 @@
-//! The leader's chores for the store: saves the state, deletes the garbage that the saved state no longer needs, and searches for
-//! missing objects.
+//! The leader's chores for the store: saves the state, and then deletes the garbage that the saved state no longer needs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta::{BlobHome, StoreClaim, view};
+use meta::{BlobHome, view};
 use raft::ChangeFollower;
 use tokio::time::{Instant, sleep};
 
-use super::search_plan::SearchPlan;
-use super::{ObjectError, Objects, garbage, repair, saved_state};
+use super::{ObjectError, Objects, garbage, saved_state};
 use crate::bucket::{Activity, ErrorKind};
 
 /// The pause after a round is a second for so many bytes of the state, within these bounds. The longest leaves five minutes for
@@ -19,10 +17,6 @@ const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// How often a node looks whether it has become responsible.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// One shard of the store is searched for orphans, and one for missing objects, per hour of uptime.
-const SHARD_EVERY_S: u64 = 3600;
-/// The part of a round for the search for missing objects, which must not delay the next save for long.
-const SEARCH_PER_ROUND: Duration = Duration::from_secs(10);
 
 struct Upkeep {
     objects: Arc<Objects>,
@@ -32,7 +26,6 @@ struct Upkeep {
     saved_home: Option<BlobHome>,
     /// The hour of uptime in which orphans were last deleted.
     cleaned_hour: Option<u64>,
-    search: SearchPlan,
     pause: Duration,
 }
 
@@ -44,7 +37,6 @@ pub(super) async fn run(objects: Arc<Objects>) {
         has_changed: true,
         saved_home: None,
         cleaned_hour: None,
-        search: SearchPlan::new(fastrand::u8(..)),
         pause: PAUSE_MIN,
     };
     loop {
@@ -57,7 +49,6 @@ pub(super) async fn run(objects: Arc<Objects>) {
             upkeep.objects.saved_at.send_if_modified(|at| at.take().is_some());
             upkeep.objects.parts.bucket.health.note(Activity::Upkeep, None);
             upkeep.has_changed = true;
-            upkeep.search.restart();
             sleep(CHECK_INTERVAL).await;
         }
     }
@@ -65,20 +56,10 @@ pub(super) async fn run(objects: Arc<Objects>) {
 
 impl Upkeep {
     fn is_responsible(&self) -> bool {
-        let parts = &self.objects.parts;
-        let store = view::object_store(&parts.metadata.local()).ok().flatten();
-        let is_held = store.is_some_and(|store| store.claim == StoreClaim::Held) && parts.bucket.health.is_owned();
-        is_held && self.objects.leads() && !parts.metadata.status().borrow().state_differs
+        self.objects.holds_store() && self.objects.leads()
     }
 
-    /// A store that refuses to write or to delete is searched all the same.
     async fn round(&mut self) -> Result<(), ObjectError> {
-        let hour = view::collection(&self.objects.parts.metadata.local())?.uptime_s / SHARD_EVERY_S;
-        let saved = self.save_and_delete(hour).await;
-        saved.and(self.search_missing(hour).await)
-    }
-
-    async fn save_and_delete(&mut self, hour: u64) -> Result<(), ObjectError> {
         let (objects, began_at) = (&*self.objects, Instant::now());
         let garbage = garbage::find(objects).await?;
         // Not all changes can be followed, such as those of the cluster's settings.
@@ -86,7 +67,7 @@ impl Upkeep {
         let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
         let saved = match self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() {
             true => saved_state::save(objects).await,
-            false => return self.delete_orphans(hour).await,
+            false => return self.delete_orphans().await,
         };
         match &saved {
             Ok(size_bytes) => {
@@ -105,26 +86,15 @@ impl Upkeep {
         if saved.is_err() {
             return deleted.and(saved.map(drop));
         }
-        deleted.and(self.delete_orphans(hour).await)
+        deleted.and(self.delete_orphans().await)
     }
 
-    async fn delete_orphans(&mut self, hour: u64) -> Result<(), ObjectError> {
+    /// Cleans one of the store's 256 shards per hour.
+    async fn delete_orphans(&mut self) -> Result<(), ObjectError> {
+        let hour = self.objects.hour_of_uptime()?;
         if self.cleaned_hour != Some(hour) {
             garbage::delete_orphans(&self.objects, hour.to_le_bytes()[0]).await?;
             self.cleaned_hour = Some(hour);
-        }
-        Ok(())
-    }
-
-    async fn search_missing(&mut self, hour: u64) -> Result<(), ObjectError> {
-        let (health, began_at) = (&self.objects.parts.bucket.health, Instant::now());
-        while began_at.elapsed() < SEARCH_PER_ROUND
-            && self.is_responsible()
-            && health.has_room_for_bad()
-            && let Some(shard) = self.search.due(hour, health.owned_since())
-        {
-            repair::search_shard(&self.objects, shard).await?;
-            self.search.advance();
         }
         Ok(())
     }

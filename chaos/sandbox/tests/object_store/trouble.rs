@@ -1,5 +1,7 @@
 //! Pulls go on while the store is unreachable, refuses the keys, or loses objects.
 
+use std::time::Duration;
+
 use proto::object_store::Provider;
 use sandbox::{Fault, image};
 use testkit::Image;
@@ -43,29 +45,34 @@ fn new_keys_are_used_without_a_restart_and_never_shown() {
 #[test]
 fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
     let Some(mut world) = World::start() else { return };
-    let (missing, corrupt) = (world.cache(1, MIB), world.cache(2, 3 * MIB));
-    world.wait_stored(&[&missing, &corrupt]);
-    let objects = [&missing, &corrupt].map(|image| world.store.layer_of(image).unwrap());
+    let images = [(1, MIB), (2, 3 * MIB), (3, 1000)].map(|(number, bytes)| world.cache(number, bytes));
+    let [missing, corrupt, _never_pulled] = &images;
+    world.wait_stored(&images.each_ref());
+    let objects = images.each_ref().map(|image| world.store.layer_of(image).unwrap());
     let mut content = world.store.server.get(&objects[1]).unwrap();
     content[MIB + 1] ^= 1;
     world.store.server.put(&objects[1], content).unwrap();
     world.delete_copies();
     world.wait_store("a save", |store| !store["saved_ms_ago"].is_null());
 
-    world.pull(&corrupt);
-    // Before this, the search for missing objects would have found it.
-    world.store.server.delete(&objects[0]).unwrap();
-    world.pull(&missing);
+    world.pull(corrupt);
+    // The search after the start must have ended, or it would find the next two.
+    std::thread::sleep(Duration::from_secs(3));
+    // The pull finds one of them, and makes its node search for others.
+    [&objects[0], &objects[2]]
+        .iter()
+        .for_each(|object| world.store.server.delete(object).unwrap());
+    world.pull(missing);
 
-    for (image, bad) in [&missing, &corrupt].into_iter().zip(objects) {
+    for (image, bad) in images.iter().zip(objects) {
         until("a new object", || {
             world.store.layer_of(image).is_some_and(|object| object != bad)
         });
     }
-    world.wait_stored(&[&missing, &corrupt]);
+    world.wait_stored(&images.each_ref());
     world.stop_source();
     world.delete_copies();
-    [missing, corrupt].iter().for_each(|image| world.pull(image));
+    images.iter().for_each(|image| world.pull(image));
 }
 
 #[test]

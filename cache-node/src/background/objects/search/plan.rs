@@ -1,0 +1,87 @@
+//! Decides which shard of the store is searched next. Pure.
+//!
+//! All shards are due when a node becomes the leader of the store's owner: a restored state may name deleted objects, the bucket
+//! may be another one, and the findings of an earlier leader are lost. After that, one is due per hour.
+
+use tokio::time::Instant;
+
+const N_SHARDS: u16 = 256;
+
+pub(super) struct Plan {
+    next_shard: u8,
+    n_due: u16,
+    hour: u64,
+    owned_since: Option<Instant>,
+}
+
+impl Plan {
+    pub(super) fn new(first_shard: u8) -> Self {
+        Self {
+            next_shard: first_shard,
+            n_due: 0,
+            hour: 0,
+            owned_since: None,
+        }
+    }
+
+    pub(super) fn search_all(&mut self) {
+        self.n_due = N_SHARDS;
+    }
+
+    /// Notes the hour of uptime, and since when the cluster has owned the store. That is `None` unless this node leads.
+    pub(super) fn update(&mut self, hour: u64, owned_since: Option<Instant>) {
+        if owned_since.is_some() && owned_since != self.owned_since {
+            self.search_all();
+        }
+        if owned_since.is_some() && hour != self.hour {
+            self.n_due = self.n_due.max(1);
+        }
+        (self.hour, self.owned_since) = (hour, owned_since);
+    }
+
+    /// Returns the shard to search. It stays due until [`advance`](Self::advance).
+    pub(super) fn due(&self) -> Option<u8> {
+        (self.n_due > 0).then_some(self.next_shard)
+    }
+
+    /// Notes that the shard that was due has been searched.
+    pub(super) fn advance(&mut self) {
+        (self.n_due, self.next_shard) = (self.n_due.saturating_sub(1), self.next_shard.wrapping_add(1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
+    use super::*;
+
+    fn search(plan: &mut Plan, hour: u64, owned_since: Option<Instant>) -> BTreeSet<u8> {
+        plan.update(hour, owned_since);
+        std::iter::from_fn(|| plan.due().inspect(|_| plan.advance())).collect()
+    }
+
+    #[test]
+    fn leader_searches_all_shards_at_first_and_then_one_per_hour() {
+        let (mut plan, since) = (Plan::new(255), Some(Instant::now()));
+        assert_eq!(search(&mut plan, 7, since).len(), 256);
+        let later = [7, 8, 8, 9].map(|hour| Vec::from_iter(search(&mut plan, hour, since)));
+        assert_eq!(later, [vec![], vec![255], vec![], vec![0]]);
+    }
+
+    #[test]
+    fn all_shards_are_searched_again_after_a_gap_in_leadership_or_ownership() {
+        let (mut plan, first) = (Plan::new(3), Instant::now());
+        let times = [Some(first), None, Some(first), Some(first + Duration::from_secs(90))];
+        assert_eq!(times.map(|since| search(&mut plan, 0, since).len()), [256, 0, 256, 256]);
+    }
+
+    #[test]
+    fn follower_searches_only_on_request() {
+        let mut plan = Plan::new(3);
+        assert!(search(&mut plan, 1, None).is_empty());
+        plan.search_all();
+        assert_eq!(search(&mut plan, 2, None).len(), 256);
+    }
+}
