@@ -28,6 +28,7 @@ const STORED_WITHIN: Duration = Duration::from_secs(300);
 const DATABASES_GROW_BYTES: u64 = 16 * MIB;
 
 #[test]
+#[ignore = "long: make e2e"]
 fn full_cache_keeps_what_is_used() {
     run(192 * MIB, 36, Duration::from_secs(100));
 }
