@@ -111,13 +111,13 @@ fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
 
     // The move cannot end before the restart.
     world.store.relay.set_fault(REFUSED_UPLOADS);
-    world.kuik(&["blobs", "move", "--to", "both"]);
+    world.kuik(&["blobs", "move", "--to", "store"]);
     world.wait_store("the move to begin", |store| store["waiting"].as_u64() > Some(0));
     world.cluster.stop().unwrap();
     world.store.relay.set_fault(Fault::None);
     world.cluster.restart().unwrap();
     world.wait_stored(&images.each_ref());
-    world.kuik(&["blobs", "move", "--to", "store"]);
+    world.kuik(&["blobs", "move", "--to", "both"]);
     world.delete_copies();
     world.kuik(&["blobs", "move", "--to", "nodes"]);
     world.wait_stored(&[]);
