@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use oci::{DigestMismatch, Verifier};
 use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
 
 use super::budget::Reservation;
 use super::files::Shared;
@@ -20,6 +21,8 @@ use crate::store::{BlobKey, BlobReader, BlobStat, BlobWriter, VerifiedBlob, Writ
 
 /// Slices per write call. The kernel accepts at most 1024.
 const SLICES_MAX: usize = 256;
+/// A smaller batch is hashed in less time than it takes to wake a second thread.
+const PARALLEL_HASH_BYTES_MIN: u64 = 128 << 10;
 
 pub(super) struct LocalWriter {
     partial_file: Arc<PartialFile>,
@@ -42,11 +45,13 @@ struct PartialFile {
     temporary: TemporaryFile,
     file: Arc<BlobFile>,
     sums: Arc<Mutex<GrowingSums>>,
-    // Never locked during I/O.
-    hash: Mutex<Hash>,
+    hash: Arc<SharedHash>,
     // Locked for a complete append; nothing else waits for it.
     reservation: Mutex<Option<Reservation>>,
 }
+
+/// A hash that any thread may advance. It is never locked during I/O.
+struct SharedHash(Mutex<Hash>);
 
 struct Hash {
     verifier: Verifier,
@@ -77,17 +82,33 @@ impl LocalWriter {
             appended_bytes: 0,
         })
     }
+
+    /// Hashes the last batch in a second thread while it is written. Without SHA extensions, the hash takes longer than
+    /// the write.
+    fn start_hashing(&self) {
+        let (hash, batch) = (Arc::clone(&self.partial_file.hash), self.last_batch.clone());
+        let end = self.appended_bytes;
+        // The write waits for this thread, or hashes the batch itself if the thread has not started.
+        drop(spawn_blocking(move || hash.update_once(&batch, end)));
+    }
 }
 
 #[async_trait]
 impl BlobWriter for LocalWriter {
     async fn append(&mut self, batch: Vec<Bytes>) -> Result<(), WriteError> {
-        let before = self.appended_bytes;
-        self.appended_bytes += batch.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
+        let batch_bytes = batch.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
+        self.appended_bytes += batch_bytes;
         // After a timeout it is unknown whether the batch was hashed.
         self.last_batch.clone_from(&batch);
-        let partial_file = Arc::clone(&self.partial_file);
-        let append = move || partial_file.append(&batch, before);
+        if batch_bytes >= PARALLEL_HASH_BYTES_MIN {
+            self.start_hashing();
+        }
+        let (partial_file, end) = (Arc::clone(&self.partial_file), self.appended_bytes);
+        let append = move || {
+            let written = partial_file.write(&batch, end);
+            partial_file.hash.update_once(&batch, end);
+            written
+        };
         let appended = self
             .partial_file
             .shared
@@ -104,7 +125,7 @@ impl BlobWriter for LocalWriter {
     }
 
     fn verify(self: Box<Self>) -> Result<Box<dyn VerifiedBlob>, DigestMismatch> {
-        self.partial_file.hash().verifier.clone().finish()?;
+        self.partial_file.hash.verifier().finish()?;
         let sums = self.partial_file.sums().finish();
         Ok(Box::new(VerifiedFile {
             partial_file: self.partial_file,
@@ -113,9 +134,9 @@ impl BlobWriter for LocalWriter {
     }
 
     fn into_verifier(self: Box<Self>) -> Verifier {
-        let mut hash = self.partial_file.hash();
+        let hash = &self.partial_file.hash;
         hash.update_once(&self.last_batch, self.appended_bytes);
-        hash.verifier.clone()
+        hash.verifier()
     }
 }
 
@@ -161,15 +182,13 @@ impl PartialFile {
             temporary,
             file: Arc::new(file),
             sums,
-            hash: Mutex::new(Hash { verifier, bytes: 0 }),
+            hash: Arc::new(SharedHash(Mutex::new(Hash { verifier, bytes: 0 }))),
             reservation: Mutex::new(Some(reservation)),
         })
     }
 
-    /// Writes the batch that follows the first `before` bytes.
-    fn append(&self, batch: &[Bytes], before: u64) -> Result<(), WriteError> {
-        let end = before + batch.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
-        self.hash().update_once(batch, end);
+    /// Writes the next batch, which ends at byte `end`.
+    fn write(&self, batch: &[Bytes], end: u64) -> Result<(), WriteError> {
         let mut reservation = self.reservation();
         if let Some(reservation) = &mut *reservation {
             reservation.grow_to(self.shared.layout.root(), end)?;
@@ -231,10 +250,6 @@ impl PartialFile {
         write_error(&self.shared, action, &self.temporary.path, error)
     }
 
-    fn hash(&self) -> MutexGuard<'_, Hash> {
-        self.hash.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn reservation(&self) -> MutexGuard<'_, Option<Reservation>> {
         self.reservation.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -244,13 +259,23 @@ impl PartialFile {
     }
 }
 
-impl Hash {
-    /// Hashes `batch`, which ends at byte `end`, unless it is hashed already.
-    fn update_once(&mut self, batch: &[Bytes], end: u64) {
-        if self.bytes < end {
-            batch.iter().for_each(|bytes| self.verifier.update(bytes));
-            self.bytes = end;
+impl SharedHash {
+    /// Hashes `batch`, which ends at byte `end`, unless another thread has done so or is doing so. Returns once it is
+    /// hashed.
+    fn update_once(&self, batch: &[Bytes], end: u64) {
+        let mut hash = self.lock();
+        if hash.bytes < end {
+            batch.iter().for_each(|bytes| hash.verifier.update(bytes));
+            hash.bytes = end;
         }
+    }
+
+    fn verifier(&self) -> Verifier {
+        self.lock().verifier.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Hash> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
