@@ -1,40 +1,25 @@
 //! Creates and starts the parts of a cluster member, from the lowest layer upwards. Each part gets those that it
 //! depends on.
 
+mod base;
 mod disk;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use daemon::config_file;
-use daemon::shutdown::{Phase, Shutdown};
-use daemon::task::TaskSet;
-use raft::MetaHandle;
-use tonic::transport::Endpoint;
-use upstream::{NodeClient, RegistryClient, UpstreamSection};
-
+pub(super) use self::base::Base;
 pub(super) use self::disk::Disk;
-use super::StartError;
 use super::backup_service::restore_and_restart;
-use super::departure::Departure;
-use super::stop_turn::StopTurn;
-use super::tls::{self, NodeTls};
-use crate::access;
 use crate::access::admission::{AdmissionParts, Admissions};
 use crate::access::controller_heartbeat::ControllerHeartbeat;
 use crate::access::grant_list::GrantList;
 use crate::access::granting::Granting;
-use crate::access::hosts::HostsWithPort;
-use crate::access::keys::KeyRing;
 use crate::access::provisional_node_access::ProvisionalNodeAccess;
 use crate::access::read_access::ReadAccess;
-use crate::access::stored_credentials::StoredCredentials;
 use crate::api::ControlParts;
 use crate::api::authorization::ProxyRoutes;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::{Registry, RegistryParts};
 use crate::api::reports::{ReportParts, Reports};
-use crate::background::collection::collector::{self, CollectionRequests};
 use crate::background::collection::unneeded_copies::{self, UnneededCopies, UnneededCopyParts};
 use crate::background::collection::usage_log::{self, UsageLog};
 use crate::background::completion::{self, CompletionParts};
@@ -42,37 +27,18 @@ use crate::background::desired::filler::{Filler, FillerParts};
 use crate::background::desired::observer::{self, ObserverParts};
 use crate::background::desired::status_log::ImageStatusLog;
 use crate::background::extra_copies::{self, ExtraCopies, ExtraCopyParts, OwnCopies};
-use crate::background::feature_level;
-use crate::background::layout;
 use crate::background::objects::{self, ObjectParts};
-use crate::background::own_slot;
 use crate::background::replication::{self, CopyParts, Sweeps};
-use crate::background::stop_turns::StopTurns;
 use crate::bucket::Bucket;
 use crate::config::Config;
-use crate::peers::{PeerView, Peers};
-use crate::proposals::{Proposals, StoredCopies};
+use crate::proposals::StoredCopies;
 use crate::pull::blobs::{BlobParts, Blobs, CopyRate};
 use crate::pull::completion_queue::CompletionQueue;
 use crate::pull::listings::Listings;
 use crate::pull::manifests::{ManifestParts, Manifests};
 use crate::pull::tags::{TagParts, Tags};
-use crate::sources::Sources;
 use crate::store::BlobStore;
 use crate::store::read_times::ReadTimes;
-
-/// The lowest layer: the replicated state, the other cache nodes and the source registries.
-pub(super) struct Base {
-    keys: Arc<KeyRing>,
-    pub(super) metadata: MetaHandle,
-    peers: Peers,
-    sources: Arc<Sources>,
-    proposals: Proposals,
-    hosts: Arc<HostsWithPort>,
-    pub(super) stop_turns: Arc<StopTurns>,
-    collections: CollectionRequests,
-    tasks: TaskSet,
-}
 
 /// The parts that answer requests.
 pub(super) struct Domain {
@@ -84,89 +50,6 @@ pub(super) struct Domain {
     pub(super) reports: Arc<Reports>,
     pub(super) redacted: Arc<RedactedReports>,
     pub(super) inventory: Sweeps,
-}
-
-impl Base {
-    pub(super) fn start(
-        config: &Config,
-        tls: Option<&NodeTls>,
-        metadata: MetaHandle,
-        shutdown: &Shutdown,
-    ) -> Result<Self, StartError> {
-        let tasks = shutdown.tasks(Phase::Work).clone();
-        let view = PeerView::new(config.ordinal, config.copies, &config.peers)?;
-        let view = match metadata.boot_count() {
-            0 | 1 => view,
-            _ => view.after_restart(),
-        };
-        let nodes = NodeClient::new(tls::node_transport(tls, &config.source_patience()));
-        let tls = tls.cloned();
-        let connect = move |endpoint: &Endpoint| match &tls {
-            Some(tls) => tls.channel(endpoint),
-            None => endpoint.connect_lazy(),
-        };
-        let peers = Peers::start(view, &metadata, nodes, Arc::new(connect), &tasks);
-        own_slot::start(metadata.clone(), config.ordinal, &tasks);
-        layout::start(metadata.clone(), config.peers.clone(), peers.clone(), &tasks);
-        feature_level::start(metadata.clone(), &config.data_dir, &tasks);
-        let collections = CollectionRequests::default();
-        collector::start(metadata.clone(), config.retention, collections.clone(), &tasks);
-        let keys = Arc::new(KeyRing::new(config.access.keys_dir.clone()));
-        access::start_key_rotation(metadata.clone(), Arc::clone(&keys), &tasks);
-        let proposals = Proposals::start(metadata.clone(), &tasks);
-        let stored_credentials = StoredCredentials::new(metadata.clone(), Arc::clone(&keys), proposals.clone());
-        let client = RegistryClient::of(config.upstream.clone());
-        let hosts = Arc::new(HostsWithPort::new(metadata.clone(), proposals.clone(), client.clone()));
-        let (reloaded, file, stop) = (client.clone(), config.file.clone(), tasks.stop_token());
-        tasks.spawn("source settings reload", async move {
-            let reload = reloaded.keep_reloading(move || UpstreamSection::read(&file, config_file::read));
-            stop.run_until_cancelled(reload).await;
-        });
-        let client = client.with_granted(Arc::new(stored_credentials));
-        let sources = Arc::new(Sources::new(client, &tasks));
-        let stops = shutdown.begun_token().child_token();
-        Ok(Self {
-            keys,
-            stop_turns: Arc::new(StopTurns::new(metadata.clone(), peers.clone(), stops)),
-            metadata,
-            peers,
-            sources,
-            proposals,
-            hosts,
-            collections,
-            tasks,
-        })
-    }
-}
-
-impl Base {
-    /// Returns what the node does before it stops, unless it is to return.
-    pub(super) fn departure(&self, disk: &Disk, config: &Config, time_max: Duration) -> Departure {
-        Departure {
-            ordinal: config.ordinal,
-            metadata: self.metadata.clone(),
-            peers: self.peers.clone(),
-            store: Arc::clone(&disk.store),
-            time_max,
-        }
-    }
-
-    /// Returns what the node does before it stops if it is to return. `keeps_disk`: its disk is still there then.
-    pub(super) fn stop_turn(&self, config: &Config, keeps_disk: bool, leave_max: Duration) -> StopTurn {
-        StopTurn {
-            ordinal: config.ordinal,
-            keeps_disk,
-            metadata: self.metadata.clone(),
-            peers: self.peers.clone(),
-            turns: Arc::clone(&self.stop_turns),
-            leave_max,
-        }
-    }
-
-    /// Waits until this node knows which other cache nodes are up.
-    pub(super) async fn settle(&self) {
-        self.peers.view().settle().await;
-    }
 }
 
 impl Domain {
