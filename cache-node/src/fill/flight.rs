@@ -23,9 +23,6 @@ pub(super) use self::state::NextBytes;
 #[cfg(test)]
 pub(super) use self::state::TAIL_BYTES;
 
-/// Limit of plans of other repositories to try after the first one fails. More would hardly help.
-const PLANS_MAX: usize = 8;
-
 /// A fill in flight, shared by its task and its readers.
 pub(super) struct Flight {
     pub(super) digest: Digest,
@@ -86,10 +83,7 @@ impl Flight {
         if !joinable {
             return Err(plan);
         }
-        if !state.repositories.contains(&plan.repository) && state.plans.len() < PLANS_MAX {
-            state.repositories.push(plan.repository.clone());
-            state.plans.push_back(plan);
-        }
+        state.add_plan(plan);
         Ok(state.add_reader())
     }
 

@@ -34,7 +34,9 @@ impl Plans {
                 }
                 // A plan gets only the failures of its own sources.
                 error = failure.take().map_or_else(no_source, |failure| failure.error.clone());
-                self.flight.add_failure(&plan.repository, error.clone());
+                if plan.sources.has_registry() {
+                    self.flight.add_failure(&plan.repository, error.clone());
+                }
             }
             match self.flight.next_plan() {
                 Some(plan) => self.current = Some(plan),

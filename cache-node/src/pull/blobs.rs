@@ -242,43 +242,46 @@ impl Blobs {
             ongoing_fetches: self.parts.peers.view().has_restarted_recently() && self.is_proven(repository, digest)?,
             source_registry: true,
         };
-        self.fetch_from(repository, digest, size_bytes, allowed, None)
+        self.attach(self.plan(repository, digest, size_bytes, allowed, None)?)
     }
 
     /// Reads a blob from another node that has a complete copy, not from one that is fetching it: unverified bytes may
     /// not follow those of a stored copy.
     fn fetch_copy(&self, repository: &Repository, digest: &Digest) -> Result<FillReader, PullError> {
-        self.fetch_from(repository, digest, None, AllowedSources::COPIES_ONLY, None)
+        self.attach(self.plan(repository, digest, None, AllowedSources::COPIES_ONLY, None)?)
     }
 
-    fn fetch_from(
+    fn plan(
         &self,
         repository: &Repository,
         digest: &Digest,
         size_bytes: Option<u64>,
         allowed: AllowedSources,
         limit: Option<LimitedCopy>,
-    ) -> Result<FillReader, PullError> {
-        // The size is also zero if the manifest does not state it.
-        let size_bytes = size_bytes.filter(|size| *size > 0);
-        let sources = FetchPlan::new(FetchPlanParts {
+    ) -> Result<FetchPlanParts, PullError> {
+        Ok(FetchPlanParts {
             peers: self.parts.peers.clone(),
             sources: Arc::clone(&self.parts.sources),
             announcer: self.announcer.clone(),
             repository: repository.clone(),
             digest: digest.clone(),
-            size_bytes,
+            // The size is also zero if the manifest does not state it.
+            size_bytes: size_bytes.filter(|size| *size > 0),
             limits: *self.parts.fills.limits(),
             allowed,
             object: self.object_source(digest, limit.clone())?,
             limit,
-        });
+        })
+    }
+
+    fn attach(&self, plan: FetchPlanParts) -> Result<FillReader, PullError> {
+        let digest = plan.digest.clone();
         let plan = FillPlan {
-            repository: repository.clone(),
-            size_bytes,
-            sources: Box::new(sources),
+            repository: plan.repository.clone(),
+            size_bytes: plan.size_bytes,
+            sources: Box::new(FetchPlan::new(plan)),
         };
-        self.parts.fills.attach(digest, plan)
+        self.parts.fills.attach(&digest, plan)
     }
 
     /// Returns the object of a blob, if it is in the object store.
@@ -286,18 +289,20 @@ impl Blobs {
         let Some((bucket, _)) = &self.parts.bucket else {
             return Ok(None);
         };
-        let blob = view::blob(&self.parts.metadata.local(), digest);
-        let blob = blob.map_err(|error| PullError::unreadable_state(&error))?;
-        Ok(blob.and_then(|blob| {
-            let (digest, generation) = (digest.clone(), blob.object?);
-            Some(ObjectSource {
-                bucket: Arc::clone(bucket),
-                object: ObjectName { digest, generation },
-                size_bytes: blob.size,
-                sums: blob.object_sums.map(Into::into),
-                last_resort_after: None,
-                limit,
-            })
+        let (state, unreadable) = (self.parts.metadata.local(), |error| PullError::unreadable_state(&error));
+        let blob = view::blob(&state, digest).map_err(unreadable)?;
+        let Some((generation, blob)) = blob.and_then(|blob| Some((blob.object?, blob))) else {
+            return Ok(None);
+        };
+        let digest = digest.clone();
+        Ok(Some(ObjectSource {
+            bucket: Arc::clone(bucket),
+            has_copies: view::record_needs_copies(&state, &digest, &blob).map_err(unreadable)?,
+            object: ObjectName { digest, generation },
+            size_bytes: blob.size,
+            sums: blob.object_sums.map(Into::into),
+            last_resort_after: None,
+            limit,
         }))
     }
 

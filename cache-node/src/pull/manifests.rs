@@ -117,12 +117,24 @@ impl Manifests {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<FoundManifest, PullError> {
-        if let Some(raw) = self.local(repository, digest).await? {
-            return Ok(FoundManifest {
-                raw,
-                source: Source::Local,
-            });
-        }
+        let raw = match self.cached(repository, digest, None).await? {
+            Some(raw) => raw,
+            None => match self.fetch(repository, digest, request).await {
+                Ok(found) => return Ok(found),
+                Err(error) => self.cached(repository, digest, Some(&error)).await?.ok_or(error)?,
+            },
+        };
+        let source = Source::Local;
+        Ok(FoundManifest { raw, source })
+    }
+
+    /// Fetches a manifest through the digest's owner, or from the source.
+    async fn fetch(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        request: RequestScope,
+    ) -> Result<FoundManifest, PullError> {
         if !self.sources.allows_manifest(repository, request.urgency) {
             return Err(PullError::reserved_for_pulls(&repository.host));
         }
@@ -149,11 +161,16 @@ impl Manifests {
         })
     }
 
-    /// Returns a manifest that this node can serve without a request to a source or to the digest's owner.
+    /// Returns a manifest that the cluster has. After a `source_error` it also waits for an unhealthy object store.
     ///
     /// # Errors
     /// [`PullError::Internal`] if the state cannot be read.
-    async fn local(&self, repository: &Repository, digest: &Digest) -> Result<Option<RawManifest>, PullError> {
+    async fn cached(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        source_error: Option<&PullError>,
+    ) -> Result<Option<RawManifest>, PullError> {
         let key = (repository.clone(), digest.clone());
         let cached = self
             .lock_memory()
@@ -170,9 +187,7 @@ impl Manifests {
         };
         let bytes = match content {
             EntryContent::Inline(bytes) => Some(bytes),
-            EntryContent::Blob(blob) if blob == *digest => self.blobs.read_small(digest).await,
-            // This blob has another digest, so other nodes may store it.
-            EntryContent::Blob(blob) => self.blobs.read_small_anywhere(repository, &blob).await,
+            EntryContent::Blob(blob) => self.blobs.read_small_anywhere(repository, &blob, source_error).await,
         };
         let Some(bytes) = bytes else { return Ok(None) };
         let raw = match RawManifest::verified(bytes, media_type, digest) {

@@ -21,6 +21,8 @@ pub(in crate::fill) const TAIL_BYTES: u64 = 64 << 10;
 const WINDOW_BYTES: u64 = 2 << 20;
 /// Size of the window while the blob cannot be stored. It is larger, to absorb different speeds of readers.
 pub(super) const UNSTORED_WINDOW_BYTES: u64 = 8 << 20;
+/// Limit of plans to try after the first one fails. More would hardly help.
+const PLANS_MAX: usize = 8;
 
 pub(super) struct State {
     pub(super) total: Option<u64>,
@@ -36,6 +38,7 @@ pub(super) struct State {
     pub(super) readers: BTreeMap<u64, Position>,
     pub(super) n_readers_ever: u64,
     pub(super) plans: VecDeque<FillPlan>,
+    /// The repositories of all plans so far that include the source registry.
     pub(super) repositories: Vec<Repository>,
     pub(super) repository: Option<Repository>,
     pub(super) source: String,
@@ -81,10 +84,19 @@ impl State {
             failures: Vec::new(),
             readers: BTreeMap::new(),
             n_readers_ever: 0,
-            repositories: vec![plan.repository.clone()],
+            repositories: Vec::from_iter(plan.sources.has_registry().then(|| plan.repository.clone())),
             plans: VecDeque::from([plan]),
             repository: None,
             source: String::new(),
+        }
+    }
+
+    /// Keeps the plan of a later reader if it adds a source. Any plan begins with the copies, so only a registry does.
+    pub(super) fn add_plan(&mut self, plan: FillPlan) {
+        if plan.sources.has_registry() && !self.repositories.contains(&plan.repository) && self.plans.len() < PLANS_MAX
+        {
+            self.repositories.push(plan.repository.clone());
+            self.plans.push_back(plan);
         }
     }
 

@@ -187,6 +187,28 @@ async fn blob_is_served_although_another_repository_lacks_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_that_joins_a_failing_copy_continues_at_the_registry() {
+    let (kit, content) = (Kit::new(), content(MIB));
+    let breaks_off = Script::of(&content).send(MIB / 2).sleep(1).fail();
+    kit.attach_copy(&content, breaks_off).unwrap();
+
+    let client = kit.attach(&content, [Script::of(&content).rest()]).unwrap();
+
+    assert!(read_all(client.read(0, None)).await.unwrap() == content);
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_that_no_node_has_is_not_remembered_as_missing_in_the_registry() {
+    let (kit, content) = (Kit::new(), content(MIB));
+    let copy = kit.attach_copy(&content, Script::refusing(PullError::NotFound));
+    assert_eq!(copy.unwrap().first_byte().await.unwrap_err(), PullError::NotFound);
+
+    let client = kit.attach(&content, [Script::of(&content).rest()]).unwrap();
+
+    assert!(read_all(client.read(0, None)).await.unwrap() == content);
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_repository_gets_the_errors_of_its_own_sources() {
     let kit = Kit::new();
     let content = content(MIB);

@@ -154,6 +154,19 @@ impl SourcePlan for ScriptedPlan {
     }
 }
 
+/// A plan without the source registry.
+struct CopiesOnly(Box<dyn SourcePlan>);
+
+impl SourcePlan for CopiesOnly {
+    fn next(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>> {
+        self.0.next(failed)
+    }
+
+    fn has_registry(&self) -> bool {
+        false
+    }
+}
+
 struct CommittedChannel(mpsc::Sender<Filled>);
 
 #[async_trait]
@@ -230,6 +243,13 @@ impl Kit {
         scripts: impl IntoIterator<Item = Script>,
     ) -> Result<FillReader, PullError> {
         let plan = self.plan(repository, Some(content.len() as u64), scripts);
+        self.fills.attach(&Digest::sha256(content), plan)
+    }
+
+    /// Attaches as a copy between nodes does.
+    pub(super) fn attach_copy(&self, content: &Bytes, script: Script) -> Result<FillReader, PullError> {
+        let mut plan = self.plan("reg.example/app", Some(content.len() as u64), [script]);
+        plan.sources = Box::new(CopiesOnly(plan.sources));
         self.fills.attach(&Digest::sha256(content), plan)
     }
 

@@ -11,6 +11,7 @@ use oci::{Digest, MANIFEST_SIZE_BYTES_MAX, Repository, SourceHost};
 use super::Blobs;
 use super::copy_rate::LimitedCopy;
 use super::fetch_plan::AllowedSources;
+use crate::error::PullError;
 use crate::fill::{FillReader, FillStatus};
 use crate::peers::{Ordinal, Owner};
 use crate::request::RequestScope;
@@ -133,9 +134,15 @@ impl Blobs {
             fills: self.parts.fills.clone(),
             digest: digest.clone(),
         };
-        let allowed = AllowedSources::COPIES_ONLY;
+        let plan = self.plan(
+            repository,
+            digest,
+            Some(size_bytes),
+            AllowedSources::COPIES_ONLY,
+            Some(limit),
+        );
         // The fill continues without its reader. A reader would count as a client that waits.
-        if let Err(error) = self.fetch_from(repository, digest, Some(size_bytes), allowed, Some(limit)) {
+        if let Err(error) = plan.and_then(|plan| self.attach(plan)) {
             tracing::debug!(digest = %digest, error = one_line(&error), "blob copy not started");
             return false;
         }
@@ -167,13 +174,23 @@ impl Blobs {
         Ok(())
     }
 
-    /// Reads a complete blob from this node's disk or from another node that has a copy, if it is no larger than a
-    /// manifest may be.
-    pub(crate) async fn read_small_anywhere(&self, repository: &Repository, digest: &Digest) -> Option<Bytes> {
-        match self.read_small(digest).await {
-            Some(bytes) => Some(bytes),
-            None => read_to_end(self.fetch_copy(repository, digest).ok()?).await,
+    /// Reads a complete blob from this node's disk, from another node that has a copy or from the object store, if it is no
+    /// larger than a manifest may be. After a `source_error` it also waits for a store that is unhealthy.
+    pub(crate) async fn read_small_anywhere(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        source_error: Option<&PullError>,
+    ) -> Option<Bytes> {
+        if let Some(bytes) = self.read_small(digest).await {
+            return Some(bytes);
         }
+        let plan = self.plan(repository, digest, None, AllowedSources::COPIES_ONLY, None);
+        let mut plan = plan.ok()?;
+        if let Some(error) = source_error {
+            plan.object = Some(plan.object?.as_last_resort(error)?);
+        }
+        read_to_end(self.attach(plan).ok()?).await
     }
 
     /// Stores blobs of `repository` that are in memory, in the background. Calls `stored` after all of them were stored

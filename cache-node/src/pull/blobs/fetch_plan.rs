@@ -124,7 +124,7 @@ enum FetchFrom {
 impl FetchPlan {
     pub(super) fn new(parts: FetchPlanParts) -> Self {
         let attempts = Attempts {
-            is_store_next: parts.object.as_ref().is_some_and(ObjectSource::is_promising),
+            is_store_next: true,
             ..Attempts::new(parts.limits)
         };
         Self { parts, attempts }
@@ -175,6 +175,8 @@ impl FetchPlan {
         if self.attempts.n_without_bytes > ATTEMPTS_MAX {
             return None;
         }
+        // The store may have failed since this plan was made, for example under an earlier plan of the same fill.
+        self.attempts.is_store_next &= self.parts.object.as_ref().is_some_and(ObjectSource::is_promising);
         let from = self
             .attempts
             .choose_next(&self.parts.peers.view(), &self.parts.digest, self.parts.allowed)?;
@@ -202,7 +204,12 @@ impl SourcePlan for FetchPlan {
     }
 
     fn has_copies(&self) -> bool {
-        self.parts.allowed.copies
+        let is_out_of_reach = |object: &ObjectSource| !object.has_copies && !object.is_promising();
+        self.parts.allowed.copies && !self.parts.object.as_ref().is_some_and(is_out_of_reach)
+    }
+
+    fn has_registry(&self) -> bool {
+        self.parts.allowed.source_registry
     }
 }
 

@@ -15,9 +15,8 @@ use crate::bucket::{Activity, Bucket, BucketError, ErrorKind, ObjectStream, chec
 use crate::error::PullError;
 use crate::fill::{Source, SourceStream};
 
-/// The store has this long for its response, and then for each [`STEP_BYTES`], so that no pull waits for three seconds.
+/// The store has this long for each chunk with a checksum, so that no pull waits for three seconds.
 const STEP_MAX: Duration = Duration::from_millis(2500);
-const STEP_BYTES: u64 = 1 << 20;
 /// Timeout for progress if no other source is left.
 const LAST_RESORT_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -27,6 +26,8 @@ pub(super) struct ObjectSource {
     pub(super) bucket: Arc<Bucket>,
     pub(super) object: ObjectName,
     pub(super) size_bytes: u64,
+    /// Whether cache nodes keep copies of the blob as well.
+    pub(super) has_copies: bool,
     pub(super) sums: Option<Arc<[u32]>>,
     /// The error of the source registry, if that has failed. The store may be slow then, and clients get this error.
     pub(super) last_resort_after: Option<PullError>,
@@ -37,7 +38,6 @@ pub(super) struct ObjectSource {
 /// The time that is left for the next step. Only waiting for the store counts.
 struct Allowance {
     left: Duration,
-    n_bytes: u64,
 }
 
 impl Allowance {
@@ -46,7 +46,7 @@ impl Allowance {
             Some(_) => LAST_RESORT_PATIENCE,
             None => STEP_MAX,
         };
-        Self { left, n_bytes: 0 }
+        Self { left }
     }
 
     async fn wait<T>(&mut self, progress: impl Future<Output = Result<T, BucketError>>) -> Result<T, BucketError> {
@@ -59,9 +59,9 @@ impl Allowance {
 }
 
 impl ObjectSource {
-    /// Whether the store is worth a try before the source registry.
+    /// Whether the store is worth a try now: it is healthy, or the last resort.
     pub(super) fn is_promising(&self) -> bool {
-        self.bucket.health.is_readable(&self.object)
+        self.last_resort_after.is_some() || self.bucket.health.is_readable(&self.object)
     }
 
     /// Returns the source for a last try after the source registry has failed, unless the store does not respond.
@@ -127,9 +127,9 @@ impl Download {
             }
         };
         counter!("kube_image_keeper_node_store_read_bytes_total").increment(piece.len() as u64);
+        let chunk_start = checksums::chunk_start(self.offset);
         self.offset += piece.len() as u64;
-        self.allowance.n_bytes += piece.len() as u64;
-        if self.source.last_resort_after.is_some() || self.allowance.n_bytes >= STEP_BYTES {
+        if self.source.last_resort_after.is_some() || checksums::chunk_start(self.offset) > chunk_start {
             self.allowance = Allowance::new(&self.source);
         }
         Ok(Some(piece))
@@ -194,8 +194,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn pull_gives_up_on_a_silent_store_within_three_seconds_and_keeps_the_error_of_the_source() {
+    /// Returns an object in a store that never responds, and what that store consists of.
+    fn silent_source(size_bytes: u64) -> (ObjectSource, impl Sized) {
         let (silent, keys) = (
             std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
             tempfile::tempdir().unwrap(),
@@ -209,11 +209,39 @@ mod tests {
         let source = ObjectSource {
             bucket: Arc::new(Bucket::new(serde_json::from_value(settings).unwrap(), &upstream)),
             object: format!("{}/1-1-1-1", Digest::sha256(b"blob")).parse().unwrap(),
-            size_bytes: 4,
+            size_bytes,
+            has_copies: false,
             sums: None,
             last_resort_after: None,
             limit: None,
         };
+        (source, (silent, keys))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalls_within_one_chunk_share_its_time() {
+        let (source, _store) = silent_source(3 << 20);
+        let piece = |(stall_ms, kibibytes): (u64, usize)| async move {
+            tokio::time::sleep(Duration::from_millis(stall_ms)).await;
+            Ok(Bytes::from(vec![0; kibibytes << 10]))
+        };
+        let pieces = [(0, 1500), (0, 600), (2400, 500), (2400, 472)];
+        let download = Download {
+            content: stream::iter(pieces).then(piece).boxed(),
+            allowance: Allowance::new(&source),
+            source,
+            requested_from: 0,
+            offset: 0,
+        };
+
+        let read: Vec<_> = download.into_stream().map_err(|problem| problem.kind).collect().await;
+
+        assert!(matches!(read[..], [Ok(_), Ok(_), Ok(_), Err(ErrorKind::Slow)]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pull_gives_up_on_a_silent_store_within_three_seconds_and_keeps_the_error_of_the_source() {
+        let (source, _store) = silent_source(4);
         let began_at = Instant::now();
 
         assert!(source.is_promising() && source.open(0).await.is_err());

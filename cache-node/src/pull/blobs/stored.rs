@@ -65,7 +65,7 @@ impl Blobs {
     }
 
     /// Reads a complete blob from this node's disk, if it is no larger than a manifest may be.
-    pub(crate) async fn read_small(&self, digest: &Digest) -> Option<Bytes> {
+    pub(super) async fn read_small(&self, digest: &Digest) -> Option<Bytes> {
         let stat = self
             .find(digest)
             .await

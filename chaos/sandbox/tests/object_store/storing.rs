@@ -5,7 +5,7 @@ use std::time::Duration;
 use sandbox::{ConnectionLimit, Fault, stored_blobs, wait};
 use testkit::Image;
 
-use crate::world::{DEADLINE, MIB, PREFIX, World, name, small_image, until};
+use crate::world::{DEADLINE, MIB, PREFIX, World, name, small_image, until, with_large_manifest};
 
 const REFUSED_UPLOADS: Fault = Fault::Respond {
     method: "PUT",
@@ -22,7 +22,8 @@ fn images_are_served_from_the_store_without_copies_and_without_the_source() {
         keys.fold(cluster, |cluster, (name, key)| cluster.variable(name, key))
     });
     let Some(mut world) = world else { return };
-    let images = [world.cache(1, 11 * MIB), world.cache(2, 10 * MIB), world.cache(3, 1)];
+    let large_manifest = world.cache_image(with_large_manifest(small_image(3, 1)));
+    let images = [world.cache(1, 11 * MIB), world.cache(2, 10 * MIB), large_manifest];
     world.wait_stored(&images.each_ref());
     world.stop_source();
     world.delete_copies();
@@ -36,7 +37,7 @@ fn images_are_served_from_the_store_without_copies_and_without_the_source() {
 
     let status = world.kuik(&["status"]);
     assert!(
-        status.contains(&format!("store   {}: 6 blobs", world.store.server.location(PREFIX))),
+        status.contains(&format!("store   {}: 7 blobs", world.store.server.location(PREFIX))),
         "{status}"
     );
     assert_eq!(world.cluster.kuik(&["status"]).unwrap()["copies"]["missing"], 0);

@@ -14,6 +14,8 @@ pub(crate) const HOST: &str = "registry.test";
 pub(crate) const PREFIX: &str = "team/cache";
 pub(crate) const DEADLINE: Duration = Duration::from_secs(90);
 pub(crate) const MIB: usize = 1 << 20;
+/// A manifest of this size is stored as a blob.
+const LARGE_MANIFEST_BYTES: usize = 100_000;
 
 pub(crate) struct Store {
     pub(crate) relay: Relay,
@@ -98,7 +100,10 @@ impl World {
 
     /// Pushes a new image to the source, and waits until the cluster has cached it.
     pub(crate) fn cache(&self, number: u64, layer_bytes: usize) -> Image {
-        let image = small_image(number, layer_bytes);
+        self.cache_image(small_image(number, layer_bytes))
+    }
+
+    pub(crate) fn cache_image(&self, image: Image) -> Image {
         self.source.push(&image);
         self.pull(&image);
         self.cluster.wait_complete(&name(&image)).unwrap();
@@ -132,7 +137,13 @@ impl World {
 
     /// Waits until the store is healthy, and has the blobs of these images and no others.
     pub(crate) fn wait_stored(&self, images: &[&Image]) {
-        let blobs: BTreeSet<_> = images.iter().flat_map(|image| image.blobs().keys()).collect();
+        let mut blobs: BTreeSet<_> = images.iter().flat_map(|image| image.blobs().keys()).collect();
+        let manifests = images.iter().flat_map(|image| image.manifests().values());
+        blobs.extend(
+            manifests
+                .filter(|raw| raw.bytes().len() > LARGE_MANIFEST_BYTES)
+                .map(|raw| raw.digest()),
+        );
         self.wait_store("the uploads", |store| {
             store["objects"]["count"] == blobs.len() && store["waiting"] == 0 && store["problem"].is_null()
         });
@@ -164,6 +175,13 @@ impl World {
 pub(crate) fn small_image(number: u64, layer_bytes: usize) -> Image {
     let image = make("team/app").tag(&number.to_string());
     image.random_layer(layer_bytes, number).build()
+}
+
+pub(crate) fn with_large_manifest(image: Image) -> Image {
+    image.written_as(|mut manifest| {
+        manifest["annotations"]["description"] = "x".repeat(LARGE_MANIFEST_BYTES).into();
+        manifest.to_string()
+    })
 }
 
 pub(crate) fn name(image: &Image) -> String {
