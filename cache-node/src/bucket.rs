@@ -154,12 +154,15 @@ impl Bucket {
         found(client.delete(path).await).map(drop)
     }
 
-    /// Lists the objects below a path, in any order.
-    pub(crate) fn list(&self, directory: &Path) -> BoxStream<'static, Result<Path, BucketError>> {
+    /// Lists the objects below a path with their lengths, in any order.
+    pub(crate) fn list(&self, directory: &Path) -> BoxStream<'static, Result<(Path, u64), BucketError>> {
         match self.client() {
             Ok(client) => {
                 let objects = client.list(Some(directory));
-                objects.map_ok(|object| object.location).err_into().boxed()
+                objects
+                    .map_ok(|object| (object.location, object.size))
+                    .err_into()
+                    .boxed()
             }
             Err(error) => stream::iter([Err(error)]).boxed(),
         }

@@ -162,6 +162,10 @@ impl Objects {
         match result {
             Ok(_) => self.parts.bucket.health.note(activity, None),
             Err(ObjectError::Bucket(problem)) => self.parts.bucket.health.note(activity, Some(problem)),
+            Err(error @ ObjectError::Save(_)) => {
+                let problem = BucketError::new(ErrorKind::Failing, one_line(error));
+                self.parts.bucket.health.note(activity, Some(&problem));
+            }
             Err(error) => tracing::debug!(?activity, error = one_line(error), "object store task failed, retrying"),
         }
     }

@@ -1,7 +1,7 @@
 //! The condition of the store, as the requests of this node show it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Bound, Range};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -157,6 +157,12 @@ impl Health {
 
     pub(crate) fn bad_objects(&self) -> Vec<ObjectName> {
         self.lock().bad_objects.iter().cloned().collect()
+    }
+
+    /// Returns at most `limit` bad objects in their order, starting after `after`.
+    pub(crate) fn list_bad(&self, after: Option<&ObjectName>, limit: usize) -> Vec<ObjectName> {
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.lock().bad_objects.range(range).take(limit).cloned().collect()
     }
 
     /// Forgets a bad object.

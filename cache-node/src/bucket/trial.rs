@@ -69,7 +69,9 @@ async fn compare(bucket: &Bucket, path: &Path, content: &Bytes, offset: u64) -> 
 
 async fn list(bucket: &Bucket, path: &Path) -> Result<(), BucketError> {
     let listed = bucket.list(&bucket.layout.trials());
-    let is_listed = listed.try_any(|listed| std::future::ready(listed == *path)).await?;
+    let is_listed = listed
+        .try_any(|(listed, _)| std::future::ready(listed == *path))
+        .await?;
     is_listed.then_some(()).ok_or_else(|| lost("it is not listed"))
 }
 

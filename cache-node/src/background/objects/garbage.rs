@@ -81,7 +81,7 @@ pub(super) async fn delete_orphans(objects: &Objects, shard: u8) -> Result<(), O
         metadata.linearizable().await?;
         let (state, inherited_until_s) = (metadata.local(), objects.inherited_until_s.load(Ordering::Relaxed));
         let mut orphans = Vec::new();
-        for object in page.iter().filter_map(|path| bucket.layout.blob_at(path)) {
+        for object in page.iter().filter_map(|(path, _)| bucket.layout.blob_at(path)) {
             if !view::is_object_known(&state, &object)? && may_delete(&state, &object, inherited_until_s)? {
                 orphans.push((object, None));
             }

@@ -1,4 +1,4 @@
-//! Finds missing objects without a pull, by comparing the state with listings of the store.
+//! Finds missing and truncated objects without a pull, by comparing the state with listings of the store.
 
 mod plan;
 
@@ -48,7 +48,7 @@ async fn search_due_shards(objects: &Objects, plan: &mut Plan) -> Result<(), Obj
             return Ok(());
         };
         let began_at = Instant::now();
-        search_shard(objects, shard).await?;
+        search_shard(objects, shard).await.inspect_err(|_| plan.postpone())?;
         plan.advance();
         health.note(Activity::Search, None);
         // The search takes at most half of the time.
@@ -67,7 +67,10 @@ async fn search_shard(objects: &Objects, shard: u8) -> Result<(), ObjectError> {
         return Ok(());
     }
     let paths = bucket.list(&bucket.layout.shard(shard));
-    let listed = paths.try_filter_map(|path| std::future::ready(Ok(bucket.layout.blob_at(&path))));
+    let listed = paths.try_filter_map(|(path, size_bytes)| {
+        let object = bucket.layout.blob_at(&path);
+        std::future::ready(Ok(object.map(|object| (object, size_bytes))))
+    });
     find_missing(objects, shard, &listed.try_collect().await?).await
 }
 
@@ -80,8 +83,9 @@ fn digests_of(shard: u8) -> [(String, Digest); 2] {
     })
 }
 
-/// Notes the objects of a shard that the state names, and that the store has neither `listed`, nor if it is asked for them.
-async fn find_missing(objects: &Objects, shard: u8, listed: &HashSet<ObjectName>) -> Result<(), ObjectError> {
+/// Notes the objects of a shard that the state names, and that the store has neither `listed` with the right length, nor
+/// if it is asked for them.
+async fn find_missing(objects: &Objects, shard: u8, listed: &HashSet<(ObjectName, u64)>) -> Result<(), ObjectError> {
     let bucket = &*objects.parts.bucket;
     for (prefix, mut after) in digests_of(shard) {
         loop {
@@ -89,12 +93,15 @@ async fn find_missing(objects: &Objects, shard: u8, listed: &HashSet<ObjectName>
             page.retain(|(digest, _)| digest.as_str().starts_with(&prefix));
             let Some((last, _)) = page.last() else { break };
             after = last.clone();
-            let unlisted: Vec<ObjectName> = page
+            let unlisted: Vec<(ObjectName, u64)> = page
                 .into_iter()
-                .filter_map(|(digest, blob)| blob.object.map(|generation| ObjectName { digest, generation }))
-                .filter(|object| !listed.contains(object) && !bucket.health.is_bad(object))
+                .filter_map(|(digest, blob)| {
+                    blob.object
+                        .map(|generation| (ObjectName { digest, generation }, blob.size))
+                })
+                .filter(|expected| !listed.contains(expected) && !bucket.health.is_bad(&expected.0))
                 .collect();
-            let requests = stream::iter(unlisted).map(|object| note_if_missing(bucket, object));
+            let requests = stream::iter(unlisted).map(|(object, size)| note_if_missing(bucket, object, size));
             requests.buffer_unordered(REQUESTS_AT_ONCE).try_collect::<()>().await?;
             yield_now().await;
         }
@@ -102,8 +109,8 @@ async fn find_missing(objects: &Objects, shard: u8, listed: &HashSet<ObjectName>
     Ok(())
 }
 
-async fn note_if_missing(bucket: &Bucket, object: ObjectName) -> Result<(), BucketError> {
-    if bucket.size(&bucket.layout.blob(&object)).await?.is_none() && bucket.health.is_owned() {
+async fn note_if_missing(bucket: &Bucket, object: ObjectName, size_bytes: u64) -> Result<(), BucketError> {
+    if bucket.size(&bucket.layout.blob(&object)).await? != Some(size_bytes) && bucket.health.is_owned() {
         bucket.health.note_bad(&object);
     }
     Ok(())

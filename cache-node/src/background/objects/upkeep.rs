@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use meta::{BlobHome, view};
 use raft::ChangeFollower;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{ObjectError, Objects, garbage, saved_state};
 use crate::bucket::{Activity, ErrorKind};
 
-/// The pause after a round is a second for so many bytes of the state, within these bounds. The longest leaves five minutes for
+/// The pause after a save is a second for so many bytes of the state, within these bounds. The longest leaves five minutes for
 /// the save, if the saved state is to be at most 15 minutes old.
 const STATE_BYTES_PER_SECOND: u64 = 500_000;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
@@ -27,6 +27,8 @@ struct Upkeep {
     /// The hour of uptime in which orphans were last deleted.
     cleaned_hour: Option<u64>,
     pause: Duration,
+    /// The end of the last save, or of the decision against one. Deletions take place within the pause.
+    paused_at: Instant,
 }
 
 /// Never returns.
@@ -38,13 +40,14 @@ pub(super) async fn run(objects: Arc<Objects>) {
         saved_home: None,
         cleaned_hour: None,
         pause: PAUSE_MIN,
+        paused_at: Instant::now(),
     };
     loop {
         upkeep.has_changed |= !upkeep.changes.take().is_empty();
         if upkeep.is_responsible() {
             let result = upkeep.round().await;
             upkeep.objects.note(Activity::Upkeep, &result);
-            sleep(upkeep.pause).await;
+            sleep_until(upkeep.paused_at + upkeep.pause).await;
         } else {
             upkeep.objects.saved_at.send_if_modified(|at| at.take().is_some());
             upkeep.objects.parts.bucket.health.note(Activity::Upkeep, None);
@@ -61,14 +64,16 @@ impl Upkeep {
 
     async fn round(&mut self) -> Result<(), ObjectError> {
         let (objects, began_at) = (&*self.objects, Instant::now());
+        self.paused_at = began_at;
         let garbage = garbage::find(objects).await?;
         // Not all changes can be followed, such as those of the cluster's settings.
         let home = Some(view::blob_home(&objects.parts.metadata.local())?);
         let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
         let saved = match self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() {
             true => saved_state::save(objects).await,
-            false => return self.delete_orphans().await,
+            false => return until_next_save(self.delete_orphans()).await,
         };
+        self.paused_at = Instant::now();
         match &saved {
             Ok(size_bytes) => {
                 objects.saved_at.send_replace(Some(began_at));
@@ -82,11 +87,14 @@ impl Upkeep {
                 return saved.map(drop);
             }
         }
-        let deleted = garbage::delete(objects, garbage).await;
-        if saved.is_err() {
-            return deleted.and(saved.map(drop));
-        }
-        deleted.and(self.delete_orphans().await)
+        let deletions = async {
+            let deleted = garbage::delete(&self.objects, garbage).await;
+            match saved {
+                Ok(_) => deleted.and(self.delete_orphans().await),
+                Err(full) => deleted.and(Err(full)),
+            }
+        };
+        until_next_save(deletions).await
     }
 
     /// Cleans one of the store's 256 shards per hour.
@@ -98,4 +106,9 @@ impl Upkeep {
         }
         Ok(())
     }
+}
+
+/// Ends deletions after the longest pause, so that a slow store does not delay the next save. The next round continues them.
+async fn until_next_save(deletions: impl Future<Output = Result<(), ObjectError>>) -> Result<(), ObjectError> {
+    timeout(PAUSE_MAX, deletions).await.unwrap_or(Ok(()))
 }

@@ -36,6 +36,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Copies that a sweep reads per tick, and the time between two sweeps without another reason.
 const PAGE: usize = 1000;
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
+/// Bad objects that are looked up per tick. Those whose blobs are lost stay bad for long.
+const BAD_PAGE: usize = 200;
 
 /// The end of an attempt that did not fail.
 enum Attempt {
@@ -54,6 +56,8 @@ struct Uploader {
     /// The last copy that the sweep under way has read, if any.
     sweep: Option<Option<BlobKey>>,
     next_sweep_at: Instant,
+    /// The last bad object that was looked up, if more may follow it.
+    last_bad: Option<ObjectName>,
     /// The pause after the last failure, and its end. `None` after a success.
     paused: Option<(Duration, Instant)>,
     /// The blob of the last failure, while that is reported.
@@ -73,6 +77,7 @@ pub(super) async fn run(objects: Arc<Objects>) {
         home: BlobHome::Nodes,
         sweep: None,
         next_sweep_at: Instant::now(),
+        last_bad: None,
         paused: None,
         failed: None,
     };
@@ -130,10 +135,12 @@ impl Uploader {
         self.sweep_page(&state).await
     }
 
-    /// Returns the blobs whose objects are missing or corrupt, and forgets the objects that were replaced.
-    fn bad_blobs(&self, state: &impl Read) -> Result<Vec<Digest>, ReadError> {
+    /// Returns the next blobs whose objects are missing or corrupt, and forgets the objects that were replaced.
+    fn bad_blobs(&mut self, state: &impl Read) -> Result<Vec<Digest>, ReadError> {
         let (health, mut blobs) = (&self.objects.parts.bucket.health, Vec::new());
-        for object in health.bad_objects() {
+        let page = health.list_bad(self.last_bad.as_ref(), BAD_PAGE);
+        self.last_bad = page.get(BAD_PAGE - 1).cloned();
+        for object in page {
             match view::blob(state, &object.digest)?.and_then(|blob| blob.object) {
                 Some(generation) if generation == object.generation => blobs.push(object.digest),
                 _ => health.forget_bad(&object),

@@ -6,7 +6,7 @@ use proto::object_store::Provider;
 use sandbox::{Fault, image};
 use testkit::Image;
 
-use crate::world::{MIB, PREFIX, World, name, until};
+use crate::world::{MIB, PREFIX, World, name, small_image, until, with_large_manifest};
 
 #[test]
 fn pulls_go_on_without_the_store_and_uploads_follow_later() {
@@ -45,8 +45,8 @@ fn new_keys_are_used_without_a_restart_and_never_shown() {
 #[test]
 fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
     let Some(mut world) = World::start() else { return };
-    let images = [(1, MIB), (2, 3 * MIB), (3, 1000)].map(|(number, bytes)| world.cache(number, bytes));
-    let [missing, corrupt, _never_pulled] = &images;
+    let images = [(1, MIB), (2, 3 * MIB), (3, 1000), (4, 1000)].map(|(number, bytes)| world.cache(number, bytes));
+    let [missing, corrupt, _never_pulled, _truncated] = &images;
     world.wait_stored(&images.each_ref());
     let objects = images.each_ref().map(|image| world.store.layer_of(image).unwrap());
     let mut content = world.store.server.get(&objects[1]).unwrap();
@@ -56,12 +56,13 @@ fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
     world.wait_store("a save", |store| !store["saved_ms_ago"].is_null());
 
     world.pull(corrupt);
-    // The search after the start must have ended, or it would find the next two.
+    // The search after the start must have ended, or it would find the next three.
     std::thread::sleep(Duration::from_secs(3));
     // The pull finds one of them, and makes its node search for others.
     [&objects[0], &objects[2]]
         .iter()
         .for_each(|object| world.store.server.delete(object).unwrap());
+    world.store.server.put(&objects[3], vec![0; 500]).unwrap();
     world.pull(missing);
 
     for (image, bad) in images.iter().zip(objects) {
@@ -80,8 +81,8 @@ fn broken_connections_and_one_unreadable_object_fail_no_other_pull() {
     let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
         return;
     };
-    let [large, unreadable, other] =
-        [(1, 24 * MIB), (2, MIB), (3, MIB)].map(|(number, bytes)| world.cache(number, bytes));
+    let [large, unreadable] = [(1, 24 * MIB), (2, MIB)].map(|(number, bytes)| world.cache(number, bytes));
+    let other = world.cache_image(with_large_manifest(small_image(3, MIB)));
     world.wait_stored(&[&large, &unreadable, &other]);
     world.stop_source();
     world.delete_copies();

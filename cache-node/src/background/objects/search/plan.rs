@@ -3,13 +3,14 @@
 //! All shards are due when a node becomes the leader of the store's owner: a restored state may name deleted objects, the bucket
 //! may be another one, and the findings of an earlier leader are lost. After that, one is due per hour.
 
+use std::collections::VecDeque;
+
 use tokio::time::Instant;
 
-const N_SHARDS: u16 = 256;
-
 pub(super) struct Plan {
+    /// The shard for the next hour.
     next_shard: u8,
-    n_due: u16,
+    due: VecDeque<u8>,
     hour: u64,
     owned_since: Option<Instant>,
 }
@@ -18,14 +19,16 @@ impl Plan {
     pub(super) fn new(first_shard: u8) -> Self {
         Self {
             next_shard: first_shard,
-            n_due: 0,
+            due: VecDeque::new(),
             hour: 0,
             owned_since: None,
         }
     }
 
+    /// Makes all shards due. A search under way continues where it is, so that it reaches all even if this is called often.
     pub(super) fn search_all(&mut self) {
-        self.n_due = N_SHARDS;
+        let first = self.due().unwrap_or(self.next_shard);
+        self.due = (0..=u8::MAX).map(|n| first.wrapping_add(n)).collect();
     }
 
     /// Notes the hour of uptime, and since when the cluster has owned the store. That is `None` unless this node leads.
@@ -34,19 +37,28 @@ impl Plan {
             self.search_all();
         }
         if owned_since.is_some() && hour != self.hour {
-            self.n_due = self.n_due.max(1);
+            if !self.due.contains(&self.next_shard) {
+                self.due.push_back(self.next_shard);
+            }
+            self.next_shard = self.next_shard.wrapping_add(1);
         }
         (self.hour, self.owned_since) = (hour, owned_since);
     }
 
     /// Returns the shard to search. It stays due until [`advance`](Self::advance).
     pub(super) fn due(&self) -> Option<u8> {
-        (self.n_due > 0).then_some(self.next_shard)
+        self.due.front().copied()
     }
 
     /// Notes that the shard that was due has been searched.
     pub(super) fn advance(&mut self) {
-        (self.n_due, self.next_shard) = (self.n_due.saturating_sub(1), self.next_shard.wrapping_add(1));
+        self.due.pop_front();
+    }
+
+    /// Notes that the shard that was due could not be searched. The others come first now.
+    pub(super) fn postpone(&mut self) {
+        let failed = self.due.pop_front();
+        self.due.extend(failed);
     }
 }
 
@@ -67,7 +79,7 @@ mod tests {
         let (mut plan, since) = (Plan::new(255), Some(Instant::now()));
         assert_eq!(search(&mut plan, 7, since).len(), 256);
         let later = [7, 8, 8, 9].map(|hour| Vec::from_iter(search(&mut plan, hour, since)));
-        assert_eq!(later, [vec![], vec![255], vec![], vec![0]]);
+        assert_eq!(later, [vec![], vec![0], vec![], vec![1]]);
     }
 
     #[test]
@@ -75,6 +87,15 @@ mod tests {
         let (mut plan, first) = (Plan::new(3), Instant::now());
         let times = [Some(first), None, Some(first), Some(first + Duration::from_secs(90))];
         assert_eq!(times.map(|since| search(&mut plan, 0, since).len()), [256, 0, 256, 256]);
+    }
+
+    #[test]
+    fn shard_that_fails_is_retried_after_the_others() {
+        let mut plan = Plan::new(3);
+        plan.search_all();
+        plan.postpone();
+        let order: Vec<u8> = std::iter::from_fn(|| plan.due().inspect(|_| plan.advance())).collect();
+        assert_eq!((order.len(), order[0], order[255]), (256, 4, 3));
     }
 
     #[test]
