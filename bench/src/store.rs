@@ -9,6 +9,7 @@ mod report;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::num::NonZeroU16;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -28,11 +29,7 @@ use crate::scratch;
 const HOST: &str = "bench.test";
 const UPLOAD_DEADLINE: Duration = Duration::from_secs(1800);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
-/// The rate is the one that AWS states for a connection to S3.
-const CLOUD: ConnectionLimit = ConnectionLimit {
-    bytes_per_second: 90_000_000,
-    latency: Duration::from_millis(30),
-};
+const CLOUD_LATENCY: Duration = Duration::from_millis(30);
 
 /// The number and size of the layers, and the connection to the store.
 #[derive(Args, Clone, Copy, Debug)]
@@ -46,9 +43,9 @@ pub(crate) struct Plan {
     /// Also measure kuik's memory with one layer of this many GB; needs twice the disk space
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     large_gb: Option<u16>,
-    /// Limit each connection to the store to 90 MB/s and delay each request by 30 ms, as in a cloud
-    #[arg(long)]
-    cloud: bool,
+    /// Limit each connection to the store to this rate and delay each request by 30 ms; AWS states 90 MB/s for S3
+    #[arg(long, value_name = "MB/S", num_args = 0..=1, default_missing_value = "90")]
+    cloud: Option<NonZeroU16>,
 }
 
 /// Runs the benchmark.
@@ -67,8 +64,13 @@ pub(crate) fn run(plan: Plan) -> Result<Figures> {
         format!("http://{}", store.authority()),
         Relay::start(store.authority())?,
     );
-    relay.set_connection_limit(CLOUD);
-    let endpoint = if plan.cloud { relay.url() } else { direct };
+    let endpoint = plan.cloud.map_or(direct, |megabytes_per_second| {
+        relay.set_connection_limit(ConnectionLimit {
+            bytes_per_second: u64::from(megabytes_per_second.get()) * 1_000_000,
+            latency: CLOUD_LATENCY,
+        });
+        relay.url()
+    });
     let distribution = Distribution::start(&store, &endpoint, directory.path())?;
     let mut kuik = Kuik::start(&store, &endpoint, &source, directory.path())?;
     let (idle_mebibytes, mut rounds) = (mebibytes(kuik.pid()?)?, Vec::new());
