@@ -49,8 +49,8 @@ pub(crate) trait SourcePlan: Send {
     /// A plan may return the same source again, and must limit how often: the fill continues until it gets `None`.
     fn next(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>>;
 
-    /// Whether other cache nodes or the object store should have the blob. They are tried first,
-    /// so no limit of the registry applies.
+    /// Whether other cache nodes or the object store should have the blob. They are tried first, so no limit of the
+    /// registry applies.
     fn has_copies(&self) -> bool {
         false
     }

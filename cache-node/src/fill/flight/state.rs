@@ -91,7 +91,8 @@ impl State {
         }
     }
 
-    /// Keeps the plan of a later reader if it adds a source. Any plan begins with the copies, so only a registry does.
+    /// Keeps the plan of a later reader if it adds a repository to ask. Plans without a registry are dropped: readers that
+    /// retry could otherwise prolong the fill for ever.
     pub(super) fn add_plan(&mut self, plan: FillPlan) {
         if plan.sources.has_registry() && !self.repositories.contains(&plan.repository) && self.plans.len() < PLANS_MAX
         {

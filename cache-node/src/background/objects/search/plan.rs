@@ -40,6 +40,7 @@ impl Plan {
             if !self.due.contains(&self.next_shard) {
                 self.due.push_back(self.next_shard);
             }
+            // Also if it is still due, or a shard that always fails would stop the hourly search.
             self.next_shard = self.next_shard.wrapping_add(1);
         }
         (self.hour, self.owned_since) = (hour, owned_since);
