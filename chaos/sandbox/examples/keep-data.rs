@@ -1,4 +1,4 @@
-//! Records the data that the programs of a release leave on disks, for `tests/releases.rs`:
+//! Records the data that the programs of a release leave on disks, for `tests/it/releases.rs`:
 //!
 //! ```text
 //! cargo run --package sandbox --example keep-data -- COMMIT

@@ -138,7 +138,7 @@ fn printed(rules: &[(String, Value)]) -> BTreeSet<String> {
     lines
 }
 
-// The tests in controller/tests/kubernetes run with these permissions, which shows that they are sufficient. Each line
+// The tests in controller/tests/it/kubernetes run with these permissions, which shows that they are sufficient. Each line
 // is for a request in controller/src. The controllers of v1 had full access to pods and could list all secrets.
 #[test]
 fn controllers_have_only_the_permissions_they_need() {

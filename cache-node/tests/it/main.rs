@@ -1,0 +1,25 @@
+//! Tests of cache nodes, in this process and as programs.
+
+#![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
+
+mod access;
+mod caching;
+mod causes;
+mod control;
+mod descriptors;
+mod failures;
+mod feature_level;
+mod fills;
+mod fsck;
+mod grants;
+mod joining;
+mod leaving;
+mod listings;
+mod node;
+mod patience;
+mod rate_limits;
+mod reload;
+mod reports;
+mod room;
+mod secrets;
+mod support;

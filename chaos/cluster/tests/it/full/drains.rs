@@ -1,0 +1,64 @@
+//! Tests that drain every Kubernetes node in turn, as an upgrade of Kubernetes does.
+
+use anyhow::{Context, Result, ensure};
+use cluster::{Fixture, Installer, NAMESPACE, wait};
+
+use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, traffic};
+
+#[test]
+#[ignore = "long: make e2e"]
+fn all_nodes_are_drained_in_turn_and_the_cache_has_volumes() {
+    drain_installed(Installer::Helm3, &VOLUMES);
+}
+
+#[test]
+#[ignore = "long: make e2e"]
+fn all_nodes_are_drained_in_turn_although_the_cache_has_no_volumes() {
+    drain_installed(Installer::Helm3, &NO_VOLUMES);
+}
+
+#[test]
+#[ignore = "long: make e2e"]
+fn all_nodes_are_drained_in_turn_with_kuik_from_plain_yaml() {
+    for values in [VOLUMES, NO_VOLUMES] {
+        drain_installed(Installer::PlainYaml, &values);
+    }
+}
+
+/// Installs kuik, drains all nodes, and checks that nothing was lost.
+fn drain_installed(installer: Installer, values: &[&str]) {
+    let Some(mut fixture) = Fixture::bare_own() else { return };
+    fixture.remove_kuik();
+    fixture.must(installer.install(fixture.cluster(), fixture.image(), values));
+    fixture.must(cluster::wait_ready(fixture.cluster(), READY));
+    let images = ["drained-1", "drained-2"].map(|name| cached_image(&fixture, name));
+    fixture.must(fixture.infra().stop_sources());
+    let ((), tally) = fixture.must(traffic::under_pulls(&fixture, &images[0], || drain_all(&fixture)));
+    fixture.must(tally.check_pulls());
+    fixture.must(disks::start_from_the_cache(&fixture, &images));
+    if installer == Installer::PlainYaml {
+        fixture.must(installer.uninstall(fixture.cluster(), fixture.image(), values));
+        fixture.must(fixture.cluster().kubectl(&["delete", "namespace", NAMESPACE]));
+    }
+    fixture.remove_kuik();
+}
+
+/// Drains one node after the other and brings it back. After each, quorum and copies must be as before.
+fn drain_all(fixture: &Fixture) -> Result<()> {
+    let cluster = fixture.cluster();
+    let before = disks::wait_whole(fixture, 3, READY)?;
+    for round in 0..n_rounds() {
+        for node in cluster.nodes()? {
+            let started = wait::now();
+            let drain = ["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data"];
+            cluster.kubectl(&[&drain[..], &["--force", "--timeout=100s"]].concat())?;
+            let drained = started.elapsed();
+            cluster.kubectl(&["uncordon", &node])?;
+            let after = disks::wait_whole(fixture, 3, READY).with_context(|| format!("after the drain of {node}"))?;
+            ensure!(after == before, "the quorum was lost: {before:?}, {after:?}");
+            let whole = started.elapsed();
+            println!("round {round}: {node} drained after {drained:.0?}, all copies after {whole:.0?}");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! Tests that only pods with valid credentials get private images.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cluster::pods::{image_of, is_ready};
+use cluster::{Cluster, Fixture, PASSWORD, Pod, Source, pull_secret, pull_secret_of, wait};
+
+use crate::full::{CACHED, RUNNING, leak};
+
+/// A password that the registry rejects.
+const WRONG: &str = "canary-wrong-77d1";
+
+/// How long to watch a pod that must not start: several pull attempts of the kubelet.
+const OBSERVED: Duration = Duration::from_secs(20);
+
+#[test]
+#[ignore = "long: make e2e"]
+fn private_image_is_served_only_to_namespaces_with_its_secret() {
+    let Some(fixture) = Fixture::own_with_kuik() else {
+        return;
+    };
+    let (cluster, infra) = (fixture.cluster(), fixture.infra());
+    for namespace in ["team", "other"] {
+        fixture.must(cluster.make_namespace(namespace));
+    }
+    fixture.must(cluster.apply(&pull_secret("pull", "team")));
+    let image = fixture.must(infra.publish(Source::Private, "team/app:1"));
+    let nodes = fixture.must(cluster.nodes());
+
+    // The first pod of a namespace pulls with its own secret. This gives the namespace a grant for the repository.
+    let first = Pod::new("first", &image)
+        .namespace("team")
+        .pull_secret("pull")
+        .on(&nodes[0]);
+    fixture.must(cluster.start(&first, RUNNING));
+    fixture.must(cluster.wait_cached(&image, CACHED));
+
+    fixture.must(infra.stop_sources());
+    let second = Pod::new("second", &image)
+        .namespace("team")
+        .pull_secret("pull")
+        .on(&nodes[1]);
+    fixture.must(cluster.start(&second, RUNNING));
+    let found = fixture.must(cluster.pod(&second));
+    assert_eq!(fixture.must(image_of(&found)), format!("localhost:7439/{image}"));
+    fixture.must(infra.start_sources());
+
+    fixture.must(cluster.apply(&pull_secret_of("wrong", "other", WRONG)));
+    for (name, requested, secret) in [
+        ("plain", image.clone(), None),
+        ("rewritten", format!("localhost:7439/{image}"), None),
+        ("wrong", image.clone(), Some("wrong")),
+    ] {
+        let pod = Pod::new(name, &requested).namespace("other").on(&nodes[2]);
+        let pod = secret.into_iter().fold(pod, Pod::pull_secret);
+        fixture.must(cluster.apply(&pod.manifest()));
+        fixture.must(never_runs(cluster, &pod, &image));
+        fixture.must(cluster.delete(&pod));
+    }
+    // Private images are also served without a quorum of cache nodes.
+    fixture.must(infra.stop_sources());
+    fixture.must(scale(cluster, 1));
+    let third = Pod::new("third", &image)
+        .namespace("team")
+        .pull_secret("pull")
+        .on(&nodes[2]);
+    fixture.must(cluster.start(&third, RUNNING));
+    let found = fixture.must(cluster.pod(&third));
+    assert_eq!(fixture.must(image_of(&found)), format!("localhost:7439/{image}"));
+    fixture.must(scale(cluster, 3));
+    fixture.must(infra.start_sources());
+
+    fixture.must(leak::check(&fixture, &[PASSWORD, WRONG]));
+    for pod in [first, second, third] {
+        fixture.must(cluster.delete(&pod));
+    }
+}
+
+/// Scales the cache nodes and waits until exactly `replicas` are ready.
+fn scale(cluster: &Cluster, replicas: u32) -> Result<()> {
+    let set = "statefulset/kuik-kube-image-keeper-registry";
+    let replicas = replicas.to_string();
+    let change = format!("--replicas={replicas}");
+    cluster.kubectl(&["--namespace", "kuik-system", "scale", set, &change])?;
+    wait::until(CACHED, &format!("{replicas} cache nodes"), || {
+        let counts = "--output=jsonpath={.status.replicas} {.status.readyReplicas}";
+        let counts = cluster.kubectl(&["--namespace", "kuik-system", "get", set, counts])?;
+        Ok((counts.trim() == format!("{replicas} {replicas}")).then_some(()))
+    })?;
+    Ok(())
+}
+
+/// Checks that the pod keeps its original image and does not start.
+fn never_runs(cluster: &Cluster, pod: &Pod, image: &str) -> Result<()> {
+    let started = wait::until(OBSERVED, "a pod that must not start", || {
+        let found = cluster.pod(pod)?;
+        ensure!(image_of(&found)? == image, "its image is {}", image_of(&found)?);
+        Ok(is_ready(&found).then_some(()))
+    });
+    ensure!(started.is_err(), "the pod runs a private image without a grant");
+    let found = cluster.pod(pod)?;
+    ensure!(image_of(&found)? == image, "its image is {}", image_of(&found)?);
+    Ok(())
+}

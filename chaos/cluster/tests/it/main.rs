@@ -1,0 +1,8 @@
+//! End-to-end tests on Kubernetes.
+
+#![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
+
+mod bare;
+mod full;
+mod ipv6;
+mod short;

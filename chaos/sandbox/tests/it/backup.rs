@@ -1,0 +1,169 @@
+//! `kuik backup` and `kuik restore`, while images are pulled.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use sandbox::{Cluster, SourceRegistry, image, stored_blobs, wait};
+use tempfile::TempDir;
+
+const HOST: &str = "registry.test";
+const IMAGES: [&str; 2] = ["registry.test/library/app:1", "registry.test/library/app:2"];
+/// The other nodes follow within ten seconds, then get their votes and copies.
+const RESTORE_DEADLINE: Duration = Duration::from_secs(120);
+
+fn start(source: &SourceRegistry) -> Cluster {
+    let cluster = Cluster::builder().restart(true).upstream(HOST, &source.url());
+    cluster.start().unwrap()
+}
+
+fn assert_served(cluster: &Cluster, images: &[&str]) {
+    for image in images {
+        image::digests(cluster.proxy_url(), image).unwrap();
+    }
+}
+
+fn blobs_on_disks(cluster: &Cluster) -> BTreeSet<String> {
+    // A node without blobs has no directory for them.
+    let blobs = cluster.nodes().iter().filter_map(|node| stored_blobs(&node.data).ok());
+    blobs.flatten().collect()
+}
+
+fn back_up(cluster: &Cluster, directory: &TempDir) -> PathBuf {
+    let file = directory.path().join("kuik.backup");
+    cluster.kuik_text(&["backup", file.to_str().unwrap()]).unwrap();
+    file
+}
+
+fn restore(cluster: &Cluster, backup: &Path) {
+    cluster.kuik_text(&["restore", backup.to_str().unwrap()]).unwrap();
+}
+
+/// Waits until all nodes have joined the restored cluster and vote, and exactly these images are complete.
+fn wait_restored(cluster: &Cluster, images: &[&str]) {
+    wait::until(RESTORE_DEADLINE, "the backup to be restored", || {
+        let Ok(status) = cluster.kuik(&["status"]) else {
+            return Ok(None);
+        };
+        let members = status["nodes"].as_array().unwrap();
+        let is_new = |id: Option<u64>| id.is_some_and(|id| id > 3);
+        let have_followed = members
+            .iter()
+            .all(|member| is_new(member["status"]["node_id"].as_u64()));
+        let is_whole = status["copies"]["complete"] == true && status["voters"].as_array().unwrap().len() == 3;
+        let complete = cluster.images()?.into_iter().filter(|image| image.complete);
+        let mut complete: Vec<String> = complete
+            .map(|image| format!("{}:{}", image.repository, image.tag))
+            .collect();
+        complete.sort();
+        Ok((have_followed && is_whole && complete == images).then_some(()))
+    })
+    .unwrap();
+}
+
+#[test]
+fn cluster_returns_to_its_backup_and_uses_the_blobs_on_its_disks() {
+    let mut source = SourceRegistry::start().unwrap();
+    let cluster = start(&source);
+    let id = cluster.id().to_owned();
+    assert_served(&cluster, &IMAGES[..1]);
+    cluster.wait_copies_made().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = back_up(&cluster, &directory);
+    assert_served(&cluster, &IMAGES);
+    cluster.wait_copies_made().unwrap();
+    source.stop();
+
+    restore(&cluster, &backup);
+
+    // The restored state can be saved at once. It lacks the second image.
+    let replaced = directory.path().join("kuik.backup.replaced-1");
+    let size = |file: &Path| file.metadata().unwrap().len();
+    let restored = back_up(&cluster, &directory);
+    assert!(size(&restored) < size(&replaced), "the replaced state was saved again");
+    // Pulls go on meanwhile.
+    assert_served(&cluster, &IMAGES[..1]);
+    wait_restored(&cluster, &IMAGES[..1]);
+    assert_served(&cluster, &IMAGES[..1]);
+    assert_eq!(cluster.kuik(&["status"]).unwrap()["cluster_id"], *id);
+}
+
+#[test]
+fn new_cluster_gets_the_images_of_a_lost_one() {
+    let mut source = SourceRegistry::start().unwrap();
+    let lost = start(&source);
+    assert_served(&lost, &IMAGES);
+    lost.wait_copies_made().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = back_up(&lost, &directory);
+    let blobs = blobs_on_disks(&lost);
+    assert!(!blobs.is_empty());
+    drop(lost);
+    let cluster = start(&source);
+
+    restore(&cluster, &backup);
+
+    // Nobody pulls them, but the cache fetches what its tags need.
+    wait_restored(&cluster, &IMAGES);
+    // With an object store, images count as complete until its objects have been found missing.
+    let are_fetched = || Ok((blobs_on_disks(&cluster) == blobs).then_some(()));
+    wait::until(RESTORE_DEADLINE, "the blobs to be fetched", are_fetched).unwrap();
+    source.stop();
+    assert_served(&cluster, &IMAGES);
+}
+
+/// A job beside the cache nodes, which connects to them with the configuration of one of them.
+struct Job {
+    program: PathBuf,
+    config: PathBuf,
+    backups: TempDir,
+}
+
+impl Job {
+    fn new(cluster: &Cluster) -> Self {
+        Self {
+            program: cluster.program_of(0).unwrap(),
+            config: cluster.data().join("config/node-0.toml"),
+            backups: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    fn run(&self, command: &str, arguments: &[&str]) {
+        let mut job = Command::new(&self.program);
+        let job = job.arg(command).arg("--config").arg(&self.config).args(arguments);
+        let output = job.arg(self.backups.path()).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{command}: {printed}");
+    }
+
+    fn files(&self, prefix: &str) -> Vec<String> {
+        let entries = std::fs::read_dir(self.backups.path()).unwrap();
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.starts_with(prefix)).collect()
+    }
+}
+
+#[test]
+fn scheduled_job_keeps_the_newest_backups_and_restores_them() {
+    let mut source = SourceRegistry::start().unwrap();
+    let cluster = start(&source);
+    let job = Job::new(&cluster);
+    assert_served(&cluster, &IMAGES[..1]);
+    cluster.wait_copies_made().unwrap();
+    job.run("backup", &["--keep", "1", "--to"]);
+    let first = job.files("kuik-");
+    assert_eq!(first.len(), 1);
+    assert_served(&cluster, &IMAGES);
+    cluster.wait_copies_made().unwrap();
+    source.stop();
+
+    job.run("restore", &["--from"]);
+
+    wait_restored(&cluster, &IMAGES[..1]);
+    assert_served(&cluster, &IMAGES[..1]);
+    job.run("backup", &["--keep", "1", "--to"]);
+    let second = job.files("kuik-");
+    assert!(second.len() == 1 && second != first, "{first:?}, then {second:?}");
+    assert_eq!(job.files("replaced-").len(), 1, "the replaced state is not saved");
+}

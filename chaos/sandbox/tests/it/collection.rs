@@ -1,0 +1,236 @@
+//! Images that nobody needs give back their space, and others are served on, also without their source.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use sandbox::{Cluster, ClusterBuilder, http, image, is_store_mode, wait};
+use testkit::{FakeRegistry, Image, image as make};
+use tokio::runtime::Runtime;
+
+const HOST: &str = "registry.test";
+/// The minimum quota.
+const QUOTA_BYTES: u64 = 192 << 20;
+const VOLUME_BYTES: u64 = 512 << 20;
+const LAYER_BYTES: usize = 8 << 20;
+/// Timeout for the nodes to delete the blobs of removed images: some collections, two seconds apart.
+const DELETED_WITHIN: Duration = Duration::from_secs(60);
+/// Timeout for a node to report an image that does not fit: it counts as stuck after 20 seconds.
+const REPORTED_WITHIN: Duration = Duration::from_secs(120);
+
+struct World {
+    // Dropped first, so that it does not send requests to a stopped source.
+    cluster: Cluster,
+    source: FakeRegistry,
+    runtime: Runtime,
+}
+
+impl World {
+    fn start(cluster: ClusterBuilder) -> Self {
+        let runtime = Runtime::new().unwrap();
+        let source = runtime.block_on(FakeRegistry::start());
+        let cluster = cluster.beside_others().upstream(HOST, &source.url());
+        Self {
+            cluster: cluster.start().unwrap(),
+            source,
+            runtime,
+        }
+    }
+
+    fn pull(&self, image: &Image) {
+        let pulled = image::digests(self.cluster.proxy_url(), &name(image)).unwrap();
+        assert_eq!(pulled.top, image.root().to_string(), "{}", name(image));
+    }
+
+    /// Pushes an image to the source, and pulls it through the cluster.
+    fn pull_new(&self, image: Image) -> Image {
+        self.source.push(&image);
+        self.pull(&image);
+        image
+    }
+
+    /// Returns how many bytes of blobs each node has at most.
+    fn stored_bytes(&self) -> u64 {
+        let nodes = 0..self.cluster.nodes().len();
+        let bytes = nodes.map(|node| self.cluster.node_status(node).unwrap().blobs.bytes);
+        bytes.max().unwrap()
+    }
+
+    /// Runs a command of `kuik` about images.
+    fn change(&self, command: &str, images: &[&Image]) -> String {
+        let names: Vec<String> = images.iter().map(|image| name(image)).collect();
+        let arguments: Vec<&str> = [command].into_iter().chain(names.iter().map(String::as_str)).collect();
+        String::from_utf8(self.cluster.kuik_text(&arguments).unwrap()).unwrap()
+    }
+
+    fn listed(&self) -> BTreeSet<String> {
+        let images = self.cluster.images().unwrap().into_iter();
+        images
+            .map(|image| format!("{}:{}", image.repository, image.tag))
+            .collect()
+    }
+}
+
+fn name(image: &Image) -> String {
+    format!("{HOST}/{}:{}", image.repository(), image.tag())
+}
+
+#[test]
+fn removed_image_gives_back_its_space_but_not_the_layers_of_others() {
+    let mut world = World::start(Cluster::builder());
+    let with_layers = |tag: &str, layers: &[u64]| {
+        let image = make("team/app").tag(tag);
+        let image = layers
+            .iter()
+            .fold(image, |image, seed| image.random_layer(LAYER_BYTES, *seed));
+        world.pull_new(image.build())
+    };
+    let (removed, kept) = (with_layers("removed", &[1, 2]), with_layers("kept", &[1, 3]));
+    for image in [&removed, &kept] {
+        world.cluster.wait_complete(&name(image)).unwrap();
+    }
+    world.cluster.wait_copies_made().unwrap();
+    let before = world.stored_bytes();
+    assert!(before >= 3 * LAYER_BYTES as u64, "{before}");
+
+    let by_digest = format!("{HOST}/team/app@{}", kept.root());
+    let output = String::from_utf8(world.cluster.kuik_text(&["remove", &by_digest]).unwrap()).unwrap();
+    assert!(output.contains("stays, since a tag has it"), "{output}");
+    assert!(world.change("unpin", &[&kept]).contains("was not pinned"));
+    world.change("pin", &[&kept]);
+    // A pull just before the removal does not bring the image back.
+    world.pull(&removed);
+    assert!(world.change("remove", &[&removed, &kept]).contains("pinned"));
+    assert!(world.change("unpin", &[&removed]).contains("was not pinned"));
+    let misspelt = format!("{HOST}/team/app:misspelt");
+    world.cluster.kuik_text(&["pin", &misspelt]).unwrap();
+    wait::until(DELETED_WITHIN, "the removal and the failed pin in the list", || {
+        let text = String::from_utf8(world.cluster.kuik_text(&["images"])?)?;
+        let has_failed = text.contains(&format!("{misspelt} is desired, but cannot be fetched: "));
+        Ok((has_failed && text.contains(", removed")).then_some(()))
+    })
+    .unwrap();
+    world.cluster.kuik_text(&["unpin", &misspelt]).unwrap();
+    world.change("gc", &[]);
+    wait::until(
+        DELETED_WITHIN,
+        "the layer that only one image had to be deleted",
+        || {
+            let freed = before.saturating_sub(world.stored_bytes());
+            Ok((freed >= LAYER_BYTES as u64).then_some(()))
+        },
+    )
+    .unwrap();
+    assert_eq!(world.listed(), [name(&kept)].into());
+    assert!(world.stored_bytes() >= 2 * LAYER_BYTES as u64);
+    world.runtime.block_on(world.source.stop());
+    world.pull(&kept);
+    let status = world.cluster.kuik(&["status"]).unwrap();
+    assert_eq!(status["copies"]["complete"], true, "{status}");
+}
+
+#[test]
+fn warm_returns_when_the_newest_image_of_a_tag_is_cached_and_does_not_pin_it() {
+    let mut world = World::start(Cluster::builder().nodes(1));
+    let version = |seed| {
+        let image = make("team/app").platform("linux/amd64").platform("linux/arm64");
+        image.random_layer(LAYER_BYTES, seed).build()
+    };
+    let [first, second] = [1, 2].map(version);
+    for image in [&first, &second] {
+        world.source.push(image);
+        assert_eq!(world.change("warm", &[image]), format!("{} is cached\n", name(image)));
+    }
+    let foreign = make("team/foreign").platform("plan9/mips").index().build();
+    world.source.push(&foreign);
+    let names = [name(&foreign), format!("{HOST}/team/app:missing"), name(&second)];
+    let failed = world.cluster.kuik_text(&["warm", &names[0], &names[1], &names[2]]);
+    let error = failed.unwrap_err().to_string();
+    assert!(error.contains("2 of 3 images not cached"), "{error}");
+
+    world.cluster.kuik_text(&["warm", "--timeout=0s", &names[2]]).unwrap();
+
+    world.runtime.block_on(world.source.stop());
+    let explained = world.cluster.kuik(&["explain", &name(&second)]).unwrap();
+    assert_eq!(explained["digest"], second.root().to_string(), "{explained}");
+    assert!(
+        explained["cached"] == true && explained["desired"] == false,
+        "{explained}"
+    );
+}
+
+#[test]
+fn status_names_the_pinned_image_that_does_not_fit() {
+    let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
+    let world = World::start(Cluster::builder().with_copies().nodes(1).settings(&settings));
+    let [fits, too_much] = [(1, 110), (2, 70)].map(|(seed, mebibytes)| {
+        let image = make("team/app").tag(&seed.to_string());
+        image.random_layer(mebibytes << 20, seed).build()
+    });
+    world.source.push(&fits);
+    world.source.push(&too_much);
+    world.change("pin", &[&fits]);
+    world.cluster.wait_complete(&name(&fits)).unwrap();
+    world.change("pin", &[&too_much]);
+    let expected = format!(
+        "MiB missing on a disk; no room for {} (70.0 MiB); largest cached: {} (110.0 MiB)",
+        name(&too_much),
+        name(&fits)
+    );
+    let reported = wait::until(REPORTED_WITHIN, "the image in the status", || {
+        let status = world.change("status", &[]);
+        anyhow::ensure!(status.contains(&expected), "{status}");
+        let metrics = http::get_bytes(&format!("{}/metrics", world.cluster.nodes()[0].admin))?;
+        let metrics = String::from_utf8(metrics)?;
+        let missing = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("kube_image_keeper_node_room_missing_bytes "));
+        Ok(missing.filter(|bytes| *bytes != "0").map(drop))
+    });
+    reported.unwrap();
+    world.pull(&too_much);
+}
+
+/// Fills the disk of the last node with another program's file. Returns how many images are left
+/// of eight, once the nodes have had the time to ask for room twice.
+fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> Option<usize> {
+    const ASKED_TWICE_AFTER: Duration = Duration::from_secs(50);
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("SKIPPED: only root can mount a small volume");
+        return None;
+    }
+    let mut world = World::start(cluster);
+    let node = world.cluster.nodes().len() - 1;
+    let image = |seed: u64| make("team/app").tag(&seed.to_string()).random_layer(LAYER_BYTES, seed);
+    let mut images: Vec<Image> = (0..8).map(|seed| world.pull_new(image(seed).build())).collect();
+    images
+        .iter()
+        .for_each(|image| world.cluster.wait_complete(&name(image)).unwrap());
+    world.cluster.wait_copies_made().unwrap();
+    world.cluster.fill_disk(node, VOLUME_BYTES / 25).unwrap();
+    std::thread::sleep(ASKED_TWICE_AFTER);
+    assert_eq!(
+        world.cluster.node_status(node).unwrap().disk.free_bytes,
+        0,
+        "the disk is not full"
+    );
+    world.runtime.block_on(world.source.stop());
+    let listed = world.listed();
+    images.retain(|image| listed.contains(&name(image)));
+    images.iter().for_each(|image| world.pull(image));
+    Some(images.len())
+}
+
+#[test]
+fn foreign_file_on_one_of_three_disks_removes_no_image() {
+    if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().small_disk(2, VOLUME_BYTES)) {
+        assert_eq!(n_images, 8);
+    }
+}
+
+#[test]
+fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
+    if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES)) {
+        // With an object store, the disk drops copies instead of images.
+        assert_eq!(n_images, if is_store_mode() { 8 } else { 6 });
+    }
+}

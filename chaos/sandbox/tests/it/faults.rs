@@ -1,0 +1,12 @@
+//! Tests of real clusters while sources, nodes and disks fail, from the view of their clients.
+
+mod bad_input;
+mod cached;
+mod cold;
+mod crashes;
+mod download;
+mod fills;
+mod raw_source;
+mod stored;
+mod tags;
+mod world;

@@ -1,0 +1,26 @@
+//! End-to-end tests: the real programs, a real source registry and real clients, on one machine.
+
+#![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
+
+mod backup;
+mod coalesce;
+mod collection;
+mod crash;
+mod disk_fails;
+mod disk_full;
+mod disk_hangs;
+mod extra_copies;
+mod faults;
+mod kill_points;
+mod lost_disks;
+mod object_store;
+mod pull;
+mod relay;
+mod releases;
+mod resize;
+mod scrub;
+mod source;
+mod source_answers;
+mod source_faults;
+mod stop_together;
+mod turnover;

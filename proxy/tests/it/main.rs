@@ -1,0 +1,8 @@
+//! Tests of the proxy, in this process and as a program.
+
+#![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
+#![allow(clippy::disallowed_methods, reason = "tests spawn tasks and read the clock")]
+
+mod environment;
+mod process;
+mod pulls;

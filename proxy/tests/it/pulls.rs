@@ -1,0 +1,15 @@
+//! Tests of pulls through a complete proxy over real sockets: its cache nodes and source registry fail, lie and die.
+
+mod client;
+mod failover;
+mod joining_nodes;
+mod lists;
+mod node;
+mod node_queries;
+mod patience;
+mod protocol;
+mod reload;
+mod secrecy;
+mod settings;
+mod shutdown;
+mod world;

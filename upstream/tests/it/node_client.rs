@@ -1,0 +1,207 @@
+//! Tests the client for cache nodes: its headers, and the distinction between a slow node and one that is down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::support::{INDEX, MANIFEST, Reply, Server, hang, manifest, reply, tag};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryStreamExt};
+use http::Method;
+use oci::{Digest, Repository};
+use proto::node_http::{CacheIndex, Hops, NodeFailure, Notes, Source, Warning};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use upstream::{NodeCall, NodeClient, NodeTransport, NodeUrl, SilencePolicy, UpstreamError};
+
+const BLOB: &[u8] = b"0123456789";
+const QUIET: Duration = Duration::from_millis(50);
+/// Long enough for a busy machine to respond, and short compared to a test.
+const PING: Duration = Duration::from_millis(800);
+/// Ping timeout for nodes that respond to each ping, however busy the machine is.
+const PATIENT_PING: Duration = Duration::from_secs(20);
+
+fn client() -> NodeClient {
+    client_that_waits(PING)
+}
+
+fn client_that_waits(ping_deadline: Duration) -> NodeClient {
+    let silence = SilencePolicy {
+        quiet_after: QUIET,
+        ping_deadline,
+        progress_deadline: Duration::from_secs(20),
+    };
+    NodeClient::new(NodeTransport {
+        silence,
+        connect_timeout: Duration::from_secs(5),
+        ..NodeTransport::default()
+    })
+}
+
+fn url(server: &Server) -> NodeUrl {
+    server.url().parse().unwrap()
+}
+
+fn repository() -> Repository {
+    Repository::new("registry.corp:5000".parse().unwrap(), "team/app".parse().unwrap())
+}
+
+fn call() -> NodeCall {
+    NodeCall {
+        hop: Hops::Peer,
+        cache_index: Some(CacheIndex { epoch: 3, index: 17 }),
+    }
+}
+
+/// Starts a node that responds to pings at once, and to other requests with `answer`.
+async fn node(answer: impl Fn() -> Reply + Send + Sync + 'static) -> Server {
+    Server::start(move |request| if request.path == "/v2/" { reply(200) } else { answer() }).await
+}
+
+/// Starts a node that responds to pings at once, and to other requests with `answer`, which may wait for the second
+/// ping.
+async fn node_pinged_twice(answer: impl Fn(BoxFuture<'static, ()>) -> Reply + Send + Sync + 'static) -> Server {
+    let pings = Arc::new(Semaphore::new(0));
+    Server::start(move |request| {
+        if request.path == "/v2/" {
+            pings.add_permits(1);
+            return reply(200);
+        }
+        let pings = Arc::clone(&pings);
+        answer(async move { pings.acquire_many(2).await.unwrap().forget() }.boxed())
+    })
+    .await
+}
+
+async fn fetch(node: &Server, offset: u64) -> Result<Vec<u8>, UpstreamError> {
+    fetch_with(&client(), node, offset).await
+}
+
+async fn fetch_with(client: &NodeClient, node: &Server, offset: u64) -> Result<Vec<u8>, UpstreamError> {
+    let digest = Digest::sha256(BLOB);
+    let found = client
+        .get_blob(&url(node), &repository(), &digest, offset, &call())
+        .await?;
+    let chunks: Vec<Bytes> = found.blob.stream.try_collect().await?;
+    Ok(chunks.concat())
+}
+
+#[tokio::test]
+async fn headers_between_components_are_sent_and_parsed() {
+    let node = node(|| {
+        manifest()
+            .header("x-cache-index", "3:18")
+            .header("x-kuik-source", "peer")
+            .header("warning", r#"110 - "Response is Stale""#)
+    })
+    .await;
+    let found = client()
+        .manifest(&url(&node), Method::GET, &repository(), &tag("v1"), &call())
+        .await
+        .unwrap();
+    assert_eq!(
+        (found.bytes.as_ref(), found.digest, found.media_type.as_str()),
+        (MANIFEST, Digest::sha256(MANIFEST), INDEX)
+    );
+    let notes = Notes {
+        cache_index: Some(CacheIndex { epoch: 3, index: 18 }),
+        warning: Some(Warning::Stale),
+        source: Some(Source::Peer),
+    };
+    assert_eq!(found.notes, notes);
+    let request = &node.requests()[0];
+    assert_eq!(request.path, "/v2/team/app/manifests/v1?ns=registry%2Ecorp%3A5000");
+    assert_eq!(
+        (request.header("x-kuik-hop"), request.header("x-cache-index")),
+        (Some("2"), Some("3:17"))
+    );
+}
+
+#[tokio::test]
+async fn a_head_request_returns_size_and_digest_without_bytes() {
+    let node = node(manifest).await;
+    let found = client()
+        .manifest(&url(&node), Method::HEAD, &repository(), &tag("v1"), &call())
+        .await
+        .unwrap();
+    assert_eq!((found.size_bytes, found.bytes.len()), (Some(MANIFEST.len() as u64), 0));
+    assert_eq!(found.notes.warning, None);
+}
+
+#[tokio::test]
+async fn a_blob_is_resumed_on_another_node() {
+    let node = node(|| reply(206).header("content-range", "bytes 6-9/10").body(&BLOB[6..])).await;
+    assert_eq!(fetch(&node, 6).await.unwrap(), &BLOB[6..]);
+    assert_eq!(node.requests()[0].header("range"), Some("bytes=6-"));
+}
+
+#[tokio::test]
+async fn the_client_waits_for_a_slow_node_that_responds_to_pings() {
+    let client = client_that_waits(PATIENT_PING);
+    let slow_headers = node_pinged_twice(|pinged| reply(200).body(BLOB).hold(pinged)).await;
+    assert_eq!(fetch_with(&client, &slow_headers, 0).await.unwrap(), BLOB);
+    let slow_body = node_pinged_twice(|pinged| reply(200).body(&BLOB[..5]).then_hold(pinged).body(&BLOB[5..])).await;
+    assert_eq!(fetch_with(&client, &slow_body, 0).await.unwrap(), BLOB);
+}
+
+#[tokio::test]
+async fn a_node_that_does_not_respond_to_pings_times_out_quickly() {
+    let frozen = Server::start(|request| match &*request.path {
+        path if path.contains("/blobs/") && request.header("range").is_some() => reply(206)
+            .header("content-range", "bytes 1-9/10")
+            .body(&BLOB[1..3])
+            .then_wait(Duration::from_secs(60)),
+        _ => hang(),
+    })
+    .await;
+    for offset in [0, 1] {
+        let started = Instant::now();
+        let error = fetch(&frozen, offset).await.unwrap_err();
+        assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error}");
+        assert!(started.elapsed() < Duration::from_secs(10));
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_is_down_is_unavailable_at_once() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let down: NodeUrl = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
+    drop(listener);
+    assert!(!client().ping(&down).await);
+    let error = client()
+        .head_blob(&down, &repository(), &Digest::sha256(BLOB), &call())
+        .await
+        .unwrap_err();
+    assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn failures_of_a_node_are_classified() {
+    for (status, expected) in [(404, "not found"), (503, "failed with status 503"), (403, "denied")] {
+        let node = node(move || reply(status)).await;
+        let error = fetch(&node, 0).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_nodes_failure_arrives_as_itself() {
+    let fails = |status, failure: Option<&'static str>| async move {
+        let node = node(move || match failure {
+            Some(failure) => reply(status)
+                .header("x-kuik-failure", failure)
+                .header("x-kuik-cause", "why"),
+            None => reply(status).header("x-kuik-cause", "why"),
+        })
+        .await;
+        match fetch(&node, 0).await {
+            Err(UpstreamError::Node { failure, .. }) => failure,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(fails(503, Some("source-failed")).await, NodeFailure::SourceFailed);
+    assert_eq!(fails(500, Some("source-timed-out")).await, NodeFailure::SourceTimedOut);
+    // Older nodes say it by status alone.
+    assert_eq!(fails(504, None).await, NodeFailure::SourceTimedOut);
+    assert_eq!(fails(503, None).await, NodeFailure::Unavailable);
+}
