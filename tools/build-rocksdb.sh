@@ -15,7 +15,7 @@ case $(uname -m) in
 esac
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-metadata=$(cargo metadata --format-version 1 --locked)
+metadata=$(cargo metadata --quiet --format-version 1 --locked --filter-platform host-tuple)
 manifest_dir() {
   grep -o "\"manifest_path\":\"[^\"]*/$1-[^\"]*\"" <<<"$metadata" | head -1 | cut -d'"' -f4 | xargs dirname
 }
@@ -37,9 +37,7 @@ export flags="-std=c++20 -include cstdint -w -fPIC -O2 $march -ffunction-section
  -DLZ4=1 -DNDEBUG=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
  -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
  -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT"
-export work steps=$((units + 1))
-started=$(date +%s)
-export started
+export work
 
 compile() {
   local object
@@ -47,11 +45,17 @@ compile() {
   # shellcheck disable=SC2086
   g++ $flags -c "$1" -o "$object.part"
   mv "$object.part" "$object"
-  printf 'RocksDB: %d of %d parts, %d s\n' "$(find "$work" -name '*.o' | wc -l)" "$steps" $(($(date +%s) - started)) >&2
 }
 export -f compile
-printf '%s\n' "$work"/unit*.cc "$sources/build_version.cc" |
-  xargs -P "$(nproc)" -I{} bash -euc 'compile {}'
+# A unit takes a minute, so this prints a line every ten seconds. It ends with its input, when the compilers have ended.
+show_progress() {
+  until read -r -t 10 _; [ $? = 1 ]; do
+    printf 'RocksDB: %d of %d parts after %d s\n' "$(find "$work" -name '*.o' | wc -l)" $((units + 1)) $SECONDS >&2
+  done
+}
+# shellcheck disable=SC2016
+printf '%s\0' "$work"/unit*.cc "$sources/build_version.cc" |
+  xargs -0 -P "$(nproc)" -n 1 bash -euc 'compile "$0"' | show_progress
 ar crs "$work/librocksdb.a" "$work"/*.o
 rm -f "$work"/*.o "$work"/*.cc "$work/list"
 chmod 755 "$work"

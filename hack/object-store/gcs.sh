@@ -3,7 +3,7 @@
 # nginx that removes the bearer token. So any key is accepted, and Google's own behaviour is not tested.
 
 install_server() {
-  [ -x "$KUIK_WEED" ] || die "SeaweedFS is missing: run tools/setup clients, or set KUIK_WEED"
+  [ -x "$KUIK_WEED" ] || die "SeaweedFS is missing: run tools/setup system, or set KUIK_WEED"
   install_once "nginx-$NGINX_VERSION" unpack_nginx
 }
 

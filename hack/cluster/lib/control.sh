@@ -6,7 +6,7 @@ start_control() {
     make_host control plain
     plug_in control "$control_address"
   fi
-  start control etcd "$etcd/etcd" --data-dir "$state/control/etcd" --unsafe-no-fsync \
+  start control etcd etcd --data-dir "$state/control/etcd" --unsafe-no-fsync \
     --listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379 \
     --listen-peer-urls http://127.0.0.1:2380 --log-level warn
   start_apiserver_process

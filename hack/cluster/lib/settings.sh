@@ -33,9 +33,8 @@ set_addresses() {
 set_addresses "$(cat "$state/ip" 2>/dev/null || echo 4)"
 
 kubernetes=$KUIK_CACHE/kubernetes-$KUBERNETES_VERSION
-etcd=$KUIK_CACHE/etcd-$ETCD_VERSION
 containerd2=$KUIK_CACHE/containerd-$CONTAINERD_VERSION
-cni=$KUIK_CACHE/cni-plugins-$CNI_PLUGINS_VERSION
+cni=/usr/lib/cni
 coredns=$KUIK_CACHE/coredns-$COREDNS_VERSION
 helm=$KUIK_CACHE/helm-$HELM_VERSION
 helm4=$KUIK_CACHE/helm4-$HELM4_VERSION
@@ -53,7 +52,7 @@ node_names() { seq -f 'n%g' "$(cat "$state/nodes")"; }
 
 require_tools() {
   local path
-  for path in "$kubernetes" "$etcd" "$containerd2" "$cni" "$coredns" "$helm" "$helm4" "$images"; do
+  for path in "$kubernetes" "$containerd2" "$cni" "$coredns" "$helm" "$helm4" "$images"; do
     [ -d "$path" ] || die "no $path: run tools/setup cluster"
   done
   # Every host mounts its own /tmp and /run.

@@ -56,6 +56,7 @@ limit_sources() {
 start_dns() {
   local host=$state/sources name
   for name in "${!registry_address[@]}"; do echo "${registry_address[$name]} $name.$domain"; done >"$host/hosts"
+  printf 'nameserver %s\n' "$dns_address" >"$host/resolv.conf"
   cat >"$host/Corefile" <<COREFILE
 cluster.local:53 in-addr.arpa:53 {
   bind $dns_address
@@ -82,6 +83,10 @@ COREFILE
   start sources dns "$coredns/coredns" -conf "$host/Corefile"
 }
 
+# The start of a command that resolves names with the cluster's DNS server.
+# shellcheck disable=SC2016
+with_names=(unshare -m sh -c 'mount --bind "$0" /etc/resolv.conf && exec "$@"' "$state/sources/resolv.conf")
+
 # push_layout LAYOUT IMAGE
 push_layout() {
   local credentials=()
@@ -89,9 +94,7 @@ push_layout() {
   local name=${2%%.*}
   [ -n "${registry_address[$name]:-}" ] || die "$2: unknown registry; use source.$domain, private.$domain or system.$domain"
   # Uses the registry's name, because skopeo does not accept IPv6 addresses.
-  printf 'nameserver %s\n' "$dns_address" >"$state/sources/resolv.conf"
-  # shellcheck disable=SC2016
-  in_network unshare -m sh -c 'mount --bind "$0" /etc/resolv.conf && exec "$@"' "$state/sources/resolv.conf" \
+  in_network "${with_names[@]}" \
     skopeo copy --quiet --dest-tls-verify=false "${credentials[@]}" "oci:$1" "docker://$2"
 }
 
