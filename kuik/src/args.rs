@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use crate::settings::UpstreamRule;
 
 /// Address at which container runtimes expect the proxy, as in kube-image-keeper v1.
 pub(crate) const LISTEN_DEFAULT: &str = "127.0.0.1:7439";
+/// Below the range of outgoing connections, so that the ports are probably still free at the next run.
+const PORTS_DEFAULT: &str = "20000-31999";
 /// The smallest cluster that keeps its quorum when one node fails.
 pub(crate) const NODES_DEFAULT: u8 = 3;
 /// More nodes than this on one machine only compete for its resources.
@@ -98,6 +101,9 @@ pub(crate) struct UpArguments {
     /// Loopback address of the proxy; port 0 picks a free one
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = address)]
     pub(crate) listen: SocketAddr,
+    /// Range from which all other loopback ports are chosen; a cluster keeps the ports of its last run
+    #[arg(long, env = "KUIK_PORTS", value_name = "FIRST-LAST", default_value = PORTS_DEFAULT, value_parser = port_range)]
+    pub(crate) ports: RangeInclusive<u16>,
     /// Number of copies of each blob [default: 3, or the number of nodes if that is less]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     pub(crate) copies: Option<u8>,
@@ -297,6 +303,13 @@ pub(crate) enum Output {
     Json,
 }
 
+fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {
+    let parse = |(first, last): (&str, &str)| Some(first.parse().ok()?..=last.parse().ok()?);
+    let range = text.split_once('-').and_then(parse);
+    let range = range.filter(|range| !range.is_empty() && !range.contains(&0));
+    range.ok_or_else(|| format!("expected the first and the last port, such as {PORTS_DEFAULT}"))
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -333,6 +346,9 @@ mod tests {
         let error = error_of(&["up", "--blobs", "s3://key:s3cret@images"]);
         assert!(error.contains("environment") && !error.contains("s3cret"), "{error}");
         assert!(error_of(&["blobs", "move", "--to", "s3"]).contains("store, nodes or both"));
+        for ports in ["20000", "20000-100", "0-10", "1-70000", "a-b"] {
+            assert!(error_of(&["up", "--ports", ports]).contains("such as 20000-31999"));
+        }
         assert!(error_of(&["up", "--listen", "7439"]).contains("such as 127.0.0.1:7439"));
         assert!(error_of(&["up", "--listen", "localhost:port"]).contains("such as 127.0.0.1:7439"));
         assert!(error_of(&["up", "--replicas", "3"]).contains("--replicas"));

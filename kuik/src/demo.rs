@@ -8,6 +8,7 @@ mod image;
 mod registry;
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,8 +62,12 @@ pub(crate) struct RunningDemo {
 
 impl Demo {
     /// Chooses an address and adds the upstream rule for the demo's host.
-    pub(crate) fn plan(cluster: &Cluster, settings: &mut Settings) -> Result<Self, DemoError> {
-        let address = ports::choose_beside(cluster)?;
+    pub(crate) fn plan(
+        cluster: &Cluster,
+        ports: RangeInclusive<u16>,
+        settings: &mut Settings,
+    ) -> Result<Self, DemoError> {
+        let address = ports::choose_beside(cluster, ports)?;
         let demo = Self { address };
         settings.add_rule(&demo.rule());
         Ok(demo)
@@ -134,13 +139,12 @@ pub(crate) async fn serve(arguments: DemoSourceArguments) -> Result<Ended, Failu
 mod tests {
     use super::*;
     use crate::cluster::tests::cluster_of;
-    use crate::ports::tests::turn;
 
     #[test]
     fn demo_host_is_mapped_to_the_demo_registry() {
-        let _turn = turn();
+        let range = testkit::PortRange::reserve();
         let mut settings = Settings::default();
-        let demo = Demo::plan(&cluster_of(3), &mut settings).unwrap();
+        let demo = Demo::plan(&cluster_of(3), range.ports(), &mut settings).unwrap();
         let url = settings.upstream.hosts[HOST].url.as_deref();
         assert_eq!(url, Some(format!("http://{}", demo.address).as_str()));
     }

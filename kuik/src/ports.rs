@@ -6,15 +6,11 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::ops::RangeInclusive;
 
 use crate::children::NodeListen;
 use crate::cluster::{Cluster, NodeAddresses, ProxyAddresses};
 use crate::port_owner::PortOwner;
-
-/// Below the range of outgoing connections, so that the ports are probably still free at the next run.
-const PORT_RANGE: std::ops::Range<u16> = 20_000..32_000;
-/// Most ports are free, so this many failures mean that binding itself does not work.
-const ATTEMPTS_MAX: usize = 200;
 
 /// Why no addresses could be chosen.
 #[derive(Debug, thiserror::Error)]
@@ -31,23 +27,34 @@ pub(crate) enum PortError {
     NotLoopback { address: SocketAddr },
     #[error("cannot listen on {address}")]
     Listen { address: SocketAddr, source: io::Error },
-    #[error("no free port on {}", Ipv4Addr::LOCALHOST)]
-    NoneFree(#[source] io::Error),
+    #[error("too few free ports from {} to {}: choose a larger range with --ports", ports.start(), ports.end())]
+    NoneFree {
+        ports: RangeInclusive<u16>,
+        source: io::Error,
+    },
 }
 
 /// Reserves ports by listening on them until it is dropped.
 struct Plan {
+    /// New ports are chosen from this range.
+    ports: RangeInclusive<u16>,
     listeners: Vec<TcpListener>,
     /// Not chosen, although they may be free: nodes that are not planned yet, or do not run yet, listen there.
     promised: BTreeSet<SocketAddr>,
 }
 
-/// Chooses addresses for a proxy at `listen` and `n_nodes` nodes; reuses those of `before` that are free.
+/// Chooses addresses for a proxy at `listen` and `n_nodes` nodes; reuses those of `before` that are free, and
+/// takes new ones from `ports`.
 ///
 /// # Errors
 /// [`PortError::InUse`] and [`PortError::NotLoopback`] for `listen`, which is never replaced.
-pub(crate) fn plan(listen: SocketAddr, n_nodes: u32, before: Option<&Cluster>) -> Result<Cluster, PortError> {
-    let mut plan = Plan::beside(before);
+pub(crate) fn plan(
+    listen: SocketAddr,
+    ports: RangeInclusive<u16>,
+    n_nodes: u32,
+    before: Option<&Cluster>,
+) -> Result<Cluster, PortError> {
+    let mut plan = Plan::beside(before, ports);
     let old_proxy = before.map(|cluster| &cluster.proxy);
     let proxy = ProxyAddresses {
         listen: plan.proxy_listen(listen, old_proxy)?,
@@ -98,8 +105,8 @@ fn is_free(address: SocketAddr) -> bool {
 }
 
 /// Chooses a free loopback address that is not one of `cluster`, for a process that has another address at each run.
-pub(crate) fn choose_beside(cluster: &Cluster) -> Result<SocketAddr, PortError> {
-    Plan::beside(Some(cluster)).choose()
+pub(crate) fn choose_beside(cluster: &Cluster, ports: RangeInclusive<u16>) -> Result<SocketAddr, PortError> {
+    Plan::beside(Some(cluster), ports).choose()
 }
 
 fn addresses(cluster: &Cluster) -> impl Iterator<Item = SocketAddr> {
@@ -111,8 +118,9 @@ fn addresses(cluster: &Cluster) -> impl Iterator<Item = SocketAddr> {
 }
 
 impl Plan {
-    fn beside(cluster: Option<&Cluster>) -> Self {
+    fn beside(cluster: Option<&Cluster>, ports: RangeInclusive<u16>) -> Self {
         Self {
+            ports,
             listeners: Vec::new(),
             promised: cluster.into_iter().flat_map(addresses).collect(),
         }
@@ -170,8 +178,10 @@ impl Plan {
 
     fn choose(&mut self) -> Result<SocketAddr, PortError> {
         let mut failed = io::ErrorKind::AddrInUse.into();
-        for _attempt in 0..ATTEMPTS_MAX {
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fastrand::u16(PORT_RANGE)));
+        // Starts at a random port, so that two clusters rarely choose the same ones.
+        let start = fastrand::u16(self.ports.clone());
+        for port in (start..=*self.ports.end()).chain(*self.ports.start()..start) {
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             if self.promised.contains(&address) {
                 continue;
             }
@@ -180,7 +190,10 @@ impl Plan {
                 Err(error) => failed = error,
             }
         }
-        Err(PortError::NoneFree(failed))
+        Err(PortError::NoneFree {
+            ports: self.ports.clone(),
+            source: failed,
+        })
     }
 
     fn reserve(&mut self, address: SocketAddr) -> io::Result<()> {
@@ -202,39 +215,47 @@ fn in_use(address: SocketAddr) -> PortError {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use std::collections::BTreeSet;
-    use std::sync::{Mutex, MutexGuard, PoisonError};
+
+    use testkit::PortRange;
 
     use super::*;
-
-    /// Serializes the tests that choose ports: one could take a port that another has just released.
-    pub(crate) fn turn() -> MutexGuard<'static, ()> {
-        static TURN: Mutex<()> = Mutex::new(());
-        TURN.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 
     const ANY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
     #[test]
     fn every_listener_has_its_own_port() {
-        let _turn = turn();
-        let cluster = plan(ANY, 5, None).unwrap();
+        let range = PortRange::reserve();
+        let cluster = plan(ANY, range.ports(), 5, None).unwrap();
         let distinct: BTreeSet<_> = addresses(&cluster).collect();
         assert_eq!(distinct.len(), 5 * 4 + 1 + cluster.proxy.listen.len());
-        assert!(!distinct.contains(&choose_beside(&cluster).unwrap()));
+        assert!(!distinct.contains(&choose_beside(&cluster, range.ports()).unwrap()));
         assert!(distinct.iter().all(|address| address.ip().is_loopback()));
+        assert!(distinct.iter().all(|address| range.ports().contains(&address.port())));
+    }
+
+    #[test]
+    fn range_is_used_up_before_it_is_too_small() {
+        let range = PortRange::reserve();
+        let first = *range.ports().start();
+        plan(ANY, first..=first + 5, 1, None).unwrap();
+        let error = plan(ANY, first..=first + 4, 1, None).unwrap_err().to_string();
+        assert!(
+            error.starts_with(&format!("too few free ports from {first} to ")),
+            "{error}"
+        );
     }
 
     #[test]
     fn free_ports_are_reused_and_ports_in_use_are_replaced() {
-        let _turn = turn();
-        let before = plan(ANY, 3, None).unwrap();
-        assert_eq!(plan(ANY, 3, Some(&before)).unwrap(), before);
+        let range = PortRange::reserve();
+        let before = plan(ANY, range.ports(), 3, None).unwrap();
+        assert_eq!(plan(ANY, range.ports(), 3, Some(&before)).unwrap(), before);
         let taken = before.nodes[1].listen.client;
         let _other = TcpListener::bind(taken).unwrap();
         assert!(!has_orphans(&before), "this process is not a child of kuik up");
-        let after = plan(ANY, 3, Some(&before)).unwrap();
+        let after = plan(ANY, range.ports(), 3, Some(&before)).unwrap();
         assert_ne!(after.nodes[1].listen.client, taken);
         assert_eq!(after.nodes[0], before.nodes[0]);
         assert_eq!(after.nodes[1].listen.registry, before.nodes[1].listen.registry);
@@ -242,30 +263,30 @@ pub(crate) mod tests {
 
     #[test]
     fn nodes_are_added_beside_the_existing_ones() {
-        let _turn = turn();
-        let before = plan(ANY, 1, None).unwrap();
-        let after = plan(ANY, 3, Some(&before)).unwrap();
+        let range = PortRange::reserve();
+        let before = plan(ANY, range.ports(), 1, None).unwrap();
+        let after = plan(ANY, range.ports(), 3, Some(&before)).unwrap();
         assert_eq!((after.nodes.len(), after.nodes[0]), (3, before.nodes[0]));
         check_moved(&before, &after, |_| true).unwrap();
     }
 
     #[test]
     fn removed_node_returns_to_its_addresses() {
-        let _turn = turn();
-        let before = plan(ANY, 3, None).unwrap();
+        let range = PortRange::reserve();
+        let before = plan(ANY, range.ports(), 3, None).unwrap();
         let mut smaller = before.clone();
         smaller.remove_surplus(1);
-        assert_eq!(plan(ANY, 1, Some(&smaller)).unwrap(), smaller);
-        assert_eq!(plan(ANY, 3, Some(&smaller)).unwrap(), before);
+        assert_eq!(plan(ANY, range.ports(), 1, Some(&smaller)).unwrap(), smaller);
+        assert_eq!(plan(ANY, range.ports(), 3, Some(&smaller)).unwrap(), before);
     }
 
     #[test]
     fn node_that_has_joined_keeps_its_grpc_port() {
-        let _turn = turn();
-        let before = plan(ANY, 3, None).unwrap();
+        let range = PortRange::reserve();
+        let before = plan(ANY, range.ports(), 3, None).unwrap();
         let taken = before.nodes[1].listen.grpc;
         let _other = TcpListener::bind(taken).unwrap();
-        let after = plan(ANY, 3, Some(&before)).unwrap();
+        let after = plan(ANY, range.ports(), 3, Some(&before)).unwrap();
         check_moved(&before, &after, |_| false).unwrap();
         let error = check_moved(&before, &after, |_| true).unwrap_err().to_string();
         assert!(error.starts_with(&format!("{taken} is in use by ")), "{error}");
@@ -274,17 +295,17 @@ pub(crate) mod tests {
 
     #[test]
     fn error_for_an_address_in_use_names_the_process() {
-        let _turn = turn();
+        let range = PortRange::reserve();
         let other = TcpListener::bind(ANY).unwrap();
         let address = other.local_addr().unwrap();
-        let error = plan(address, 1, None).unwrap_err().to_string();
+        let error = plan(address, range.ports(), 1, None).unwrap_err().to_string();
         assert!(error.starts_with(&format!("{address} is in use by ")), "{error}");
         assert!(error.contains(&format!("(process {})", std::process::id())), "{error}");
     }
 
     #[test]
     fn non_loopback_address_is_refused() {
-        let error = plan("0.0.0.0:0".parse().unwrap(), 1, None).unwrap_err();
+        let error = plan("0.0.0.0:0".parse().unwrap(), 1..=1, 1, None).unwrap_err();
         assert!(matches!(error, PortError::NotLoopback { .. }));
     }
 }

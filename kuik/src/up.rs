@@ -184,13 +184,18 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     // Nodes can only leave a cluster that runs.
     let leaving_from = previous.filter(|_| before.as_ref().is_some_and(|before| before.has_data(&data)));
     let n_started = nodes.max(leaving_from.unwrap_or(0));
-    let mut cluster = ports::plan(arguments.listen, n_started.into(), before.as_ref())?;
+    let mut cluster = ports::plan(
+        arguments.listen,
+        arguments.ports.clone(),
+        n_started.into(),
+        before.as_ref(),
+    )?;
     if let Some(before) = &before {
         ports::check_moved(before, &cluster, |node| data.node_data(&node.name()).exists())?;
     }
     let demo = arguments
         .demo
-        .then(|| Demo::plan(&cluster, &mut settings))
+        .then(|| Demo::plan(&cluster, arguments.ports.clone(), &mut settings))
         .transpose()?;
     if !cluster.has_data(&data) {
         // All data of the old cluster is deleted, so the nodes may form a new one.

@@ -6,6 +6,7 @@
 
 mod fake_registry;
 mod image;
+mod installed;
 mod log;
 mod port;
 mod program;
@@ -16,8 +17,9 @@ mod wait;
 
 pub use fake_registry::{Auth, Builder, ConnectHang, FakeRegistry, Fault, FaultHandle, On, Route, Seen, Stage, serve};
 pub use image::{Image, ImageBuilder, image, random_bytes};
+pub use installed::installed;
 pub use log::Log;
-pub use port::free_port;
+pub use port::{PortRange, free_port};
 pub use program::Program;
 pub use pull::{Pull, PullError, Pulled};
 pub use volume::{Replacing, Volume};

@@ -33,6 +33,8 @@ impl Fixture {
     fn kuik(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kuik"));
         command.args(arguments).arg("--data").arg(self.path("data"));
+        let ports = testkit::PortRange::reserve();
+        command.env("KUIK_PORTS", ports.to_string());
         command.env("KUIK_BIN_DIR", self.path("bin")).output().unwrap()
     }
 

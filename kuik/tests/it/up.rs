@@ -1,22 +1,27 @@
 //! Tests of `kuik up --demo` with the real programs: three nodes and a proxy. An image is pulled through them, also
 //! without its source and with a node killed, and no process stays when `kuik up` itself is killed.
 //!
-//! The programs must be built (`cargo xtask test` does it); `kuik` finds them in its own directory.
+//! The programs must be built (`make test` does it); `kuik` finds them in its own directory.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use oci::Digest;
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::PortRange;
 
 /// Changed settings alone take half a minute to apply.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const IMAGE: &str = "demo.kuik.local/demo/hello";
+
+/// Stays reserved between two runs with the same data.
+static PORTS: LazyLock<PortRange> = LazyLock::new(PortRange::reserve);
 
 struct Running {
     dir: TempDir,
@@ -38,6 +43,7 @@ impl Running {
 
     fn start_with(dir: TempDir, arguments: &[&str]) -> Self {
         let kuik = Command::new(env!("CARGO_BIN_EXE_kuik"))
+            .env("KUIK_PORTS", PORTS.to_string())
             .args(["up", "--demo", "--listen", "127.0.0.1:0", "--copies", "3"])
             .args(arguments)
             .arg("--data")
