@@ -29,8 +29,8 @@ openshift: auto
 listenAddress: "[::]"
 
 image:
-  # -- Registry of the image; one image contains all programs
-  registry: ghcr.io
+  # -- Registry of the image; one image contains all programs. `kuik.invalid` cannot exist: `make install` and published charts replace it. With another repository, it stands for `ghcr.io`
+  registry: kuik.invalid
   # -- Repository of the image
   repository: kube-image-keeper/kube-image-keeper-ha
   # -- Tag of the image; the chart's appVersion if empty

@@ -11,6 +11,8 @@
 {{- $first := splitList "/" $repository | first -}}
 {{- $complete := and (contains "/" $repository) (or (contains "." $first) (contains ":" $first) (eq $first "localhost")) -}}
 {{- $registry = ternary "" $all.registry $complete -}}
+{{- /* The default registry of earlier charts still applies to values that only name a repository. */ -}}
+{{- if and (eq (toString $registry) "kuik.invalid") (ne $repository "kube-image-keeper/kube-image-keeper-ha") }}{{ $registry = "ghcr.io" }}{{ end -}}
 {{- end -}}
 {{- $tag := $own.tag | default $all.tag -}}
 {{- $digest := $own.digest | default $all.digest -}}
@@ -18,6 +20,18 @@
 {{- with $registry }}{{ . }}/{{ end }}{{ $repository }}
 {{- with $tag }}:{{ . }}{{ end }}
 {{- with $digest }}@{{ . }}{{ end }}
+{{- end -}}
+
+{{/* Says what to do if a component still has the default image, which nobody can pull. */}}
+{{- define "kuik.missingImage" -}}
+{{- $isMissing := false -}}
+{{- range list "registry" "proxy" "webhook" "controllers" -}}
+{{- $image := include "kuik.image" (dict "root" $ "component" .) -}}
+{{- $isMissing = or $isMissing (and (hasPrefix "kuik.invalid/" $image) (hasSuffix (print ":" $.Chart.AppVersion) $image)) -}}
+{{- end -}}
+{{- if $isMissing -}}
+image: no pod can start, because the default image is not published. Run `make install` in the clone, or set image.registry, image.repository and image.tag
+{{- end -}}
 {{- end -}}
 
 {{- define "kuik.pullPolicy" -}}

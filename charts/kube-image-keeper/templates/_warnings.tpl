@@ -33,6 +33,9 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 
 {{- define "kuik.warnings" -}}
 {{- $root := . -}}
+{{- with include "kuik.missingImage" . }}
+- {{ . }}
+{{- end -}}
 {{- range include "kuik.obsoleteValues" . | splitList "\n" -}}
 {{- $parts := regexSplit ": " . 2 -}}
 {{- if include "kuik.valueAt" (dict "values" $root.Values "path" (first $parts)) }}

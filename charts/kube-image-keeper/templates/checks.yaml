@@ -112,3 +112,7 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- /* An upgrade whose values have forgotten the image would replace running pods by pods that cannot start. */}}
+{{- with and .Release.IsUpgrade (include "kuik.missingImage" .) }}
+{{- fail (printf "\n\n%s\n" .) }}
+{{- end }}

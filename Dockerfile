@@ -1,0 +1,13 @@
+# kuik's image, for people who build with Docker or Podman: docker build --tag registry.example/team/kube-image-keeper:1 .
+# `make image` and `make install` need neither, and make a smaller image with the same programs, user and directories.
+FROM docker.io/library/rust:1.95-bookworm AS build
+ARG PROFILE=release
+WORKDIR /kuik
+COPY . .
+RUN --mount=type=cache,target=/root/.cache/kuik make build PROFILE="$PROFILE"
+
+FROM docker.io/library/debian:bookworm-slim
+RUN useradd --uid 65532 --user-group --home-dir /tmp nonroot && install -d -o nonroot -g nonroot /run/kuik /var/lib/kuik
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=build /kuik/bin/ /usr/bin/
+USER 65532:65532
