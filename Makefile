@@ -1,39 +1,48 @@
 # The commands for daily work. tools/setup installs their requirements (Debian packages, RocksDB, the tests' clients).
-# All build output except ./bin and ./image is outside the clone, in $KUIK_CACHE.
+# The build's output is outside the clone, in $KUIK_CACHE, except ./bin, ./image and the test reports in ./target.
 SHELL := /bin/bash
+# +B: the braces in Helm's lists, as in ARGS="--set key={a,b}", are not for the shell.
+.SHELLFLAGS := +B -c
 ENV := tools/with-env
-PROFILE ?= release
-ARGS ?=
+# PROFILE=dev compiles quickly, PROFILE=release is optimised. Without it, commands that try kuik on this machine are quick.
+QUICK := $(or $(PROFILE),dev)
+OPTIMISED := $(or $(PROFILE),release)
 
 .DEFAULT_GOAL := help
-.PHONY: help build up image test e2e ci lint fix bench chaos images cluster cluster-down
+.PHONY: help up install build image test test-system e2e ci lint fix bench chaos cluster cluster-down
 
 help: ## Shows this list
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-build: ## Builds the programs into ./bin
+up: ## Starts three cache nodes and a proxy on localhost:7439 (options: ARGS="--demo", PROFILE=release)
 	@tools/setup build
-	@tools/build-programs $(PROFILE)
-
-up: ## Starts three cache nodes and a proxy on localhost:7439 (options: ARGS="--demo")
-	@tools/setup build
-	@tools/build-programs $(PROFILE) kuik cache-node proxy
+	@tools/build-programs $(QUICK) kuik cache-node proxy
 	./bin/kuik up $(ARGS)
+
+install: ## Builds the image and installs kuik on kubectl's current cluster (options: REGISTRY=host/path, ARGS for helm)
+	@REGISTRY='$(REGISTRY)' tools/install $(OPTIMISED) $(ARGS)
+
+build: ## Builds the optimised programs into ./bin
+	@tools/setup build
+	@tools/build-programs $(OPTIMISED)
 
 image: build ## Builds the container image into ./image, an OCI layout (options: ARGS="--tag REF")
 	@$(ENV) cargo xtask image --output image --tag kube-image-keeper:latest $(ARGS)
 
-test: ## Runs all tests, including the end-to-end tests with real clients
+test: ## Runs the tests that need only Rust and Debian's packages (some by name: ARGS=name)
 	@tools/setup test
-	@$(ENV) cargo xtask test
+	@$(ENV) cargo xtask test $(ARGS)
 
-e2e: ## Runs only the end-to-end tests, including the long ones (a single test: ARGS=name)
-	@tools/setup test
+test-system: ## Runs the tests that need root, Kubernetes or an object store
+	@tools/setup system
+	@$(ENV) cargo xtask test-system $(ARGS)
+
+e2e: ## Runs the long tests, for hours (options: ARGS=--list, ARGS="--share 3", ARGS=name)
+	@tools/setup system
 	@$(ENV) cargo xtask e2e $(ARGS)
 
-ci: ## Runs all checks and tests, as CI does
-	@tools/setup test
-	@$(ENV) cargo xtask ci
+ci: ## Runs what CI runs
+	@.ci/run
 
 lint: ## Runs all checks without the tests
 	@tools/setup build
@@ -48,12 +57,8 @@ bench: build ## Benchmarks kuik against docker-registry, distribution and nginx
 
 chaos: ## Injects random faults into a cluster while clients pull; needs root (options: ARGS="--seed N --duration 1h")
 	@tools/setup chaos
-	@tools/build-programs $(PROFILE) kuik cache-node proxy
-	@KUIK_BIN_DIR=$(CURDIR)/bin $(ENV) cargo run --locked --package suite -- $(ARGS)
-
-images: ## Builds the images that the end-to-end tests pull
-	@tools/setup clients
-	@$(ENV) tools/images
+	@tools/build-programs $(QUICK) kuik cache-node proxy
+	@KUIK_BIN_DIR=$(CURDIR)/bin $(ENV) cargo run --locked --bin chaos -- $(ARGS)
 
 cluster: ## Starts a Kubernetes cluster on this machine; needs root (options: ARGS="--nodes 2 --containerd mixed")
 	@tools/setup cluster

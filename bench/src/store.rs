@@ -59,7 +59,7 @@ pub(crate) fn run(plan: Plan) -> Result<Figures> {
         .map(|gigabytes| Layer::new((u64::from(gigabytes) * 1_000_000_000).div_ceil(1 << 20), 0));
     let large = large.transpose()?;
     let source = generated::serve(layers.iter().chain(&large).cloned().collect())?;
-    let store = StoreServer::start()?.context("there is no S3 server")?;
+    let store = StoreServer::start()?;
     let (direct, relay) = (
         format!("http://{}", store.authority()),
         Relay::start(store.authority())?,

@@ -1,4 +1,4 @@
-//! The steps of the gate, from fast to slow, and those of `fix`.
+//! The steps of `lint`, from fast to slow, and those of `fix`.
 
 use anyhow::Result;
 
@@ -6,7 +6,7 @@ use crate::step::{Step, cargo, run};
 use crate::{chart, deny, floors, wording};
 
 /// Returns the checks that run before the tests. They change no files.
-pub(crate) fn gate() -> Vec<Step> {
+pub(crate) fn lint() -> Vec<Step> {
     vec![
         Step {
             name: "fmt",

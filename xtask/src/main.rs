@@ -1,6 +1,6 @@
-//! The project's development tasks: the gate (`ci`), its steps, and a few tools.
+//! The project's development tasks: the checks of `lint`, the test runner, and a few tools.
 //!
-//! The gate changes no source files; `fix` and `chart-readme` do.
+//! Only `fix` and `chart-readme` change source files.
 
 mod chart;
 mod check;
@@ -11,21 +11,23 @@ mod licence;
 mod metadata;
 mod module_levels;
 mod step;
-mod test_run;
+mod testing;
 mod wording;
 
 use std::io::Write;
 use std::process::ExitCode;
 
-use step::Report;
-
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  ci       lint, then all tests
   lint     fmt, floors, wording, deny, chart, clippy, doc
   fmt | floors | wording | deny | chart | clippy | doc      one part of it
-  test [cargo test's arguments]           all tests; the last line is their count
-  e2e [name]                              only the end-to-end tests
+  test           the tests that need only Rust and Debian's packages
+  test-system    the tests that need root, Kubernetes or an object store
+  e2e            the long tests
+    with NAME...                      the tests of any group with one of these texts in their name
+    with --no-run                     only builds the tests
+  e2e --list                          lists the shares of the long tests
+  e2e --share N | N/STEP | auto       share N; also every STEPth after it; or the share of this commit
   image --output DIR --tag REF [--programs [ARCH=]DIR]... [--compression best|fast] [--label K=V]...
            container image of the built programs, as an OCI image layout
   chart-readme    update the tables in the chart's README from its values
@@ -35,19 +37,17 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let report = match words.as_slice() {
-        ["ci"] => step::run_all(&check::gate()).and_then_tests(|| test_run::run_all(&[])),
-        ["lint"] => step::run_all(&check::gate()),
+        ["lint"] => step::run_all(&check::lint()),
         [.., "help" | "--help" | "-h"] => {
             // A closed pipe is no failure.
             let _closed = writeln!(std::io::stdout(), "{USAGE}");
             return ExitCode::SUCCESS;
         }
-        ["image", rest @ ..] => return image(rest),
+        ["image", rest @ ..] => return finish("image", image::run(rest).map(|()| ExitCode::SUCCESS)),
         ["chart-readme"] => step::run_all(&check::chart_readme()),
         ["fix"] => step::run_all(&check::fix()),
-        ["test", rest @ ..] => Report::default().and_then_tests(|| test_run::run_all(rest)),
-        ["e2e", rest @ ..] => Report::default().and_then_tests(|| test_run::run_end_to_end(rest)),
-        [name] => match check::gate().into_iter().find(|step| step.name == *name) {
+        [group @ ("test" | "test-system" | "e2e"), rest @ ..] => return finish(group, testing::run(group, rest)),
+        [name] => match check::lint().into_iter().find(|step| step.name == *name) {
             Some(step) => step::run_all(&[step]),
             None => return usage(),
         },
@@ -56,14 +56,11 @@ fn main() -> ExitCode {
     report.finish()
 }
 
-fn image(arguments: &[&str]) -> ExitCode {
-    match image::run(arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("image: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+fn finish(command: &str, result: anyhow::Result<ExitCode>) -> ExitCode {
+    result.unwrap_or_else(|error| {
+        eprintln!("{command}: {error:#}");
+        ExitCode::FAILURE
+    })
 }
 
 fn usage() -> ExitCode {

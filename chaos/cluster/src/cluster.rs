@@ -37,6 +37,10 @@ impl Cluster {
         self.infra.as_ref()
     }
 
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
     /// Runs `kubectl` and returns what it printed.
     ///
     /// # Errors
@@ -76,7 +80,7 @@ impl Cluster {
         shell::output(command, None, COMMAND_DEADLINE)
     }
 
-    /// Returns the version of Kubernetes, such as `v1.34.9`.
+    /// Returns the version of Kubernetes, such as `v1.34.3`.
     ///
     /// # Errors
     /// If the API server does not respond.

@@ -1,16 +1,15 @@
-//! The cluster of a test program. One test at a time uses it.
+//! The cluster of a test run. One test at a time uses it.
 //!
 //! The first test creates it. Each test restores the state it found; after a failed test, the next one gets a new
-//! cluster. The cluster is deleted when the test program ends, even if it is killed.
+//! cluster. The cluster is deleted when the test runner ends, even if it is killed.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 
 use crate::access::{Access, KUBECONFIG_VARIABLE};
 use crate::cluster::Cluster;
+use crate::handover::Handover;
 use crate::infrastructure::{Infrastructure, Source};
 use crate::installer::Installer;
 use crate::kuik::{Kuik, delete_volumes};
@@ -28,83 +27,90 @@ const APP_IMAGE_VARIABLE: &str = "KUIK_E2E_APP_IMAGE";
 /// The image of the tests' pods if the variable is not set.
 const PUBLIC_IMAGE: &str = "registry.k8s.io/pause:3.10";
 
-static SHARED: Mutex<Option<State>> = Mutex::new(None);
-
-/// The cluster, kuik's image, and the installation, if kuik is installed with the default values.
-#[derive(Debug)]
-struct State {
-    cluster: Cluster,
-    image: String,
-    kuik: Option<Kuik>,
-}
+/// Serializes the tests of one process, for `cargo test`. cargo-nextest starts a process for each test, one at a time.
+static TURN: Mutex<()> = Mutex::new(());
 
 /// Exclusive access of one test to the cluster.
 #[derive(Debug)]
 pub struct Fixture {
-    state: MutexGuard<'static, Option<State>>,
+    cluster: Cluster,
+    state: Handover,
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Fixture {
-    /// Returns a cluster with kuik installed. Where the tests cannot create one, prints that the test is skipped and
-    /// returns `None`.
+    /// Returns a cluster with kuik installed. The test `needs Kubernetes`.
     ///
     /// # Panics
     /// If the cluster or kuik does not start, with the reason.
-    pub fn with_kuik() -> Option<Self> {
-        Self::bare()?.install_kuik()
-    }
-
-    fn install_kuik(mut self) -> Option<Self> {
-        if self.state().kuik.is_none() {
-            let state = self.state();
-            let installed = Kuik::install(&state.cluster, &state.image, &[]);
-            self.state_mut().kuik = Some(self.must(installed));
-        }
-        Some(self)
+    pub fn with_kuik() -> Self {
+        Self::any(&OWN_CLUSTER).install_kuik()
     }
 
     /// As [`Fixture::with_kuik`], but only on a cluster of `hack/cluster`, whose nodes and registries tests can stop.
+    /// The test `needs the test cluster`.
     ///
     /// # Panics
     /// As [`Fixture::with_kuik`].
-    pub fn own_with_kuik() -> Option<Self> {
-        Self::bare_own()?.install_kuik()
+    pub fn own_with_kuik() -> Self {
+        Self::bare_own().install_kuik()
     }
 
     /// As [`Fixture::own_with_kuik`], but installs kuik again with these values.
     ///
     /// # Panics
     /// As [`Fixture::with_kuik`].
-    pub fn own_with_values(values: &[&str]) -> Option<Self> {
-        let mut fixture = Self::bare_own()?;
+    pub fn own_with_values(values: &[&str]) -> Self {
+        let mut fixture = Self::bare_own();
         fixture.remove_kuik();
         let installed = Kuik::install(fixture.cluster(), fixture.image(), values);
-        fixture.state_mut().kuik = Some(fixture.must(installed));
-        Some(fixture)
+        fixture.state.kuik = Some(fixture.must(installed));
+        fixture
     }
 
-    /// As [`Fixture::own_with_kuik`], on a cluster without IPv4. The test program must not use any other cluster.
+    /// As [`Fixture::own_with_kuik`], on a cluster without IPv4.
     ///
     /// # Panics
     /// As [`Fixture::with_kuik`].
-    pub fn own_without_ipv4() -> Option<Self> {
-        Self::own(&OWN_CLUSTER_OF_IPV6)?.install_kuik()
+    pub fn own_without_ipv4() -> Self {
+        Self::own(&OWN_CLUSTER_OF_IPV6).install_kuik()
     }
 
-    /// As [`Fixture::bare`], but only on a cluster of `hack/cluster`.
+    /// Returns a cluster of `hack/cluster`; kuik may be installed or not.
     ///
     /// # Panics
-    /// As [`Fixture::bare`].
-    pub fn bare_own() -> Option<Self> {
+    /// If the cluster does not start, with the reason.
+    pub fn bare_own() -> Self {
         Self::own(&OWN_CLUSTER)
     }
 
-    fn own(arguments: &[&str]) -> Option<Self> {
-        if std::env::var_os(KUBECONFIG_VARIABLE).is_some() {
-            skip("stops nodes or registries, which is not possible on the cluster of KUIK_E2E_KUBECONFIG");
-            return None;
-        }
+    fn own(arguments: &[&str]) -> Self {
+        let is_named = std::env::var_os(KUBECONFIG_VARIABLE).is_some();
+        assert!(
+            !is_named,
+            "this test stops nodes or registries: unset {KUBECONFIG_VARIABLE}"
+        );
         Self::any(arguments)
+    }
+
+    /// Returns the cluster. Creates it with `arguments` of `hack/cluster`, if there is none yet and none is named.
+    fn any(arguments: &[&str]) -> Self {
+        let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let cluster = Cluster::new(access());
+        let run = format!("{} {}", runner(), arguments.join(" "));
+        let state = Handover::take(&cluster, &run).map_or_else(|| start(&cluster, arguments, run), Ok);
+        Self {
+            state: state.unwrap_or_else(|error| panic!("cannot start a cluster: {error:#}")),
+            cluster,
+            _turn: turn,
+        }
+    }
+
+    fn install_kuik(mut self) -> Self {
+        if self.state.kuik.is_none() {
+            self.state.kuik = Some(self.must(Kuik::install(&self.cluster, self.image(), &[])));
+        }
+        self
     }
 
     /// Uninstalls kuik, if it is installed, and deletes its volumes.
@@ -117,34 +123,9 @@ impl Fixture {
         self.must(delete_volumes(self.cluster()));
     }
 
-    /// Returns a cluster; kuik may be installed or not.
-    ///
-    /// # Panics
-    /// If the cluster does not start, with the reason.
-    pub fn bare() -> Option<Self> {
-        Self::any(&OWN_CLUSTER)
-    }
-
-    /// Returns the cluster. Creates it with `arguments` of `hack/cluster`, if there is none yet and none is named.
-    fn any(arguments: &[&str]) -> Option<Self> {
-        if let Some(reason) = why_unsupported() {
-            skip(reason);
-            return None;
-        }
-        let mut state = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        if SHARED.is_poisoned() {
-            SHARED.clear_poison();
-            *state = None;
-        }
-        if state.is_none() {
-            *state = Some(start(arguments).unwrap_or_else(|error| panic!("cannot start a cluster: {error:#}")));
-        }
-        Some(Self { state })
-    }
-
     /// Returns the cluster.
     pub fn cluster(&self) -> &Cluster {
-        &self.state().cluster
+        &self.cluster
     }
 
     /// Returns the nodes, control plane and source registries of the cluster.
@@ -160,7 +141,7 @@ impl Fixture {
     /// # Panics
     /// If kuik is not installed.
     pub fn kuik(&self) -> &Kuik {
-        self.state().kuik.as_ref().expect("kuik is installed")
+        self.state.kuik.as_ref().expect("kuik is installed")
     }
 
     /// Returns an image for pods: a new one, or on a cluster that the tests did not create a public one.
@@ -176,12 +157,12 @@ impl Fixture {
 
     /// Returns the name of kuik's image.
     pub fn image(&self) -> &str {
-        &self.state().image
+        &self.state.image
     }
 
     /// Marks the installation of kuik as changed, so that the next test installs it again.
     pub fn forget_kuik(&mut self) {
-        self.state_mut().kuik = None;
+        self.state.kuik = None;
     }
 
     /// Returns the value of `result`, or panics with the error and its causes.
@@ -192,75 +173,44 @@ impl Fixture {
             Err(error) => panic!("{error:#}"),
         }
     }
-
-    fn state(&self) -> &State {
-        self.state.as_ref().expect("set when the cluster was created")
-    }
-
-    fn state_mut(&mut self) -> &mut State {
-        self.state.as_mut().expect("set when the cluster was created")
-    }
 }
 
 impl Drop for Fixture {
     fn drop(&mut self) {
         if std::thread::panicking() {
             report::print(self.cluster());
+        } else {
+            self.must(self.state.leave(&self.cluster));
         }
     }
 }
 
-/// Prints that the test is skipped. Writes to stderr directly, because the test runner hides the output of tests.
-fn skip(reason: &str) {
-    let test = std::thread::current().name().unwrap_or("a test").to_owned();
-    let line = format!("SKIPPED: {test}: {reason}\n");
-    // An error means that stderr is closed, so nobody misses the line.
-    let _ = std::io::stderr().write_all(line.as_bytes());
-}
-
-/// Returns the reason if this machine cannot run a cluster.
-fn why_unsupported() -> Option<&'static str> {
-    if std::env::var_os(KUBECONFIG_VARIABLE).is_some() {
-        return None;
-    }
-    if !is_root() {
-        return Some("starting a Kubernetes cluster needs root; or name an existing one in KUIK_E2E_KUBECONFIG");
-    }
-    let namespaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--fork", "true"];
-    let made = Command::new("unshare").args(namespaces).stderr(Stdio::null()).status();
-    match made {
-        Ok(status) if status.success() => None,
-        _ => Some("this machine does not allow new namespaces (an unprivileged container?)"),
-    }
-}
-
-fn is_root() -> bool {
-    std::fs::read_to_string("/proc/self/status")
-        .is_ok_and(|status| status.lines().any(|line| line.starts_with("Uid:\t0\t0\t")))
-}
-
-fn start(arguments: &[&str]) -> Result<State> {
-    let access = match std::env::var_os(KUBECONFIG_VARIABLE) {
-        Some(path) => Access::Kubeconfig(path.into()),
-        None => own(),
-    };
-    let cluster = Cluster::new(access);
+fn start(cluster: &Cluster, arguments: &[&str], run: String) -> Result<Handover> {
     if let Some(infra) = cluster.infra() {
         infra.down().context("delete the cluster of an earlier test")?;
-        let owner = std::process::id().to_string();
-        infra.up(&[arguments, &["--owner", &owner]].concat())?;
+        infra.up(&[arguments, &["--owner", &runner().to_string()]].concat())?;
     }
-    let image = Kuik::provide_image(&cluster)?;
-    Ok(State {
-        cluster,
-        image,
+    Ok(Handover {
+        run,
+        image: Kuik::provide_image(cluster)?,
         kuik: None,
     })
 }
 
-/// Returns a name that is unique to this test program, so that several can run on one machine.
-fn own() -> Access {
-    Access::Own {
-        name: format!("e2e-{}", std::process::id()),
+/// An own cluster has a name that is unique to the test run, so that several can run on one machine.
+fn access() -> Access {
+    match std::env::var_os(KUBECONFIG_VARIABLE) {
+        Some(path) => Access::Kubeconfig(path.into()),
+        None => Access::Own {
+            name: format!("e2e-{}", runner()),
+        },
+    }
+}
+
+/// Returns the id of the process that lasts for the whole test run.
+fn runner() -> u32 {
+    match std::env::var_os("NEXTEST") {
+        Some(_) => std::os::unix::process::parent_id(),
+        None => std::process::id(),
     }
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::access::{beside_this_test, checkout, with_env};
@@ -43,7 +44,7 @@ const BUILD_DEADLINE: Duration = Duration::from_secs(3600);
 pub const READY_DEADLINE: Duration = Duration::from_secs(300);
 
 /// An installation of kuik.
-#[derive(Debug)]
+#[derive(Debug, Deserialize, Serialize)]
 pub struct Kuik {
     image: String,
     /// Time from `helm install` until all pods were ready.
@@ -205,7 +206,7 @@ fn is_ready(workload: &Value) -> bool {
 fn push_image(infra: &Infrastructure, programs: &Path, image: &str) -> Result<()> {
     let xtask = beside_this_test()?.join("xtask");
     if !xtask.is_file() {
-        bail!("no {}: run `cargo xtask e2e`, which builds it", xtask.display());
+        bail!("no {}: run `make test-system`, which builds it", xtask.display());
     }
     let layout = tempfile::tempdir().context("create a directory for the image")?;
     let mut command: Command = with_env();

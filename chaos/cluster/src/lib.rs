@@ -8,9 +8,11 @@
 mod access;
 mod cluster;
 mod fixture;
+mod handover;
 mod infrastructure;
 mod installer;
 mod kuik;
+pub mod manual;
 mod object;
 pub mod pods;
 mod recording;

@@ -13,7 +13,7 @@ use std::process::{Command, Output};
 use anyhow::{Context, Result, bail};
 
 pub use containerd::Containerd;
-pub use names::{Names, loopback_addresses};
+pub use names::Names;
 
 /// A client program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +35,11 @@ pub struct Pulled {
 }
 
 impl Client {
-    /// All clients.
-    pub const ALL: [Self; 4] = [Self::Containerd, Self::Crane, Self::Podman, Self::Skopeo];
+    /// The clients that Debian has, and that work without root.
+    pub const BASIC: &[Self] = &[Self::Podman, Self::Skopeo];
+
+    /// All other clients. containerd starts only as root, and Debian has no crane.
+    pub const FURTHER: &[Self] = &[Self::Containerd, Self::Crane];
 
     /// Pulls `image` (`127.0.0.1:7439/docker.io/library/app:1`) over plain HTTP into an empty store.
     ///
@@ -64,40 +67,6 @@ impl Client {
     /// Whether a pull includes all platforms of an index, or only this machine's.
     pub fn pulls_every_platform(self) -> bool {
         self != Self::Podman
-    }
-
-    fn program(self) -> &'static str {
-        match self {
-            Self::Containerd => "containerd",
-            Self::Crane => "crane",
-            Self::Podman => "podman",
-            Self::Skopeo => "skopeo",
-        }
-    }
-
-    /// Returns the clients that are installed, and prints the missing ones. In CI a missing client fails the test.
-    ///
-    /// # Panics
-    /// In CI (`CI` is set), if one is missing.
-    pub fn installed() -> Vec<Self> {
-        let (found, missing): (Vec<_>, Vec<_>) = Self::ALL.into_iter().partition(|client| client.is_installed());
-        for client in &missing {
-            eprintln!("SKIPPED: {} is not installed: run tools/setup test", client.program());
-        }
-        assert!(
-            missing.is_empty() || std::env::var_os("CI").is_none(),
-            "clients are missing in CI: {missing:?}"
-        );
-        found
-    }
-
-    fn is_installed(self) -> bool {
-        if self == Self::Containerd && !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: containerd starts only as root");
-            return false;
-        }
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&path).any(|directory| directory.join(self.program()).is_file())
     }
 }
 

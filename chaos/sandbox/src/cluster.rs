@@ -5,10 +5,9 @@ mod faults;
 mod logs;
 mod stops;
 
-use std::fs::File;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -71,11 +70,8 @@ pub struct Cluster {
     listen: String,
     kuik: Process,
     ready: ReadyFile,
-    /// Clusters of one test program run one after another by default, so that they do not slow each other down.
-    _turn: Option<MutexGuard<'static, ()>>,
-    /// Clusters with data from an archive run one after another even in several test programs, because the archive
-    /// contains their ports.
-    _ports: Option<File>,
+    /// The lock of clusters with the data or the programs of an earlier release, which run one after another.
+    _default_ports: Option<TcpListener>,
     // Declared before `directory`, so that the disks are unmounted before it is deleted.
     small_disks: Vec<SmallDisk>,
     directory: TempDir,

@@ -1,7 +1,7 @@
 //! Real clusters, source registries and container clients, started for one test and stopped with it.
 //!
 //! Each is a separate process on loopback with its data in a temporary directory, as if a user had started it. The
-//! programs are those that were built with the test (`target/debug`), or those in `KUIK_BIN_DIR`; `cargo xtask e2e`
+//! programs are those that were built with the test (`target/debug`), or those in `KUIK_BIN_DIR`; `make test`
 //! builds them first. `chaos/sim` covers faults inside one process.
 
 pub mod client;

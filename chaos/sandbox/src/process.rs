@@ -233,7 +233,7 @@ pub fn program(name: &str) -> Result<PathBuf> {
     };
     let path = directory.join(name);
     if !path.is_file() {
-        bail!("no {}: run `cargo xtask e2e`, which builds it", path.display());
+        bail!("no {}: run `make test`, which builds it", path.display());
     }
     Ok(path)
 }

@@ -4,10 +4,9 @@ mod client;
 mod weed;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -28,11 +27,14 @@ pub struct StoreServer {
 }
 
 impl StoreServer {
-    /// Starts a server, unless one is given. Returns `None`, and prints why, if SeaweedFS is not installed.
+    /// Starts a server, unless one is given.
     ///
     /// # Errors
-    /// If it does not start, and in CI (`CI` is set) if it is not installed.
-    pub fn start() -> Result<Option<Self>> {
+    /// If it does not start.
+    ///
+    /// # Panics
+    /// If SeaweedFS is not installed.
+    pub fn start() -> Result<Self> {
         if let Ok(url) = std::env::var("KUIK_E2E_STORE") {
             let url: StoreUrl = url.parse().context("KUIK_E2E_STORE")?;
             let key = |name: &&'static str| Ok((*name, std::env::var(name).context(*name)?));
@@ -40,19 +42,24 @@ impl StoreServer {
                 .iter()
                 .map(key)
                 .collect::<Result<_>>()?;
-            return Self::new(url, keys, None).map(Some);
+            return Self::new(url, keys, None);
         }
-        let program = std::env::var_os("KUIK_WEED").map(PathBuf::from);
-        let Some(program) = program.filter(|program| program.is_file()) else {
-            ensure!(std::env::var_os("CI").is_none(), "SeaweedFS is missing in CI");
-            eprintln!("SKIPPED: SeaweedFS is not installed: run tools/setup test");
-            return Ok(None);
-        };
+        Self::start_s3()
+    }
+
+    /// Starts SeaweedFS, even if another server is given. For tests of what only S3 has.
+    ///
+    /// # Errors
+    /// If it does not start.
+    ///
+    /// # Panics
+    /// If SeaweedFS is not installed.
+    pub fn start_s3() -> Result<Self> {
         let (weed, keys) = (
-            Weed::start(&program)?,
+            Weed::start(&testkit::installed("KUIK_WEED"))?,
             weed::KEYS.map(|(name, key)| (name, key.to_owned())),
         );
-        Self::new(weed.url().parse()?, keys.to_vec(), Some(weed)).map(Some)
+        Self::new(weed.url().parse()?, keys.to_vec(), Some(weed))
     }
 
     fn new(url: StoreUrl, keys: Vec<(&'static str, String)>, own: Option<Weed>) -> Result<Self> {

@@ -43,9 +43,8 @@ fn main() -> Result<ExitCode> {
         return run(arguments);
     }
     if let Some(obstacle) = suite::obstacle() {
-        println!("SKIPPED: {obstacle}");
-        let is_ci = std::env::var_os("CI").is_some();
-        return Ok(if is_ci { ExitCode::FAILURE } else { ExitCode::SUCCESS });
+        eprintln!("the chaos suite cannot run: {obstacle}");
+        return Ok(ExitCode::FAILURE);
     }
     suite::prepare(arguments.upgrade)?;
     let status = suite::run_inside()?;

@@ -8,6 +8,7 @@ use std::process::Command;
 const DURATION: &str = "5m";
 
 #[test]
+#[ignore = "long: 330 s, needs namespaces"]
 fn cluster_keeps_its_promises_under_random_faults() {
     let directory = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_chaos"))

@@ -1,5 +1,4 @@
-//! Tests the controller against a real API server and a fake cache node. Without etcd and kube-apiserver, every test
-//! prints that it was skipped.
+//! Tests the controller against a real API server and a fake cache node.
 
 mod cache_nodes;
 mod objects;

@@ -71,20 +71,8 @@ async fn pull(url: &str, trusted: Option<&Path>) -> Result<(), UpstreamError> {
     Ok(())
 }
 
-fn has_openssl() -> bool {
-    let has_it = Command::new("openssl").arg("version").output().is_ok();
-    if !has_it {
-        assert!(std::env::var_os("CI").is_none(), "CI must have openssl");
-        eprintln!("SKIPPED: no openssl on this machine: run tools/setup test");
-    }
-    has_it
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_short_rsa_key_is_named_as_the_cause() {
-    if !has_openssl() {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     create_certificate(directory.path(), &["-newkey", "rsa:1024", "-sha256"]);
     let certificate = directory.path().join("certificate.pem");
@@ -102,9 +90,6 @@ async fn a_short_rsa_key_is_named_as_the_cause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_signature_algorithms_of_go_are_verified() {
-    if !has_openssl() {
-        return;
-    }
     let directory = tempfile::tempdir().unwrap();
     let manifests = directory.path().join("v2/team/app/manifests");
     fs::create_dir_all(&manifests).unwrap();

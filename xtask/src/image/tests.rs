@@ -10,11 +10,8 @@ use super::platform::Architecture;
 use super::programs::NAMES;
 
 #[test]
-fn image_is_reproducible_and_its_programs_run() {
-    let Some(programs) = built_programs() else {
-        assert!(std::env::var_os("CI").is_none(), "the programs are not built");
-        return skip("the programs are not built");
-    };
+fn image_is_reproducible_and_valid() {
+    let programs = built_programs();
     let work = tempfile::tempdir().unwrap();
     let layouts = ["first", "second"].map(|name| build(&programs, &work.path().join(name)));
     let [first, second] = layouts.each_ref().map(|layout| index(layout));
@@ -26,9 +23,14 @@ fn image_is_reproducible_and_its_programs_run() {
     let root = work.path().join("root");
     unpack(&layouts[0], &root);
     assert_owned(&root);
-    if std::fs::metadata("/proc/self").unwrap().uid() != 0 {
-        return skip("only root can run the programs in a chroot");
-    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn programs_run_in_the_image() {
+    let work = tempfile::tempdir().unwrap();
+    let root = work.path().join("root");
+    unpack(&build(&built_programs(), &work.path().join("image")), &root);
     for name in NAMES {
         assert_runs(&root, name);
     }
@@ -43,17 +45,10 @@ fn directory_with_other_files_is_not_replaced() {
     assert!(work.path().join("notes.txt").exists());
 }
 
-/// Returns the directory of the programs that were built with this test, if all exist.
-fn built_programs() -> Option<PathBuf> {
+/// Returns the directory of the programs that were built with this test.
+fn built_programs() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let directory = test.parent().and_then(Path::parent).unwrap();
-    let all = NAMES.iter().all(|name| directory.join(name).is_file());
-    all.then(|| directory.to_owned())
-}
-
-/// Prints why a part of the test is skipped.
-fn skip(reason: &str) {
-    eprintln!("SKIPPED: {reason}");
+    test.parent().and_then(Path::parent).unwrap().to_owned()
 }
 
 fn build(programs: &Path, output: &Path) -> PathBuf {

@@ -9,8 +9,9 @@ use cluster::{Deployment, Fixture, Infrastructure, Source};
 const RUNNING: Duration = Duration::from_secs(120);
 
 #[test]
+#[ignore = "needs the test cluster"]
 fn cluster_runs_pods_on_both_versions_of_containerd() {
-    let Some(fixture) = Fixture::bare() else { return };
+    let fixture = Fixture::bare_own();
     let image = fixture.must(fixture.infra().publish(Source::Public, "bare:1"));
     fixture.must(fixture.cluster().apply(&Deployment::new("bare", &image, 3).manifest()));
     fixture.must(

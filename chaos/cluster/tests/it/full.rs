@@ -1,4 +1,4 @@
-//! The long end-to-end tests: `make e2e` runs them, the gate does not.
+//! The long tests on Kubernetes.
 
 mod backup;
 mod certificates;
@@ -12,7 +12,7 @@ mod installs;
 mod issuer;
 mod leak;
 mod nodes;
-mod object_store;
+pub(crate) mod object_store;
 mod private;
 mod releases;
 mod rollouts;

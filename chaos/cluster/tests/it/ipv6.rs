@@ -9,11 +9,9 @@ use cluster::{Fixture, Pod, Source};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn default_install_works_without_ipv4() {
-    let Some(fixture) = Fixture::own_without_ipv4() else {
-        return;
-    };
+    let fixture = Fixture::own_without_ipv4();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = fixture.must(infra.publish(Source::Public, "ipv6:1"));
     let nodes = fixture.must(cluster.nodes());

@@ -5,4 +5,5 @@
 mod bare;
 mod full;
 mod ipv6;
+mod manual;
 mod short;

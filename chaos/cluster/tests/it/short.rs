@@ -1,4 +1,4 @@
-//! Tests of kuik's main features on a real cluster. The gate runs these; `full` has the rest.
+//! Tests of kuik's main features on a real cluster. `full` has the long ones.
 
 use std::time::Duration;
 
@@ -16,8 +16,9 @@ const RUNNING: Duration = Duration::from_secs(60);
 const CACHED: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs Kubernetes"]
 fn three_cache_nodes_are_ready_after_helm_install() {
-    let Some(fixture) = Fixture::with_kuik() else { return };
+    let fixture = Fixture::with_kuik();
     println!(
         "ready {:.1} s after helm install",
         fixture.kuik().ready_after.as_secs_f64()
@@ -46,8 +47,9 @@ fn three_cache_nodes_are_ready_after_helm_install() {
 }
 
 #[test]
+#[ignore = "needs Kubernetes"]
 fn helm_test_passes_and_shows_its_logs() {
-    let Some(fixture) = Fixture::with_kuik() else { return };
+    let fixture = Fixture::with_kuik();
     let test = ["test", RELEASE, "--namespace", NAMESPACE, "--logs"];
     let output = fixture.must(fixture.cluster().helm(&test));
     assert!(output.contains("all cache nodes are ready"), "{output}");
@@ -55,8 +57,9 @@ fn helm_test_passes_and_shows_its_logs() {
 }
 
 #[test]
+#[ignore = "needs Kubernetes"]
 fn pods_of_a_deployment_run_from_rewritten_images_on_every_node() {
-    let Some(fixture) = Fixture::with_kuik() else { return };
+    let fixture = Fixture::with_kuik();
     let image = fixture.app_image("rewritten:1");
     fixture.must(run_everywhere(fixture.cluster(), "rewritten", &image));
     fixture.must(fixture.cluster().kubectl(&["delete", "deployment", "rewritten"]));
@@ -86,10 +89,9 @@ fn run_everywhere(cluster: &Cluster, name: &str, image: &str) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs the test cluster"]
 fn image_is_warmed_pinned_and_removed_with_the_plugin() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let image = fixture.must(fixture.infra().publish(Source::Public, "plugin-changes:1"));
     let kuik = |words: &[&str]| fixture.must(fixture.cluster().kubectl_kuik(words));
     let digest = || fixture.must(fixture.cluster().wait_cached(&image, CACHED))["status"]["digest"].clone();
@@ -120,10 +122,9 @@ fn image_is_warmed_pinned_and_removed_with_the_plugin() {
 }
 
 #[test]
+#[ignore = "needs the test cluster"]
 fn kubectl_prints_the_columns_of_v1_with_correct_values() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let image = fixture.must(fixture.infra().publish(Source::Public, "columns:1"));
     let pod = Pod::new("columns", &image);
     fixture.must(fixture.cluster().start(&pod, RUNNING));
@@ -154,8 +155,9 @@ fn kubectl_prints_the_columns_of_v1_with_correct_values() {
 }
 
 #[test]
+#[ignore = "needs Kubernetes"]
 fn kubectl_kuik_finds_the_cache_nodes_and_lists_their_images() {
-    let Some(fixture) = Fixture::with_kuik() else { return };
+    let fixture = Fixture::with_kuik();
     let image = fixture.app_image("plugin:1");
     let pod = Pod::new("plugin", &image);
     fixture.must(fixture.cluster().start(&pod, RUNNING));
@@ -223,10 +225,9 @@ fn cells(line: &str, starts: &[usize]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs the test cluster"]
 fn pod_restarts_on_another_node_while_its_source_and_a_cache_node_are_down() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let image = fixture.must(fixture.infra().publish_sized(Source::Public, "outage:1", 20));
     fixture.must(
         fixture
@@ -315,10 +316,9 @@ fn a_pod_of(cluster: &Cluster, component: &str) -> Result<String> {
 }
 
 #[test]
+#[ignore = "needs the test cluster"]
 fn original_image_is_restored_on_a_node_without_a_proxy() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let image = fixture.must(fixture.infra().publish(Source::Public, "no-proxy:1"));
     let node = fixture.must(fixture.cluster().nodes()).pop().unwrap();
     fixture.must(remove_proxy(fixture.cluster(), &node));
@@ -368,10 +368,9 @@ fn set_proxy_affinity(cluster: &Cluster, affinity: &Value) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs the test cluster"]
 fn uninstall_leaves_nothing_that_depends_on_kuik() {
-    let Some(mut fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_kuik();
     let image = fixture.must(fixture.infra().publish(Source::Public, "uninstall:1"));
     let running = Pod::new("uninstall-running", &image);
     fixture.must(fixture.cluster().start(&running, RUNNING));

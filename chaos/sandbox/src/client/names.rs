@@ -1,6 +1,6 @@
 //! The address of `localhost` for a client.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -35,11 +35,4 @@ impl Names {
         command.arg(hosts).arg(program);
         command
     }
-}
-
-/// Returns the loopback addresses of this machine, which may have no IPv6.
-pub fn loopback_addresses() -> Vec<IpAddr> {
-    let all = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-    let is_available = |address: &IpAddr| TcpListener::bind((*address, 0)).is_ok();
-    all.into_iter().filter(is_available).collect()
 }

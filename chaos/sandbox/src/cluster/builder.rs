@@ -1,24 +1,27 @@
 //! Configures and starts a cluster.
 
 use std::ffi::OsString;
-use std::fs::File;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use proto::object_store::Home;
-use testkit::free_port;
+use testkit::{PortRange, free_port};
 
 use super::{Cluster, READY_DEADLINE, READY_FILE, ReadyFile, read_ready_file};
 use crate::process::{Process, program};
 use crate::small_disk::{Kind, SmallDisk};
 use crate::{StoreServer, wait};
 
-/// Lock file of clusters with data from an archive, which contains their ports.
-const PORTS_LOCK: &str = "kuik-ports-of-archives.lock";
+/// The port that a cluster listens on as a lock while it uses the default ports of `kuik up`. An archive contains such
+/// ports, and earlier releases choose no others.
+const DEFAULT_PORTS_LOCK: &str = "127.0.0.1:9999";
 
-static TURN: Mutex<()> = Mutex::new(());
+/// Timeout for that lock, which each of a few tests holds for minutes.
+const LOCK_DEADLINE: Duration = Duration::from_secs(1800);
 
 /// Whether `KUIK_E2E_BLOBS` gives every new cluster an object store.
 pub fn is_store_mode() -> bool {
@@ -48,7 +51,7 @@ pub struct ClusterBuilder {
     /// Where the blobs are if `KUIK_E2E_BLOBS` is `store`.
     home: Home,
     store: Option<Arc<StoreServer>>,
-    runs_alone: bool,
+    ports: Arc<PortRange>,
 }
 
 impl Default for ClusterBuilder {
@@ -66,7 +69,7 @@ impl Default for ClusterBuilder {
             variables: Vec::new(),
             home: Home::Store,
             store: None,
-            runs_alone: true,
+            ports: Arc::new(PortRange::reserve()),
         }
     }
 }
@@ -182,36 +185,23 @@ impl ClusterBuilder {
         self
     }
 
-    /// Lets the cluster run at the same time as others, for tests that mostly wait and expect no speed.
-    #[must_use]
-    pub fn beside_others(mut self) -> Self {
-        self.runs_alone = false;
-        self
-    }
-
     /// Starts the cluster and waits until pulls work. If `KUIK_E2E_BLOBS` is `store`, a new cluster of this version gets an
     /// object store.
     ///
     /// # Errors
     /// If it is not ready in time, with the end of its output.
     pub fn start(mut self) -> Result<Cluster> {
-        let turn = self
-            .runs_alone
-            .then(|| TURN.lock().unwrap_or_else(PoisonError::into_inner));
         let is_new = self.programs.is_none() && self.data.is_none();
         if is_new && is_store_mode() {
-            self.store = StoreServer::start()?.map(Arc::new);
+            self.store = Some(Arc::new(StoreServer::start()?));
         }
         let directory = tempfile::tempdir().context("create a data directory")?;
-        let ports = match &self.data {
-            Some(archive) => {
-                unpack(archive, &directory.path().join("data"))?;
-                let lock = File::create(std::env::temp_dir().join(PORTS_LOCK)).context("create a lock")?;
-                lock.lock().context("wait for the ports of the data")?;
-                Some(lock)
-            }
-            None => None,
-        };
+        if let Some(archive) = &self.data {
+            unpack(archive, &directory.path().join("data"))?;
+        }
+        let lock = || Ok(Some(TcpListener::bind(DEFAULT_PORTS_LOCK)?));
+        let lock = (!is_new).then(|| wait::until(LOCK_DEADLINE, "the default ports", lock));
+        let default_ports = lock.transpose()?;
         let listen = format!("127.0.0.1:{}", free_port());
         let small_disks = self.mount_small_disks(directory.path())?;
         let (kuik, ready) = self.up(directory.path(), &listen)?;
@@ -221,8 +211,7 @@ impl ClusterBuilder {
             listen,
             kuik,
             ready,
-            _turn: turn,
-            _ports: ports,
+            _default_ports: default_ports,
             small_disks,
         })
     }
@@ -261,6 +250,7 @@ impl ClusterBuilder {
             None => Command::new(program("kuik")?),
         };
         command.envs(self.programs.iter().map(|programs| ("KUIK_BIN_DIR", programs)));
+        command.env("KUIK_PORTS", self.ports.to_string());
         command.envs(self.variables.iter().cloned());
         command.args(["up", "--listen", listen, "--nodes", &self.nodes.to_string()]);
         command

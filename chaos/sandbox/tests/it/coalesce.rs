@@ -92,7 +92,7 @@ fn the_source_sees_one_get_from_64_clients() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s"]
 fn source_that_hangs_for_20_seconds_still_gets_one_request() {
     let has_one_get = || {
         let cold = cold("library/app", 2_000_000);

@@ -28,7 +28,7 @@ impl World {
     fn start(cluster: ClusterBuilder) -> Self {
         let runtime = Runtime::new().unwrap();
         let source = runtime.block_on(FakeRegistry::start());
-        let cluster = cluster.beside_others().upstream(HOST, &source.url());
+        let cluster = cluster.upstream(HOST, &source.url());
         Self {
             cluster: cluster.start().unwrap(),
             source,
@@ -192,12 +192,8 @@ fn status_names_the_pinned_image_that_does_not_fit() {
 
 /// Fills the disk of the last node with another program's file. Returns how many images are left
 /// of eight, once the nodes have had the time to ask for room twice.
-fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> Option<usize> {
+fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> usize {
     const ASKED_TWICE_AFTER: Duration = Duration::from_secs(50);
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can mount a small volume");
-        return None;
-    }
     let mut world = World::start(cluster);
     let node = world.cluster.nodes().len() - 1;
     let image = |seed: u64| make("team/app").tag(&seed.to_string()).random_layer(LAYER_BYTES, seed);
@@ -217,20 +213,20 @@ fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> Option<usize> {
     let listed = world.listed();
     images.retain(|image| listed.contains(&name(image)));
     images.iter().for_each(|image| world.pull(image));
-    Some(images.len())
+    images.len()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn foreign_file_on_one_of_three_disks_removes_no_image() {
-    if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().small_disk(2, VOLUME_BYTES)) {
-        assert_eq!(n_images, 8);
-    }
+    let n_images = n_images_beside_a_foreign_file(Cluster::builder().small_disk(2, VOLUME_BYTES));
+    assert_eq!(n_images, 8);
 }
 
 #[test]
+#[ignore = "needs root"]
 fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
-    if let Some(n_images) = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES)) {
-        // With an object store, the disk drops copies instead of images.
-        assert_eq!(n_images, if is_store_mode() { 8 } else { 6 });
-    }
+    let n_images = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES));
+    // With an object store, the disk drops copies instead of images.
+    assert_eq!(n_images, if is_store_mode() { 8 } else { 6 });
 }

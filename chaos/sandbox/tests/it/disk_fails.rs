@@ -10,11 +10,8 @@ const VOLUME_BYTES: u64 = 512 * 1024 * 1024;
 const SOON: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "needs root"]
 fn node_with_a_disk_error_ends_and_restarts_after_the_repair() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can mount a volume and make it fail");
-        return;
-    }
     let source = SourceRegistry::start().unwrap();
     let builder = Cluster::builder().copies(3).restart(true).upstream(HOST, &source.url());
     let builder = (1..3).fold(builder, |builder, node| builder.own_disk(node, VOLUME_BYTES));

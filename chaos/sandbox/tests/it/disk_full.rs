@@ -17,14 +17,6 @@ const RECORDED_WITHIN: Duration = Duration::from_secs(90);
 /// Timeout for a node to notice a change of its free space, on a busy machine.
 const SOON: Duration = Duration::from_secs(30);
 
-fn may_mount() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    if !root {
-        eprintln!("SKIPPED: only root can mount a small volume");
-    }
-    root
-}
-
 fn is_degraded(cluster: &Cluster, node: usize, reason: &str) -> anyhow::Result<bool> {
     let reasons = cluster.node_status(node)?.degraded;
     Ok(reasons.iter().any(|found| found.contains(reason)))
@@ -41,10 +33,8 @@ fn assert_ready(cluster: &Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pulls_work_if_the_disk_of_one_node_is_full() {
-    if !may_mount() {
-        return;
-    }
     let mut source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder()
         .copies(3)
@@ -103,10 +93,8 @@ fn nodes_stay_below_their_quota_and_report_images_that_are_too_large() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn full_cluster_serves_cached_images_and_recovers_when_space_is_freed() {
-    if !may_mount() {
-        return;
-    }
     let source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder()
         .copies(3)

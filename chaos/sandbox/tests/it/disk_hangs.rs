@@ -39,11 +39,8 @@ fn is_ready(cluster: &Cluster, node: usize) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pulls_work_and_another_node_becomes_leader_if_the_leaders_disk_hangs() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can mount a volume and freeze it");
-        return;
-    }
     let source = SourceRegistry::start().unwrap();
     let builder = Cluster::builder().copies(3).upstream(HOST, &source.url());
     let cluster = (1..3).fold(builder, |builder, node| builder.own_disk(node, VOLUME_BYTES));

@@ -1,6 +1,8 @@
 //! Tests that real clients pull real images through the proxy: with the source, without it, and with nodes down.
 
-use sandbox::client::{Client, Containerd, Names, Pulled, loopback_addresses};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use sandbox::client::{Client, Containerd, Names, Pulled};
 use sandbox::image::ImageDigests;
 use sandbox::{Cluster, SourceRegistry, image};
 
@@ -17,9 +19,9 @@ fn started(copies: u8) -> (SourceRegistry, Cluster) {
     (source, cluster)
 }
 
-/// Pulls all images with all clients and compares the digests with the source's.
-fn assert_clients_pull(cluster: &Cluster, expected: &[(&str, ImageDigests)]) {
-    for client in Client::installed() {
+/// Pulls all images with each client and compares the digests with the source's.
+fn assert_clients_pull(clients: &[Client], cluster: &Cluster, expected: &[(&str, ImageDigests)]) {
+    for &client in clients {
         for (name, digests) in expected {
             let pulled = client.pull(&format!("{}/{HOST}/{name}", cluster.authority())).unwrap();
             assert_same(client, &pulled, digests, name);
@@ -45,21 +47,41 @@ fn digests_at(source: &SourceRegistry) -> Vec<(&'static str, ImageDigests)> {
 
 #[test]
 fn clients_get_the_same_digests_with_and_without_the_source_and_any_node() {
+    pull_without_the_source_and_each_node(Client::BASIC);
+}
+
+#[test]
+#[ignore = "needs root and crane"]
+fn clients_get_the_same_digests_with_and_without_the_source_and_any_node_for_containerd_and_crane() {
+    pull_without_the_source_and_each_node(Client::FURTHER);
+}
+
+fn pull_without_the_source_and_each_node(clients: &[Client]) {
     let (mut source, mut cluster) = started(3);
     let expected = digests_at(&source);
-    assert_clients_pull(&cluster, &expected);
+    assert_clients_pull(clients, &cluster, &expected);
     cluster.wait_copies_made().unwrap();
     source.stop();
-    assert_clients_pull(&cluster, &expected);
+    assert_clients_pull(clients, &cluster, &expected);
     for node in 0..3 {
         cluster.kill(node).unwrap();
-        assert_clients_pull(&cluster, &expected);
+        assert_clients_pull(clients, &cluster, &expected);
         cluster.restart().unwrap();
     }
 }
 
 #[test]
 fn one_node_of_three_is_enough_once_all_copies_are_made() {
+    pull_from_each_node_alone(Client::BASIC);
+}
+
+#[test]
+#[ignore = "needs root and crane"]
+fn one_node_of_three_is_enough_once_all_copies_are_made_for_containerd_and_crane() {
+    pull_from_each_node_alone(Client::FURTHER);
+}
+
+fn pull_from_each_node_alone(clients: &[Client]) {
     let (mut source, mut cluster) = started(3);
     let expected = digests_at(&source);
     for (name, digests) in &expected {
@@ -78,7 +100,7 @@ fn one_node_of_three_is_enough_once_all_copies_are_made() {
             let pulled = image::digests(cluster.proxy_url(), &format!("{HOST}/{name}")).unwrap();
             assert_eq!(pulled, *digests, "only node {left} is up");
         }
-        for client in Client::installed().into_iter().cycle().skip(left).take(1) {
+        for &client in clients.iter().cycle().skip(left).take(1) {
             let (name, digests) = &expected[0];
             let pulled = client.pull(&format!("{}/{HOST}/{name}", cluster.authority())).unwrap();
             assert_same(client, &pulled, digests, &format!("only node {left} is up"));
@@ -88,13 +110,14 @@ fn one_node_of_three_is_enough_once_all_copies_are_made() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs root and crane"]
 fn cluster_of_five_serves_without_its_source_and_two_nodes() {
+    let clients = &[Client::BASIC, Client::FURTHER].concat();
     let mut source = SourceRegistry::start().unwrap();
     let builder = Cluster::builder().nodes(5).copies(3).upstream(HOST, &source.url());
     let cluster = builder.start().unwrap();
     let expected = digests_at(&source);
-    assert_clients_pull(&cluster, &expected);
+    assert_clients_pull(clients, &cluster, &expected);
     cluster.wait_copies_made().unwrap();
     let status = cluster.node_status(0).unwrap();
     assert_eq!(status.voters.len(), 5, "{status:?}");
@@ -102,19 +125,29 @@ fn cluster_of_five_serves_without_its_source_and_two_nodes() {
     let leader = cluster.leader().unwrap();
     for node in [leader, (leader + 1) % 5] {
         cluster.kill(node).unwrap();
-        assert_clients_pull(&cluster, &expected);
+        assert_clients_pull(clients, &cluster, &expected);
     }
 }
 
 #[test]
 fn layer_over_200_mb_is_served_cold_and_then_without_the_source() {
+    pull_a_large_layer(Client::BASIC);
+}
+
+#[test]
+#[ignore = "needs root and crane"]
+fn layer_over_200_mb_is_served_cold_and_then_without_the_source_for_containerd_and_crane() {
+    pull_a_large_layer(Client::FURTHER);
+}
+
+fn pull_a_large_layer(clients: &[Client]) {
     let (mut source, cluster) = started(3);
     let name = "library/big:1";
     let (_, size) = image::largest_blob(&source.url(), name).unwrap();
     assert!(size > 200_000_000, "{size}");
     let expected = image::digests(&source.url(), name).unwrap();
     let image = format!("{}/{HOST}/{name}", cluster.authority());
-    for (n, client) in Client::installed().into_iter().enumerate() {
+    for (n, &client) in clients.iter().enumerate() {
         assert_same(client, &client.pull(&image).unwrap(), &expected, name);
         if n == 0 {
             cluster.wait_complete(&format!("{HOST}/{name}")).unwrap();
@@ -126,36 +159,29 @@ fn layer_over_200_mb_is_served_cold_and_then_without_the_source() {
 /// Debian's hosts file has both addresses for `localhost`, IPv6 first. These hosts files have one each, so that clients
 /// cannot fall back to the other.
 #[test]
+#[ignore = "needs root, crane and IPv6"]
 fn clients_pull_by_the_name_localhost_whichever_loopback_address_it_means() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can replace the hosts file of a program");
-        return;
-    }
     let (source, cluster) = started(3);
     let name = "library/app:1";
     let expected = image::digests(&source.url(), name).unwrap();
     let image = format!("{}/{HOST}/{name}", cluster.localhost());
-    for address in loopback_addresses() {
+    for address in [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)] {
         let directory = tempfile::tempdir().unwrap();
         let names = Names::with_localhost(address, directory.path()).unwrap();
-        for client in Client::installed() {
+        for client in [Client::BASIC, Client::FURTHER].concat() {
             let pulled = client.pull_with(&names, &image).unwrap();
             assert_same(client, &pulled, &expected, &format!("{image} at {address}"));
         }
-        if Client::installed().contains(&Client::Containerd) {
-            // Like the kubelet, this does not tell containerd that the registry uses plain HTTP.
-            let containerd = Containerd::start_with(&names, directory.path()).unwrap();
-            let pulled = containerd.fetch(&image, &[]).unwrap();
-            assert_same(Client::Containerd, &pulled, &expected, &format!("{image} at {address}"));
-        }
+        // Like the kubelet, this does not tell containerd that the registry uses plain HTTP.
+        let containerd = Containerd::start_with(&names, directory.path()).unwrap();
+        let pulled = containerd.fetch(&image, &[]).unwrap();
+        assert_same(Client::Containerd, &pulled, &expected, &format!("{image} at {address}"));
     }
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containerd_pulls_through_the_proxy_as_a_mirror() {
-    if !Client::installed().contains(&Client::Containerd) {
-        return;
-    }
     let (mut source, cluster) = started(3);
     let expected = image::digests(&source.url(), "library/app:1").unwrap();
     let url = cluster.proxy_url();
@@ -183,10 +209,20 @@ fn containerd_pulls_through_the_proxy_as_a_mirror() {
 
 #[test]
 fn pulls_go_directly_to_the_source_if_all_cache_nodes_are_down() {
+    pull_without_cache_nodes(Client::BASIC);
+}
+
+#[test]
+#[ignore = "needs root and crane"]
+fn pulls_go_directly_to_the_source_if_all_cache_nodes_are_down_for_containerd_and_crane() {
+    pull_without_cache_nodes(Client::FURTHER);
+}
+
+fn pull_without_cache_nodes(clients: &[Client]) {
     let (source, cluster) = started(3);
     let expected = digests_at(&source);
     for node in 0..3 {
         cluster.kill(node).unwrap();
     }
-    assert_clients_pull(&cluster, &expected);
+    assert_clients_pull(clients, &cluster, &expected);
 }

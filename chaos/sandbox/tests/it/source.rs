@@ -5,13 +5,23 @@ use sandbox::{SourceRegistry, http, image};
 
 #[test]
 fn clients_get_all_digests_directly_from_the_source() {
+    pull_directly(Client::BASIC);
+}
+
+#[test]
+#[ignore = "needs root and crane"]
+fn clients_get_all_digests_directly_from_the_source_for_containerd_and_crane() {
+    pull_directly(Client::FURTHER);
+}
+
+fn pull_directly(clients: &[Client]) {
     let source = SourceRegistry::start().unwrap();
     let expected = image::digests(&source.url(), "library/app:1").unwrap();
     assert!(
         expected.all.len() > 8,
         "no index of two platforms with attestations: {expected:?}"
     );
-    for client in Client::installed() {
+    for &client in clients {
         let pulled = client.pull(&format!("{}/library/app:1", source.authority())).unwrap();
         assert_eq!(pulled.top, expected.top, "{client:?}");
         if client.pulls_every_platform() {
@@ -23,10 +33,8 @@ fn clients_get_all_digests_directly_from_the_source() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containerd_finds_a_registry_through_its_hosts_directory() {
-    if !Client::installed().contains(&Client::Containerd) {
-        return;
-    }
     let source = SourceRegistry::start().unwrap();
     let store = tempfile::tempdir().unwrap();
     let hosts = store.path().join("hosts/registry.test");

@@ -24,10 +24,9 @@ async fn create_set(cluster: &TestCluster, replicas: u32) -> StatefulSet {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn cache_nodes_are_told_their_number_when_the_stateful_set_is_scaled() {
-    let Some(mut cluster) = TestCluster::new("scaling").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("scaling").await;
     let set = create_set(&cluster, 3).await;
     cluster.start("one");
     let told = async |replicas| {
@@ -53,10 +52,9 @@ async fn cache_nodes_are_told_their_number_when_the_stateful_set_is_scaled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn pods_of_the_cache_nodes_say_whether_the_cache_is_redundant() {
-    let Some(mut cluster) = TestCluster::new("redundant").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("redundant").await;
     create_set(&cluster, 3).await;
     let containers = json!([{"name": "registry", "image": "kuik:1"}]);
     let metadata = json!({"name": "f-registry-0", "labels": {"app": "registry"}});
@@ -83,10 +81,9 @@ async fn pods_of_the_cache_nodes_say_whether_the_cache_is_redundant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn unused_image_expires_early_while_the_disks_are_full() {
-    let Some(mut cluster) = TestCluster::new("full").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("full").await;
     create_set(&cluster, 1).await;
     let images = cluster.all::<CachedImage>();
     for (name, hours) in [("older", 2), ("newer", 1)] {
@@ -126,10 +123,9 @@ async fn unused_image_expires_early_while_the_disks_are_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn volume_on_a_machine_that_left_the_cluster_is_named_in_the_metrics() {
-    let Some(mut cluster) = TestCluster::new("lost-volume").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("lost-volume").await;
     let metrics = Metrics::install().unwrap();
     cluster.node("another").await;
     create_set(&cluster, 3).await;

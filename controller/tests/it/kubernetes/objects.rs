@@ -54,10 +54,9 @@ fn phase(object: &CachedImage) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn certificates_are_created_without_other_components() {
-    let Some(mut cluster) = TestCluster::new("certificates").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("certificates").await;
     let webhook = json!({"name": "mpod.kb.io", "admissionReviewVersions": ["v1"], "sideEffects": "None",
         "clientConfig": {"service": {"name": "f-webhook", "namespace": cluster.namespace}}});
     let name = json!({"name": "f-mutating-webhook"});
@@ -93,12 +92,11 @@ async fn certificates_are_created_without_other_components() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn sealing_key_is_created_with_provided_certificates() {
     let settings =
         "[certificates]\nmode = \"provided\"\ntls = { ca = \"/no/ca\", cert = \"/no/cert\", key = \"/no/key\" }";
-    let Some(mut cluster) = TestCluster::with_settings("provided", settings).await else {
-        return;
-    };
+    let mut cluster = TestCluster::with_settings("provided", settings).await;
     cluster.start("one");
     let read = async |name: &str| cluster.inside::<Secret>().get_opt(name).await.unwrap();
     let key = cluster.until("f-kek", async || read("f-kek").await).await;
@@ -110,10 +108,9 @@ async fn sealing_key_is_created_with_provided_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn image_of_a_pod_gets_an_object_and_is_sent_to_the_cache() {
-    let Some(mut cluster) = TestCluster::new("images").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("images").await;
     cluster.node("node").await;
     cluster.create_in::<Pod>(pod("old", "nginx:1.25")).await;
     cluster.start("one");
@@ -160,10 +157,9 @@ async fn image_of_a_pod_gets_an_object_and_is_sent_to_the_cache() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn status_and_event_contain_the_error_of_the_source() {
-    let Some(mut cluster) = TestCluster::new("refused").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("refused").await;
     let why = "quay.io refuses access to team/app: no credentials for it were sent";
     cluster.node("node").await;
     cluster.create_in::<Pod>(pod("p", "quay.io/team/app:1")).await;
@@ -193,10 +189,9 @@ async fn status_and_event_contain_the_error_of_the_source() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn kubectl_prints_the_columns_of_v1() {
-    let Some(mut cluster) = TestCluster::new("columns").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("columns").await;
     cluster.node("node").await;
     cluster.create_in::<Pod>(pod("p", "nginx:1.25")).await;
     cluster.cache_node.set_state(ready("docker.io/library/nginx:1.25"));
@@ -236,10 +231,9 @@ async fn kubectl_prints_the_columns_of_v1() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn v1_objects_are_adopted_unchanged() {
-    let Some(mut cluster) = TestCluster::new("adoption").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("adoption").await;
     let old = json!({"metadata": {"name": "redis-of-v1", "finalizers": ["cachedimage.kuik.enix.io/finalizer"]},
         "spec": {"sourceImage": "redis:6", "expiresAt": "2020-01-01T00:00:00Z"}});
     let old = cluster.create::<CachedImage>(old).await;
@@ -296,10 +290,9 @@ async fn v1_objects_are_adopted_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn force_update_is_requested_and_its_annotation_removed() {
-    let Some(mut cluster) = TestCluster::new("forced").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("forced").await;
     let annotations = json!({"cachedimage.kuik.enix.io/forceUpdate": "true", "other": "stays"});
     cluster
         .create::<CachedImage>(
@@ -328,10 +321,9 @@ async fn force_update_is_requested_and_its_annotation_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn expired_image_is_deleted_and_dropped_from_the_cache() {
-    let Some(mut cluster) = TestCluster::new("expiry").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("expiry").await;
     cluster
         .create::<CachedImage>(json!({"metadata": {"name": "old"}, "spec": {"sourceImage": "old:1"}}))
         .await;
@@ -380,10 +372,9 @@ async fn expired_image_is_deleted_and_dropped_from_the_cache() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn image_of_a_deployment_scaled_to_zero_is_kept() {
-    let Some(mut cluster) = TestCluster::new("templates").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("templates").await;
     let labels = json!({"app": "night"});
     let template =
         json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "app", "image": "night:1"}]}});

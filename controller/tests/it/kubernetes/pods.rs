@@ -53,10 +53,9 @@ fn images(pod: &Pod) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn pod_without_a_proxy_pulls_its_original_image() {
-    let Some(mut cluster) = TestCluster::new("restore").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("restore").await;
     cluster.node("node").await;
     cluster.create_in::<Pod>(rewritten("p")).await;
     cluster.pod_status("p", app_waits_side_runs()).await;
@@ -88,10 +87,9 @@ async fn pod_without_a_proxy_pulls_its_original_image() {
 
 // As on microk8s, kind and k3d. On Docker Hub, the same name may belong to anyone.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn pod_keeps_waiting_for_a_registry_on_its_node() {
-    let Some(mut cluster) = TestCluster::new("local").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("local").await;
     cluster.node("node").await;
     let written = "localhost:32000/team/app:1";
     let containers = json!([{"name": "app", "image": written}]);
@@ -117,10 +115,9 @@ async fn pod_keeps_waiting_for_a_registry_on_its_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn pull_secret_leads_to_a_grant_and_node_access() {
-    let Some(mut cluster) = TestCluster::new("grants").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("grants").await;
     cluster.node("node").await;
     let config = json!({"auths": {"reg.io:5000": {"username": "user", "password": "canary-password"}}}).to_string();
     cluster
@@ -210,10 +207,9 @@ async fn pull_secret(cluster: &TestCluster, name: &str) {
 
 // The API server accepts any text as the name of a pull secret.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn invalid_secret_names_do_not_affect_valid_ones() {
-    let Some(mut cluster) = TestCluster::new("names").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("names").await;
     cluster.node("node").await;
     pull_secret(&cluster, "pull").await;
     let mut pod = rewritten("p");
@@ -237,10 +233,9 @@ async fn invalid_secret_names_do_not_affect_valid_ones() {
 // Most pods name no secret themselves, but run under a service account that does. The API server of these tests does
 // not copy the secrets into pods, which is also the case for pods that are older than their account's secrets.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn secrets_of_service_accounts_are_tried_for_pods_and_templates_that_name_none() {
-    let Some(mut cluster) = TestCluster::new("accounts").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("accounts").await;
     cluster.node("node").await;
     pull_secret(&cluster, "pull").await;
     for name in ["puller", "default"] {
@@ -277,10 +272,9 @@ async fn secrets_of_service_accounts_are_tried_for_pods_and_templates_that_name_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn misspelt_tag_does_not_prevent_a_grant() {
-    let Some(mut cluster) = TestCluster::new("typo").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("typo").await;
     cluster.node("node").await;
     pull_secret(&cluster, "pull").await;
     for (name, tag) in [("wrong", "0-typo"), ("right", "1")] {
@@ -319,10 +313,9 @@ async fn misspelt_tag_does_not_prevent_a_grant() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn next_leader_takes_over_as_soon_as_the_leader_stops() {
-    let Some(mut cluster) = TestCluster::new("lease").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("lease").await;
     let first = cluster.start("first");
     let holder = async || {
         let lease = cluster.inside::<Lease>().get_opt("f-controllers").await.unwrap()?;
@@ -356,10 +349,9 @@ async fn next_leader_takes_over_as_soon_as_the_leader_stops() {
 
 // Defect 17 of v1: its health endpoints always returned 200.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn a_controller_is_ready_only_while_the_api_server_lets_it_work() {
-    let Some(mut cluster) = TestCluster::new("ready").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("ready").await;
     let nobody = cluster.nobody().await;
     let without_rights = cluster.start_as(nobody, "nobody", &Shutdown::new());
     assert!(!without_rights.is_ready(), "nothing is known yet");
@@ -383,10 +375,9 @@ async fn a_controller_is_ready_only_while_the_api_server_lets_it_work() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn only_one_of_many_simultaneous_candidates_leads() {
-    let Some(cluster) = TestCluster::new("claims").await else {
-        return;
-    };
+    let cluster = TestCluster::new("claims").await;
     let names = ["a", "b", "c", "d", "e", "f"];
     let claims = names.map(|name| {
         let mut election = Election::new(cluster.controllers.clone(), &cluster.namespace, "f-controllers", name);
@@ -402,10 +393,9 @@ async fn only_one_of_many_simultaneous_candidates_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn cleanup_leaves_nothing_that_needs_the_install() {
-    let Some(mut cluster) = TestCluster::new("cleanup").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("cleanup").await;
     cluster.node("node").await;
     let configuration = json!({"metadata": {"name": "f-mutating-webhook"}, "webhooks": []});
     cluster.create::<MutatingWebhookConfiguration>(configuration).await;

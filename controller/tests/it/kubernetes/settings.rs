@@ -26,10 +26,9 @@ fn pod(image: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn every_configuration_key_has_an_effect() {
-    let Some(mut cluster) = TestCluster::with_settings("settings", SETTINGS).await else {
-        return;
-    };
+    let mut cluster = TestCluster::with_settings("settings", SETTINGS).await;
     cluster.node("node").await;
     let ignored: Api<Pod> = Api::default_namespaced(cluster.client.clone());
     let of_nobody = serde_json::from_value(pod("ignored:1")).unwrap();

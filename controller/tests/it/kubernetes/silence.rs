@@ -30,10 +30,9 @@ async fn wait_for_cuts(cluster: &TestCluster, relay: &Relay, n_cut: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn pods_are_seen_after_the_watch_connection_died() {
-    let Some(mut cluster) = TestCluster::new("silence").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("silence").await;
     cluster.node("node").await;
     let relay = cluster.relay().await;
     cluster.start_behind(&relay, "one").await;
@@ -47,10 +46,9 @@ async fn pods_are_seen_after_the_watch_connection_died() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
 async fn pods_are_seen_after_the_list_connection_died() {
-    let Some(mut cluster) = TestCluster::new("silent-list").await else {
-        return;
-    };
+    let mut cluster = TestCluster::new("silent-list").await;
     cluster.node("node").await;
     create_large_pod(&cluster, "listed").await;
     let relay = cluster.relay().await;

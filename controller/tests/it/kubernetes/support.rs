@@ -11,17 +11,13 @@ use std::time::Duration;
 use controller::{Config, crd};
 use daemon::readiness::Readiness;
 use daemon::shutdown::{Cause, Shutdown};
-use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, StatefulSet};
-use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::MutexGuard;
 
 pub(crate) use cache_node::{FakeCacheNode, Received};
 pub(crate) use relay::Relay;
@@ -30,7 +26,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A cluster for one test: an API server without nodes, a fake cache node, and controllers that the test starts.
 pub(crate) struct TestCluster {
-    turn: MutexGuard<'static, Option<api_server::ApiServer>>,
+    server: api_server::ApiServer,
     /// A client with all permissions.
     pub(crate) client: Client,
     /// A client with the permissions that the chart gives the controllers.
@@ -42,14 +38,15 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts a test in its own namespaces. Returns `None` if there is no API server.
-    pub(crate) async fn new(name: &str) -> Option<Self> {
+    /// Starts a test in its own namespaces.
+    pub(crate) async fn new(name: &str) -> Self {
         Self::with_settings(name, "").await
     }
 
     /// Like [`TestCluster::new`], with more settings of the controller.
-    pub(crate) async fn with_settings(name: &str, settings: &str) -> Option<Self> {
-        let (turn, client) = api_server::turn().await?;
+    pub(crate) async fn with_settings(name: &str, settings: &str) -> Self {
+        let server = api_server::ApiServer::start();
+        let client = server.client().await;
         let (cache_node, address) = FakeCacheNode::start().await;
         let namespace = format!("kuik-{name}");
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -60,7 +57,7 @@ impl TestCluster {
         std::fs::write(file.path(), text).unwrap();
         let config = Config::load(file.path()).unwrap();
         let mut cluster = Self {
-            turn,
+            server,
             controllers: client.clone(),
             client,
             cache_node,
@@ -68,7 +65,6 @@ impl TestCluster {
             config,
             running: Vec::new(),
         };
-        cluster.empty().await;
         for name in [cluster.namespace.clone(), format!("{}-proxy", cluster.namespace)] {
             cluster.create::<Namespace>(json!({"metadata": {"name": name}})).await;
         }
@@ -87,40 +83,7 @@ impl TestCluster {
             })
             .await;
         cluster.controllers = cluster.restricted().await;
-        Some(cluster)
-    }
-
-    /// Deletes cluster-wide objects of earlier tests.
-    async fn empty(&self) {
-        let (now, all) = (DeleteParams::default().grace_period(0), Default::default());
-        for namespace in Api::<Namespace>::all(self.client.clone()).list(&all).await.unwrap() {
-            let namespace = namespace.name_any();
-            self.empty_of::<Deployment>(&namespace).await;
-            self.empty_of::<StatefulSet>(&namespace).await;
-            self.empty_of::<DaemonSet>(&namespace).await;
-            self.empty_of::<CronJob>(&namespace).await;
-            self.empty_of::<Job>(&namespace).await;
-            self.empty_of::<Pod>(&namespace).await;
-        }
-        Api::<Node>::all(self.client.clone())
-            .delete_collection(&now, &all)
-            .await
-            .unwrap();
-        let _no_definitions_yet = Api::<crd::CachedImage>::all(self.client.clone())
-            .delete_collection(&now, &all)
-            .await;
-        let _no_definitions_yet = Api::<crd::Repository>::all(self.client.clone())
-            .delete_collection(&now, &all)
-            .await;
-    }
-
-    async fn empty_of<K>(&self, namespace: &str)
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
-    {
-        let objects: Api<K> = Api::namespaced(self.client.clone(), namespace);
-        let now = DeleteParams::background().grace_period(0);
-        objects.delete_collection(&now, &Default::default()).await.unwrap();
+        cluster
     }
 
     /// Starts a controller with this identity for the leader election.
@@ -149,21 +112,19 @@ impl TestCluster {
 
     /// Starts a relay to the API server on which connections can die.
     pub(crate) async fn relay(&self) -> Relay {
-        Relay::to(self.turn.as_ref().expect("it runs").port()).await
+        Relay::to(self.server.port()).await
     }
 
     /// Starts a controller behind a relay. It renews watches often, and soon gives up a silent connection.
     pub(crate) async fn start_behind(&mut self, relay: &Relay, identity: &str) {
-        let server = self.turn.as_ref().expect("it runs");
-        let client = server.client_through(relay.port, Duration::from_secs(4)).await;
+        let client = self.server.client_through(relay.port, Duration::from_secs(4)).await;
         self.config.watch_lasts = Duration::from_secs(2);
         self.start_as(client, identity, &Shutdown::new());
     }
 
     /// Returns a client without any permissions.
     pub(crate) async fn nobody(&self) -> Client {
-        let server = self.turn.as_ref().expect("it runs");
-        server.client_of("nobody").await
+        self.server.client_of("nobody").await
     }
 
     pub(crate) fn config(&self) -> &Config {

@@ -1,7 +1,7 @@
 //! Handovers between proxies on the same port, under clients that never stop connecting.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -92,34 +92,30 @@ fn request(address: SocketAddr) -> std::io::Result<()> {
     }
 }
 
-/// Returns the same port on both loopback addresses, or on the only one that this machine has.
-fn addresses() -> Vec<SocketAddr> {
-    let first = free_address();
-    let second = SocketAddr::new("::1".parse().unwrap(), first.port());
-    let has_second = TcpListener::bind(second).is_ok();
-    if !has_second {
-        eprintln!("SKIPPED: [::1] is not here or not free");
-    }
-    [Some(first), has_second.then_some(second)]
-        .into_iter()
-        .flatten()
-        .collect()
+#[test]
+fn no_connection_is_refused_or_reset_during_a_handover() {
+    assert_handovers_lose_nothing(&[free_address()]);
 }
 
 #[test]
-fn no_connection_is_refused_or_reset_during_a_handover() {
-    let addresses = addresses();
+#[ignore = "needs IPv6"]
+fn no_connection_is_refused_or_reset_during_a_handover_of_both_loopback_addresses() {
+    let first = free_address();
+    assert_handovers_lose_nothing(&[first, SocketAddr::new("::1".parse().unwrap(), first.port())]);
+}
+
+fn assert_handovers_lose_nothing(addresses: &[SocketAddr]) {
     let clients = Clients::default();
-    let mut running = Running::start(&addresses);
+    let mut running = Running::start(addresses);
     std::thread::scope(|scope| {
         let stop = StopAtEnd(&clients.stop);
         let threads: Vec<_> = (0..CLIENTS_PER_ADDRESS)
-            .flat_map(|_| &addresses)
+            .flat_map(|_| addresses)
             .map(|address| scope.spawn(|| clients.run(*address)))
             .collect();
         for round in 0..8 {
             clients.wait_for(REQUESTS_PER_PHASE);
-            let other = Running::start(&addresses);
+            let other = Running::start(addresses);
             clients.wait_for(REQUESTS_PER_PHASE);
             // A roll-out stops the older proxy, a roll-back the newer one.
             let (stopped, stays) = if round % 3 == 2 {

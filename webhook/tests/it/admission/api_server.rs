@@ -110,10 +110,9 @@ async fn stored(pods: &Api<Pod>, name: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an API server"]
 async fn api_server_accepts_the_patches() {
-    let Some(mut control_plane) = ControlPlane::start().await else {
-        return;
-    };
+    let mut control_plane = ControlPlane::start().await;
     let client = control_plane.client.clone();
     let node = FakeControl::start(Behaviour::Answers).await;
     create_proxies(&client).await;

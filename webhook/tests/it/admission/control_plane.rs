@@ -1,19 +1,18 @@
 //! Runs etcd and kube-apiserver as processes of this test, on free ports, in a temporary directory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use kube::Client;
 use rcgen::KeyPair;
 use tempfile::TempDir;
-use testkit::{eventually, free_port};
+use testkit::{eventually, free_port, installed};
 
 const TOKEN: &str = "test";
 
 pub struct ControlPlane {
     pub client: Client,
-    programs: Programs,
     ports: Ports,
     etcd: Child,
     apiserver: Child,
@@ -27,37 +26,27 @@ struct Ports {
     apiserver: u16,
 }
 
-struct Programs {
-    etcd: PathBuf,
-    apiserver: PathBuf,
-}
-
 impl ControlPlane {
-    /// Starts a control plane and waits until it answers; `None` if the programs are missing.
-    pub async fn start() -> Option<Self> {
-        let Some(programs) = Programs::find() else {
-            eprintln!("skipped: no kube-apiserver; `tools/setup cluster` builds one");
-            return None;
-        };
+    /// Starts a control plane and waits until it answers.
+    pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let [etcd, peers, apiserver] = [(); 3].map(|()| free_port());
         let ports = Ports { etcd, peers, apiserver };
-        let etcd = programs.start_etcd(dir.path(), ports);
-        let apiserver = programs.start_apiserver(dir.path(), ports);
+        let etcd = start_etcd(dir.path(), ports);
+        let apiserver = start_apiserver(dir.path(), ports);
         let address = format!("https://127.0.0.1:{}", ports.apiserver);
         let mut config = kube::Config::new(address.parse().unwrap());
         config.accept_invalid_certs = true;
         config.auth_info.token = Some(TOKEN.to_owned().into());
         let control_plane = Self {
             client: Client::try_from(config).unwrap(),
-            programs,
             ports,
             etcd,
             apiserver,
             dir,
         };
         control_plane.ready().await;
-        Some(control_plane)
+        control_plane
     }
 
     /// Kills the API server.
@@ -68,7 +57,7 @@ impl ControlPlane {
 
     /// Starts the API server again.
     pub async fn restart_apiserver(&mut self) {
-        self.apiserver = self.programs.start_apiserver(self.dir.path(), self.ports);
+        self.apiserver = start_apiserver(self.dir.path(), self.ports);
         self.ready().await;
     }
 
@@ -90,61 +79,44 @@ impl Drop for ControlPlane {
     }
 }
 
-impl Programs {
-    fn find() -> Option<Self> {
-        let cache = std::env::var_os("KUIK_CACHE").map(PathBuf::from);
-        let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache/kuik")))?;
-        let mut dirs: Vec<_> = std::fs::read_dir(cache).ok()?.filter_map(Result::ok).collect();
-        dirs.sort_by_key(std::fs::DirEntry::file_name);
-        let newest = |program: &str| {
-            let paths = dirs.iter().rev().map(|dir| dir.path().join(program));
-            paths.into_iter().find(|path| path.is_file())
-        };
-        Some(Self {
-            etcd: newest("etcd")?,
-            apiserver: newest("kube-apiserver")?,
-        })
-    }
+fn start_etcd(dir: &Path, ports: Ports) -> Child {
+    let mut command = Command::new("etcd");
+    let (clients, peers) = (
+        format!("http://127.0.0.1:{}", ports.etcd),
+        format!("http://127.0.0.1:{}", ports.peers),
+    );
+    command.arg("--data-dir").arg(dir.join("etcd")).arg("--unsafe-no-fsync");
+    command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
+    command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
+    command.args(["--initial-cluster", &format!("default={peers}")]);
+    spawn(command)
+}
 
-    fn start_etcd(&self, dir: &Path, ports: Ports) -> Child {
-        let mut command = Command::new(&self.etcd);
-        let (clients, peers) = (
-            format!("http://127.0.0.1:{}", ports.etcd),
-            format!("http://127.0.0.1:{}", ports.peers),
-        );
-        command.arg("--data-dir").arg(dir.join("etcd")).arg("--unsafe-no-fsync");
-        command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
-        command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
-        command.args(["--initial-cluster", &format!("default={peers}")]);
-        spawn(command)
-    }
-
-    fn start_apiserver(&self, dir: &Path, ports: Ports) -> Child {
-        let file = |name: &str| dir.join(name);
-        let (key, public_key, tokens) = (file("accounts.key"), file("accounts.pub"), file("tokens.csv"));
-        let pair = KeyPair::generate().unwrap();
-        std::fs::write(&key, pair.serialize_pem()).unwrap();
-        std::fs::write(&public_key, pair.public_key_pem()).unwrap();
-        std::fs::write(&tokens, format!("{TOKEN},admin,admin,system:masters\n")).unwrap();
-        let mut command = Command::new(&self.apiserver);
-        command.arg(format!("--etcd-servers=http://127.0.0.1:{}", ports.etcd));
-        command
-            .arg(format!("--secure-port={}", ports.apiserver))
-            .arg("--bind-address=127.0.0.1");
-        command.arg(format!("--cert-dir={}", dir.join("certificates").display()));
-        command.arg(format!("--token-auth-file={}", tokens.display()));
-        command.arg(format!("--service-account-key-file={}", public_key.display()));
-        command.arg(format!("--service-account-signing-key-file={}", key.display()));
-        command.args([
-            "--service-account-issuer=https://test",
-            "--service-cluster-ip-range=10.96.0.0/16",
-        ]);
-        command.args([
-            "--disable-admission-plugins=ServiceAccount",
-            "--feature-gates=ImageVolume=true",
-        ]);
-        spawn(command)
-    }
+fn start_apiserver(dir: &Path, ports: Ports) -> Child {
+    let file = |name: &str| dir.join(name);
+    let (key, public_key, tokens) = (file("accounts.key"), file("accounts.pub"), file("tokens.csv"));
+    let pair = KeyPair::generate().unwrap();
+    std::fs::write(&key, pair.serialize_pem()).unwrap();
+    std::fs::write(&public_key, pair.public_key_pem()).unwrap();
+    std::fs::write(&tokens, format!("{TOKEN},admin,admin,system:masters\n")).unwrap();
+    let mut command = Command::new(installed("KUIK_APISERVER"));
+    command.arg(format!("--etcd-servers=http://127.0.0.1:{}", ports.etcd));
+    command
+        .arg(format!("--secure-port={}", ports.apiserver))
+        .arg("--bind-address=127.0.0.1");
+    command.arg(format!("--cert-dir={}", dir.join("certificates").display()));
+    command.arg(format!("--token-auth-file={}", tokens.display()));
+    command.arg(format!("--service-account-key-file={}", public_key.display()));
+    command.arg(format!("--service-account-signing-key-file={}", key.display()));
+    command.args([
+        "--service-account-issuer=https://test",
+        "--service-cluster-ip-range=10.96.0.0/16",
+    ]);
+    command.args([
+        "--disable-admission-plugins=ServiceAccount",
+        "--feature-gates=ImageVolume=true",
+    ]);
+    spawn(command)
 }
 
 fn spawn(mut command: Command) -> Child {

@@ -1,6 +1,5 @@
 //! The chart's webhook registration on a real API server: which pods are sent to the webhook, and how they are changed.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,18 +17,9 @@ use crate::admission::harness::{Webhook, image, reason, webhook};
 
 const PRIVATE: &str = "localhost:7439/quay.io/private:1";
 
-/// Renders the chart's registration; `None` if Helm is not installed.
-fn rendered() -> Option<Value> {
-    let helm = std::env::var_os("KUIK_HELM3").map(PathBuf::from);
-    let Some(helm) = helm.filter(|helm| helm.exists()) else {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "KUIK_HELM3 names nothing: run tools/setup test"
-        );
-        eprintln!("skipped: no KUIK_HELM3; `tools/setup test` brings one");
-        return None;
-    };
-    let output = Command::new(helm)
+/// Renders the chart's registration.
+fn rendered() -> Value {
+    let output = Command::new(testkit::installed("KUIK_HELM3"))
         .args(["template", "kuik"])
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/kube-image-keeper"))
         .args(["--namespace", "kuik", "--kube-version", "1.34.0"])
@@ -40,7 +30,7 @@ fn rendered() -> Option<Value> {
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(serde_yaml_ng::from_slice(&output.stdout).unwrap())
+    serde_yaml_ng::from_slice(&output.stdout).unwrap()
 }
 
 async fn register(client: &Client, webhook: &Webhook, mut registration: Value) {
@@ -81,11 +71,10 @@ async fn tried(client: &Client, namespace: &str, pod: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an API server"]
 async fn opted_out_pods_get_no_private_image_and_stay_unchanged() {
-    let Some(registration) = rendered() else { return };
-    let Some(control_plane) = ControlPlane::start().await else {
-        return;
-    };
+    let registration = rendered();
+    let control_plane = ControlPlane::start().await;
     let client = control_plane.client.clone();
     let node = FakeControl::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;

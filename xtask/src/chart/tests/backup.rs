@@ -15,8 +15,9 @@ fn claim(cron_job: &Value) -> &Value {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn backups_are_scheduled_if_the_values_say_so_and_restored_only_by_hand() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     assert_eq!(chart.render().of("CronJob").count(), 0);
     let chart = chart.set("registry.backup.schedule=0 3 * * *");
     let objects = chart.render();
@@ -39,8 +40,9 @@ fn backups_are_scheduled_if_the_values_say_so_and_restored_only_by_hand() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn schedule_that_cron_does_not_understand_is_refused() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let set = |schedule: &str| {
         chart
             .clone()

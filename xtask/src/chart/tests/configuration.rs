@@ -9,8 +9,9 @@ fn urls(table: &toml::Table, list: &str, key: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn all_parts_have_the_names_of_all_cache_nodes() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for n_nodes in [1_usize, 3, 5] {
         let objects = chart.clone().set(&format!("registry.replicas={n_nodes}")).render();
         let host = |ordinal| {
@@ -41,8 +42,9 @@ fn all_parts_have_the_names_of_all_cache_nodes() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn access_to_private_images_is_enforced() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let access = chart.render().configuration("cache-node.toml")["access"].clone();
     assert_eq!(
         (access["enforce"].as_bool(), access["keys_dir"].as_str()),
@@ -51,8 +53,9 @@ fn access_to_private_images_is_enforced() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn all_parts_have_the_same_proxy_port() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.set("proxy.hostPort=7555").render();
     let listen = objects.configuration("proxy.toml")["listen"].clone();
     let listen: Vec<&str> = listen
@@ -72,8 +75,9 @@ fn all_parts_have_the_same_proxy_port() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn webhook_has_the_number_of_its_replicas() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let replicas = |chart: super::Chart| chart.render().configuration("webhook.toml")["replicas"].as_integer();
     assert_eq!(replicas(chart.clone()), Some(2));
     assert_eq!(replicas(chart.clone().set("webhook.replicas=5")), Some(5));
@@ -81,8 +85,9 @@ fn webhook_has_the_number_of_its_replicas() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn values_are_escaped_in_toml_strings() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let odd = r#"^a"b\\.c$"#;
     let chart = chart.set(&format!("controllers.webhook.ignoredImages={{{odd}}}"));
     let policy = chart.render().configuration("policy.toml");
@@ -93,8 +98,9 @@ fn values_are_escaped_in_toml_strings() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn default_exclusions_apply_unless_a_list_replaces_them() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let policy = |chart: &super::Chart| {
         let policy = chart.render().configuration("policy.toml");
         ["skip_owners", "skip_labels"].map(|key| policy.get(key).map(|list| list.as_array().unwrap().len()))
@@ -109,8 +115,9 @@ fn default_exclusions_apply_unless_a_list_replaces_them() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn provided_certificates_are_mounted_and_not_created() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let mode = |chart: &super::Chart| {
         chart.render().configuration("controller.toml")["certificates"]["mode"]
             .as_str()
@@ -168,8 +175,9 @@ fn load_all(objects: &super::Objects) -> Result<(), Box<dyn std::error::Error>> 
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn programs_accept_the_charts_configuration_files() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for scenario in scenarios() {
         let objects = chart.clone().file(&scenario.display().to_string()).render();
         load_all(&objects).unwrap_or_else(|error| panic!("{}: {error:?}", scenario.display()));

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::sync::OnceLock;
 
 use serde::Deserialize;
 use serde_json::Value;
+use testkit::installed;
 
 use super::cluster::Cluster;
 use crate::chart::directory;
@@ -25,30 +25,14 @@ pub(super) struct Chart {
     kubeconfig: PathBuf,
 }
 
-/// Returns the chart with its default values, for Helm 3. `None` if Helm is not installed.
-pub(super) fn chart() -> Option<Chart> {
-    helms().first().cloned().map(Chart::by)
+/// Returns the chart with its default values, for Helm 3.
+pub(super) fn chart() -> Chart {
+    Chart::by(installed("KUIK_HELM3"))
 }
 
-/// Returns the installed versions of Helm.
-pub(super) fn helms() -> &'static [PathBuf] {
-    static HELMS: OnceLock<Vec<PathBuf>> = OnceLock::new();
-    HELMS.get_or_init(|| ["KUIK_HELM3", "KUIK_HELM4"].into_iter().filter_map(installed).collect())
-}
-
-/// Returns the path in a variable of `tools/with-env`. If it does not exist, the test is skipped; in CI it fails.
-pub(super) fn installed(variable: &str) -> Option<PathBuf> {
-    let path = std::env::var_os(variable)
-        .map(PathBuf::from)
-        .filter(|path| path.exists());
-    if path.is_none() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "{variable} is not installed: run tools/setup test"
-        );
-        eprintln!("SKIPPED: {variable} is not installed: run tools/setup test, and run tests with tools/with-env");
-    }
-    path
+/// Returns Helm 3 and Helm 4.
+pub(super) fn helms() -> [PathBuf; 2] {
+    ["KUIK_HELM3", "KUIK_HELM4"].map(installed)
 }
 
 impl Chart {
@@ -104,7 +88,7 @@ impl Chart {
     }
 
     pub(super) fn upgrade(self) -> Self {
-        self.with(&["--is-upgrade"])
+        self.with(&["--is-upgrade", "--set", "image.registry=registry.test"])
     }
 
     fn with(mut self, arguments: &[&str]) -> Self {
@@ -154,15 +138,15 @@ impl Chart {
     }
 
     /// Returns the notes of an install. Needs Helm 4, which can render them without a cluster.
-    pub(super) fn notes(&self) -> Option<String> {
+    pub(super) fn notes(&self) -> String {
         let chart = Self {
-            helm: installed("KUIK_HELM4")?,
+            helm: installed("KUIK_HELM4"),
             ..self.clone()
         };
         let output = chart.run(&["install", "--dry-run=client"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8_lossy(&output.stdout);
-        Some(text.split_once("NOTES:").expect("the chart has notes").1.to_owned())
+        text.split_once("NOTES:").expect("the chart has notes").1.to_owned()
     }
 }
 

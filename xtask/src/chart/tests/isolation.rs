@@ -14,8 +14,9 @@ fn texts(value: &Value) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn pods_comply_with_the_restricted_pod_security_standard() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.set("cleanup.enabled=true").render();
     assert_eq!(objects.pods().count(), 5);
     for (object, pod) in objects.pods() {
@@ -35,8 +36,9 @@ fn pods_comply_with_the_restricted_pod_security_standard() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn only_the_namespace_of_the_proxies_is_privileged() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.clone().render();
     let namespaces: Vec<&Value> = objects.of("Namespace").collect();
     assert_eq!(namespaces.len(), 1);
@@ -51,8 +53,9 @@ fn only_the_namespace_of_the_proxies_is_privileged() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn webhook_ignores_kuiks_own_pods() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.set("controllers.webhook.ignoredNamespaces={other}").render();
     let registration = objects.of("MutatingWebhookConfiguration").next().unwrap();
     let selector = &registration["webhooks"][1]["namespaceSelector"]["matchExpressions"][0];
@@ -141,8 +144,9 @@ fn printed(rules: &[(String, Value)]) -> BTreeSet<String> {
 // The tests in controller/tests/it/kubernetes run with these permissions, which shows that they are sufficient. Each line
 // is for a request in controller/src. The controllers of v1 had full access to pods and could list all secrets.
 #[test]
+#[ignore = "needs Helm"]
 fn controllers_have_only_the_permissions_they_need() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let account = "kuik-kube-image-keeper-controllers";
     let cache_nodes = |prefix: &str| {
         [0, 1, 2, 3, 4, 5, 6, 7, 8]
@@ -218,8 +222,9 @@ fn controllers_have_only_the_permissions_they_need() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn proxies_and_cache_nodes_have_no_rights_and_no_token() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.render();
     for part in ["proxy", "registry"] {
         let name = format!("kuik-kube-image-keeper-{part}");
@@ -244,8 +249,9 @@ fn proxies_and_cache_nodes_have_no_rights_and_no_token() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn webhook_may_only_watch_one_daemonset_and_create_pods() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let rules = |chart: crate::chart::tests::Chart| rules_of(&chart.render(), "kuik-kube-image-keeper-webhook");
     let daemon_set = json!({
         "apiGroups": ["apps"], "resources": ["daemonsets"], "resourceNames": ["kuik-kube-image-keeper-proxy"], "verbs": ["list", "watch"],
@@ -266,8 +272,9 @@ fn open_ports(objects: &Objects, part: &str) -> Vec<(i64, bool)> {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn control_port_is_closed_and_other_ports_are_open() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.render();
     for (part, ports) in [
         ("registry", vec![(5000, true), (5001, false), (8080, true)]),
@@ -281,8 +288,9 @@ fn control_port_is_closed_and_other_ports_are_open() {
 
 // A policy cannot allow the cluster's nodes with every CNI plugin: with Cilium not even 0.0.0.0/0 includes them.
 #[test]
+#[ignore = "needs Helm"]
 fn control_port_is_open_for_a_webhook_on_the_host_network() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.set("webhook.hostNetwork=true").render();
     assert_eq!(
         open_ports(&objects, "registry"),

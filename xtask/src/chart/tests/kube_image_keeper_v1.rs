@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use super::helm::{Chart, installed, scenarios};
+use super::helm::{Chart, scenarios};
 use super::{Objects, chart};
 use crate::chart::{read, readme};
 use crate::metadata::workspace_root;
 
-fn v1() -> Option<Chart> {
-    Some(chart()?.release("kube-image-keeper").file("ci/kuik-v1-values.yaml"))
+fn v1() -> Chart {
+    chart().release("kube-image-keeper").file("ci/kuik-v1-values.yaml")
 }
 
 fn env(objects: &Objects, part: &str, name: &str) -> Option<String> {
@@ -23,8 +23,9 @@ fn env(objects: &Objects, part: &str, name: &str) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn values_of_v1_that_are_still_supported_work() {
-    let Some(chart) = v1() else { return };
+    let chart = v1();
     let objects = chart.render();
     let set = objects.get("StatefulSet", "kube-image-keeper-registry");
     assert_eq!(set["spec"]["replicas"], 1);
@@ -63,8 +64,9 @@ fn values_of_v1_that_are_still_supported_work() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn insecure_registries_match_with_a_scheme_too() {
-    let Some(chart) = v1() else { return };
+    let chart = v1();
     let objects = chart.render();
     for file in ["cache-node.toml", "proxy.toml"] {
         let hosts = objects.configuration(file)["upstream"]["hosts"]
@@ -81,12 +83,13 @@ fn insecure_registries_match_with_a_scheme_too() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn images_of_v1_in_the_values_are_ignored() {
-    let Some(chart) = v1() else { return };
+    let chart = v1();
     for (object, pod) in chart.render().pods() {
         let image = pod["spec"]["containers"][0]["image"].as_str().unwrap();
         assert!(
-            image.starts_with("ghcr.io/kube-image-keeper/"),
+            image.starts_with("kuik.invalid/kube-image-keeper/"),
             "{}: {image}",
             object["metadata"]["name"]
         );
@@ -104,15 +107,16 @@ fn images_of_v1_in_the_values_are_ignored() {
             .as_str()
             .unwrap();
         assert!(
-            image.starts_with("ghcr.io/kube-image-keeper/") && image.ends_with(env!("CARGO_PKG_VERSION")),
+            image.starts_with("kuik.invalid/kube-image-keeper/") && image.ends_with(env!("CARGO_PKG_VERSION")),
             "{value}: {image}"
         );
     }
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn metrics_port_of_v1_is_ignored_without_the_host_network() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let admin = |chart: &Chart| {
         chart.render().configuration("proxy.toml")["admin"]
             .as_str()
@@ -126,8 +130,9 @@ fn metrics_port_of_v1_is_ignored_without_the_host_network() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn probes_of_v1_keep_their_timing_and_lose_their_handler() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let chart = chart
         .set("registry.readinessProbe.httpGet.path=/v2/")
         .set("registry.readinessProbe.periodSeconds=7");
@@ -142,8 +147,9 @@ fn probes_of_v1_keep_their_timing_and_lose_their_handler() {
 
 // Defect 23 of v1: each rendering generated new random secrets, so GitOps tools always found a difference.
 #[test]
+#[ignore = "needs Helm"]
 fn rendering_is_deterministic() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for file in scenarios() {
         let chart = chart.clone().file(&file.display().to_string());
         let [one, other] = [chart.text().unwrap(), chart.text().unwrap()];
@@ -159,8 +165,9 @@ fn rendering_is_deterministic() {
 
 // Defects 7 and 22 of v1: a job stopped the registry for garbage collection, or deleted its files while it was running.
 #[test]
+#[ignore = "needs Helm"]
 fn nothing_stops_the_cache_or_shares_its_volume() {
-    let Some(chart) = v1() else { return };
+    let chart = v1();
     let objects = chart
         .set("registry.persistence.enabled=true")
         .set("registry.persistence.accessModes=ReadWriteMany")
@@ -177,11 +184,10 @@ fn nothing_stops_the_cache_or_shares_its_volume() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn notes_list_all_unused_values() {
-    let (Some(chart), Some(_)) = (v1(), installed("KUIK_HELM4")) else {
-        return;
-    };
-    let notes = chart.notes().unwrap();
+    let chart = v1();
+    let notes = chart.notes();
     let warnings = read("templates/_warnings.tpl").unwrap();
     let obsolete = readme::obsolete(&warnings).unwrap();
     assert!(obsolete.len() > 15);
@@ -203,7 +209,7 @@ fn notes_list_all_unused_values() {
             "{key} is not named in {notes}"
         );
     }
-    let quiet = self::chart().unwrap().notes().unwrap();
+    let quiet = self::chart().notes();
     assert!(!quiet.contains("not used"), "{quiet}");
 }
 

@@ -85,21 +85,15 @@ fn important_metrics_have_alerts() {
     }
 }
 
-/// Runs `promtool`. If it is not installed, the test is skipped; in CI it fails.
 fn promtool(arguments: &[&str], directory: &Path) {
-    let output = match Command::new("promtool").args(arguments).current_dir(directory).output() {
-        Ok(output) => output,
-        Err(error) => {
-            assert!(std::env::var_os("CI").is_none(), "promtool is missing in CI: {error}");
-            eprintln!("SKIPPED: promtool is not installed: run tools/setup test");
-            return;
-        }
-    };
+    let output = Command::new("promtool").args(arguments).current_dir(directory).output();
+    let output = output.expect("tools/setup system has installed promtool");
     let text = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     assert!(output.status.success(), "promtool {arguments:?}: {}", text.concat());
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn alerts_fire_only_when_they_should() {
     let cases = include_str!("alerts.yaml");
     let directory = tempfile::tempdir().unwrap();
@@ -201,8 +195,9 @@ fn dashboard_panels_have_different_ids() {
 
 /// Prometheus also creates a target for each container without ports, such as sidecars that users add.
 #[test]
+#[ignore = "needs Helm"]
 fn proxies_are_scraped_once_despite_sidecars() {
-    let Some(chart) = super::chart() else { return };
+    let chart = super::chart();
     let objects = chart.set("proxy.podMonitor.create=true").render();
     let monitor = objects.get("PodMonitor", "kuik-kube-image-keeper-proxy");
     let keep = &monitor["spec"]["podMetricsEndpoints"][0]["relabelings"][0];

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use super::helm::Chart;
 use super::{Objects, chart};
 
-fn with(persistence: &Value) -> Option<Chart> {
-    let mut values = persistence.as_object().unwrap().iter();
-    values.try_fold(chart()?, |chart, (key, value)| {
-        Some(chart.set_json(&format!("registry.persistence.{key}={value}")))
+fn with(persistence: &Value) -> Chart {
+    let values = persistence.as_object().unwrap().iter();
+    values.fold(chart(), |chart, (key, value)| {
+        chart.set_json(&format!("registry.persistence.{key}={value}"))
     })
 }
 
@@ -20,6 +20,7 @@ fn settings(objects: &Objects) -> String {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn values_of_v1_become_a_url() {
     for (values, expected) in [
         (json!({ "s3": { "bucket": "images" } }), "s3://images store"),
@@ -40,12 +41,13 @@ fn values_of_v1_become_a_url() {
             "az://images?endpoint=https://corp.blob.cloud.test store",
         ),
     ] {
-        let Some(chart) = with(&values) else { return };
+        let chart = with(&values);
         assert_eq!(settings(&chart.render()), expected);
     }
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn images_in_the_namespace_of_the_store_stay_on_the_nodes() {
     for (endpoint, expected) in [
         ("https://s3.eu.store.test", "network kube-system"),
@@ -59,16 +61,17 @@ fn images_in_the_namespace_of_the_store_stay_on_the_nodes() {
     ] {
         let values =
             json!({ "s3": { "bucket": "images", "regionendpoint": endpoint }, "bootstrapNamespaces": ["network"] });
-        let Some(chart) = with(&values) else { return };
+        let chart = with(&values);
         let namespaces = chart.render().configuration("controller.toml")["bootstrap_namespaces"].clone();
         assert_eq!(namespaces.try_into::<Vec<String>>().unwrap().join(" "), expected);
     }
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn keys_are_only_in_secrets() {
     let values = json!({ "s3": { "bucket": "images", "secretkey": "hunter2" }, "s3ExistingSecret": "own" });
-    let Some(chart) = with(&values) else { return };
+    let chart = with(&values);
     assert!(!chart.text().unwrap().contains("hunter2"));
     let objects = chart.render();
     let secret = objects.of("Secret").next().unwrap();
@@ -86,6 +89,7 @@ fn keys_are_only_in_secrets() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn values_that_cannot_work_are_refused_with_the_way_out() {
     for (s3, expected) in [
         (
@@ -107,18 +111,17 @@ fn values_that_cannot_work_are_refused_with_the_way_out() {
             "without a user",
         ),
     ] {
-        let Some(chart) = with(&json!({ "s3": s3 })) else {
-            return;
-        };
+        let chart = with(&json!({ "s3": s3 }));
         let error = chart.text().unwrap_err();
         assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
     }
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn notes_name_unused_values_and_missing_keys() {
     let values = json!({ "s3": { "bucket": "images", "chunksize": 5 }, "gcs": { "bucket": "images" }, "azure": { "realm": "a" } });
-    let Some(chart) = with(&values) else { return };
+    let chart = with(&values);
     let warnings = chart.warnings();
     for expected in [
         "s3.chunksize: not used",
@@ -131,10 +134,9 @@ fn notes_name_unused_values_and_missing_keys() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn notes_of_an_upgrade_say_that_it_moves_no_blobs() {
-    let Some(chart) = with(&json!({ "s3": { "bucket": "images" } })) else {
-        return;
-    };
+    let chart = with(&json!({ "s3": { "bucket": "images" } }));
     let note = "an upgrade moves no blobs";
     assert!(!chart.clone().warnings().contains(note));
     let warnings = chart.upgrade().warnings();

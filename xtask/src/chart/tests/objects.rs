@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 
 use super::chart;
-use super::helm::{NAMESPACE, installed};
+use super::helm::NAMESPACE;
 use crate::metadata::workspace_root;
 
 #[test]
+#[ignore = "needs Helm"]
 fn release_with_the_charts_name_has_the_object_names_of_v1() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.release("kube-image-keeper").render();
     let names = objects.names();
     for name in [
@@ -34,8 +35,9 @@ fn release_with_the_charts_name_has_the_object_names_of_v1() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn names_follow_the_release_and_the_overrides() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let long = "a".repeat(53);
     let table = [
         (chart.clone(), "kuik-kube-image-keeper"),
@@ -71,8 +73,9 @@ fn empty_values(values: &Value, path: &str, found: &mut Vec<String>) {
 
 /// Users may comment out all values below a key, but not the key itself.
 #[test]
+#[ignore = "needs Helm"]
 fn key_without_a_value_has_its_default() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let values: Value = serde_yaml_ng::from_str(&crate::chart::read("values.yaml").unwrap()).unwrap();
     let mut keys = Vec::new();
     empty_values(&values, "", &mut keys);
@@ -96,8 +99,9 @@ fn chart_has_the_version_of_the_workspace() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn cache_nodes_start_in_parallel_and_reach_each_other_before_they_are_ready() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.render();
     let set = objects.get("StatefulSet", "kuik-kube-image-keeper-registry");
     assert_eq!(set["spec"]["podManagementPolicy"], "Parallel");
@@ -121,8 +125,9 @@ fn cache_nodes_start_in_parallel_and_reach_each_other_before_they_are_ready() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn new_proxy_starts_on_a_node_before_the_old_one_stops() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.render();
     let set = objects.get("DaemonSet", "kuik-kube-image-keeper-proxy");
     let pod = &set["spec"]["template"]["spec"];
@@ -155,8 +160,9 @@ fn new_proxy_starts_on_a_node_before_the_old_one_stops() {
 
 /// Helm merges a value with the chart's default, which must not give a strategy that the API server refuses.
 #[test]
+#[ignore = "needs Helm"]
 fn update_strategy_in_the_values_is_valid_with_the_defaults() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let strategy = |value: &str| {
         let (part, _) = value.split_once('.').unwrap();
         let name = format!("kuik-kube-image-keeper-{part}");
@@ -184,8 +190,9 @@ fn update_strategy_in_the_values_is_valid_with_the_defaults() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn pods_restart_for_a_new_configuration_but_not_for_a_new_policy() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let checksums = |value: &str| {
         let objects = chart.clone().set(value).render();
         let annotations = objects.pods().map(|(object, pod)| {
@@ -219,8 +226,9 @@ fn pods_restart_for_a_new_configuration_but_not_for_a_new_policy() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn plain_yaml_has_no_hooks_by_default() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let hooks = |chart: super::Chart| {
         let rendered = chart.render();
         let hooked = rendered
@@ -242,8 +250,9 @@ fn plain_yaml_has_no_hooks_by_default() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn crds_are_kept_after_an_uninstall_by_default() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let policy = |chart: super::Chart| {
         let objects = chart.render();
         objects
@@ -268,8 +277,9 @@ fn crds_are_kept_after_an_uninstall_by_default() {
 
 /// Cache nodes of one release must run on different nodes, also if the names of the objects are overridden.
 #[test]
+#[ignore = "needs Helm"]
 fn cache_nodes_of_values_ha_run_on_different_nodes_with_any_name() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for name in ["nameOverride=", "nameOverride=images", "fullnameOverride=images"] {
         let objects = chart.clone().file("values-ha.yaml").set(name).render();
         let pod = &objects.of("StatefulSet").next().unwrap()["spec"]["template"];
@@ -287,8 +297,9 @@ fn cache_nodes_of_values_ha_run_on_different_nodes_with_any_name() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn unknown_keys_and_invalid_values_are_refused() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for key in [
         "replicas",
         "registry.replica",
@@ -329,8 +340,9 @@ fn unknown_keys_and_invalid_values_are_refused() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn image_name_is_built_from_registry_repository_tag_and_digest() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let image = |values: &[&str]| {
         let chart = values.iter().fold(chart.clone(), |chart, value| chart.set(value));
         let rendered = chart.render();
@@ -341,7 +353,7 @@ fn image_name_is_built_from_registry_repository_tag_and_digest() {
         pod["spec"]["containers"][0]["image"].as_str().unwrap().to_owned()
     };
     let digest = format!("sha256:{}", "0".repeat(64));
-    let own = "ghcr.io/kube-image-keeper/kube-image-keeper-ha";
+    let own = "kuik.invalid/kube-image-keeper/kube-image-keeper-ha";
     let version = env!("CARGO_PKG_VERSION");
     assert_eq!(image(&[]), format!("{own}:{version}"));
     assert_eq!(image(&["image.tag=2"]), format!("{own}:2"));
@@ -366,13 +378,40 @@ fn image_name_is_built_from_registry_repository_tag_and_digest() {
         image(&["registry.image.repository=team/kuik", "registry.image.tag=3"]),
         "ghcr.io/team/kuik:3"
     );
+    assert_eq!(
+        image(&["image.repository=team/kuik"]),
+        format!("ghcr.io/team/kuik:{version}")
+    );
+    assert_eq!(
+        image(&["image.registry=ghcr.io", "image.tag=2"]),
+        "ghcr.io/kube-image-keeper/kube-image-keeper-ha:2"
+    );
 }
 
 #[test]
+#[ignore = "needs Helm"]
+fn upgrade_to_the_default_image_is_refused() {
+    let error = chart().upgrade().set("image.registry=kuik.invalid").text().unwrap_err();
+    assert!(error.contains("set image.registry"), "{error}");
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn notes_say_how_to_get_an_image_unless_one_is_named() {
+    assert!(chart().notes().contains("Run `make install`"));
+    for named in [
+        "image.registry=registry.test",
+        "image.repository=team/kuik",
+        "image.tag=loaded",
+    ] {
+        assert!(!chart().set(named).notes().contains("make install"), "{named}");
+    }
+}
+
+#[test]
+#[ignore = "needs Helm"]
 fn notes_warn_about_unsafe_values() {
-    let (Some(chart), Some(_)) = (chart(), installed("KUIK_HELM4")) else {
-        return;
-    };
+    let chart = chart();
     let table = [
         ("registry.replicas=1", "registry.replicas"),
         ("registry.replicas=4", "registry.replicas"),
@@ -389,10 +428,10 @@ fn notes_warn_about_unsafe_values() {
             "proxy.namespaceOverride",
         ),
     ];
-    let quiet = chart.clone().set("registry.persistence.enabled=true");
-    assert!(!quiet.notes().unwrap().contains("Please note"));
+    let quiet = chart.clone().set("registry.persistence.enabled=true,image.tag=1");
+    assert!(!quiet.notes().contains("Please note"));
     for (value, named) in table {
-        let notes = quiet.clone().set(value).notes().unwrap();
+        let notes = quiet.clone().set(value).notes();
         let (_, warnings) = notes
             .split_once("Please note")
             .unwrap_or_else(|| panic!("{value}: no warning in {notes}"));

@@ -8,7 +8,7 @@ use super::helm::{Chart, NAMESPACE, Objects, helms};
 const OPENSHIFT: &str = "security.openshift.io/v1";
 
 fn charts() -> impl Iterator<Item = Chart> {
-    helms().iter().cloned().map(Chart::by)
+    helms().into_iter().map(Chart::by)
 }
 
 /// Returns the user, group and volume group of the pods; one entry if they are the same for all pods.
@@ -29,6 +29,7 @@ fn own() -> [Value; 3] {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn openshift_chooses_the_ids_of_pods() {
     for chart in charts() {
         let chart = chart.set("cleanup.enabled=true");
@@ -66,6 +67,7 @@ fn host_network_accounts(chart: &Chart) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn proxies_may_use_the_host_network_on_openshift() {
     for chart in charts() {
         assert!(host_network_accounts(&chart).is_empty());
@@ -98,6 +100,7 @@ pub(super) fn installed(spec: &Value, status: &Value) -> Value {
 
 /// An administrator has allowed the chart's ids there, and the files on the volumes belong to them.
 #[test]
+#[ignore = "needs Helm"]
 fn running_cache_nodes_on_openshift_keep_their_ids() {
     let constraint =
         json!({"apiVersion": OPENSHIFT, "kind": "SecurityContextConstraints", "metadata": {"name": "anyuid"}});
@@ -117,6 +120,7 @@ fn running_cache_nodes_on_openshift_keep_their_ids() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn notes_on_openshift_explain_the_settings_of_cri_o() {
     for chart in charts() {
         assert!(!chart.clone().warnings().contains("CRI-O"));
@@ -129,6 +133,7 @@ fn notes_on_openshift_explain_the_settings_of_cri_o() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn install_on_gke_autopilot_is_refused() {
     let node = |name: &str, label: &str| {
         let metadata = json!({"name": name, "labels": {label: "pool-1"}});
@@ -158,6 +163,7 @@ fn install_on_gke_autopilot_is_refused() {
 
 // NodeLocal DNSCache uses port 8080 of every node, but does not declare it, so the scheduler does not know.
 #[test]
+#[ignore = "needs Helm"]
 fn webhook_avoids_common_ports_on_the_host_network() {
     let ports = |chart: &Chart| {
         let objects = chart.render();
@@ -206,9 +212,10 @@ fn webhook_avoids_common_ports_on_the_host_network() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn service_for_kuiks_own_image_exists_if_a_port_is_set() {
     const SERVICE: &str = "kuik-kube-image-keeper-own-image";
-    let Some(chart) = charts().next() else { return };
+    let chart = charts().next().unwrap();
     let config = |objects: &Objects, file: &str| {
         // The first ConfigMap is for pods of the last release.
         let maps = objects.of("ConfigMap").filter(|map| map["data"][file].is_string());
@@ -236,8 +243,9 @@ fn service_for_kuiks_own_image_exists_if_a_port_is_set() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn notes_warn_about_more_copies_than_cache_nodes() {
-    let Some(chart) = charts().next() else { return };
+    let chart = charts().next().unwrap();
     let warnings = |copies: u8| chart.clone().set(&format!("registry.copies={copies}")).warnings();
     assert!(warnings(5).contains("registry.copies: 3 copies are kept"));
     assert!(!warnings(3).contains("registry.copies") && !warnings(2).contains("registry.copies"));

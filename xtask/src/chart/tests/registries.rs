@@ -15,8 +15,9 @@ fn refused(chart: super::Chart) -> String {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn different_spellings_of_a_registry_are_merged() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let hosts =
         json!({ "registry.test": { "realms": ["login.test"] }, "https://index.docker.io/v1/": { "insecure": true } });
     let chart = chart
@@ -36,8 +37,9 @@ fn different_spellings_of_a_registry_are_merged() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn chart_and_programs_refuse_the_same_registry_names() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for (registry, is_valid) in [
         ("registry.test", true),
         ("10.0.0.1:5000", true),
@@ -67,8 +69,9 @@ fn chart_and_programs_refuse_the_same_registry_names() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn invalid_rules_and_urls_are_refused() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let with = |hosts: serde_json::Value| refused(chart.clone().set_json(&format!("upstream.hosts={hosts}")));
     for list in [
         json!(["https://alice:s3cret@registry.corp"]),
@@ -90,8 +93,9 @@ fn invalid_rules_and_urls_are_refused() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn error_names_a_value_that_must_not_be_null() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for (value, parent, key) in [
         ("registry.persistence.quota", "/registry/persistence", "quota"),
         ("webhook.pdb", "/webhook", "pdb"),

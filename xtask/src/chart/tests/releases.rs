@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::process::Command;
 
 use serde_json::Value;
 
 use super::{Objects, chart};
 use crate::metadata::workspace_root;
+use crate::step::output;
 
 /// Returns the values files that a release had in `ci/`, and its rendered configuration for each: the output of `helm
 /// template kuik charts/kube-image-keeper --namespace kuik-system --kube-version 1.34.0 --values FILE --show-only
@@ -35,8 +37,9 @@ fn files(objects: &Objects) -> BTreeMap<[Option<&str>; 2], &Value> {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn configuration_files_of_the_first_release_do_not_change() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let released = released("0cdc728");
     assert!(released.len() > 5);
     for (values, before) in released {
@@ -49,8 +52,9 @@ fn configuration_files_of_the_first_release_do_not_change() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn pods_of_this_release_have_their_own_configuration_files() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.render();
     for (object, pod) in objects.pods() {
         let volumes = pod["spec"]["volumes"].as_array().unwrap();
@@ -65,8 +69,9 @@ fn pods_of_this_release_have_their_own_configuration_files() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn first_release_gets_only_freshness_policies_that_it_supports() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let rules = r#"freshness.rules=[{"pattern":"a/*","policy":"after: 1d"},{"pattern":"b/*","policy":"never"}]"#;
     let objects = chart.set("freshness.default=after: 1h30m").set_json(rules).render();
     let old = objects.get("ConfigMap", "kuik-kube-image-keeper-config")["data"]["cache-node.toml"].as_str();
@@ -75,4 +80,24 @@ fn first_release_gets_only_freshness_policies_that_it_supports() {
         .parse()
         .unwrap();
     assert_eq!(old["freshness"].as_table(), Some(&expected));
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn packaged_chart_names_the_published_image() {
+    let (helm, directory) = (testkit::installed("KUIK_HELM3"), tempfile::tempdir().unwrap());
+    let path = format!("{}:/usr/bin:/bin", helm.parent().unwrap().display());
+    let script = "tools/package-chart registry.test/team/kuik 1.2.3 $0 &&
+        helm template kuik $0/kube-image-keeper-1.2.3.tgz --kube-version 1.34.0";
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]).arg(directory.path());
+    shell
+        .env("PATH", path)
+        .env("KUBECONFIG", "/dev/null")
+        .current_dir(workspace_root());
+
+    let rendered = output(shell).unwrap();
+
+    assert!(rendered.contains("registry.test/team/kuik:1.2.3"), "{rendered}");
+    assert!(!rendered.contains("kuik.invalid"), "{rendered}");
 }

@@ -15,8 +15,9 @@ fn numbers(chart: &Chart) -> (Value, usize) {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn an_upgrade_keeps_the_number_that_an_autoscaler_has_set() {
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         let chart = chart.set("registry.replicas=null");
         let upgrade = |replicas: u32| {
             let cluster = Cluster::new("1.34.0", [installed(&json!({"replicas": replicas}), &json!({}))]);

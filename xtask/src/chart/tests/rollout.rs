@@ -64,6 +64,7 @@ fn rolling(partition: usize) -> Value {
 
 /// Kubernetes replaces the cache node with the highest ordinal first, even if another one is down.
 #[test]
+#[ignore = "needs Helm"]
 fn upgrade_does_not_stop_a_node_that_the_quorum_needs() {
     const DOWN: bool = false;
     const READY: bool = true;
@@ -82,7 +83,7 @@ fn upgrade_does_not_stop_a_node_that_the_quorum_needs() {
         (&[DOWN, READY, READY, READY, READY], true),
         (&[DOWN, DOWN, READY, READY, READY], false),
     ];
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         for (nodes, is_replaced) in table {
             let cluster = cluster(nodes, Storage::Volumes);
             let replicas = format!("registry.replicas={}", nodes.len());
@@ -102,8 +103,9 @@ fn upgrade_does_not_stop_a_node_that_the_quorum_needs() {
 
 /// `helm upgrade --wait` may time out while a cache node copies its blobs, and is then repeated.
 #[test]
+#[ignore = "needs Helm"]
 fn repeated_upgrade_continues_where_kubernetes_waits_for_a_pod() {
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         let chart = chart.set("registry.persistence.enabled=false");
         let objects = chart.render();
         let template = &objects.of("StatefulSet").next().unwrap()["spec"]["template"];
@@ -150,8 +152,9 @@ fn repeated_upgrade_continues_where_kubernetes_waits_for_a_pod() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn cache_nodes_without_volumes_are_replaced_one_after_the_other() {
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         let chart = chart.set("registry.persistence.enabled=false");
         assert_eq!(strategy(&chart), rolling(0), "a new installation, or Argo CD");
         for (first, partition) in [(true, 0), (false, 3)] {
@@ -163,6 +166,7 @@ fn cache_nodes_without_volumes_are_replaced_one_after_the_other() {
 
 /// Cache nodes of the first release do not give the vote of a lost disk to another one.
 #[test]
+#[ignore = "needs Helm"]
 fn upgrade_from_the_first_release_waits_if_a_vote_was_lost() {
     let running = |last: &str, seconds: [u32; 3]| {
         let set = installed(&json!({"replicas": 3}), &json!({"replicas": 3, "readyReplicas": 3}));
@@ -170,7 +174,7 @@ fn upgrade_from_the_first_release_waits_if_a_vote_was_lost() {
         let pods = pods.map(|((ordinal, config), second)| pod(ordinal, second, config));
         Cluster::new("1.34.0", pods.chain([set]))
     };
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         for (last, seconds, has_lost_vote) in [
             (EARLIER, [1, 1, 2], false),
             (EARLIER, [1, 30, 1], true),
@@ -193,8 +197,9 @@ fn upgrade_from_the_first_release_waits_if_a_vote_was_lost() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn upgrade_does_not_delete_the_only_copies() {
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         let one = chart.set("registry.replicas=1");
         let without_volume = one.clone().set("registry.persistence.enabled=false");
         assert_eq!(strategy(&without_volume), json!({"type": "OnDelete"}));
@@ -210,9 +215,10 @@ fn upgrade_does_not_delete_the_only_copies() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn update_strategy_in_the_values_overrides_the_protection() {
     let one_down = cluster(&[false, true, true], Storage::Volumes);
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         let chart = chart.set("registry.persistence.enabled=true");
         assert_eq!(strategy(&chart), rolling(0));
         let by_hand = chart.clone().set("registry.updateStrategy.type=OnDelete");
@@ -225,8 +231,9 @@ fn update_strategy_in_the_values_overrides_the_protection() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn another_number_of_cache_nodes_restarts_no_pod() {
-    let Some(chart) = super::chart() else { return };
+    let chart = super::chart();
     let templates = |replicas: u32| {
         let objects = chart.clone().set(&format!("registry.replicas={replicas}")).render();
         let workloads = ["StatefulSet", "DaemonSet", "Deployment"].map(|kind| {
@@ -240,8 +247,9 @@ fn another_number_of_cache_nodes_restarts_no_pod() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn number_of_cache_nodes_changes_only_when_no_earlier_release_runs() {
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         let running = |config: &str, pods: [&str; 3]| {
             let volumes = json!([{"name": "config", "configMap": {"name": config}}]);
             let spec = json!({"replicas": 3, "template": {"spec": {"volumes": volumes}}});

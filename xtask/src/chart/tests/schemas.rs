@@ -3,8 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use testkit::installed;
+
 use super::chart;
-use super::helm::{Chart, helms, installed, scenarios};
+use super::helm::{Chart, helms, scenarios};
 
 const MINORS: std::ops::RangeInclusive<u32> = 24..=37;
 /// The last version in the older set of schemas; the newer set starts before it.
@@ -33,10 +35,10 @@ fn validate(schemas: &Path, minor: u32, files: &[PathBuf]) -> String {
 
 fn render_all(minor: u32, scenarios: &[&Path], into: &Path) -> Vec<PathBuf> {
     let render = |scenario: &&Path| {
-        let chart = chart()?
+        let chart = chart()
             .kubernetes(&format!("1.{minor}.0"))
             .file(&scenario.display().to_string());
-        let path = into.join(format!("{minor}-{}", scenario.file_name()?.to_string_lossy()));
+        let path = into.join(format!("{minor}-{}", scenario.file_name().unwrap().to_string_lossy()));
         std::fs::write(
             &path,
             chart
@@ -44,17 +46,15 @@ fn render_all(minor: u32, scenarios: &[&Path], into: &Path) -> Vec<PathBuf> {
                 .unwrap_or_else(|error| panic!("{scenario:?} for 1.{minor}: {error}")),
         )
         .expect("write");
-        Some(path)
+        path
     };
-    scenarios.iter().filter_map(render).collect()
+    scenarios.iter().map(render).collect()
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn objects_are_valid_for_all_versions_of_kubernetes() {
-    let (Some(old), Some(new), Some(_)) = (installed("KUIK_SCHEMAS_OLD"), installed("KUIK_SCHEMAS_NEW"), chart())
-    else {
-        return;
-    };
+    let (old, new) = (installed("KUIK_SCHEMAS_OLD"), installed("KUIK_SCHEMAS_NEW"));
     let directory = tempfile::tempdir().expect("directory");
     let all = scenarios();
     for minor in MINORS {
@@ -75,10 +75,9 @@ fn objects_are_valid_for_all_versions_of_kubernetes() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn validation_finds_an_unknown_field() {
-    let (Some(new), Some(chart)) = (installed("KUIK_SCHEMAS_NEW"), chart()) else {
-        return;
-    };
+    let (new, chart) = (installed("KUIK_SCHEMAS_NEW"), chart());
     let directory = tempfile::tempdir().expect("directory");
     let file = directory.path().join("wrong.yaml");
     std::fs::write(
@@ -93,8 +92,9 @@ fn validation_finds_an_unknown_field() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn helm_3_and_helm_4_render_the_same() {
-    let [three, four] = helms() else { return };
+    let [three, four] = &helms();
     for scenario in scenarios() {
         // The two versions sort objects of one kind differently.
         let render = |helm: &PathBuf| {
@@ -116,8 +116,9 @@ fn helm_3_and_helm_4_render_the_same() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn too_old_version_of_kubernetes_is_refused() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let error = chart.kubernetes("1.23.17").text().unwrap_err();
     assert!(error.contains("kubeVersion") && error.contains("1.24"), "{error}");
 }

@@ -9,8 +9,9 @@ fn named<'value>(list: &'value Value, name: &str) -> Option<&'value Value> {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn cache_nodes_get_the_credentials_of_a_secret() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let objects = chart.clone().set("upstream.credentialsSecret=docker-hub").render();
     let file = objects.configuration("cache-node.toml")["upstream"]["credentials_file"].clone();
     let file = file.as_str().unwrap();
@@ -41,8 +42,9 @@ fn cache_nodes_get_the_credentials_of_a_secret() {
 
 /// Cache nodes and proxies would ignore such a value and then reach no source.
 #[test]
+#[ignore = "needs Helm"]
 fn unsupported_http_proxy_is_refused() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let with = |path: &str, name: &str, value: &str| {
         let chart = chart.clone().set(&format!("{path}[0].name={name}"));
         chart.set(&format!("{path}[0].value={value}")).text()
@@ -81,8 +83,9 @@ fn unsupported_http_proxy_is_refused() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn unused_http_proxy_of_v1s_controllers_is_not_checked() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let chart = chart
         .set("controllers.env[0].name=HTTPS_PROXY")
         .set("controllers.env[0].value=socks4://p:1080");
@@ -94,15 +97,16 @@ fn unused_http_proxy_of_v1s_controllers_is_not_checked() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn notes_name_the_namespaces_that_need_the_ca_certificates() {
-    let Some(chart) = chart() else { return };
-    let Some(notes) = chart.notes() else { return };
+    let chart = chart();
+    let notes = chart.notes();
     assert!(!notes.contains("rootCertificateAuthorities"), "{notes}");
     let chart = chart
         .set("rootCertificateAuthorities.secretName=corporate")
         .set("rootCertificateAuthorities.keys={root.pem}");
     let line = |chart: &super::Chart| {
-        let notes = chart.notes().unwrap();
+        let notes = chart.notes();
         let line = notes
             .lines()
             .find(|line| line.starts_with("- rootCertificateAuthorities: "));

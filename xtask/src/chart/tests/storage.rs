@@ -21,15 +21,17 @@ fn claims(chart: &Chart) -> Value {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn volumes_are_not_claimed_by_default_without_a_cluster() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     assert_eq!(claims(&chart), Value::Null);
     assert_eq!(claims(&chart.set("registry.persistence.enabled=false")), Value::Null);
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn volumes_are_claimed_if_the_values_enable_it() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let claims = claims(&chart.clone().set("registry.persistence.enabled=true"));
     let spec = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "20Gi" } } });
     assert_eq!(claims[0]["spec"], spec);
@@ -54,8 +56,9 @@ fn volumes_are_claimed_if_the_values_enable_it() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn quota_is_below_the_limit_at_which_pods_are_evicted() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let quota = |values: &[&str]| {
         let chart = values.iter().fold(chart.clone(), |chart, value| chart.set(value));
         let configuration = chart.render().configuration("cache-node.toml");
@@ -80,8 +83,9 @@ fn quota_is_below_the_limit_at_which_pods_are_evicted() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn rate_of_copies_is_a_quantity_and_left_to_the_programs_by_default() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let chart = chart.set("registry.persistence.enabled=true");
     let storage = |values: &[&str]| {
         let chart = values.iter().fold(chart.clone(), |chart, value| chart.set(value));
@@ -114,8 +118,9 @@ fn rate_of_copies_is_a_quantity_and_left_to_the_programs_by_default() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn unused_images_stay_for_the_configured_time() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let storage = |values: &[&str]| {
         let chart = values.iter().fold(chart.clone(), |chart, value| chart.set(value));
         let storage = chart.render().configuration("cache-node.toml")["storage"].clone();
@@ -139,8 +144,9 @@ fn unused_images_stay_for_the_configured_time() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn blobs_are_checked_as_often_as_the_programs_do_by_default() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let seconds = |days: &str| {
         let chart = chart.clone().set(&format!("registry.scrubDays={days}"));
         let configuration = chart.render().configuration("cache-node.toml");
@@ -154,8 +160,9 @@ fn blobs_are_checked_as_often_as_the_programs_do_by_default() {
 
 // Kubernetes does not allow changes of the claims, and would refuse the whole upgrade.
 #[test]
+#[ignore = "needs Helm"]
 fn quota_can_be_raised_for_enlarged_volumes_without_changing_the_claims() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let chart = chart.set("registry.persistence.enabled=true");
     let enlarged = chart.clone().set("registry.persistence.quota=50Gi");
     assert_eq!(claims(&enlarged), claims(&chart));
@@ -165,13 +172,14 @@ fn quota_can_be_raised_for_enlarged_volumes_without_changing_the_claims() {
 
 /// GitOps tools do not show the notes, and cannot add volumes later.
 #[test]
+#[ignore = "needs Helm"]
 fn annotation_warns_about_missing_volumes_unless_they_are_disabled() {
     let annotation = |chart: Chart| {
         let objects = chart.render();
         let annotations = &objects.of("StatefulSet").next().unwrap()["metadata"]["annotations"];
         annotations["kuik.enix.io/no-volumes"].as_str().map(str::to_owned)
     };
-    for chart in helms().iter().cloned().map(Chart::by) {
+    for chart in helms().into_iter().map(Chart::by) {
         let warning = annotation(chart.clone()).expect("an annotation");
         assert!(warning.contains("registry.persistence.enabled"), "{warning}");
         assert_eq!(
@@ -185,8 +193,9 @@ fn annotation_warns_about_missing_volumes_unless_they_are_disabled() {
 
 /// A cache node that loses its emptyDir is a new node. If this happens to two of three, the quorum is lost.
 #[test]
+#[ignore = "needs Helm"]
 fn autoscalers_may_not_remove_nodes_with_cache_nodes_without_volumes() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let key = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes";
     let evictable = |chart: &Chart| {
         let objects = chart.render();
@@ -218,8 +227,9 @@ fn autoscalers_may_not_remove_nodes_with_cache_nodes_without_volumes() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn volumes_are_retained_on_versions_that_support_the_policy() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let policy = |version: &str| {
         let objects = chart
             .clone()

@@ -29,8 +29,9 @@ fn registration(chart: &Chart) -> Value {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn pods_are_created_while_the_webhook_is_down() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for (webhook, reinvocation) in registrations(&chart).iter().zip(["Never", "IfNeeded"]) {
         let expected = json!({
             "failurePolicy": "Ignore", "timeoutSeconds": 3, "sideEffects": "None",
@@ -55,8 +56,9 @@ fn pods_are_created_while_the_webhook_is_down() {
 
 /// A label or an ignored namespace must not give access to cached private images.
 #[test]
+#[ignore = "needs Helm"]
 fn pods_with_images_of_the_proxy_are_checked_even_if_they_opt_out() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let chart = chart.file("ci/kuik-v1-values.yaml").set("proxy.hostPort=7555");
     let [behind_proxy, pods] = registrations(&chart);
     let ignored = |webhook: &Value| webhook["namespaceSelector"]["matchExpressions"][0]["values"].clone();
@@ -88,8 +90,9 @@ fn pods_with_images_of_the_proxy_are_checked_even_if_they_opt_out() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn api_servers_without_match_conditions_send_all_pods() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let [behind_proxy, pods] = registrations(&chart.kubernetes("1.24.0"));
     assert_eq!(behind_proxy["matchConditions"], Value::Null);
     assert_eq!(behind_proxy["objectSelector"], Value::Null);
@@ -97,8 +100,9 @@ fn api_servers_without_match_conditions_send_all_pods() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn ca_bundle_is_only_set_for_provided_certificates() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     // Otherwise upgrades and GitOps tools would remove the bundle that the controllers have set.
     for webhook in registrations(&chart) {
         assert_eq!(webhook["clientConfig"].get("caBundle"), None);
@@ -114,8 +118,9 @@ fn ca_bundle_is_only_set_for_provided_certificates() {
 
 /// Otherwise AKS adds expressions to the selectors and owns the fields, so Helm 4 and Argo CD cannot change them.
 #[test]
+#[ignore = "needs Helm"]
 fn aks_does_not_change_the_selectors() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     for values in ["values.yaml", "ci/cert-manager-values.yaml"] {
         let objects = chart.clone().file(values).render();
         let annotations = &objects.of("MutatingWebhookConfiguration").next().unwrap()["metadata"]["annotations"];
@@ -136,8 +141,9 @@ fn aks_does_not_change_the_selectors() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn match_conditions_need_kubernetes_1_30() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let has = |version: &str| registration(&chart.clone().kubernetes(version))["matchConditions"].is_array();
     assert_eq!(
         [
@@ -157,8 +163,9 @@ fn match_conditions_need_kubernetes_1_30() {
 }
 
 #[test]
+#[ignore = "needs Helm"]
 fn pods_can_opt_out_by_label_and_by_expressions_in_the_values() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let opt_out =
         json!({ "key": "kube-image-keeper.enix.io/image-caching-policy", "operator": "NotIn", "values": ["ignore"] });
     assert_eq!(
@@ -172,8 +179,9 @@ fn pods_can_opt_out_by_label_and_by_expressions_in_the_values() {
 
 // Each pod uses ports of its node. With a surge, the new pod may find no free node, and the upgrade would hang.
 #[test]
+#[ignore = "needs Helm"]
 fn upgrade_stops_the_old_webhook_first_on_the_host_network() {
-    let Some(chart) = chart() else { return };
+    let chart = chart();
     let strategy = |chart: Chart| {
         let objects = chart.render();
         objects.get("Deployment", "kuik-kube-image-keeper-webhook")["spec"]["strategy"].clone()

@@ -14,11 +14,9 @@ const JOB: &str = "--timeout=180s";
 const CACHED: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn cache_that_lost_all_volumes_gets_its_images_back_from_a_scheduled_backup() {
-    let Some(fixture) = Fixture::own_with_values(&["--set", "registry.backup.schedule=0 3 * * *"]) else {
-        return;
-    };
+    let fixture = Fixture::own_with_values(&["--set", "registry.backup.schedule=0 3 * * *"]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     // No pod uses it, so only the backup can tell the new cache about it.
     let image = fixture.must(infra.publish_sized(Source::Public, "backed-up:1", 10));

@@ -32,11 +32,9 @@ const UPDATED: Duration = Duration::from_secs(120);
 const LOADED: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn no_pull_fails_while_the_ca_is_replaced() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let cluster = fixture.cluster();
     let old = fixture.must(secret(cluster, NAMESPACE, CA_SECRET));
     let next = fixture.must(create_ca());
@@ -57,11 +55,9 @@ fn no_pull_fails_while_the_ca_is_replaced() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn no_pull_fails_while_deleted_secrets_are_restored() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let cluster = fixture.cluster();
     let tally = fixture.must(traffic::during(&fixture, "lost-secrets", || {
         let since = now()?;

@@ -12,13 +12,11 @@ const V1_VALUES: &str = "../../charts/kube-image-keeper/ci/kuik-v1-values.yaml";
 const CHART: &str = "../../charts/kube-image-keeper";
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn chart_installs_with_a_values_file_of_v1() {
     let values = std::fs::canonicalize(V1_VALUES).unwrap();
     let values = ["--values", values.to_str().unwrap()];
-    let Some(mut fixture) = Fixture::own_with_values(&values) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&values);
     let image = fixture.must(fixture.infra().publish(Source::Public, "v1-values:1"));
     let pod = Pod::new("v1-values", &image);
     fixture.must(fixture.cluster().start(&pod, RUNNING));
@@ -30,9 +28,9 @@ fn chart_installs_with_a_values_file_of_v1() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs Kubernetes"]
 fn rendered_manifests_pass_strict_validation() {
-    let Some(fixture) = Fixture::with_kuik() else { return };
+    let fixture = Fixture::with_kuik();
     let chart = std::fs::canonicalize(CHART).unwrap();
     let version = fixture.must(fixture.cluster().version());
     for values in ["values.yaml", "values-ha.yaml"] {
@@ -55,9 +53,9 @@ fn rendered_manifests_pass_strict_validation() {
 
 /// A cache node whose claim is never bound would never start.
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn volumes_are_claimed_only_if_the_cluster_can_provide_them() {
-    let Some(fixture) = Fixture::bare_own() else { return };
+    let fixture = Fixture::bare_own();
     let cluster = fixture.cluster();
     let too_many = ["--set", "registry.replicas=99"];
     assert!(!fixture.must(claims_volumes(cluster, &too_many)));

@@ -6,11 +6,9 @@ use cluster::{Fixture, Pod, Source};
 use crate::full::{CACHED, READY, RUNNING};
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn pulls_work_while_the_api_server_is_down() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let known = fixture.must(infra.publish(Source::Public, "no-api-known:1"));
     let unknown = fixture.must(infra.publish(Source::Public, "no-api-unknown:1"));
@@ -32,11 +30,9 @@ fn pulls_work_while_the_api_server_is_down() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn cluster_recovers_from_a_power_failure_while_all_sources_are_down() {
-    let Some(mut fixture) = Fixture::own_with_values(&["--set", "registry.persistence.enabled=true"]) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&["--set", "registry.persistence.enabled=true"]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = fixture.must(infra.publish(Source::Public, "blackout:1"));
     let nodes = fixture.must(cluster.nodes());

@@ -15,11 +15,9 @@ use crate::full::{READY, RUNNING, VOLUMES, cached_image, n_rounds, pods_of};
 pub(crate) const RECOVERED: Duration = Duration::from_secs(500);
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn volumes_are_replaced_one_by_one_and_two_at_once() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let image = cached_image(&fixture, "replaced");
     fixture.must(fixture.infra().stop_sources());
     let before = fixture.must(wait_whole(&fixture, 3, READY));
@@ -81,11 +79,9 @@ fn lose_volumes(fixture: &Fixture, ordinals: &[u64]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn volume_on_a_lost_machine_is_replaced_with_the_command_of_kuik_status() {
-    let Some(fixture) = Fixture::own_with_values(&VOLUMES) else {
-        return;
-    };
+    let fixture = Fixture::own_with_values(&VOLUMES);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     fixture.must(wait_redundant(cluster, "true"));
     let pods = fixture.must(pods_of(cluster, "registry"));

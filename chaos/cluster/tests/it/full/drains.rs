@@ -6,19 +6,19 @@ use cluster::{Fixture, Installer, NAMESPACE, wait};
 use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, traffic};
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_and_the_cache_has_volumes() {
     drain_installed(Installer::Helm3, &VOLUMES);
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_although_the_cache_has_no_volumes() {
     drain_installed(Installer::Helm3, &NO_VOLUMES);
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_with_kuik_from_plain_yaml() {
     for values in [VOLUMES, NO_VOLUMES] {
         drain_installed(Installer::PlainYaml, &values);
@@ -27,7 +27,7 @@ fn all_nodes_are_drained_in_turn_with_kuik_from_plain_yaml() {
 
 /// Installs kuik, drains all nodes, and checks that nothing was lost.
 fn drain_installed(installer: Installer, values: &[&str]) {
-    let Some(mut fixture) = Fixture::bare_own() else { return };
+    let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     fixture.must(installer.install(fixture.cluster(), fixture.image(), values));
     fixture.must(cluster::wait_ready(fixture.cluster(), READY));

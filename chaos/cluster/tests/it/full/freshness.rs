@@ -7,11 +7,9 @@ use cluster::{Cluster, Fixture, Pod, Source};
 use crate::full::{CACHED, RUNNING};
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn pod_with_pull_policy_always_gets_the_new_latest_and_in_an_outage_the_cached_one() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = fixture.must(infra.publish(Source::Public, "fresh:latest"));
     let old = fixture.must(digest_run(cluster, &Pod::new("fresh-1", &image).always()));
@@ -32,11 +30,9 @@ fn pod_with_pull_policy_always_gets_the_new_latest_and_in_an_outage_the_cached_o
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn image_with_a_digest_is_rewritten_and_runs_without_its_source() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let tagged = fixture.must(infra.publish(Source::Public, "pinned:1"));
     let nodes = fixture.must(cluster.nodes());

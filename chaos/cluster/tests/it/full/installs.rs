@@ -8,9 +8,9 @@ use crate::full::issuer::Issuer;
 use crate::full::{CACHED, READY, RUNNING, VOLUMES, cached_image, disks};
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn helm_3_and_helm_4_install_test_and_uninstall_the_chart() {
-    let Some(mut fixture) = Fixture::bare_own() else { return };
+    let mut fixture = Fixture::bare_own();
     for (installer, name) in [(Installer::Helm3, "helm-3"), (Installer::Helm4, "helm-4")] {
         fixture.remove_kuik();
         fixture.must(installer.install(fixture.cluster(), fixture.image(), &[]));
@@ -24,9 +24,9 @@ fn helm_3_and_helm_4_install_test_and_uninstall_the_chart() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn plain_yaml_installs_and_uninstalls_the_chart() {
-    let Some(mut fixture) = Fixture::bare_own() else { return };
+    let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     fixture.must(Installer::PlainYaml.install(fixture.cluster(), fixture.image(), &[]));
     fixture.must(cluster::wait_ready(fixture.cluster(), READY));
@@ -38,12 +38,10 @@ fn plain_yaml_installs_and_uninstalls_the_chart() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn cache_continues_on_its_volumes_when_it_is_installed_again_with_fewer_nodes() {
     let five = [VOLUMES.as_slice(), &["--set", "registry.replicas=5"]].concat();
-    let Some(mut fixture) = Fixture::own_with_values(&five) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&five);
     let images = ["again-1", "again-2", "again-3"].map(|name| cached_image(&fixture, name));
     let before = fixture.must(disks::wait_whole(&fixture, 5, READY));
     fixture.forget_kuik();
@@ -58,7 +56,7 @@ fn cache_continues_on_its_volumes_when_it_is_installed_again_with_fewer_nodes() 
 
 /// [`Issuer`] does the work of cert-manager.
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn certificates_of_cert_manager_are_used_and_renewed() {
     const VALUES: [&str; 6] = [
         "--set",
@@ -68,7 +66,7 @@ fn certificates_of_cert_manager_are_used_and_renewed() {
         "--set",
         "certificates.issuerRef.name=test",
     ];
-    let Some(mut fixture) = Fixture::bare_own() else { return };
+    let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let issuer = fixture.must(Issuer::install(fixture.cluster()));
     fixture.must(Installer::Helm3.install(fixture.cluster(), fixture.image(), &VALUES));

@@ -9,11 +9,9 @@ use crate::full::traffic::failed_events;
 use crate::full::{CACHED, READY, RUNNING, cached_image, pods_of, proxy_daemon_set};
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn pods_start_on_other_nodes_while_one_is_partitioned() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = cached_image(&fixture, "partition");
     let nodes = fixture.must(cluster.nodes());
@@ -31,11 +29,9 @@ fn pods_start_on_other_nodes_while_one_is_partitioned() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn pods_start_on_other_nodes_while_one_has_no_power_and_later_on_it_too() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = cached_image(&fixture, "power");
     let nodes = fixture.must(cluster.nodes());
@@ -53,14 +49,12 @@ fn pods_start_on_other_nodes_while_one_has_no_power_and_later_on_it_too() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn pods_start_if_the_leader_is_killed_during_their_pull() {
     // The image takes sixteen seconds to arrive.
     const MEGABYTES: u32 = 100;
     const MEGABITS_A_SECOND: u32 = 50;
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = fixture.must(infra.publish_sized(Source::Public, "leader:1", MEGABYTES));
     fixture.must(infra.limit_sources(Some(MEGABITS_A_SECOND)));
@@ -108,13 +102,11 @@ pub(crate) fn status_of(fixture: &Fixture, pod: &Value) -> Result<Value> {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn new_node_joins_and_runs_pods_while_all_registries_are_down() {
     let registries = "insecureRegistries={http://source.kuik.test,http://private.kuik.test,http://system.kuik.test}";
     let values = ["--set", "ownImage.nodePort=30439", "--set", registries];
-    let Some(fixture) = Fixture::own_with_values(&values) else {
-        return;
-    };
+    let fixture = Fixture::own_with_values(&values);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = cached_image(&fixture, "all-down");
     fixture.must(cluster.wait_cached(fixture.image(), CACHED));
@@ -139,11 +131,9 @@ fn new_node_joins_and_runs_pods_while_all_registries_are_down() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn pod_starts_on_a_new_node_without_waiting_for_its_proxy() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = cached_image(&fixture, "new-node");
     let node = fixture.must(infra.add_node());
@@ -157,11 +147,9 @@ fn pod_starts_on_a_new_node_without_waiting_for_its_proxy() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn pods_run_from_their_original_images_after_the_proxies_are_deleted() {
-    let Some(mut fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_kuik();
     let image = fixture.must(fixture.infra().publish(Source::Public, "no-proxies:1"));
     let name = fixture.must(proxy_daemon_set(fixture.cluster()));
     fixture.forget_kuik();

@@ -12,30 +12,19 @@ use crate::full::{CACHED, READY};
 const VALUES: &str = "registry.persistence.s3.bucket=images,registry.persistence.s3.regionendpoint=store.default.svc:8333,\
     registry.persistence.s3.secure=false,registry.persistence.s3.accesskey=tester,registry.persistence.s3.secretkey=canary-77c1,\
     registry.persistence.enabled=true,registry.persistence.quota=256Mi";
+/// The keys of the store, each with its placeholder in the manual.
+pub(crate) const KEYS: [(&str, &str); 2] = [("ACCESS_KEY", "tester"), ("SECRET_KEY", "canary-77c1")];
 /// A new cache waits two minutes for the old one, and again before it writes.
 const CONTINUED: Duration = Duration::from_secs(360);
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster and an object store"]
 fn store_inside_the_cluster_starts_without_sources_and_outlives_all_volumes() {
-    let Some(program) = std::env::var("KUIK_WEED")
-        .ok()
-        .filter(|path| std::fs::metadata(path).is_ok())
-    else {
-        eprintln!("SKIPPED: SeaweedFS is not installed: run tools/setup test");
-        return;
-    };
     // The cache is ready, and caches images, before its store exists.
-    let Some(mut fixture) = Fixture::own_with_values(&["--set", VALUES]) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&["--set", VALUES]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let nodes = fixture.must(cluster.nodes());
-    let store = Store {
-        image: fixture.must(infra.publish_sized(Source::Public, "store:1", 5)),
-        node: nodes[0].clone(),
-        program,
-    };
+    let store = fixture.must(Store::new(&fixture));
     fixture.must(wait_store(cluster, "the problem", |store| {
         store["problem"]["kind"] == "unreachable"
     }));
@@ -64,7 +53,7 @@ fn store_inside_the_cluster_starts_without_sources_and_outlives_all_volumes() {
 
     println!("{}", fixture.must(cluster.kubectl_kuik(&["status"])));
     fixture.must(lose_objects(&fixture, &store, &Pod::new("lost", &lost).on(&nodes[1])));
-    fixture.must(cluster.kubectl(&["delete", "pod/store", "service/store"]));
+    fixture.must(Store::remove(cluster));
     fixture.remove_kuik();
 }
 
@@ -140,25 +129,38 @@ fn wait_saved(cluster: &Cluster) -> Result<()> {
 }
 
 /// SeaweedFS in a pod. The program and its libraries are those of this machine, and the data is on the pod's node.
-struct Store {
+pub(crate) struct Store {
     image: String,
     node: String,
     program: String,
+    data: String,
 }
 
 impl Store {
+    pub(crate) fn new(fixture: &Fixture) -> Result<Self> {
+        Ok(Self {
+            image: fixture.infra().publish_sized(Source::Public, "store:1", 5)?,
+            node: fixture.cluster().nodes()?.remove(0),
+            program: std::env::var("KUIK_WEED").context("tools/with-env names SeaweedFS")?,
+            data: format!("/var/lib/kubelet/store-{}", std::process::id()),
+        })
+    }
+
+    pub(crate) fn remove(cluster: &Cluster) -> Result<()> {
+        cluster.kubectl(&["delete", "pod/store", "service/store"]).map(drop)
+    }
+
     fn pod(&self) -> Pod {
         Pod::new("store", &self.image).on(&self.node)
     }
 
     fn start(&self, cluster: &Cluster) -> Result<()> {
         let mut manifest = self.pod().manifest();
-        let data = format!("/var/lib/kubelet/store-{}", std::process::id());
         let paths = [
             ("weed", self.program.as_str()),
             ("lib", "/lib"),
             ("lib64", "/lib64"),
-            ("data", &data),
+            ("data", &self.data),
         ];
         let volume = |(name, path): (&str, &str)| {
             let kind = if name == "weed" { "File" } else { "DirectoryOrCreate" };
@@ -170,8 +172,8 @@ impl Store {
         container["command"] = json!(["/weed", "mini", "-dir=/data", "-master.telemetry=false"]);
         container["args"] = json!(["-ip=127.0.0.1", "-ip.bind=0.0.0.0", "-admin.ui=false", "-webdav=false"]);
         container["env"] = json!([
-            { "name": "AWS_ACCESS_KEY_ID", "value": "tester" },
-            { "name": "AWS_SECRET_ACCESS_KEY", "value": "canary-77c1" },
+            { "name": "AWS_ACCESS_KEY_ID", "value": KEYS[0].1 },
+            { "name": "AWS_SECRET_ACCESS_KEY", "value": KEYS[1].1 },
         ]);
         container["securityContext"] = json!({ "runAsUser": 0 });
         container["volumeMounts"] = json!(paths.map(mount));
@@ -195,7 +197,7 @@ impl Store {
     }
 
     /// Starts it, and creates its bucket and its Service.
-    fn install(&self, fixture: &Fixture) -> Result<()> {
+    pub(crate) fn install(&self, fixture: &Fixture) -> Result<()> {
         let cluster = fixture.cluster();
         self.start(cluster)?;
         wait::until(READY, "the bucket", || Ok(self.request(fixture, "POST", "").ok()))?;
@@ -208,7 +210,7 @@ impl Store {
     }
 }
 
-fn wait_store(cluster: &Cluster, what: &str, is_expected: impl Fn(&Value) -> bool) -> Result<()> {
+pub(crate) fn wait_store(cluster: &Cluster, what: &str, is_expected: impl Fn(&Value) -> bool) -> Result<()> {
     let mut last = String::new();
     let waited = wait::until(CONTINUED, what, || {
         last = cluster

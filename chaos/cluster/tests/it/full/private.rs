@@ -15,11 +15,9 @@ const WRONG: &str = "canary-wrong-77d1";
 const OBSERVED: Duration = Duration::from_secs(20);
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn private_image_is_served_only_to_namespaces_with_its_secret() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     for namespace in ["team", "other"] {
         fixture.must(cluster.make_namespace(namespace));

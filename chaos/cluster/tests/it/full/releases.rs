@@ -19,9 +19,9 @@ const BY_HAND: [&str; 4] = [
 ];
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster and the first release"]
 fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
-    let Some(mut fixture) = Fixture::bare_own() else { return };
+    let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let installed = Kuik::install_released(fixture.cluster(), fixture.image(), FIRST_RELEASE, &BY_HAND);
     let kuik = fixture.must(installed);
@@ -41,9 +41,9 @@ fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
 /// No leader of the first release gives a vote to a new disk. So the quorum is lost with the second pod, and a new node
 /// continues the cluster five minutes later.
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster and the first release"]
 fn cache_nodes_without_volumes_are_upgraded_from_the_first_release() {
-    let Some(mut fixture) = Fixture::bare_own() else { return };
+    let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let installed = Kuik::install_released(fixture.cluster(), fixture.image(), FIRST_RELEASE, &NO_VOLUMES);
     let kuik = fixture.must(installed);
@@ -64,9 +64,9 @@ fn cache_nodes_without_volumes_are_upgraded_from_the_first_release() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster and the first release"]
 fn cache_nodes_that_have_lost_a_vote_get_the_new_image_in_place_first() {
-    let Some(mut fixture) = Fixture::bare_own() else { return };
+    let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let cluster = fixture.cluster();
     let installed = Kuik::install_released(cluster, fixture.image(), FIRST_RELEASE, &NO_VOLUMES);

@@ -27,11 +27,9 @@ const STATUSES_PER_SECOND: u32 = 5;
 const REPLACED: Duration = Duration::from_secs(400);
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn no_pull_fails_while_the_proxies_are_replaced() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let name = fixture.must(proxy_daemon_set(fixture.cluster()));
     let tally = fixture.must(traffic::during(&fixture, "rollout", || {
         let daemon_set = format!("daemonset/{name}");
@@ -45,11 +43,9 @@ fn no_pull_fails_while_the_proxies_are_replaced() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn no_pull_fails_during_an_upgrade_and_a_rollback() {
-    let Some(mut fixture) = Fixture::own_with_values(&VOLUMES) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&VOLUMES);
     let (nodes, others) = fixture.must(pods(fixture.cluster()));
     let tally = fixture.must(traffic::during(&fixture, "upgrade", || {
         let values = [VOLUMES.as_slice(), &CHANGED].concat();
@@ -63,11 +59,9 @@ fn no_pull_fails_during_an_upgrade_and_a_rollback() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn no_pull_fails_and_no_pod_restarts_while_cache_nodes_are_added_and_removed() {
-    let Some(mut fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_kuik();
     let (nodes, others) = fixture.must(pods(fixture.cluster()));
     let restarts = fixture.must(n_restarts(fixture.cluster()));
     let mut ways = [Resize::Helm, Resize::Scale, Resize::PlainYaml].into_iter().cycle();
@@ -182,11 +176,9 @@ impl Resize {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn upgrade_replaces_cache_nodes_without_volumes_and_loses_nothing() {
-    let Some(mut fixture) = Fixture::own_with_values(&NO_VOLUMES) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
     let images = ["kept-1", "kept-2", "kept-3"].map(|name| cached_image(&fixture, name));
     let before = fixture.must(disks::wait_whole(&fixture, 3, READY));
     let tally = fixture.must(traffic::during(&fixture, "no-volumes", || {
@@ -209,11 +201,9 @@ fn upgrade_replaces_cache_nodes_without_volumes_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn failed_upgrade_is_rolled_back_and_cache_nodes_without_volumes_lose_nothing() {
-    let Some(mut fixture) = Fixture::own_with_values(&NO_VOLUMES) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
     let image = cached_image(&fixture, "rolled-back");
     let before = fixture.must(disks::wait_whole(&fixture, 3, READY));
     let missing = ["--set", "registry.image.repository=kuik,registry.image.tag=missing"];
@@ -228,13 +218,11 @@ fn failed_upgrade_is_rolled_back_and_cache_nodes_without_volumes_lose_nothing() 
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn single_cache_node_without_a_volume_is_updated_with_the_help_of_two_others() {
     let with = |n_nodes: &'static str| [NO_VOLUMES.as_slice(), &["--set", n_nodes]].concat();
     let (one, three) = (with("registry.replicas=1"), with("registry.replicas=3"));
-    let Some(mut fixture) = Fixture::own_with_values(&one) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&one);
     let image = cached_image(&fixture, "only-copy");
     let upgrade = |values: &[&str]| fixture.kuik().upgrade(fixture.cluster(), values, REPLACED);
     let (first, _) = fixture.must(pods(fixture.cluster()));
@@ -255,11 +243,9 @@ fn single_cache_node_without_a_volume_is_updated_with_the_help_of_two_others() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn all_cache_nodes_without_volumes_are_deleted_at_once_and_nothing_is_lost() {
-    let Some(mut fixture) = Fixture::own_with_values(&NO_VOLUMES) else {
-        return;
-    };
+    let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
     let images = ["deleted-1", "deleted-2", "deleted-3"].map(|name| cached_image(&fixture, name));
     let before = fixture.must(disks::wait_whole(&fixture, 3, READY));
     let (nodes, _) = fixture.must(pods(fixture.cluster()));

@@ -14,11 +14,9 @@ const HOSTS: &str = "/etc/containerd/certs.d/localhost:7439";
 
 /// CRI-O does this by default.
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs the test cluster"]
 fn original_image_is_restored_if_the_runtime_requires_tls_for_localhost() {
-    let Some(fixture) = Fixture::own_with_kuik() else {
-        return;
-    };
+    let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let image = cached_image(&fixture, "wants-tls");
     // Not the first node, which has the image already.

@@ -75,11 +75,8 @@ fn cached_images_survive_a_crash_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn cached_images_survive_a_power_failure_of_all_nodes() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: only root can mount a volume and cut its power");
-        return;
-    }
     let world = World::start(|cluster, _| cluster.copies(1).shared_power(VOLUME_BYTES));
     survives(world, |cluster| cluster.cut_power().unwrap());
 }
@@ -154,7 +151,7 @@ fn image_pulled_while_all_nodes_were_down_is_cached_when_they_restart() {
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s"]
 fn image_pulled_without_quorum_is_recorded_when_quorum_returns() {
     let mut world = World::start(|cluster, _| cluster.restart(true));
     let image = small_image(1);

@@ -1,7 +1,6 @@
 //! Tests of corrupt copies and of a disk whose reads hang.
 
 use std::io::Read;
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -56,10 +55,6 @@ fn corrupt_blob_never_reaches_a_client_and_is_repaired_from_another_node() {
 
 #[test]
 fn pulls_work_and_the_liveness_probe_passes_while_disk_reads_hang() {
-    if Command::new("strace").arg("-V").output().is_err() {
-        eprintln!("SKIPPED: no strace on this machine: run tools/setup test");
-        return;
-    }
     let mut world = World::start(|cluster, _| cluster.copies(3));
     let image = make("library/app").random_layer(SIZE, 1).build();
     world.source.push(&image);

@@ -22,8 +22,9 @@ pub(crate) fn check(url: &str, variables: &[(&str, String)]) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn check_passes_on_a_good_store_and_names_each_mistake() {
-    let Some(store) = Store::start() else { return };
+    let store = Store::start();
     let (url, keys) = (store.url("trial"), store.server.keys());
     let (has_passed, printed) = check(&url, &keys);
     let works = format!("{} works\n", store.server.location("trial"));

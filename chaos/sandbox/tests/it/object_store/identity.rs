@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::response::IntoResponse;
 use http::{HeaderMap, StatusCode, Uri};
-use proto::object_store::Provider;
+use sandbox::StoreServer;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::runtime::Runtime;
@@ -129,12 +129,9 @@ fn metadata_service_is_asked_only_on_request() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn failed_renewal_fails_no_request() {
-    let Some(store) = Store::start() else { return };
-    if store.server.provider() != Provider::S3 {
-        eprintln!("SKIPPED: the store does not have S3's API");
-        return;
-    }
+    let store = Store::of(StoreServer::start_s3().unwrap());
     let keys = store.server.keys();
     let cloud = Cloud::start(&keys[0].1, &keys[1].1, "");
 

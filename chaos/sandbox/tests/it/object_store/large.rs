@@ -43,11 +43,11 @@ fn move_during_pulls(world: &World, images: &[Image], to: &str, n_objects: u64) 
 }
 
 #[test]
-#[ignore = "long: make e2e"]
+#[ignore = "long: 100 s, needs an object store"]
 fn ten_thousand_blobs_move_to_the_store_and_back_during_pulls() {
     let world =
         World::start_with(|cluster, store| cluster.settings(&format!("{}home = \"nodes\"\n", store.settings(PREFIX))));
-    let Some(mut world) = world else { return };
+    let mut world = world;
     let images: Vec<Image> = (0..N_IMAGES).map(image).collect();
     for image in &images {
         world.source.push(image);

@@ -8,8 +8,9 @@ use testkit::free_port;
 use crate::object_store::world::{HOST, MIB, PREFIX, World, name, until};
 
 #[test]
+#[ignore = "needs an object store"]
 fn images_outlive_all_disks() {
-    let Some(mut world) = World::start() else { return };
+    let mut world = World::start();
     let images = [world.cache(1, 6 * MIB), world.cache(2, 1000)];
     world.wait_stored(&images.each_ref());
     let stored_at = tokio::time::Instant::now();
@@ -35,10 +36,9 @@ fn images_outlive_all_disks() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn restored_backup_gets_its_deleted_objects_back_without_a_pull() {
-    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
-        return;
-    };
+    let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let (image, directory) = (world.cache(1, MIB), tempfile::tempdir().unwrap());
     let backup = directory.path().join("kuik.backup");
     world.wait_stored(&[&image]);
@@ -57,8 +57,9 @@ fn restored_backup_gets_its_deleted_objects_back_without_a_pull() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn second_cluster_and_wrong_prefix_change_nothing() {
-    let Some(mut world) = World::start() else { return };
+    let mut world = World::start();
     let image = world.cache(1, MIB);
     world.wait_stored(&[&image]);
     let objects = world.store.blobs();

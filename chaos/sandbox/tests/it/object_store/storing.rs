@@ -15,13 +15,14 @@ const REFUSED_UPLOADS: Fault = Fault::Respond {
 };
 
 #[test]
+#[ignore = "needs an object store"]
 fn images_are_served_from_the_store_without_copies_and_without_the_source() {
     let world = World::start_with(|cluster, store| {
         let cluster = cluster.argument("--blobs").argument(&store.url(PREFIX));
         let keys = store.server.keys().into_iter();
         keys.fold(cluster, |cluster, (name, key)| cluster.variable(name, key))
     });
-    let Some(mut world) = world else { return };
+    let mut world = world;
     let large_manifest = world.cache_image(with_large_manifest(small_image(3, 1)));
     let images = [world.cache(1, 11 * MIB), world.cache(2, 10 * MIB), large_manifest];
     world.wait_stored(&images.each_ref());
@@ -44,10 +45,9 @@ fn images_are_served_from_the_store_without_copies_and_without_the_source() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn large_layer_is_read_in_several_ranges_if_the_store_limits_each_connection() {
-    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
-        return;
-    };
+    let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let image = world.cache(1, 41 * MIB);
     world.wait_stored(&[&image]);
     world.stop_source();
@@ -70,12 +70,13 @@ fn large_layer_is_read_in_several_ranges_if_the_store_limits_each_connection() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn cache_holds_more_than_its_disk() {
     let world = World::start_with(|cluster, store| {
         let settings = format!("{}[storage]\nquota_bytes = {}\n", store.settings(PREFIX), 192 * MIB);
         cluster.nodes(1).settings(&settings)
     });
-    let Some(mut world) = world else { return };
+    let mut world = world;
     // Until the store has worked once, a full disk removes images as without a store.
     let mut images = vec![world.cache(0, 10 * MIB)];
     world.wait_stored(&[&images[0]]);
@@ -90,10 +91,9 @@ fn cache_holds_more_than_its_disk() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
-    let Some(mut world) = World::start_with(|cluster, _| cluster) else {
-        return;
-    };
+    let mut world = World::start_with(|cluster, _| cluster);
     let images = [world.cache(1, 6 * MIB), world.cache(2, 1000)];
     let refused = world
         .cluster
@@ -133,11 +133,12 @@ fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn objects_of_removed_images_and_of_killed_uploads_are_deleted() {
     let points = tempfile::tempdir().unwrap();
     let world =
         World::start_with(|cluster, store| cluster.kill_points(points.path()).settings(&store.settings(PREFIX)));
-    let Some(mut world) = world else { return };
+    let mut world = world;
     let (kept, removed) = (world.cache(1, 6 * MIB), world.cache(2, 1000));
     world.wait_stored(&[&kept, &removed]);
     let files = ["object-parts-sent", "object-uploaded"].map(|point| points.path().join(point));
@@ -160,10 +161,9 @@ fn objects_of_removed_images_and_of_killed_uploads_are_deleted() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn orphans_are_deleted_and_missing_objects_are_found_without_a_pull() {
-    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
-        return;
-    };
+    let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     // The first hour is that of the digests that begin with 00.
     let is_first = |image: &Image| image.largest_blob().0.as_str().starts_with("sha256:00");
     let number = (0..).find(|number| is_first(&small_image(*number, 5000))).unwrap();

@@ -45,6 +45,7 @@ fn terminate_tls(runtime: &Runtime, ca: &Ca, target: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn unknown_ca_of_the_store_is_named_and_trusted_without_a_restart() {
     let (runtime, ca, trusted) = (Runtime::new().unwrap(), new_ca(), NamedTempFile::new().unwrap());
     std::fs::write(&trusted, new_ca().pem()).unwrap();
@@ -53,7 +54,7 @@ fn unknown_ca_of_the_store_is_named_and_trusted_without_a_restart() {
         let settings = store.settings(PREFIX).replace(&store.relay.url(), &endpoint);
         cluster.nodes(1).system_cas(trusted.path()).settings(&settings)
     });
-    let Some(mut world) = world else { return };
+    let mut world = world;
     let problem = world.wait_problem(&["unreachable"]);
     assert!(problem.contains("certificate"), "{problem}");
     let image = world.cache(1, 6 * MIB);

@@ -9,8 +9,9 @@ use testkit::Image;
 use crate::object_store::world::{MIB, PREFIX, World, name, small_image, until, with_large_manifest};
 
 #[test]
+#[ignore = "needs an object store"]
 fn pulls_go_on_without_the_store_and_uploads_follow_later() {
-    let Some(mut world) = World::start() else { return };
+    let mut world = World::start();
     let old = world.cache(1, MIB);
     world.wait_stored(&[&old]);
     world.store.relay.set_fault(Fault::Silence);
@@ -29,8 +30,9 @@ fn pulls_go_on_without_the_store_and_uploads_follow_later() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn new_keys_are_used_without_a_restart_and_never_shown() {
-    let Some(world) = World::start() else { return };
+    let world = World::start();
     world.store.set_keys(&world.store.wrong_keys());
     world.wait_problem(&["refusing"]);
     let image = world.cache(1, MIB);
@@ -43,8 +45,9 @@ fn new_keys_are_used_without_a_restart_and_never_shown() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
-    let Some(mut world) = World::start() else { return };
+    let mut world = World::start();
     let images = [(1, MIB), (2, 3 * MIB), (3, 1000), (4, 1000)].map(|(number, bytes)| world.cache(number, bytes));
     let [missing, corrupt, _never_pulled, _truncated] = &images;
     world.wait_stored(&images.each_ref());
@@ -77,10 +80,9 @@ fn missing_and_corrupt_objects_fail_no_pull_and_are_replaced() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn broken_connections_and_one_unreadable_object_fail_no_other_pull() {
-    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
-        return;
-    };
+    let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let [large, unreadable] = [(1, 24 * MIB), (2, MIB)].map(|(number, bytes)| world.cache(number, bytes));
     let other = world.cache_image(with_large_manifest(small_image(3, MIB)));
     world.wait_stored(&[&large, &unreadable, &other]);
@@ -109,10 +111,9 @@ fn broken_connections_and_one_unreadable_object_fail_no_other_pull() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn missing_objects_are_found_although_the_store_refuses_to_delete() {
-    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
-        return;
-    };
+    let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let (kept, removed) = (world.cache(1, 1000), world.cache(2, 1000));
     world.wait_stored(&[&kept, &removed]);
     let (object, locked) = (world.store.layer_of(&kept).unwrap(), world.store.layer_of(&removed));
@@ -137,10 +138,9 @@ fn missing_objects_are_found_although_the_store_refuses_to_delete() {
 }
 
 #[test]
+#[ignore = "needs an object store"]
 fn each_refusal_and_lie_is_named_and_loses_nothing() {
-    let Some(mut world) = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX))) else {
-        return;
-    };
+    let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let mut images = Vec::new();
     for (method, path, status, code, kind) in [
         ("PUT", "blobs", 200, "", "corrupt"),

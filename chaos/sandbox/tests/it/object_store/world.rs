@@ -24,16 +24,18 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Returns `None` if the server is not installed.
-    pub(crate) fn start() -> Option<Self> {
-        let server = StoreServer::start().unwrap()?;
+    pub(crate) fn start() -> Self {
+        Self::of(StoreServer::start().unwrap())
+    }
+
+    pub(crate) fn of(server: StoreServer) -> Self {
         let store = Self {
             relay: Relay::start(server.authority()).unwrap(),
             server,
             keys: tempfile::tempdir().unwrap(),
         };
         store.set_keys(&store.server.keys());
-        Some(store)
+        store
     }
 
     pub(crate) fn set_keys(&self, keys: &[(&str, String)]) {
@@ -81,21 +83,21 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Starts three nodes with the store. Returns `None` if the server is not installed.
-    pub(crate) fn start() -> Option<Self> {
+    /// Starts three nodes with the store.
+    pub(crate) fn start() -> Self {
         Self::start_with(|cluster, store| cluster.settings(&store.settings(PREFIX)))
     }
 
-    pub(crate) fn start_with(configure: impl FnOnce(ClusterBuilder, &Store) -> ClusterBuilder) -> Option<Self> {
-        let (store, runtime) = (Store::start()?, Runtime::new().unwrap());
+    pub(crate) fn start_with(configure: impl FnOnce(ClusterBuilder, &Store) -> ClusterBuilder) -> Self {
+        let (store, runtime) = (Store::start(), Runtime::new().unwrap());
         let source = runtime.block_on(FakeRegistry::start());
         let cluster = Cluster::builder().restart(true).upstream(HOST, &source.url());
-        Some(Self {
+        Self {
             cluster: configure(cluster, &store).start().unwrap(),
             store,
             source,
             runtime,
-        })
+        }
     }
 
     /// Pushes a new image to the source, and waits until the cluster has cached it.

@@ -1,60 +1,24 @@
-//! A real API server on this machine, shared by the tests of one program.
+//! A real API server on this machine, for one test.
 
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use kube::{Client, Config};
-use testkit::free_port;
-use tokio::sync::{Mutex, MutexGuard};
+use testkit::{free_port, installed};
 
 const TOKEN: &str = "admin-token";
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Only one test at a time, because some objects are cluster-wide.
-static SERVER: LazyLock<Mutex<Option<ApiServer>>> = LazyLock::new(|| Mutex::new(None));
-
-/// etcd and kube-apiserver. They end with this process, because their shell waits for the end of a pipe from it.
+/// etcd and kube-apiserver. They end when this is dropped or the test is killed: their shell waits for the end of a pipe.
 pub(crate) struct ApiServer {
     _processes: Child,
     folder: tempfile::TempDir,
     port: u16,
 }
 
-/// Waits for exclusive use of the server, and returns it with a client. Without a server it prints a message, so that a
-/// run without one is not mistaken for a successful test.
-pub(crate) async fn turn() -> Option<(MutexGuard<'static, Option<ApiServer>>, Client)> {
-    let mut server = SERVER.lock().await;
-    if server.is_none() {
-        let Some((etcd, api)) = binaries() else {
-            eprintln!("SKIPPED: no etcd or kube-apiserver; `tools/setup cluster` builds them");
-            return None;
-        };
-        *server = Some(ApiServer::start(&etcd, &api));
-    }
-    let client = server.as_ref().expect("it was just started").client().await;
-    Some((server, client))
-}
-
-/// The directory of `tools/setup cluster`, with one subdirectory for each version of each program.
-fn binaries() -> Option<(PathBuf, PathBuf)> {
-    let cache = std::env::var_os("KUIK_CACHE").map(PathBuf::from);
-    let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache/kuik")))?;
-    let built: Vec<PathBuf> = std::fs::read_dir(cache)
-        .ok()?
-        .filter_map(|entry| Some(entry.ok()?.path()))
-        .collect();
-    let find = |program: &str| {
-        let all = built.iter().map(|directory| directory.join(program));
-        all.filter(|path| path.is_file()).max()
-    };
-    Some((find("etcd")?, find("kube-apiserver")?))
-}
-
 impl ApiServer {
-    fn start(etcd: &std::path::Path, api: &std::path::Path) -> Self {
+    pub(super) fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name).display().to_string();
         std::fs::write(path("tokens.csv"), format!("{TOKEN},admin,1,system:masters")).unwrap();
@@ -64,10 +28,9 @@ impl ApiServer {
         std::fs::write(path("sa.pub"), key.public_key_pem()).unwrap();
         let (clients, peers, port) = (free_port(), free_port(), free_port());
         let etcd = format!(
-            "{} --data-dir {} --unsafe-no-fsync --log-level error --listen-client-urls http://127.0.0.1:{clients} \
+            "etcd --data-dir {} --unsafe-no-fsync --log-level error --listen-client-urls http://127.0.0.1:{clients} \
              --advertise-client-urls http://127.0.0.1:{clients} --listen-peer-urls http://127.0.0.1:{peers} \
              --initial-advertise-peer-urls http://127.0.0.1:{peers} --initial-cluster default=http://127.0.0.1:{peers}",
-            etcd.display(),
             path("etcd"),
         );
         let api = format!(
@@ -76,7 +39,7 @@ impl ApiServer {
              --service-account-issuer=https://kubernetes.default.svc --service-account-key-file={} \
              --service-account-signing-key-file={} --service-cluster-ip-range=10.96.0.0/16 \
              --disable-admission-plugins=ServiceAccount",
-            api.display(),
+            installed("KUIK_APISERVER").display(),
             path("certs"),
             path("tokens.csv"),
             path("sa.pub"),
@@ -98,7 +61,8 @@ impl ApiServer {
         }
     }
 
-    async fn client(&self) -> Client {
+    /// Waits until the server is ready, and returns a client with all permissions.
+    pub(super) async fn client(&self) -> Client {
         self.connect(None).await
     }
 

@@ -1,7 +1,6 @@
 //! A client with exactly the permissions that the chart gives the controllers.
 
 use std::fmt::Debug;
-use std::path::PathBuf;
 use std::process::Command;
 
 use k8s_openapi::NamespaceResourceScope;
@@ -19,21 +18,9 @@ use super::TestCluster;
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/kube-image-keeper");
 
-/// Returns the roles and bindings that the chart renders. Without Helm it prints a message and returns `None`; the
-/// tests then run with all permissions.
-fn rendered(namespace: &str) -> Option<Vec<Value>> {
-    let helm = std::env::var_os("KUIK_HELM3")
-        .map(PathBuf::from)
-        .filter(|path| path.exists());
-    let Some(helm) = helm else {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "KUIK_HELM3 names nothing: run tools/setup test"
-        );
-        eprintln!("SKIPPED: no KUIK_HELM3, so the controllers have all rights");
-        return None;
-    };
-    let output = Command::new(helm)
+/// Returns the roles and bindings that the chart renders.
+fn rendered(namespace: &str) -> Vec<Value> {
+    let output = Command::new(testkit::installed("KUIK_HELM3"))
         .args([
             "template",
             "f",
@@ -49,11 +36,9 @@ fn rendered(namespace: &str) -> Option<Vec<Value>> {
         .expect("helm starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let documents = serde_yaml_ng::Deserializer::from_slice(&output.stdout);
-    Some(
-        documents
-            .map(|document| Value::deserialize(document).unwrap())
-            .collect(),
-    )
+    documents
+        .map(|document| Value::deserialize(document).unwrap())
+        .collect()
 }
 
 trait Given: Resource<DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned {}
@@ -71,15 +56,11 @@ async fn give<K: Given>(api: &Api<K>, object: Value) {
 impl TestCluster {
     /// Returns a client with the permissions of the controllers.
     pub(super) async fn restricted(&self) -> Client {
-        let Some(objects) = rendered(&self.namespace) else {
-            return self.client.clone();
-        };
-        for object in objects {
+        for object in rendered(&self.namespace) {
             self.give(object).await;
         }
         let account = format!("system:serviceaccount:{}:f-controllers", self.namespace);
-        let server = self.turn.as_ref().expect("it runs");
-        let client = server.client_of(&account).await;
+        let client = self.server.client_of(&account).await;
         self.until("the permissions take effect", async || {
             self.has_rights(&client).await.ok()
         })

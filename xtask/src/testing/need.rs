@@ -1,0 +1,114 @@
+//! The requirements of tests beyond Rust and Debian's packages, and whether this machine meets them.
+
+use std::net::{Ipv6Addr, TcpListener};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::Command;
+use std::str::FromStr;
+
+use anyhow::{Context, Error, Result};
+
+use crate::metadata::workspace_root;
+
+/// Names an existing cluster for the tests on Kubernetes.
+const KUBECONFIG_VARIABLE: &str = "KUIK_E2E_KUBECONFIG";
+const FIRST_RELEASE: &str = "0cdc728";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    Root,
+    /// Root, on a machine that allows new namespaces.
+    Namespaces,
+    Ipv6,
+    Crane,
+    /// Helm 3 and 4, and the other tools for the chart.
+    Helm,
+    /// etcd, kube-apiserver and Helm.
+    ApiServer,
+    ObjectStore,
+    /// The test cluster, or the one that [`KUBECONFIG_VARIABLE`] names.
+    Kubernetes,
+    /// A cluster of `hack/cluster`, whose nodes and registries a test can stop.
+    TestCluster,
+    /// The commit of the first release, to build its programs.
+    FirstRelease,
+}
+
+/// The words for each requirement in a label.
+const NAMES: [(&str, Need); 10] = [
+    ("root", Need::Root),
+    ("namespaces", Need::Namespaces),
+    ("IPv6", Need::Ipv6),
+    ("crane", Need::Crane),
+    ("Helm", Need::Helm),
+    ("an API server", Need::ApiServer),
+    ("an object store", Need::ObjectStore),
+    ("Kubernetes", Need::Kubernetes),
+    ("the test cluster", Need::TestCluster),
+    ("the first release", Need::FirstRelease),
+];
+
+impl Need {
+    /// Returns why this machine does not meet the requirement, or `None` if it does.
+    pub(super) fn obstacle(self) -> Option<String> {
+        let unless = |is_met: bool, obstacle: &str| (!is_met).then(|| obstacle.to_owned());
+        let set_up = |is_met: bool, what: &str| unless(is_met, &format!("needs {what}: run tools/setup system"));
+        let is_cluster_named = std::env::var_os(KUBECONFIG_VARIABLE).is_some();
+        match self {
+            Self::Root => unless(is_root(), "needs root"),
+            Self::Namespaces => Self::Root.obstacle().or_else(|| {
+                let is_allowed = succeeds("unshare", &["--net", "--mount", "--pid", "--fork", "true"]);
+                unless(is_allowed, "needs new namespaces, which this machine does not allow")
+            }),
+            Self::Ipv6 => unless(
+                TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok(),
+                "needs the address ::1",
+            ),
+            Self::Crane => set_up(succeeds("crane", &["version"]), "crane"),
+            Self::Helm => {
+                let variables = ["KUIK_HELM3", "KUIK_HELM4", "KUIK_SCHEMAS_OLD", "KUIK_SCHEMAS_NEW"];
+                set_up(variables.into_iter().all(is_installed), "Helm")
+            }
+            Self::ApiServer => set_up(is_installed("KUIK_APISERVER"), "an API server"),
+            Self::ObjectStore => unless(
+                is_installed("KUIK_WEED"),
+                "needs SeaweedFS: install micromamba and run tools/setup system, or set KUIK_WEED",
+            ),
+            Self::Kubernetes if is_cluster_named => None,
+            Self::TestCluster if is_cluster_named => {
+                Some(format!("needs the test cluster: unset {KUBECONFIG_VARIABLE}"))
+            }
+            Self::Kubernetes | Self::TestCluster => Self::Namespaces.obstacle().or_else(|| Self::ApiServer.obstacle()),
+            Self::FirstRelease => unless(
+                succeeds("git", &["cat-file", "-e", FIRST_RELEASE]),
+                "needs the commit of the first release: run git fetch --unshallow",
+            ),
+        }
+    }
+}
+
+impl FromStr for Need {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let found = NAMES.iter().find(|(name, _)| *name == text).map(|(_, need)| *need);
+        found.with_context(|| format!("{text:?} is none of {:?}", NAMES.map(|(name, _)| name)))
+    }
+}
+
+fn is_root() -> bool {
+    std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
+}
+
+/// Whether the path in a variable of `tools/with-env` exists.
+fn is_installed(variable: &str) -> bool {
+    std::env::var_os(variable).is_some_and(|path| Path::new(&path).exists())
+}
+
+fn succeeds(program: &str, arguments: &[&str]) -> bool {
+    let output = Command::new(program)
+        .args(arguments)
+        .current_dir(workspace_root())
+        .output();
+    output.is_ok_and(|output| output.status.success())
+}
