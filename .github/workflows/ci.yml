@@ -1,8 +1,10 @@
+# The steps of .ci/run, side by side. All jobs run on Debian 12, because the tests use its containerd, podman and skopeo.
 name: ci
 on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -12,29 +14,58 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  gate:
+  lint:
     runs-on: ubuntu-24.04
-    # Debian 12, because the tests were written for its containerd, podman and skopeo. As root, to start a test cluster.
+    container: rust:1.95-bookworm
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: ./.github/actions/prepare
+        with: { cache: lint, micromamba: "false" }
+      - run: make lint
+
+  # Without Go and micromamba, which make test must not need.
+  test:
+    runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host
-    timeout-minutes: 90
-    env:
-      # On the runner's own disk, because the test cluster's nodes create overlays, which cannot be on the container's overlay.
-      KUIK_CACHE: /__w/kuik-cache
+      # For podman and strace.
+      options: --privileged
+    timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
-        with:
-          path: /__w/kuik-cache
-          key: kuik-${{ runner.os }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tools/*') }}
-          restore-keys: kuik-${{ runner.os }}-${{ runner.arch }}-
-      - uses: mamba-org/setup-micromamba@v2
-      - run: .ci/run
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: ./.github/actions/prepare
+        with: { cache: test, micromamba: "false" }
+      - run: make test
+      - if: always()
+        uses: ./.github/actions/reports
+        with: { name: test }
+
+  system:
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with: { fetch-depth: 0 }
+      - uses: ./.github/actions/prepare
+        with: { cache: system }
+      - run: make test-system
+      - if: ${{ !cancelled() }}
+        run: make chaos ARGS="--seed 2 --duration 1m"
+      - if: ${{ !cancelled() }}
+        run: make e2e ARGS="--share auto"
+        env:
+          KUIK_CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+      - if: always()
+        uses: ./.github/actions/reports
+        with: { name: system }
 
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
-      - uses: EmbarkStudios/cargo-deny-action@v2
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: EmbarkStudios/cargo-deny-action@34899fc7ba81ca6268d5947a7a16b4649013fea1 # v2.0.11

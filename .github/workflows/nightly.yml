@@ -1,3 +1,4 @@
+# Everything that is too long for a commit, with real timers and new seeds. Each job's name has the command that repeats it.
 name: nightly
 on:
   schedule:
@@ -8,21 +9,37 @@ permissions:
   contents: read
 
 jobs:
-  simulation:
+  long:
+    name: ${{ matrix.command }}
+    strategy:
+      fail-fast: false
+      matrix:
+        command:
+          - make test && make test-system
+          - make e2e ARGS="--share 1/4"
+          - make e2e ARGS="--share 2/4"
+          - make e2e ARGS="--share 3/4"
+          - make e2e ARGS="--share 4/4"
+          - make chaos PROFILE=release ARGS="--duration 1h"
+          - make chaos ARGS="--duration 10m --upgrade"
+          - tools/setup build && tools/with-env cargo run --locked --release --package sim -- --from "$PROPTEST_RNG_SEED" --count 200
+          - tools/setup system && hack/object-store/run all make test-system ARGS="'sandbox::it object_store::'"
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
+    timeout-minutes: 240
+    env:
+      KUIK_TIME_SCALE: "1"
+      PROPTEST_RNG_SEED: ${{ github.run_id }}
     steps:
-      - uses: actions/checkout@v4
-      - run: tools/setup build
-      # After a failure, prints its seed and the command that reproduces it.
-      - run: tools/with-env cargo test --release --package sim
-      - run: tools/with-env cargo test --release --package cache-node --lib -- --ignored simulation
-  # Upgrades from the first release to this version and rolls back, during pulls. Builds the first release from its commit.
-  upgrade:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with: { fetch-depth: 0 }
+      - uses: ./.github/actions/prepare
+        with: { cache: system }
+      - run: echo "PROPTEST_RNG_SEED=$PROPTEST_RNG_SEED"
+      - run: ${{ matrix.command }}
+      - if: always()
+        uses: ./.github/actions/reports
         with:
-          fetch-depth: 0
-      - run: make e2e ARGS=no_pull_fails_while_nodes_are_upgraded_one_by_one_and_taken_back
+          name: ${{ strategy.job-index }}

@@ -1,4 +1,5 @@
-# A tag such as v1.2.3 publishes the image for amd64 and arm64, and the Helm chart, both to ghcr.io.
+# A tag such as v1.2.3 runs the tests, then publishes the signed image for amd64 and arm64 and the signed chart, both under
+# this repository's name, and a release with the command line and an SBOM. Last, it installs what it has published.
 name: release
 on:
   push:
@@ -7,7 +8,14 @@ on:
 permissions:
   contents: read
 
+defaults:
+  run:
+    shell: bash
+
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
   programs:
     strategy:
       matrix:
@@ -19,13 +27,12 @@ jobs:
     container: rust:1.95-bookworm
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - name: Check that the tag matches the version
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      - run: tools/setup build
-      - run: tools/build-programs release
+      - run: make build
       - run: for program in bin/*; do "$program" --version; done
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4
         with:
           name: programs-${{ matrix.architecture }}
           path: bin/
@@ -37,48 +44,82 @@ jobs:
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     timeout-minutes: 30
-    permissions:
-      contents: read
-      packages: write
-    env:
-      REGISTRY_TOKEN: ${{ secrets.GITHUB_TOKEN }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
           pattern: programs-*
-      - run: apt-get update -q && apt-get install -qy --no-install-recommends skopeo
       - name: Build the image
         run: |
-          repository=ghcr.io/${GITHUB_REPOSITORY,,}
-          tools/with-env cargo xtask image --output image --tag "$repository:${GITHUB_REF_NAME#v}" \
+          tools/with-env cargo xtask image --output image --tag kube-image-keeper:latest \
             --programs amd64=programs-amd64 --programs arm64=programs-arm64 \
             --label org.opencontainers.image.source="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
             --label org.opencontainers.image.revision="$GITHUB_SHA"
-        shell: bash
-      - name: Push the image
-        run: |
-          reference=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
-          printf %s "$REGISTRY_TOKEN" | skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
-          skopeo copy --all --retry-times 3 "oci:image:$reference" "docker://$reference"
-        shell: bash
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4
+        with: { name: image, path: image/, retention-days: 1 }
 
-  chart:
-    needs: image
+  publish:
+    needs: [tests, image]
     runs-on: ubuntu-24.04
-    timeout-minutes: 10
+    timeout-minutes: 30
     permissions:
-      contents: read
+      contents: write
       packages: write
+      # For signatures without a key.
+      id-token: write
     env:
-      REGISTRY_TOKEN: ${{ secrets.GITHUB_TOKEN }}
+      GH_TOKEN: ${{ secrets.GITHUB_TOKEN }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: azure/setup-helm@v4
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
-          version: v3.21.4
-      - name: Set the pushed image in the chart
-        run: sed -i "s|^  repository: kube-image-keeper/.*|  repository: ${GITHUB_REPOSITORY,,}|" charts/kube-image-keeper/values.yaml
-      - run: helm package charts/kube-image-keeper --version "${GITHUB_REF_NAME#v}" --app-version "${GITHUB_REF_NAME#v}"
-      - run: printf %s "$REGISTRY_TOKEN" | helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
-      - run: helm push kube-image-keeper-*.tgz "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
+          pattern: "{programs-*,image}"
+      - uses: azure/setup-helm@b9e51907a09c216f16ebe8536097933489208112 # v4.3.0
+        with:
+          version: v3.19.0
+      - uses: sigstore/cosign-installer@d58896d6a1865668819e1d91763c7751a165e159 # v3.9.2
+      - name: Log in
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          mkdir dist
+      - name: Push and sign the image
+        run: |
+          name=ghcr.io/${GITHUB_REPOSITORY,,}
+          skopeo copy --all --retry-times 3 --digestfile digest oci:image "docker://$name:${GITHUB_REF_NAME#v}"
+          cosign sign --yes "$name@$(cat digest)"
+      - name: Push and sign the chart
+        run: |
+          charts=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts
+          tools/package-chart "ghcr.io/${GITHUB_REPOSITORY,,}" "${GITHUB_REF_NAME#v}" dist
+          helm push dist/*.tgz "oci://$charts" 2>&1 | tee pushed
+          cosign sign --yes "$charts/kube-image-keeper@$(sed -n 's/^Digest: //p' pushed)"
+      - uses: anchore/sbom-action@e11c554f704a0b820cbf8c51673f6945e0731532
+        with:
+          file: Cargo.lock
+          output-file: dist/sbom.spdx.json
+          upload-artifact: false
+          upload-release-assets: false
+      - name: Create the release
+        run: |
+          for architecture in amd64 arm64; do
+            tar --create --gzip --mode 755 --file "dist/kuik-linux-$architecture.tar.gz" --directory "programs-$architecture" \
+              kuik kubectl-kuik kuik-cache-node kuik-proxy --directory "$PWD" LICENSE
+          done
+          (cd dist && sha256sum -- *) >SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes dist/* SHA256SUMS
+
+  # Fails while the packages are private, as they are after the first release: make them public, and run this job again.
+  install:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: azure/setup-helm@b9e51907a09c216f16ebe8536097933489208112 # v4.3.0
+        with:
+          version: v3.19.0
+      - uses: helm/kind-action@a1b0e391336a6ee6713a0583f8c6240d70863de3 # v1.12.0
+      - run: |
+          helm install kube-image-keeper "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts/kube-image-keeper" \
+            --version "${GITHUB_REF_NAME#v}" --namespace kuik-system --create-namespace --wait --timeout 10m
+          helm test kube-image-keeper --namespace kuik-system --logs
