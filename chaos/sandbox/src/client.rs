@@ -35,8 +35,8 @@ pub struct Pulled {
 }
 
 impl Client {
-    /// The clients that Debian has, and that work without root.
-    pub const BASIC: &[Self] = &[Self::Podman, Self::Skopeo];
+    /// The clients that Debian has, and that work without root. The first of each list pulls all platforms.
+    pub const BASIC: &[Self] = &[Self::Skopeo, Self::Podman];
 
     /// All other clients. containerd starts only as root, and Debian has no crane.
     pub const FURTHER: &[Self] = &[Self::Containerd, Self::Crane];

@@ -235,11 +235,11 @@ fn service_for_kuiks_own_image_exists_if_a_port_is_set() {
     assert_eq!((&port["nodePort"], &port["targetPort"]), (&json!(30439), &json!(5002)));
     let cache_node = config(&objects, "cache-node.toml");
     assert!(
-        cache_node.contains(":5002\"") && cache_node.contains("open_images = [\"ghcr.io/"),
+        cache_node.contains(":5002\"") && cache_node.contains("open_images = [\"kuik.invalid/"),
         "{cache_node}"
     );
     let controller = config(&objects, "controller.toml");
-    assert!(controller.contains("own_image = { image = \"ghcr.io/") && controller.contains("node_port = 30439"));
+    assert!(controller.contains("own_image = { image = \"kuik.invalid/") && controller.contains("node_port = 30439"));
 }
 
 #[test]
