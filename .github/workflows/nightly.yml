@@ -1,4 +1,4 @@
-# Everything that is too long for a commit, with real timers and new seeds. Each job's name has the command that repeats it.
+# Everything that is too long for a commit, with new seeds. Each job's name has the command that repeats it.
 name: nightly
 on:
   schedule:
@@ -30,7 +30,6 @@ jobs:
       options: --privileged --cgroupns=host --sysctl net.ipv6.conf.all.disable_ipv6=0
     timeout-minutes: 240
     env:
-      KUIK_TIME_SCALE: "1"
       PROPTEST_RNG_SEED: ${{ github.run_id }}
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2

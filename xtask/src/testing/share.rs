@@ -58,7 +58,7 @@ impl Area {
 
     fn contains(self, test: &Test) -> bool {
         let is_long = test.label.group() == Group::Long;
-        let is_on_kubernetes = test.program.starts_with("cluster::");
+        let is_on_kubernetes = test.program.starts_with("cluster::") || test.name.starts_with("chart::");
         let is_repeated = !NEVER_WITH_A_STORE.iter().any(|module| test.name.starts_with(module));
         match self {
             Self::Sandbox => is_long && !is_on_kubernetes,

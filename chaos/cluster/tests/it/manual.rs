@@ -103,6 +103,7 @@ fn run_as_in_the_readme(fixture: &Fixture) -> Result<()> {
          {second_terminal}
          until ./bin/kuik images | grep -q complete; do sleep 0.2; done
          $(grep -o 'kill [0-9]*' {log})
+         sleep 2 # The last check of the tag is valid for a second.
          {second_terminal}"
     ))?;
 

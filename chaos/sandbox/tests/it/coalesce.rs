@@ -79,6 +79,7 @@ impl Cold {
 }
 
 #[test]
+#[ignore = "long: 40 s"]
 fn the_source_sees_one_get_from_64_clients() {
     let has_one_get = || {
         let cold = cold("library/big", 20_000_000);

@@ -76,7 +76,7 @@ fn one_node_of_three_is_enough_once_all_copies_are_made() {
 }
 
 #[test]
-#[ignore = "needs root and crane"]
+#[ignore = "long: 20 s, needs root and crane"]
 fn one_node_of_three_is_enough_once_all_copies_are_made_for_containerd_and_crane() {
     pull_from_each_node_alone(Client::FURTHER);
 }
@@ -135,7 +135,7 @@ fn layer_over_200_mb_is_served_cold_and_then_without_the_source() {
 }
 
 #[test]
-#[ignore = "needs root and crane"]
+#[ignore = "long: 20 s, needs root and crane"]
 fn layer_over_200_mb_is_served_cold_and_then_without_the_source_for_containerd_and_crane() {
     pull_a_large_layer(Client::FURTHER);
 }

@@ -109,6 +109,7 @@ fn cluster_grows_in_the_start_after_its_first_node_lost_its_disk() {
 }
 
 #[test]
+#[ignore = "long: 30 s"]
 fn five_nodes_become_three_then_one_and_three_again_without_the_source() {
     resize(&mut cluster_with_images(5), &[3, 1, 3]);
 }

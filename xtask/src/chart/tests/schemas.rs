@@ -52,7 +52,7 @@ fn render_all(minor: u32, scenarios: &[&Path], into: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-#[ignore = "needs Helm"]
+#[ignore = "long: 40 s, needs Helm"]
 fn objects_are_valid_for_all_versions_of_kubernetes() {
     let (old, new) = (installed("KUIK_SCHEMAS_OLD"), installed("KUIK_SCHEMAS_NEW"));
     let directory = tempfile::tempdir().expect("directory");
