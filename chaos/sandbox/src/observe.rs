@@ -47,6 +47,9 @@ impl Cluster {
     /// If a node does not respond, or it takes too long.
     pub fn wait_copies_made(&self) -> Result<()> {
         wait::until(BACKGROUND_DEADLINE, "every copy to be made", || {
+            // Asked first: an image that becomes complete after the nodes have answered would still lack copies.
+            let images = self.images()?;
+            let complete = !images.is_empty() && images.iter().all(|image| image.complete);
             let mut has_blobs = false;
             for node in 0..self.nodes().len() {
                 let status = self.node_status(node)?;
@@ -62,8 +65,6 @@ impl Cluster {
                 // Blobs in an object store need no copies.
                 has_blobs |= status.copies.expected > 0 || store.is_some_and(|store| store.objects.count > 0);
             }
-            let images = self.images()?;
-            let complete = !images.is_empty() && images.iter().all(|image| image.complete);
             Ok((has_blobs && complete).then_some(()))
         })
     }

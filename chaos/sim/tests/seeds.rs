@@ -15,8 +15,14 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn acknowledged_writes_survive_crashes_and_partitions() {
-    let output = fuzz(&["--from", "1", "--count", "5"]);
-    assert!(output.status.success(), "{}", text(&output));
+    std::thread::scope(|scope| {
+        for seed in ["1", "2", "3", "4", "5"] {
+            scope.spawn(move || {
+                let output = fuzz(&["--from", seed, "--count", "1"]);
+                assert!(output.status.success(), "{}", text(&output));
+            });
+        }
+    });
 }
 
 #[test]

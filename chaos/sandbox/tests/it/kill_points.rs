@@ -103,6 +103,7 @@ fn nodes_leave_although_one_dies_at_any_point() {
     let points = KillPoints::new();
     let mut cluster = points.start(&source, 5);
     assert_whole(&cluster, 5, "none");
+    cluster.wait_copies_made().unwrap();
     source.stop();
     for point in LEAVING {
         points.set(point);
@@ -122,6 +123,7 @@ fn lost_disk_is_replaced_although_the_node_dies_at_any_point() {
     let points = KillPoints::new();
     let mut cluster = points.start(&source, 3);
     assert_whole(&cluster, 3, "none");
+    cluster.wait_copies_made().unwrap();
     source.stop();
     // A node replaces its disk at most once a day.
     for (node, point) in (1..).zip(REPLACING) {
@@ -141,6 +143,7 @@ fn lost_quorum_is_recovered_although_the_last_node_dies_at_any_point() {
         let points = KillPoints::new();
         let cluster = points.start(&source, 3);
         assert_whole(&cluster, 3, "none");
+        cluster.wait_copies_made().unwrap();
         source.stop();
         points.set(point);
         let lose_disks = |cluster: &Cluster| {
