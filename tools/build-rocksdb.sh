@@ -56,7 +56,11 @@ show_progress() {
 # shellcheck disable=SC2016
 printf '%s\0' "$work"/unit*.cc "$sources/build_version.cc" |
   xargs -0 -P "$(nproc)" -n 1 bash -euc 'compile "$0"' | show_progress
+# No static object is destroyed at exit. A process ends without waiting for threads that may hang on a disk, and a thread
+# that closes its database meanwhile would abort with "pthread lock: Invalid argument". GCC has no option for this.
+g++ -fPIC -c -x c++ -o "$work/keep.o" - <<<'extern "C" int kuik_keep_at_exit() { return 0; }'
 ar crs "$work/librocksdb.a" "$work"/*.o
+objcopy --redefine-sym __cxa_atexit=kuik_keep_at_exit "$work/librocksdb.a"
 rm -f "$work"/*.o "$work"/*.cc "$work/list"
 chmod 755 "$work"
 rm -rf "$out"

@@ -29,6 +29,8 @@ S3PROXY_VERSION=2.6.0
 VERSITYGW_VERSION=v1.8.0
 AZURITE_VERSION=3.35.0
 
+# Increment this when tools/build-rocksdb.sh changes its output.
+ROCKSDB_BUILD_VERSION=2
 # Increment this when tools/images changes its output.
 IMAGES_VERSION=1
 # Increment this when hack/cluster/build-images changes its output.
