@@ -26,13 +26,13 @@ const STORED_WITHIN: Duration = Duration::from_secs(300);
 const DATABASES_GROW_BYTES: u64 = 16 * MIB;
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 220 s"]
 fn full_cache_keeps_what_is_used() {
     run(192 * MIB, 36, Duration::from_secs(100));
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 3660 s"]
 fn ten_gibibytes_pass_through_400_mebibytes_in_an_hour() {
     run(400 * MIB, 1280, Duration::from_secs(3600));
 }
