@@ -29,7 +29,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
-      # For podman and strace.
+      # For podman.
       options: --privileged
     timeout-minutes: 45
     steps:

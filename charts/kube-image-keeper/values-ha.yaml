@@ -1,7 +1,6 @@
 # For clusters where the cache must survive the loss of a zone: five cache nodes on five different nodes, each with its own
 # volume, and more replicas and resources for the rest.
-#   helm install kube-image-keeper charts/kube-image-keeper \
-#     --namespace kuik-system --create-namespace --values charts/kube-image-keeper/values-ha.yaml
+#   make install REGISTRY=registry.example/team ARGS="--values charts/kube-image-keeper/values-ha.yaml"
 registry:
   replicas: 5
   persistence:

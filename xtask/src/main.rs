@@ -17,6 +17,8 @@ mod wording;
 use std::io::Write;
 use std::process::ExitCode;
 
+use testing::Group;
+
 const USAGE: &str = "usage: cargo xtask COMMAND
 
   lint     fmt, floors, wording, deny, chart, clippy, doc
@@ -24,7 +26,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test           the tests that need only Rust and Debian's packages
   test-system    the tests that need root, Kubernetes or an object store
   e2e            the long tests
-    with NAME...                      the tests of any group with one of these texts in their name
+    with NAME...                      only the tests with one of these texts in their name; e2e finds those of all groups
     with --no-run                     only builds the tests
   e2e --list                          lists the shares of the long tests
   e2e --share N | N/STEP | auto       share N; also every STEPth after it; or the share of this commit
@@ -46,7 +48,9 @@ fn main() -> ExitCode {
         ["image", rest @ ..] => return finish("image", image::run(rest).map(|()| ExitCode::SUCCESS)),
         ["chart-readme"] => step::run_all(&check::chart_readme()),
         ["fix"] => step::run_all(&check::fix()),
-        [group @ ("test" | "test-system" | "e2e"), rest @ ..] => return finish(group, testing::run(group, rest)),
+        ["test", rest @ ..] => return finish("test", testing::run(Group::Quick, rest)),
+        ["test-system", rest @ ..] => return finish("test-system", testing::run(Group::System, rest)),
+        ["e2e", rest @ ..] => return finish("e2e", testing::run(Group::Long, rest)),
         [name] => match check::lint().into_iter().find(|step| step.name == *name) {
             Some(step) => step::run_all(&[step]),
             None => return usage(),

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail, ensure};
 
 use catalogue::Test;
-use label::Group;
+pub(crate) use label::Group;
 use need::Need;
 use nextest::{Blobs, Counts};
 use share::Share;
@@ -25,7 +25,7 @@ use share::Share;
 ///
 /// # Errors
 /// For a wrong argument, or if the tests do not build. Failed tests are no error, but a failing exit code.
-pub(crate) fn run(group: &str, arguments: &[&str]) -> Result<ExitCode> {
+pub(crate) fn run(group: Group, arguments: &[&str]) -> Result<ExitCode> {
     let selection = Selection::parse(group, arguments)?;
     let tests = catalogue::build_and_list()?;
     let shares = share::divide(&tests);
@@ -39,11 +39,8 @@ pub(crate) fn run(group: &str, arguments: &[&str]) -> Result<ExitCode> {
             }
             return Ok(ExitCode::SUCCESS);
         }
-        Selection::Named(names) => {
-            let is_named = |test: &&Test| names.iter().any(|name| test.to_string().contains(name));
-            let named: Vec<&Test> = tests.iter().filter(is_named).collect();
-            ensure!(!named.is_empty(), "no test has {} in its name", names.join(" or "));
-            counts += run_where_possible("named", &named, Blobs::AsConfigured)?;
+        Selection::Named(group, names) => {
+            counts += run_where_possible("named", &named(&tests, group, names)?, Blobs::AsConfigured)?;
         }
         Selection::Group(group) => {
             let own: Vec<&Test> = tests.iter().filter(|test| test.label.group() == group).collect();
@@ -56,6 +53,7 @@ pub(crate) fn run(group: &str, arguments: &[&str]) -> Result<ExitCode> {
                 if chosen.contains(&index) {
                     eprintln!("==> share {} of {}: {share}", index + 1, shares.len());
                     counts += run_where_possible(Group::Long.profile(), &share.tests, share.area.blobs())?;
+                    nextest::keep_report(Group::Long.profile(), index + 1);
                 }
             }
             let others = shares.iter().enumerate().filter(|(index, _)| !chosen.contains(index));
@@ -81,23 +79,22 @@ enum Selection<'a> {
     Build,
     /// None; prints the shares of the long tests.
     Shares,
-    /// Those of any group with one of these texts in their name.
-    Named(&'a [&'a str]),
+    /// Those of a group with one of these texts in their name. `make e2e` also finds those of the other groups.
+    Named(Group, &'a [&'a str]),
     Group(Group),
     Long(Part),
 }
 
 impl<'a> Selection<'a> {
-    fn parse(group: &str, arguments: &'a [&'a str]) -> Result<Self> {
+    fn parse(group: Group, arguments: &'a [&'a str]) -> Result<Self> {
         let number = |text: &str| text.parse().ok().filter(|number| *number > 0);
         Ok(match (group, arguments) {
             (_, ["--no-run"]) => Self::Build,
-            ("test", []) => Self::Group(Group::Quick),
-            ("test-system", []) => Self::Group(Group::System),
-            ("e2e", []) => Self::Long(Part::Every { first: 1, step: 1 }),
-            ("e2e", ["--list"]) => Self::Shares,
-            ("e2e", ["--share", "auto"]) => Self::Long(Part::ForThisCommit),
-            ("e2e", ["--share", text]) => {
+            (Group::Quick | Group::System, []) => Self::Group(group),
+            (Group::Long, []) => Self::Long(Part::Every { first: 1, step: 1 }),
+            (Group::Long, ["--list"]) => Self::Shares,
+            (Group::Long, ["--share", "auto"]) => Self::Long(Part::ForThisCommit),
+            (Group::Long, ["--share", text]) => {
                 let part = match text.split_once('/') {
                     Some((first, step)) => number(first).zip(number(step)),
                     None => number(text).map(|only| (only, usize::MAX)),
@@ -107,7 +104,7 @@ impl<'a> Selection<'a> {
             }
             (_, names) => match names.iter().find(|name| name.starts_with('-')) {
                 Some(option) => bail!("cannot use {option} here: see `cargo xtask help`"),
-                None => Self::Named(names),
+                None => Self::Named(group, names),
             },
         })
     }
@@ -137,6 +134,18 @@ impl Part {
                 Ok(chosen.into_iter().collect())
             }
         }
+    }
+}
+
+/// Returns the tests with one of the texts in their name.
+fn named<'a>(tests: &'a [Test], group: Group, names: &[&str]) -> Result<Vec<&'a Test>> {
+    let is_named = |test: &&Test| names.iter().any(|name| test.to_string().contains(name));
+    let is_own = |test: &&Test| group == Group::Long || test.label.group() == group;
+    let (own, others): (Vec<&Test>, Vec<&Test>) = tests.iter().filter(is_named).partition(is_own);
+    match (own.is_empty(), others.first()) {
+        (false, _) => Ok(own),
+        (true, Some(test)) => bail!("{test} is in `{}`", test.label.group().command()),
+        (true, None) => bail!("no test has {} in its name", names.join(" or ")),
     }
 }
 
@@ -183,7 +192,7 @@ mod tests {
     #[test]
     fn share_is_one_number_or_every_nth() {
         let shares: Vec<Share<'_>> = (0..7).map(|_| Share::empty(share::Area::Sandbox)).collect();
-        let chosen = |text: &str| match Selection::parse("e2e", &["--share", text])? {
+        let chosen = |text: &str| match Selection::parse(Group::Long, &["--share", text])? {
             Selection::Long(part) => part.choose(&shares),
             other => bail!("{other:?}"),
         };
@@ -196,10 +205,10 @@ mod tests {
 
     #[test]
     fn unknown_option_is_not_taken_for_a_name() {
-        assert!(Selection::parse("test", &["--share", "1"]).is_err());
+        assert!(Selection::parse(Group::Quick, &["--share", "1"]).is_err());
         assert_eq!(
-            Selection::parse("test", &["pull"]).unwrap(),
-            Selection::Named(&["pull"])
+            Selection::parse(Group::Quick, &["pull"]).unwrap(),
+            Selection::Named(Group::Quick, &["pull"])
         );
     }
 }

@@ -11,7 +11,7 @@ runs:
       with:
         name: reports-${{ inputs.name }}
         path: |
-          target/nextest/*/junit.xml
+          target/nextest/*/*.xml
           chaos.json
           chaos-logs/
         if-no-files-found: ignore

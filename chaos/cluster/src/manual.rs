@@ -10,7 +10,7 @@ use crate::access::checkout;
 use crate::cluster::Cluster;
 use crate::shell;
 
-/// Timeout for a block of commands. `make install` finds the programs built, and waits ten minutes at most.
+/// Timeout for a block of commands. `make install` finds the programs built, and waits five minutes for a new installation.
 const DEADLINE: Duration = Duration::from_secs(720);
 
 /// Returns the first code block in a language after a line of a page, usually a heading.

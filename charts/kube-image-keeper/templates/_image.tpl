@@ -27,10 +27,10 @@
 {{- $isMissing := false -}}
 {{- range list "registry" "proxy" "webhook" "controllers" -}}
 {{- $image := include "kuik.image" (dict "root" $ "component" .) -}}
-{{- $isMissing = or $isMissing (and (hasPrefix "kuik.invalid/" $image) (hasSuffix (print ":" $.Chart.AppVersion) $image)) -}}
+{{- $isMissing = or $isMissing (hasPrefix "kuik.invalid/" $image) -}}
 {{- end -}}
 {{- if $isMissing -}}
-image: no pod can start, because the default image is not published. Run `make install` in the clone, or set image.registry, image.repository and image.tag
+image: no pod can start, because the default image is not published. Run `make install` in the clone, or set image.registry, image.repository and image.tag. If the nodes have the image under the default name of an earlier chart, set image.registry=ghcr.io
 {{- end -}}
 {{- end -}}
 

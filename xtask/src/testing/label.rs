@@ -22,7 +22,7 @@ pub(super) struct Label {
 
 /// The tests of one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Group {
+pub(crate) enum Group {
     Quick,
     System,
     Long,

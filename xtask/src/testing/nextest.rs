@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
@@ -59,7 +60,7 @@ impl fmt::Display for Counts {
 /// # Errors
 /// If cargo-nextest does not start the tests.
 pub(super) fn run(profile: &str, tests: &[&Test], blobs: Blobs) -> Result<Counts> {
-    let report = workspace_root().join("target/nextest").join(profile).join("junit.xml");
+    let report = report_of(profile);
     // There is none before the first run.
     let _absent = std::fs::remove_file(&report);
     let mut command = cargo(&["nextest", "run", "--cargo-quiet", "--profile", profile]);
@@ -81,6 +82,17 @@ pub(super) fn run(profile: &str, tests: &[&Test], blobs: Blobs) -> Result<Counts
         failed,
         skipped: 0,
     })
+}
+
+/// Renames the report of a share, so that the next share does not replace it.
+pub(super) fn keep_report(profile: &str, share: usize) {
+    let report = report_of(profile);
+    // There is none if all tests of the share were skipped.
+    let _absent = std::fs::rename(&report, report.with_file_name(format!("share-{share}.xml")));
+}
+
+fn report_of(profile: &str) -> PathBuf {
+    workspace_root().join("target/nextest").join(profile).join("junit.xml")
 }
 
 /// Returns a filter for each test program, because the length of one argument is limited.

@@ -391,8 +391,11 @@ fn image_name_is_built_from_registry_repository_tag_and_digest() {
 #[test]
 #[ignore = "needs Helm"]
 fn upgrade_to_the_default_image_is_refused() {
-    let error = chart().upgrade().set("image.registry=kuik.invalid").text().unwrap_err();
-    assert!(error.contains("set image.registry"), "{error}");
+    let chart = chart().upgrade().set("image.registry=kuik.invalid");
+    for chart in [chart.clone(), chart.set("image.tag=mine")] {
+        let error = chart.text().unwrap_err();
+        assert!(error.contains("set image.registry"), "{error}");
+    }
 }
 
 #[test]
@@ -402,7 +405,7 @@ fn notes_say_how_to_get_an_image_unless_one_is_named() {
     for named in [
         "image.registry=registry.test",
         "image.repository=team/kuik",
-        "image.tag=loaded",
+        "global.imageRegistry=registry.test",
     ] {
         assert!(!chart().set(named).notes().contains("make install"), "{named}");
     }
@@ -428,7 +431,9 @@ fn notes_warn_about_unsafe_values() {
             "proxy.namespaceOverride",
         ),
     ];
-    let quiet = chart.clone().set("registry.persistence.enabled=true,image.tag=1");
+    let quiet = chart
+        .clone()
+        .set("registry.persistence.enabled=true,image.registry=registry.test");
     assert!(!quiet.notes().contains("Please note"));
     for (value, named) in table {
         let notes = quiet.clone().set(value).notes();

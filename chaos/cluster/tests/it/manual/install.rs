@@ -14,6 +14,10 @@ fn mistakes_are_named_before_anything_is_built() {
     let to_registry = format!("make install REGISTRY={}", REGISTRY.1);
     for (command, expected) in [
         ("make install".to_owned(), "make install REGISTRY=registry.example/team"),
+        (
+            format!("{to_registry} ARGS='--set image.tag=1'"),
+            "names the image itself",
+        ),
         ("make install REGISTRY=team".to_owned(), "REGISTRY must be a host"),
         (
             "make install REGISTRY=system.kuik.test/kuik:1".to_owned(),
@@ -63,7 +67,7 @@ fn install_twice(fixture: &Fixture) -> Result<()> {
 
     let values = in_kind("helm get values kube-image-keeper --namespace kuik-system --output json")?;
     assert!(
-        values.contains(r#"["amd64","arm64"]"#) && values.contains("kuik.invalid"),
+        values.contains(r#"["amd64","arm64"]"#) && values.contains("loaded.invalid"),
         "{values}"
     );
     assert!(!before.is_empty() && in_kind(pods)? == before, "pods were replaced");

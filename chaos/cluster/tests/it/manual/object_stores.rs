@@ -53,11 +53,7 @@ fn values_of_the_readme_keep_blobs_in_s3() {
         let values = block("README.md", "## Install it on Kubernetes", "yaml")?;
         let file = terminal.write("values.yaml", &fill_in(&values, &KEYS)?)?;
         let command = values.lines().next().unwrap().trim_start_matches("# ");
-        Ok(format!(
-            "REGISTRY={} {}",
-            REGISTRY.1,
-            fill_in(command, &[("values.yaml", &file)])?
-        ))
+        fill_in(command, &[REGISTRY, ("values.yaml", &file)])
     });
 }
 

@@ -54,6 +54,7 @@ fn corrupt_blob_never_reaches_a_client_and_is_repaired_from_another_node() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pulls_work_and_the_liveness_probe_passes_while_disk_reads_hang() {
     let mut world = World::start(|cluster, _| cluster.copies(3));
     let image = make("library/app").random_layer(SIZE, 1).build();
