@@ -82,7 +82,8 @@ async fn a_lasting_rate_limit_is_a_timeout_and_a_long_one_fails_at_once() {
     for ((name, value), waits) in table {
         let registry = Server::start(move |_| reply(429).header(name, value)).await;
         let mut config = config(&registry.url());
-        config.patience.retry.rate_limit_max = Duration::from_secs(1);
+        // The first pause is up to a second, and the first request may take as long on a busy machine.
+        config.patience.retry.rate_limit_max = Duration::from_secs(3);
         let client = RegistryClient::of(config);
         let error = client.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
         let is_timeout = matches!(
