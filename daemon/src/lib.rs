@@ -10,6 +10,7 @@ pub mod config_file;
 pub mod descriptors;
 pub mod kill_point;
 pub mod listener;
+pub mod policy_timer;
 pub mod readiness;
 pub mod runtime;
 pub mod shutdown;

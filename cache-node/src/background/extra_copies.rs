@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::policy_timer::scaled;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use meta::{BlobHome, ReadError, view};
@@ -270,14 +271,14 @@ impl Cleaner {
                     })
                     .await;
                 }
-                sleep(RETRY_INTERVAL).await;
+                sleep(scaled(RETRY_INTERVAL)).await;
                 continue;
             }
             let deleted = self.delete(page, missing_bytes).await;
             self.parts.own_copies.set_candidates(BTreeSet::new()).await;
             if let Err(error) = deleted {
                 tracing::debug!(error = one_line(&error), "extra copies not deleted, retrying");
-                sleep(RETRY_INTERVAL).await;
+                sleep(scaled(RETRY_INTERVAL)).await;
             }
         }
     }

@@ -1,5 +1,4 @@
-//! A full node tells the controller so, which then drops images that nothing uses. On its own, since it takes most of the
-//! machine's time for a while.
+//! A full node tells the controller so, which then drops images that nothing uses.
 
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ const LAYER_BYTES: usize = 9 << 20;
 const N_IMAGES: u64 = 21;
 /// Images that are still desired in the end.
 const N_KEPT: usize = 3;
-/// Timeout for the node to notice that it is full, or has room again. It takes half a minute, and longer on a busy machine.
+/// Timeout for the node to notice that it is full, or has room again.
 const NOTICED_WITHIN: Duration = Duration::from_secs(180);
 
 async fn needs_room(control: &ControlClient<Channel>) -> bool {
@@ -48,6 +47,7 @@ async fn desire(control: &ControlClient<Channel>, images: &[Image]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_node_needs_room_until_the_controller_drops_images() {
+    daemon::policy_timer::shorten();
     let source = FakeRegistry::start().await;
     let images = (0..N_IMAGES).map(|number| {
         let image = image("team/app").tag(&number.to_string());

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use daemon::policy_timer::scaled;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use meta::{Gen, NodeId, Read, ReadError, view};
@@ -125,8 +126,10 @@ impl UnneededCopies {
     pub(super) fn due(&self, collection: u64) -> Vec<(BlobKey, u64)> {
         let (marks, now) = (self.lock(), Instant::now());
         let is_due = |mark: &Mark| {
-            let is_read = mark.read_at.is_some_and(|at| now.duration_since(at) < READ_WITHIN);
-            let is_old = now.duration_since(mark.noted_at) >= MARKED_MIN;
+            let is_read = mark
+                .read_at
+                .is_some_and(|at| now.duration_since(at) < scaled(READ_WITHIN));
+            let is_old = now.duration_since(mark.noted_at) >= scaled(MARKED_MIN);
             let is_settled = mark
                 .collection
                 .is_some_and(|marked| marked + COLLECTIONS_MIN <= collection);

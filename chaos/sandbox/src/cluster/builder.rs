@@ -165,6 +165,12 @@ impl ClusterBuilder {
         self.variable("KUIK_KILL_POINTS", directory)
     }
 
+    /// Lets the nodes reclaim space and report stuck images sooner (`daemon::policy_timer`).
+    #[must_use]
+    pub fn short_timers(self) -> Self {
+        self.variable("KUIK_SHORT_TIMERS", "1")
+    }
+
     /// Replaces the system's CAs by those in a file.
     #[must_use]
     pub fn system_cas(self, file: &Path) -> Self {

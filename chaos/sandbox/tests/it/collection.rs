@@ -14,7 +14,7 @@ const VOLUME_BYTES: u64 = 512 << 20;
 const LAYER_BYTES: usize = 8 << 20;
 /// Timeout for the nodes to delete the blobs of removed images: some collections, two seconds apart.
 const DELETED_WITHIN: Duration = Duration::from_secs(60);
-/// Timeout for a node to report an image that does not fit: it counts as stuck after 20 seconds.
+/// Timeout for a node to report an image that does not fit.
 const REPORTED_WITHIN: Duration = Duration::from_secs(120);
 
 struct World {
@@ -76,7 +76,7 @@ fn name(image: &Image) -> String {
 
 #[test]
 fn removed_image_gives_back_its_space_but_not_the_layers_of_others() {
-    let mut world = World::start(Cluster::builder());
+    let mut world = World::start(Cluster::builder().short_timers());
     let with_layers = |tag: &str, layers: &[u64]| {
         let image = make("team/app").tag(tag);
         let image = layers
@@ -161,7 +161,8 @@ fn warm_returns_when_the_newest_image_of_a_tag_is_cached_and_does_not_pin_it() {
 #[test]
 fn status_names_the_pinned_image_that_does_not_fit() {
     let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
-    let world = World::start(Cluster::builder().with_copies().nodes(1).settings(&settings));
+    let cluster = Cluster::builder().with_copies().nodes(1).settings(&settings);
+    let world = World::start(cluster.short_timers());
     let [fits, too_much] = [(1, 110), (2, 70)].map(|(seed, mebibytes)| {
         let image = make("team/app").tag(&seed.to_string());
         image.random_layer(mebibytes << 20, seed).build()

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::policy_timer::scaled;
 use oci::ImageReference;
 use tokio::time::Instant;
 
@@ -103,7 +104,7 @@ impl Attempts {
     pub(super) fn is_stuck(&self, reference: &ImageReference) -> bool {
         let attempts = self.lock();
         let image = attempts.get(&reference.to_string());
-        image.is_some_and(|image| image.missing_since.elapsed() >= STUCK_AFTER)
+        image.is_some_and(|image| image.missing_since.elapsed() >= scaled(STUCK_AFTER))
     }
 
     pub(super) fn forget(&self, reference: &ImageReference) {

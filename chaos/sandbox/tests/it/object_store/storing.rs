@@ -136,9 +136,10 @@ fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
 #[ignore = "needs an object store"]
 fn objects_of_removed_images_and_of_killed_uploads_are_deleted() {
     let points = tempfile::tempdir().unwrap();
-    let world =
-        World::start_with(|cluster, store| cluster.kill_points(points.path()).settings(&store.settings(PREFIX)));
-    let mut world = world;
+    let mut world = World::start_with(|cluster, store| {
+        let cluster = cluster.short_timers().kill_points(points.path());
+        cluster.settings(&store.settings(PREFIX))
+    });
     let (kept, removed) = (world.cache(1, 6 * MIB), world.cache(2, 1000));
     world.wait_stored(&[&kept, &removed]);
     let files = ["object-parts-sent", "object-uploaded"].map(|point| points.path().join(point));

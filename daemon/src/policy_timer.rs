@@ -1,0 +1,25 @@
+//! Lets tests shorten the periods for which a program waits by policy, such as the time before it deletes a copy.
+//! Release builds always wait for the whole period.
+//!
+//! Timeouts do not belong here, because a busy machine would exceed shorter ones.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+/// The environment variable that shortens the periods of a process, whatever its value.
+pub const VARIABLE: &str = "KUIK_SHORT_TIMERS";
+
+const DIVISOR: u32 = 5;
+
+static IS_SHORT: OnceLock<bool> = OnceLock::new();
+
+/// Returns the period, or a fifth of it if a test has asked for short timers.
+pub fn scaled(period: Duration) -> Duration {
+    let is_short = cfg!(debug_assertions) && *IS_SHORT.get_or_init(|| std::env::var_os(VARIABLE).is_some());
+    if is_short { period / DIVISOR } else { period }
+}
+
+/// Shortens the periods of this process, for a test that runs a node in it. Has no effect once a period was used.
+pub fn shorten() {
+    IS_SHORT.get_or_init(|| true);
+}
