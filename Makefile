@@ -5,8 +5,9 @@ SHELL := /bin/bash
 .SHELLFLAGS := +B -c
 ENV := tools/with-env
 # PROFILE=dev compiles quickly, PROFILE=release is optimised. Without it, commands that try kuik on this machine are quick.
-QUICK := $(or $(PROFILE),dev)
-OPTIMISED := $(or $(PROFILE),release)
+CHOSEN = $(if $(filter-out dev release,$(PROFILE)),$(error PROFILE must be dev or release),$(PROFILE))
+QUICK = $(or $(CHOSEN),dev)
+OPTIMISED = $(or $(CHOSEN),release)
 
 .DEFAULT_GOAL := help
 .PHONY: help up install build image test test-system e2e ci lint fix bench chaos cluster cluster-down
@@ -53,12 +54,12 @@ fix: ## Formats the code and applies clippy's automatic fixes
 
 bench: build ## Benchmarks kuik against docker-registry, distribution and nginx
 	@tools/setup bench
-	@KUIK_BIN_DIR=$(CURDIR)/bin $(ENV) cargo run --locked --release --package bench -- $(ARGS)
+	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked --release --package bench -- $(ARGS)
 
 chaos: ## Injects random faults into a cluster while clients pull; needs root (options: ARGS="--seed N --duration 1h")
 	@tools/setup chaos
 	@tools/build-programs $(QUICK) kuik cache-node proxy
-	@KUIK_BIN_DIR=$(CURDIR)/bin $(ENV) cargo run --locked --bin chaos -- $(ARGS)
+	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked --bin chaos -- $(ARGS)
 
 cluster: ## Starts a Kubernetes cluster on this machine; needs root (options: ARGS="--nodes 2 --containerd mixed")
 	@tools/setup cluster

@@ -19,7 +19,8 @@ install_packages() {
     sudo -n true 2>/dev/null || sudo true 2>/dev/null || die "installing packages needs root. Run this line as root, then try again:
 
   apt-get update && apt-get install --no-install-recommends ${missing[*]}
-"
+
+Debian also starts the servers among these packages. kuik only needs their programs, so you may disable their services."
     as_root=(sudo)
   fi
   # One command, so that sudo does not ask again after a slow download.

@@ -63,7 +63,7 @@ fn demo_text(ready: &Ready, demo: &RunningDemo) -> String {
     format!(
         "\x20 curl {url}/v2/{host}/{name}/manifests/{tag}\n\n\
          The sample images {images} come from a small registry at http://{address}.\n\
-         Stop that registry, and pull the same images again (it restarts with the next kuik up):\n\
+         Stop that registry, and pull again what you have pulled (it restarts with the next kuik up):\n\
          \x20 kill {pid}\n",
         url = ready.proxy.url,
         host = demo::HOST,
