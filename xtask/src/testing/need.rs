@@ -96,6 +96,12 @@ impl FromStr for Need {
     }
 }
 
+/// Whether `tools/build-release` has left the programs of the first release in the cache.
+pub(super) fn is_first_release_built() -> bool {
+    let cache = std::env::var_os("KUIK_CACHE");
+    cache.is_some_and(|cache| Path::new(&cache).join(format!("release-{FIRST_RELEASE}")).exists())
+}
+
 fn is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
 }

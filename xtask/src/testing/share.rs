@@ -4,12 +4,11 @@ use std::fmt;
 
 use super::catalogue::Test;
 use super::label::Group;
+use super::need::Need;
 use super::nextest::Blobs;
 
-/// The time that CI has for long tests. Only a single test makes a longer share.
+/// The time that CI has for long tests. A longer test is a share of its own, which only `make e2e` runs.
 const SHARE_SECONDS: u32 = 240;
-/// A share above this would break CI's budget, so only `make e2e` and the nightly workflow run it.
-const ROTATION_SECONDS_MAX: u32 = 420;
 /// The time that a test without a time of its own adds to a share. Several such tests run at once.
 const SHORT_TEST_SECONDS: u32 = 10;
 
@@ -88,6 +87,12 @@ impl Share<'_> {
             seconds: 0,
         }
     }
+
+    /// Whether CI has time for this share. It has none to build the first release.
+    fn fits_into_ci(&self, is_first_release_built: bool) -> bool {
+        let needs_release = |test: &&Test| test.label.needs.contains(&Need::FirstRelease);
+        self.seconds <= SHARE_SECONDS && (is_first_release_built || !self.tests.iter().any(needs_release))
+    }
 }
 
 impl fmt::Display for Share<'_> {
@@ -121,7 +126,12 @@ pub(super) fn divide(tests: &[Test]) -> Vec<Share<'_>> {
 
 /// Returns the index of the share for a commit. The shares of the area with the most changed paths take turns; all
 /// shares do if no path has an area.
-pub(super) fn choose(shares: &[Share<'_>], changed: &[String], n_commits: usize) -> Option<usize> {
+pub(super) fn choose(
+    shares: &[Share<'_>],
+    changed: &[String],
+    n_commits: usize,
+    is_first_release_built: bool,
+) -> Option<usize> {
     let n_changed = |area: &Area| changed.iter().filter(|path| Area::of_path(path) == Some(*area)).count();
     let area = Area::ALL
         .into_iter()
@@ -129,7 +139,7 @@ pub(super) fn choose(shares: &[Share<'_>], changed: &[String], n_commits: usize)
         .max_by_key(n_changed);
     let takes_turns = |index: &usize| {
         let share = &shares[*index];
-        share.seconds <= ROTATION_SECONDS_MAX && area.is_none_or(|area| share.area == area)
+        share.fits_into_ci(is_first_release_built) && area.is_none_or(|area| share.area == area)
     };
     let candidates: Vec<usize> = (0..shares.len()).filter(takes_turns).collect();
     candidates.get(n_commits.checked_rem(candidates.len())?).copied()
@@ -191,11 +201,22 @@ mod tests {
         let shares = divide(&tests);
         let chosen = |changed: &[&str]| -> BTreeSet<usize> {
             let changed: Vec<String> = changed.iter().map(ToString::to_string).collect();
-            (0..10).filter_map(|commit| choose(&shares, &changed, commit)).collect()
+            (0..10)
+                .filter_map(|commit| choose(&shares, &changed, commit, true))
+                .collect()
         };
         assert_eq!(chosen(&["README.md"]), [0, 2, 4, 5].into());
         assert_eq!(chosen(&["cache-node/src/bucket.rs"]), [2].into());
         assert_eq!(chosen(&["charts/a", "webhook/b", "raft/c", "README.md"]), [4, 5].into());
+    }
+
+    #[test]
+    fn share_that_needs_the_first_release_takes_its_turn_only_once_that_is_built() {
+        let mut tests = catalogue();
+        tests[1].label.needs.push(Need::FirstRelease);
+        let (shares, changed) = (divide(&tests), ["charts/a".to_owned()]);
+        let chosen = |is_built| [0, 1].map(|commit| choose(&shares, &changed, commit, is_built).unwrap());
+        assert_eq!((chosen(true), chosen(false)), ([4, 5], [4, 4]));
     }
 
     #[test]
