@@ -1,7 +1,8 @@
 //! The cluster of a test run. One test at a time uses it.
 //!
-//! The first test creates it. Each test restores the state it found; after a failed test, the next one gets a new
-//! cluster. The cluster is deleted when the test runner ends, even if it is killed.
+//! The first test creates it. Each test restores the state it found, except that it may leave the sources stopped. After a
+//! test that has failed or added a node, the next one gets a new cluster. The cluster is deleted when the test runner ends,
+//! even if it is killed.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -14,6 +15,8 @@ use crate::infrastructure::{Infrastructure, Source};
 use crate::installer::Installer;
 use crate::kuik::{Kuik, delete_volumes};
 use crate::report;
+
+const N_NODES: usize = 3;
 
 /// Three nodes: the second has the containerd of this machine (1.6 on Debian 12), the others the newest one.
 const OWN_CLUSTER: [&str; 4] = ["--nodes", "3", "--containerd", "mixed"];
@@ -165,6 +168,16 @@ impl Fixture {
         self.state.kuik = None;
     }
 
+    fn hand_over(&self) -> Result<()> {
+        if let Some(infra) = self.cluster.infra() {
+            if self.cluster.nodes()?.len() != N_NODES {
+                return Ok(());
+            }
+            infra.start_sources()?;
+        }
+        self.state.leave(&self.cluster)
+    }
+
     /// Returns the value of `result`, or panics with the error and its causes.
     #[track_caller]
     pub fn must<T>(&self, result: Result<T>) -> T {
@@ -180,7 +193,7 @@ impl Drop for Fixture {
         if std::thread::panicking() {
             report::print(self.cluster());
         } else {
-            self.must(self.state.leave(&self.cluster));
+            self.must(self.hand_over());
         }
     }
 }

@@ -130,14 +130,6 @@ impl Infrastructure {
         self.run(&["source", "stop", name])
     }
 
-    /// Starts one registry.
-    ///
-    /// # Errors
-    /// If it does not respond.
-    pub fn start_source(&self, name: &str) -> Result<()> {
-        self.run(&["source", "start", name])
-    }
-
     /// Starts all source registries.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use cluster::{Fixture, Pod, Source};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 50 s, needs the test cluster"]
 fn default_install_works_without_ipv4() {
     let fixture = Fixture::own_without_ipv4();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

@@ -14,7 +14,7 @@ const JOB: &str = "--timeout=180s";
 const CACHED: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 250 s, needs the test cluster"]
 fn cache_that_lost_all_volumes_gets_its_images_back_from_a_scheduled_backup() {
     let fixture = Fixture::own_with_values(&["--set", "registry.backup.schedule=0 3 * * *"]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

@@ -32,7 +32,7 @@ const UPDATED: Duration = Duration::from_secs(120);
 const LOADED: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 270 s, needs the test cluster"]
 fn no_pull_fails_while_the_ca_is_replaced() {
     let fixture = Fixture::own_with_kuik();
     let cluster = fixture.cluster();
@@ -55,7 +55,7 @@ fn no_pull_fails_while_the_ca_is_replaced() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 150 s, needs the test cluster"]
 fn no_pull_fails_while_deleted_secrets_are_restored() {
     let fixture = Fixture::own_with_kuik();
     let cluster = fixture.cluster();

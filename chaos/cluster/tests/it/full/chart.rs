@@ -12,7 +12,7 @@ const V1_VALUES: &str = "../../charts/kube-image-keeper/ci/kuik-v1-values.yaml";
 const CHART: &str = "../../charts/kube-image-keeper";
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 90 s, needs the test cluster"]
 fn chart_installs_with_a_values_file_of_v1() {
     let values = std::fs::canonicalize(V1_VALUES).unwrap();
     let values = ["--values", values.to_str().unwrap()];
@@ -28,7 +28,7 @@ fn chart_installs_with_a_values_file_of_v1() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs Kubernetes"]
+#[ignore = "long: 30 s, needs Kubernetes"]
 fn rendered_manifests_pass_strict_validation() {
     let fixture = Fixture::with_kuik();
     let chart = std::fs::canonicalize(CHART).unwrap();
@@ -53,7 +53,7 @@ fn rendered_manifests_pass_strict_validation() {
 
 /// A cache node whose claim is never bound would never start.
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 10 s, needs the test cluster"]
 fn volumes_are_claimed_only_if_the_cluster_can_provide_them() {
     let fixture = Fixture::bare_own();
     let cluster = fixture.cluster();

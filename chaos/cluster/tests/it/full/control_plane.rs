@@ -6,7 +6,7 @@ use cluster::{Fixture, Pod, Source};
 use crate::full::{CACHED, READY, RUNNING};
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 30 s, needs the test cluster"]
 fn pulls_work_while_the_api_server_is_down() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
@@ -30,7 +30,7 @@ fn pulls_work_while_the_api_server_is_down() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 180 s, needs the test cluster"]
 fn cluster_recovers_from_a_power_failure_while_all_sources_are_down() {
     let mut fixture = Fixture::own_with_values(&["--set", "registry.persistence.enabled=true"]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

@@ -15,7 +15,7 @@ use crate::full::{READY, RUNNING, VOLUMES, cached_image, n_rounds, pods_of};
 pub(crate) const RECOVERED: Duration = Duration::from_secs(500);
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 400 s, needs the test cluster"]
 fn volumes_are_replaced_one_by_one_and_two_at_once() {
     let fixture = Fixture::own_with_kuik();
     let image = cached_image(&fixture, "replaced");
@@ -79,7 +79,7 @@ fn lose_volumes(fixture: &Fixture, ordinals: &[u64]) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 230 s, needs the test cluster"]
 fn volume_on_a_lost_machine_is_replaced_with_the_command_of_kuik_status() {
     let fixture = Fixture::own_with_values(&VOLUMES);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

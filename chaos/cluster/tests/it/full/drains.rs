@@ -6,19 +6,19 @@ use cluster::{Fixture, Installer, NAMESPACE, wait};
 use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, traffic};
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 200 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_and_the_cache_has_volumes() {
     drain_installed(Installer::Helm3, &VOLUMES);
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 180 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_although_the_cache_has_no_volumes() {
     drain_installed(Installer::Helm3, &NO_VOLUMES);
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 350 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_with_kuik_from_plain_yaml() {
     for values in [VOLUMES, NO_VOLUMES] {
         drain_installed(Installer::PlainYaml, &values);

@@ -25,7 +25,7 @@ const READY_MAX: Duration = Duration::from_secs(60);
 const PROGRAMS: [&str; 4] = ["kuik-cache-node", "kuik-proxy", "kuik-webhook", "kuik-controller"];
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 180 s, needs the test cluster"]
 fn figures_of_installation_and_pod_starts() {
     let mut fixture = Fixture::own_with_values(&[]);
     let first = fixture.must(first_pod(&fixture));

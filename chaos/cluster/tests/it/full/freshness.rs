@@ -7,7 +7,7 @@ use cluster::{Cluster, Fixture, Pod, Source};
 use crate::full::{CACHED, RUNNING};
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 30 s, needs the test cluster"]
 fn pod_with_pull_policy_always_gets_the_new_latest_and_in_an_outage_the_cached_one() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
@@ -30,7 +30,7 @@ fn pod_with_pull_policy_always_gets_the_new_latest_and_in_an_outage_the_cached_o
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 40 s, needs the test cluster"]
 fn image_with_a_digest_is_rewritten_and_runs_without_its_source() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

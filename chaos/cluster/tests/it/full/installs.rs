@@ -8,7 +8,7 @@ use crate::full::issuer::Issuer;
 use crate::full::{CACHED, READY, RUNNING, VOLUMES, cached_image, disks};
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 220 s, needs the test cluster"]
 fn helm_3_and_helm_4_install_test_and_uninstall_the_chart() {
     let mut fixture = Fixture::bare_own();
     for (installer, name) in [(Installer::Helm3, "helm-3"), (Installer::Helm4, "helm-4")] {
@@ -38,7 +38,7 @@ fn plain_yaml_installs_and_uninstalls_the_chart() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 310 s, needs the test cluster"]
 fn cache_continues_on_its_volumes_when_it_is_installed_again_with_fewer_nodes() {
     let five = [VOLUMES.as_slice(), &["--set", "registry.replicas=5"]].concat();
     let mut fixture = Fixture::own_with_values(&five);
@@ -56,7 +56,7 @@ fn cache_continues_on_its_volumes_when_it_is_installed_again_with_fewer_nodes() 
 
 /// [`Issuer`] does the work of cert-manager.
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 160 s, needs the test cluster"]
 fn certificates_of_cert_manager_are_used_and_renewed() {
     const VALUES: [&str; 6] = [
         "--set",

@@ -9,7 +9,7 @@ use crate::full::traffic::failed_events;
 use crate::full::{CACHED, READY, RUNNING, cached_image, pods_of, proxy_daemon_set};
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 20 s, needs the test cluster"]
 fn pods_start_on_other_nodes_while_one_is_partitioned() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
@@ -29,7 +29,7 @@ fn pods_start_on_other_nodes_while_one_is_partitioned() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 30 s, needs the test cluster"]
 fn pods_start_on_other_nodes_while_one_has_no_power_and_later_on_it_too() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
@@ -49,7 +49,7 @@ fn pods_start_on_other_nodes_while_one_has_no_power_and_later_on_it_too() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 40 s, needs the test cluster"]
 fn pods_start_if_the_leader_is_killed_during_their_pull() {
     // The image takes sixteen seconds to arrive.
     const MEGABYTES: u32 = 100;
@@ -102,7 +102,7 @@ pub(crate) fn status_of(fixture: &Fixture, pod: &Value) -> Result<Value> {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 110 s, needs the test cluster"]
 fn new_node_joins_and_runs_pods_while_all_registries_are_down() {
     let registries = "insecureRegistries={http://source.kuik.test,http://private.kuik.test,http://system.kuik.test}";
     let values = ["--set", "ownImage.nodePort=30439", "--set", registries];
@@ -125,13 +125,10 @@ fn new_node_joins_and_runs_pods_while_all_registries_are_down() {
     let (name, _tag) = fixture.image().rsplit_once(':').expect("an image has a tag");
     let pulled = fixture.must(image_of(proxy.expect("the node has a proxy")));
     assert!(pulled.starts_with(&format!("localhost:30439/{name}@")), "{pulled}");
-    fixture.must(infra.start_source("system"));
-    fixture.must(infra.start_sources());
-    fixture.must(cluster.kubectl(&["delete", "pods", "--all"]));
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 120 s, needs the test cluster"]
 fn pod_starts_on_a_new_node_without_waiting_for_its_proxy() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
@@ -142,12 +139,11 @@ fn pod_starts_on_a_new_node_without_waiting_for_its_proxy() {
     println!("running {:.1} s after its node was ready", took.as_secs_f64());
     let found = fixture.must(cluster.pod(&pod));
     assert_eq!(fixture.must(node_of(&found)), node);
-    fixture.must(cluster.kubectl(&["delete", "pods", "--all"]));
     fixture.must(cluster::wait_ready(cluster, READY));
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 70 s, needs the test cluster"]
 fn pods_run_from_their_original_images_after_the_proxies_are_deleted() {
     let mut fixture = Fixture::own_with_kuik();
     let image = fixture.must(fixture.infra().publish(Source::Public, "no-proxies:1"));

@@ -18,7 +18,7 @@ pub(crate) const KEYS: [(&str, &str); 2] = [("ACCESS_KEY", "tester"), ("SECRET_K
 const CONTINUED: Duration = Duration::from_secs(360);
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster and an object store"]
+#[ignore = "long: 800 s, needs the test cluster and an object store"]
 fn store_inside_the_cluster_starts_without_sources_and_outlives_all_volumes() {
     // The cache is ready, and caches images, before its store exists.
     let mut fixture = Fixture::own_with_values(&["--set", VALUES]);

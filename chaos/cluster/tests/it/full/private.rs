@@ -15,7 +15,7 @@ const WRONG: &str = "canary-wrong-77d1";
 const OBSERVED: Duration = Duration::from_secs(20);
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 170 s, needs the test cluster"]
 fn private_image_is_served_only_to_namespaces_with_its_secret() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

@@ -19,7 +19,7 @@ const BY_HAND: [&str; 4] = [
 ];
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster and the first release"]
+#[ignore = "long: 570 s, needs the test cluster and the first release"]
 fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
@@ -41,7 +41,7 @@ fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
 /// No leader of the first release gives a vote to a new disk. So the quorum is lost with the second pod, and a new node
 /// continues the cluster five minutes later.
 #[test]
-#[ignore = "long: 100 s, needs the test cluster and the first release"]
+#[ignore = "long: 800 s, needs the test cluster and the first release"]
 fn cache_nodes_without_volumes_are_upgraded_from_the_first_release() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
@@ -64,7 +64,7 @@ fn cache_nodes_without_volumes_are_upgraded_from_the_first_release() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster and the first release"]
+#[ignore = "long: 250 s, needs the test cluster and the first release"]
 fn cache_nodes_that_have_lost_a_vote_get_the_new_image_in_place_first() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();

@@ -27,7 +27,7 @@ const STATUSES_PER_SECOND: u32 = 5;
 const REPLACED: Duration = Duration::from_secs(400);
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 50 s, needs the test cluster"]
 fn no_pull_fails_while_the_proxies_are_replaced() {
     let fixture = Fixture::own_with_kuik();
     let name = fixture.must(proxy_daemon_set(fixture.cluster()));
@@ -43,7 +43,7 @@ fn no_pull_fails_while_the_proxies_are_replaced() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 180 s, needs the test cluster"]
 fn no_pull_fails_during_an_upgrade_and_a_rollback() {
     let mut fixture = Fixture::own_with_values(&VOLUMES);
     let (nodes, others) = fixture.must(pods(fixture.cluster()));
@@ -59,7 +59,7 @@ fn no_pull_fails_during_an_upgrade_and_a_rollback() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 320 s, needs the test cluster"]
 fn no_pull_fails_and_no_pod_restarts_while_cache_nodes_are_added_and_removed() {
     let mut fixture = Fixture::own_with_kuik();
     let (nodes, others) = fixture.must(pods(fixture.cluster()));
@@ -176,7 +176,7 @@ impl Resize {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 140 s, needs the test cluster"]
 fn upgrade_replaces_cache_nodes_without_volumes_and_loses_nothing() {
     let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
     let images = ["kept-1", "kept-2", "kept-3"].map(|name| cached_image(&fixture, name));
@@ -201,7 +201,7 @@ fn upgrade_replaces_cache_nodes_without_volumes_and_loses_nothing() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 250 s, needs the test cluster"]
 fn failed_upgrade_is_rolled_back_and_cache_nodes_without_volumes_lose_nothing() {
     let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
     let image = cached_image(&fixture, "rolled-back");
@@ -218,7 +218,7 @@ fn failed_upgrade_is_rolled_back_and_cache_nodes_without_volumes_lose_nothing() 
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 130 s, needs the test cluster"]
 fn single_cache_node_without_a_volume_is_updated_with_the_help_of_two_others() {
     let with = |n_nodes: &'static str| [NO_VOLUMES.as_slice(), &["--set", n_nodes]].concat();
     let (one, three) = (with("registry.replicas=1"), with("registry.replicas=3"));
@@ -243,7 +243,7 @@ fn single_cache_node_without_a_volume_is_updated_with_the_help_of_two_others() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 180 s, needs the test cluster"]
 fn all_cache_nodes_without_volumes_are_deleted_at_once_and_nothing_is_lost() {
     let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
     let images = ["deleted-1", "deleted-2", "deleted-3"].map(|name| cached_image(&fixture, name));

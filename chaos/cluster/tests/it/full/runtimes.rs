@@ -14,7 +14,7 @@ const HOSTS: &str = "/etc/containerd/certs.d/localhost:7439";
 
 /// CRI-O does this by default.
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 180 s, needs the test cluster"]
 fn original_image_is_restored_if_the_runtime_requires_tls_for_localhost() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

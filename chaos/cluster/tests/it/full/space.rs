@@ -15,7 +15,7 @@ const FREED: Duration = Duration::from_secs(180);
 const OWN_MEGABYTES: u32 = 10;
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 190 s, needs the test cluster"]
 fn deleted_images_give_back_their_space_while_used_and_pinned_ones_stay() {
     let mut fixture = Fixture::own_with_values(&["--set", "registry.unusedGrace=1m"]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

@@ -20,6 +20,13 @@ fn mistakes_are_named_before_anything_is_built() {
         ),
         ("make install REGISTRY=team".to_owned(), "REGISTRY must be a host"),
         (
+            "make install REGISTRY=system.kuik.test:abc".to_owned(),
+            "REGISTRY must be a host",
+        ),
+        (format!("make install REGISTRY={}", REGISTRY.0), "is a placeholder"),
+        (format!("{to_registry} PROFILE=debug"), "dev or release"),
+        (format!("{to_registry} ARGS=--dry-run"), "would not stop the build"),
+        (
             "make install REGISTRY=system.kuik.test/kuik:1".to_owned(),
             "REGISTRY must be a host",
         ),
@@ -43,7 +50,7 @@ fn mistakes_are_named_before_anything_is_built() {
 
 /// The test cluster stands in for kind: it has a context of that name, and its nodes import the archive as kind's do.
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 120 s, needs the test cluster"]
 fn image_is_loaded_without_a_registry_and_a_second_install_keeps_the_values() {
     let fixture = new_cluster();
     fixture.must(install_twice(&fixture));
@@ -61,7 +68,10 @@ fn install_twice(fixture: &Fixture) -> Result<()> {
     let pods = "kubectl get pods --all-namespaces --output jsonpath='{.items[*].metadata.uid}' \
         --selector app.kubernetes.io/name=kube-image-keeper";
 
-    in_kind("make install ARGS='--set architectures={amd64,arm64}'")?;
+    let output =
+        in_kind("make install ARGS='--set architectures={amd64,arm64},registry.persistence.s3.bukket=a' 2>&1")?;
+    let (before_the_build, _) = output.split_once("building kuik").unwrap();
+    assert!(before_the_build.contains("s3: not used: it has no bucket"), "{output}");
     let before = in_kind(pods)?;
     in_kind("make install")?;
 

@@ -47,7 +47,7 @@ fn assert_tries(location: &str, commands: impl FnOnce(&Terminal<'_>) -> Result<S
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster and an object store"]
+#[ignore = "long: 80 s, needs the test cluster and an object store"]
 fn values_of_the_readme_keep_blobs_in_s3() {
     assert_uses_s3(|terminal| {
         let values = block("README.md", "## Install it on Kubernetes", "yaml")?;
@@ -58,13 +58,13 @@ fn values_of_the_readme_keep_blobs_in_s3() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster and an object store"]
+#[ignore = "long: 70 s, needs the test cluster and an object store"]
 fn page_of_s3_works_on_a_new_cluster() {
     assert_uses_s3(|_| page("s3", "# Amazon S3 and compatible stores", &KEYS));
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 50 s, needs the test cluster"]
 fn page_of_gcs_works_on_a_new_cluster() {
     assert_tries("gs://images/kuik", |terminal| {
         let key = json!({
@@ -79,7 +79,7 @@ fn page_of_gcs_works_on_a_new_cluster() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the test cluster"]
+#[ignore = "long: 120 s, needs the test cluster"]
 fn page_of_azure_works_on_a_new_cluster() {
     assert_tries("az://images/kuik", |_| {
         let keys = [("ACCOUNT_NAME", "tester"), ("ACCOUNT_KEY", "Y2FuYXJ5")];
