@@ -4,7 +4,7 @@ FROM docker.io/library/rust:1.95-bookworm AS build
 ARG PROFILE=release
 WORKDIR /kuik
 COPY . .
-RUN --mount=type=cache,target=/root/.cache/kuik make build PROFILE="$PROFILE"
+RUN --mount=type=cache,target=/cache KUIK_CACHE=/cache make build PROFILE="$PROFILE"
 
 FROM docker.io/library/debian:bookworm-slim
 RUN useradd --uid 65532 --user-group --home-dir /tmp nonroot && install -d -o nonroot -g nonroot /run/kuik /var/lib/kuik

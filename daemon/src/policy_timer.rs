@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 /// The environment variable that shortens the periods of a process, whatever its value.
-pub const VARIABLE: &str = "KUIK_SHORT_TIMERS";
+const VARIABLE: &str = "KUIK_SHORT_TIMERS";
 
 const DIVISOR: u32 = 5;
 

@@ -16,6 +16,7 @@ use crate::installer::Installer;
 use crate::kuik::{Kuik, delete_volumes};
 use crate::report;
 
+/// The number of nodes that a test expects of the cluster.
 const N_NODES: usize = 3;
 
 /// Three nodes: the second has the containerd of this machine (1.6 on Debian 12), the others the newest one.
@@ -168,6 +169,7 @@ impl Fixture {
         self.state.kuik = None;
     }
 
+    /// Leaves the cluster to the next test, unless this test has added a node.
     fn hand_over(&self) -> Result<()> {
         if let Some(infra) = self.cluster.infra() {
             if self.cluster.nodes()?.len() != N_NODES {
