@@ -68,8 +68,10 @@ fn install_twice(fixture: &Fixture) -> Result<()> {
     let pods = "kubectl get pods --all-namespaces --output jsonpath='{.items[*].metadata.uid}' \
         --selector app.kubernetes.io/name=kube-image-keeper";
 
-    let output =
-        in_kind("make install ARGS='--set architectures={amd64,arm64},registry.persistence.s3.bukket=a' 2>&1")?;
+    let output = in_kind(
+        "make install ARGS='--set architectures={amd64,arm64},registry.persistence.s3.bukket=a \
+                 --set registry.updateStrategy.rollingUpdate.partition=0' 2>&1",
+    )?;
     let (before_the_build, _) = output.split_once("building kuik").unwrap();
     assert!(before_the_build.contains("s3: not used: it has no bucket"), "{output}");
     let before = in_kind(pods)?;
@@ -79,6 +81,10 @@ fn install_twice(fixture: &Fixture) -> Result<()> {
     assert!(
         values.contains(r#"["amd64","arm64"]"#) && values.contains("loaded.invalid"),
         "{values}"
+    );
+    assert!(
+        !values.contains("partition"),
+        "the quorum is not protected again: {values}"
     );
     assert!(!before.is_empty() && in_kind(pods)? == before, "pods were replaced");
     Ok(())
