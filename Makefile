@@ -50,6 +50,7 @@ lint: ## Runs all checks without the tests
 	@$(ENV) cargo xtask lint
 
 fix: ## Formats the code and applies clippy's automatic fixes
+	@tools/setup build
 	@$(ENV) cargo xtask fix
 
 bench: build ## Benchmarks kuik against docker-registry, distribution and nginx

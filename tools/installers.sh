@@ -30,13 +30,19 @@ Debian also starts the servers among these packages. kuik only needs their progr
 }
 
 # Debian starts a service when its package is installed. The policy prevents that, because the tests start their own.
+# Debian also enables the service for the next boot, which is undone afterwards.
 apt_install() {
   if [ ! -e /usr/sbin/policy-rc.d ]; then
     trap 'rm -f /usr/sbin/policy-rc.d' EXIT
     printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
     chmod +x /usr/sbin/policy-rc.d
   fi
-  apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@"
+  local enabled=/etc/systemd/system/multi-user.target.wants before unit
+  before=$(ls "$enabled" 2>/dev/null)
+  apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "$@" || return
+  for unit in "$enabled"/*.service; do
+    grep -qxF "${unit##*/}" <<<"$before" || rm -f "$unit"
+  done
 }
 
 # provide NAME VERSION INSTALLER ARG...: creates $KUIK_CACHE/NAME-VERSION, unless it exists. The installers below read
