@@ -32,7 +32,6 @@ pub(crate) fn lint() -> Vec<Step> {
             name: "clippy",
             run: clippy,
         },
-        Step { name: "doc", run: doc },
     ]
 }
 
@@ -79,14 +78,21 @@ fn clippy() -> Result<()> {
     ]))
 }
 
-fn doc() -> Result<()> {
-    let mut command = cargo(&[
-        "doc",
-        "--locked",
-        "--workspace",
-        "--no-deps",
-        "--document-private-items",
-    ]);
-    command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
-    run(command)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[ignore = "long: 90 s"]
+    fn documentation_of_the_code_has_no_broken_links() {
+        let mut command = cargo(&[
+            "doc",
+            "--locked",
+            "--workspace",
+            "--no-deps",
+            "--document-private-items",
+        ]);
+        command.env("RUSTDOCFLAGS", "-D warnings -A rustdoc::private_intra_doc_links");
+        run(command).unwrap();
+    }
 }

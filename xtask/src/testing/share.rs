@@ -21,7 +21,7 @@ const NEVER_WITH_A_STORE: [&str; 3] = ["object_store::", "releases::", "source::
 pub(super) enum Area {
     /// Clusters on one machine, the chaos suite and simulations.
     Sandbox,
-    /// The tests of object stores, and the sandbox's tests of all groups once more, with their blobs in a store.
+    /// The sandbox's tests of all groups once more, with their blobs in a store.
     Store,
     Kubernetes,
 }
@@ -90,9 +90,16 @@ impl Share<'_> {
 
     /// Whether CI has time for this share. It has none to build the first release.
     fn fits_into_ci(&self, is_first_release_built: bool) -> bool {
-        let needs_release = |test: &&Test| test.label.needs.contains(&Need::FirstRelease);
-        self.seconds <= SHARE_SECONDS && (is_first_release_built || !self.tests.iter().any(needs_release))
+        self.seconds <= SHARE_SECONDS && (is_first_release_built || !self.needs_release())
     }
+
+    fn needs_release(&self) -> bool {
+        self.tests.iter().any(|test| needs_release(test))
+    }
+}
+
+fn needs_release(test: &Test) -> bool {
+    test.label.needs.contains(&Need::FirstRelease)
 }
 
 impl fmt::Display for Share<'_> {
@@ -106,13 +113,18 @@ impl fmt::Display for Share<'_> {
     }
 }
 
-/// Puts each test into the first share of its area that has time for it.
+/// Puts each test into the first share of its area that has time for it. Tests that need the first release have shares of
+/// their own, so that they keep no other test out of CI.
 pub(super) fn divide(tests: &[Test]) -> Vec<Share<'_>> {
     let mut shares: Vec<Share<'_>> = Vec::new();
     for area in Area::ALL {
         for test in tests.iter().filter(|test| area.contains(test)) {
             let seconds = test.label.seconds.unwrap_or(SHORT_TEST_SECONDS);
-            let has_time = |share: &Share<'_>| share.area == area && share.seconds + seconds <= SHARE_SECONDS;
+            let has_time = |share: &Share<'_>| {
+                share.area == area
+                    && share.needs_release() == needs_release(test)
+                    && share.seconds + seconds <= SHARE_SECONDS
+            };
             let index = shares.iter().position(has_time).unwrap_or(shares.len());
             if index == shares.len() {
                 shares.push(Share::empty(area));
@@ -217,6 +229,14 @@ mod tests {
         let (shares, changed) = (divide(&tests), ["charts/a".to_owned()]);
         let chosen = |is_built| [0, 1].map(|commit| choose(&shares, &changed, commit, is_built).unwrap());
         assert_eq!((chosen(true), chosen(false)), ([4, 5], [4, 4]));
+    }
+
+    #[test]
+    fn test_that_needs_the_first_release_is_not_packed_with_others() {
+        let mut tests = catalogue();
+        tests[0].label.needs.push(Need::FirstRelease);
+        let shares: Vec<String> = divide(&tests).iter().skip(4).map(names).collect();
+        assert_eq!(shares, ["full::a", "full::b full::c"]);
     }
 
     #[test]

@@ -323,7 +323,7 @@ async fn complete_image_never_loses_its_last_copy() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 150 s"]
 async fn complete_image_never_loses_its_last_copy_in_100_000_collections() {
     simulate(100_000, WEEK).await;
 }

@@ -79,7 +79,7 @@ impl Cold {
 }
 
 #[test]
-#[ignore = "long: 40 s"]
+#[ignore = "long: 30 s"]
 fn the_source_sees_one_get_from_64_clients() {
     let has_one_get = || {
         let cold = cold("library/big", 20_000_000);
@@ -93,7 +93,7 @@ fn the_source_sees_one_get_from_64_clients() {
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 30 s"]
 fn source_that_hangs_for_20_seconds_still_gets_one_request() {
     let has_one_get = || {
         let cold = cold("library/app", 2_000_000);

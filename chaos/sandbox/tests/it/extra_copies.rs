@@ -90,7 +90,7 @@ fn name(image: &Image) -> String {
 }
 
 #[test]
-#[ignore = "long: 50 s"]
+#[ignore = "long: 40 s"]
 fn full_nodes_cache_new_images_after_the_cluster_has_grown() {
     let mut world = World::start();
     let mut images = world.fill_up();

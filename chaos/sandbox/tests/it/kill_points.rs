@@ -84,7 +84,7 @@ fn assert_whole(cluster: &Cluster, nodes: usize, point: &str) {
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 70 s"]
 fn nodes_join_although_one_dies_at_any_point() {
     let source = SourceRegistry::start().unwrap();
     for point in JOINING {
@@ -97,7 +97,7 @@ fn nodes_join_although_one_dies_at_any_point() {
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 310 s"]
 fn nodes_leave_although_one_dies_at_any_point() {
     let mut source = SourceRegistry::start().unwrap();
     let points = KillPoints::new();

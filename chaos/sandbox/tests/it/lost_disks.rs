@@ -86,7 +86,7 @@ fn files_deleted_behind_a_running_node_are_replaced_once_it_opens_them() {
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 320 s"]
 fn two_of_three_disks_are_lost_at_once_and_the_image_is_still_served() {
     let (mut cluster, image) = cluster_with_image();
     let id = cluster.id().to_owned();

@@ -110,7 +110,7 @@ fn pull_from_each_node_alone(clients: &[Client]) {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs root and crane"]
+#[ignore = "long: 30 s, needs root and crane"]
 fn cluster_of_five_serves_without_its_source_and_two_nodes() {
     let clients = &[Client::BASIC, Client::FURTHER].concat();
     let mut source = SourceRegistry::start().unwrap();

@@ -58,7 +58,7 @@ fn this_version_starts_with_the_data_of_the_first_release() {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the first release"]
+#[ignore = "long: 60 s, needs the first release"]
 fn first_release_starts_with_the_data_of_this_version() {
     let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
     for archive in archives() {
@@ -101,7 +101,7 @@ fn pull_until(ended: &AtomicBool, url: &str) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the first release"]
+#[ignore = "long: 40 s, needs the first release"]
 fn no_pull_fails_while_nodes_are_upgraded_one_by_one_and_taken_back() {
     let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
     for proxy in [&old, &new] {

@@ -86,7 +86,7 @@ fn resize(cluster: &mut Cluster, numbers: &[u8]) {
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 20 s"]
 fn single_node_grows_to_three_and_five_without_the_source() {
     resize(&mut cluster_with_images(1), &[3, 5]);
 }
@@ -116,7 +116,7 @@ fn five_nodes_become_three_then_one_and_three_again_without_the_source() {
 
 /// In clusters of even sizes, and of more than five nodes, some of the nodes do not vote.
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 30 s"]
 fn three_nodes_become_four_seven_two_and_three_again_without_the_source() {
     resize(&mut cluster_with_images(3), &[4, 7, 2, 3]);
 }

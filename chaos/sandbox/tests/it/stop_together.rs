@@ -62,7 +62,7 @@ fn assert_replaced_in_turn(cluster: &mut Cluster, n_voters: usize) {
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 50 s"]
 fn nodes_whose_disks_are_lost_stop_in_turn_and_all_images_are_served() {
     let mut cluster = cluster_with_images(3);
     let started = Instant::now();

@@ -26,7 +26,7 @@ const STORED_WITHIN: Duration = Duration::from_secs(300);
 const DATABASES_GROW_BYTES: u64 = 16 * MIB;
 
 #[test]
-#[ignore = "long: 220 s"]
+#[ignore = "long: 190 s"]
 fn full_cache_keeps_what_is_used() {
     run(192 * MIB, 36, Duration::from_secs(100));
 }

@@ -151,7 +151,7 @@ fn image_pulled_while_all_nodes_were_down_is_cached_when_they_restart() {
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 50 s"]
 fn image_pulled_without_quorum_is_recorded_when_quorum_returns() {
     let mut world = World::start(|cluster, _| cluster.restart(true));
     let image = small_image(1);

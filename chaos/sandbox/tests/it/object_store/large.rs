@@ -43,7 +43,7 @@ fn move_during_pulls(world: &World, images: &[Image], to: &str, n_objects: u64) 
 }
 
 #[test]
-#[ignore = "long: 100 s, needs an object store"]
+#[ignore = "long: 720 s, needs an object store"]
 fn ten_thousand_blobs_move_to_the_store_and_back_during_pulls() {
     let world =
         World::start_with(|cluster, store| cluster.settings(&format!("{}home = \"nodes\"\n", store.settings(PREFIX))));
