@@ -271,7 +271,7 @@ impl Starting {
         base.settle().await;
         let metadata = &base.metadata;
         if let Some(disk) = NewDisk::find(&self.config.data_dir, metadata.boot_count()) {
-            disk.fill(metadata, inventory, &self.gate).await;
+            disk.fill(metadata, (inventory, &base.peers), &self.gate).await;
         }
         base.stop_turns.note_ready();
         self.gate.open();

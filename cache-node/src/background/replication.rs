@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use daemon::task::TaskSet;
+use oci::Digest;
 use proto::report::{BlobCount, CopyCount};
 use raft::MetaHandle;
 use tokio::sync::watch;
@@ -32,6 +33,7 @@ use crate::store::BlobStore;
 use crate::store::provenance::Provenance;
 use copier::CopyQueue;
 use enqueuer::Enqueuer;
+pub(crate) use enqueuer::has_no_node_any;
 use node_comparison::NodeComparison;
 use node_copying::NodeCopying;
 
@@ -115,14 +117,30 @@ impl Sweeps {
     }
 
     /// Waits until this node has had all its copies at some time after this call. `progress` gets the numbers every second.
-    pub(crate) async fn wait_complete(&self, progress: impl Fn(&Inventory)) {
+    ///
+    /// It does not wait for blobs that `are_lost`. The other nodes would wait for this one in turn, and stop at their deadline
+    /// with the last copies of all other blobs.
+    pub(crate) async fn wait_complete<F: Future<Output = bool>>(
+        &self,
+        progress: impl Fn(&Inventory),
+        are_lost: impl Fn(Vec<Digest>) -> F,
+    ) {
         let since = Instant::now();
         self.is_requested.store(true, Ordering::Relaxed);
         loop {
             let (inventory, began_at) = (self.inventory(), self.results.borrow().began_at);
             progress(&inventory);
-            if began_at >= Some(since) && inventory.copies.missing == 0 {
-                return;
+            if began_at >= Some(since)
+                && let Some(missing) = self.queue.all_failed()
+            {
+                let n_lost = missing.len();
+                if n_lost == 0 {
+                    return;
+                }
+                if are_lost(missing).await {
+                    tracing::warn!(n_lost, "no cache node has these blobs, not waiting for their copies");
+                    return;
+                }
             }
             sleep(PROGRESS_INTERVAL).await;
         }
@@ -160,7 +178,6 @@ fn spawn(name: &'static str, worker: impl Future<Output = ()> + Send + 'static, 
 
 #[cfg(test)]
 mod tests {
-    use oci::Digest;
     use tokio::time::{advance, timeout};
 
     use super::missing::MissingBlob;
@@ -184,7 +201,7 @@ mod tests {
         };
         let earlier = sweep(Some(Instant::now()));
         advance(PROGRESS_INTERVAL).await;
-        let complete = sweeps.wait_complete(|_| {});
+        let complete = sweeps.wait_complete(|_| {}, |_| async { true });
         tokio::pin!(complete);
         for insufficient in [earlier, sweep(None)] {
             results.send_replace(insufficient);

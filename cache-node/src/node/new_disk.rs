@@ -14,7 +14,8 @@ use raft::{DataDir, IdentityStore, MetaHandle, RaftStatus};
 use tokio::time::timeout;
 
 use super::wait::wait;
-use crate::background::replication::Sweeps;
+use crate::background::replication::{Inventory, Sweeps, has_no_node_any};
+use crate::peers::Peers;
 
 /// File that exists while the disk is new.
 const FILE: &str = "new-disk";
@@ -55,7 +56,7 @@ impl NewDisk {
     }
 
     /// Waits until the node has its vote and its copies. `gate` says what is missing.
-    pub(super) async fn fill(self, metadata: &MetaHandle, sweeps: Sweeps, gate: &Gate) {
+    pub(super) async fn fill(self, metadata: &MetaHandle, (sweeps, peers): (Sweeps, &Peers), gate: &Gate) {
         let wait_for = async |missing: &str, condition: fn(&RaftStatus) -> bool| {
             let text = format!("{NEW_DISK}: waiting for {missing}");
             let mut status = metadata.status();
@@ -72,7 +73,7 @@ impl NewDisk {
             }
         };
         let has_state = timeout(STATE_MAX, filled).await.is_ok();
-        if !has_state || !copy_all(metadata, &sweeps, gate).await {
+        if !has_state || !copy_all(metadata, &sweeps, peers, gate).await {
             tracing::warn!("copies of blobs are still missing on this new disk, ready without them");
         }
         if let Err(error) = tokio::fs::remove_file(&self.file).await {
@@ -82,16 +83,17 @@ impl NewDisk {
 }
 
 /// Waits until this node has all copies that it should have. Returns false if there are no new ones for a long time.
-async fn copy_all(metadata: &MetaHandle, sweeps: &Sweeps, gate: &Gate) -> bool {
+async fn copy_all(metadata: &MetaHandle, sweeps: &Sweeps, peers: &Peers, gate: &Gate) -> bool {
     if view::list_blobs(&metadata.local(), None, 1).is_ok_and(|blobs| blobs.is_empty()) {
         return true;
     }
     let mut n_missing = u64::MAX;
     loop {
-        let complete = sweeps.wait_complete(|inventory| {
+        let progress = |inventory: &Inventory| {
             let CopyCount { expected, missing, .. } = inventory.copies;
             gate.close(format!("{NEW_DISK}: {missing} of {expected} copies are missing"));
-        });
+        };
+        let complete = sweeps.wait_complete(progress, |blobs| async move { has_no_node_any(peers, &blobs).await });
         if timeout(NO_COPIES_MAX, complete).await.is_ok() {
             return true;
         }

@@ -20,5 +20,9 @@ fn cluster_keeps_its_promises_under_random_faults() {
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     println!("{text}");
-    assert!(output.status.success());
+    assert!(
+        output.status.success(),
+        "the logs are in {}",
+        directory.keep().display()
+    );
 }

@@ -73,6 +73,11 @@ impl CopyQueue {
         self.lock().total()
     }
 
+    /// Returns all missing blobs if the copy of each has failed.
+    pub(super) fn all_failed(&self) -> Option<Vec<Digest>> {
+        self.lock().all_failed()
+    }
+
     /// Whether a blob is queued with its present number of copies.
     pub(super) fn is_counted(&self, digest: &Digest) -> bool {
         self.lock().is_counted(digest)

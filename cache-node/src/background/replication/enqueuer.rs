@@ -12,6 +12,21 @@ use crate::peers::Peers;
 /// Blobs per question. A node looks at the file of each, which may take long on a busy disk.
 const QUESTION_MAX: usize = 500;
 
+/// Whether every other node responds that it has none of these blobs.
+pub(crate) async fn has_no_node_any(peers: &Peers, digests: &[Digest]) -> bool {
+    let others: Vec<_> = peers.view().others().map(|peer| peer.ordinal).collect();
+    for digests in digests.chunks(QUESTION_MAX) {
+        let answers = join_all(others.iter().map(|peer| peers.have_blobs(*peer, digests))).await;
+        if !answers
+            .iter()
+            .all(|answer| answer.as_ref().is_ok_and(|has_blobs| !has_blobs.contains(&true)))
+        {
+            return false;
+        }
+    }
+    true
+}
+
 /// Queues blobs for the copier. Clones share the queue.
 #[derive(Clone)]
 pub(super) struct Enqueuer {

@@ -90,6 +90,13 @@ impl MissingCopies {
         }
     }
 
+    /// Returns all missing blobs if the copy of each has failed; `None` while any is untried or unlisted.
+    pub(super) fn all_failed(&self) -> Option<Vec<Digest>> {
+        let has_failed = |entry: &Entry| entry.pause > Duration::ZERO;
+        let is_all = self.total().count == self.blobs.len() as u64 && self.blobs.values().all(has_failed);
+        is_all.then(|| self.blobs.keys().cloned().collect())
+    }
+
     /// Whether a blob is listed with its present number of copies.
     pub(super) fn is_counted(&self, digest: &Digest) -> bool {
         let entry = self.blobs.get(digest);

@@ -31,7 +31,7 @@ use crate::sources::Sources;
 pub(in crate::node) struct Base {
     pub(super) keys: Arc<KeyRing>,
     pub(in crate::node) metadata: MetaHandle,
-    pub(super) peers: Peers,
+    pub(in crate::node) peers: Peers,
     pub(super) sources: Arc<Sources>,
     pub(super) proposals: Proposals,
     pub(super) hosts: Arc<HostsWithPort>,

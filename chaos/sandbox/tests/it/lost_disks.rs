@@ -54,6 +54,21 @@ fn disks_are_lost_in_turn_and_the_image_is_still_served() {
 }
 
 #[test]
+fn new_disk_does_not_wait_for_a_blob_that_no_node_has() {
+    let (mut cluster, _) = cluster_with_image();
+    let mut stored = sandbox::stored_blobs(&cluster.nodes()[0].data).unwrap();
+    let lost = stored.pop_first().unwrap();
+    for node in [1, 2] {
+        for copy in cluster.stored_copies(node, &lost).unwrap() {
+            fs::remove_file(copy).unwrap();
+        }
+    }
+    cluster.lose_disks(&[0]).unwrap();
+    let copied = sandbox::stored_blobs(&cluster.nodes()[0].data).unwrap();
+    assert!(!stored.is_empty() && copied.is_superset(&stored), "{copied:?}");
+}
+
+#[test]
 fn node_with_a_corrupt_log_returns_by_itself_and_keeps_its_blobs() {
     let (mut cluster, image) = cluster_with_image();
     let stored = blobs(&cluster.nodes()[1].data);
