@@ -97,7 +97,7 @@ fn unpack(layout: &Path, root: &Path) {
     std::fs::create_dir(root).unwrap();
     for layer in manifest["layers"].as_array().unwrap() {
         let archive = blob(layout, layer);
-        succeed(Command::new("tar").arg("-C").arg(root).arg("-xzf").arg(archive));
+        succeed(Command::new("tar").arg("-C").arg(root).arg("-xpzf").arg(archive));
     }
 }
 

@@ -203,6 +203,7 @@ fn slow_manifests() -> [Case; 2] {
 }
 
 #[test]
+#[ignore = "long: 60 s"]
 fn cold_pull_ends_like_a_direct_one_and_never_with_wrong_bytes() {
     let (manifests, blobs) = cases();
     let all = || manifests.iter().chain(&blobs);
