@@ -63,6 +63,10 @@ pub struct TierFacts {
     /// The cache nodes. Older nodes omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache_nodes: Option<NodeList>,
+    /// The private repositories that the proxy's node may pull, as `host/name`. The proxy uses no token for any other
+    /// repository. Older nodes omit this field, and so do all nodes for a client that is not the proxy of a node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private_repositories: Option<Vec<String>>,
 }
 
 /// A short-lived delegated token, with which a proxy can pull one repository from its source registry.

@@ -82,7 +82,6 @@ pub fn start(
         match following.keep_reloading(read).await {}
     };
     spawn_until_stopped(shutdown.tasks(Phase::Work), "source settings reload", reloading);
-    let registries = registries.with_delegated(authorizations);
     // After the nodes, the source itself gets a short time.
     let answer_max = registries.patience().manifest_behind(NODES_TO_SOURCE + 1);
     let cache_nodes = Arc::new(CacheNodes::new(&config.nodes, &config.seeds, tls.is_some()));
@@ -92,6 +91,7 @@ pub fn start(
         tls.as_ref(),
         config.node_name.clone(),
         registries.clone(),
+        authorizations,
     );
     if let Some(socket) = &config.check_socket {
         let memory = NodeMemory::beside(socket, Arc::clone(&cache_nodes), supply.node_client().clone());

@@ -2,10 +2,10 @@
 //! source itself.
 //!
 //! The proxy requests them in the background when a repository is pulled through the cache, and keeps them in memory
-//! until they expire. So pulls go on when the cache nodes are down. If a cache node refuses the repository, its token
-//! is dropped. No pull that the cache can serve waits for any of this.
+//! until they expire. So pulls go on when the cache nodes are down. A token is used only while the cache nodes
+//! last said that this node may pull its repository. No pull that the cache can serve waits for any of this.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ struct DelegatedToken {
     /// The only server that may get the header; `None` if the cache node is too old to name it.
     server: Option<String>,
     expires: Instant,
+    /// Whether this node may pull the repository, as far as the proxy knows.
+    is_allowed: bool,
     /// When the next pull requests a new one.
     renew_at: Instant,
 }
@@ -86,15 +88,24 @@ impl DelegatedTokens {
         }
     }
 
+    /// Suspends the tokens of all repositories but `allowed`. They are not dropped: the list may be from a cache node that
+    /// lags, and the next list corrects that.
+    pub(crate) fn allow_only(&self, allowed: &[String]) {
+        let allowed: HashSet<&str> = allowed.iter().map(String::as_str).collect();
+        for (repository, token) in self.lock().iter_mut() {
+            token.is_allowed = allowed.contains(repository.to_string().as_str());
+        }
+    }
+
     /// Returns whether the answer for a repository is still valid: a token, or that none is needed.
     pub(crate) fn has_valid(&self, repository: &Repository, now: Instant) -> bool {
-        self.lock().get(repository).is_some_and(|token| now < token.expires)
+        self.lock().get(repository).is_some_and(|token| token.is_usable(now))
     }
 
     /// Returns the header that may be sent to `server` for `repository`.
     fn header(&self, repository: &Repository, server: &str, now: Instant) -> Option<HeaderValue> {
         let mut tokens = self.lock();
-        let token = tokens.get_mut(repository).filter(|token| now < token.expires)?;
+        let token = tokens.get_mut(repository).filter(|token| token.is_usable(now))?;
         if token.server.as_deref().is_some_and(|other| other != server) {
             // The settings have changed, and the cache nodes will soon know.
             token.renew_at = token.renew_at.min(now + RETRY_AFTER);
@@ -120,8 +131,13 @@ impl DelegatedToken {
             header: None,
             server: None,
             expires: now,
+            is_allowed: false,
             renew_at: now + RETRY_AFTER,
         }
+    }
+
+    fn is_usable(&self, now: Instant) -> bool {
+        self.is_allowed && now < self.expires
     }
 
     /// Returns `None` if the header is invalid.
@@ -136,6 +152,7 @@ impl DelegatedToken {
             header,
             server: answer.server.clone(),
             expires: now + life,
+            is_allowed: true,
             // At half its life, so that enough time is left when the cache nodes become unavailable; but not at every
             // pull if the life is short.
             renew_at: now + (life / 2).max(Duration::from_secs(1)),

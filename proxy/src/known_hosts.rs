@@ -140,6 +140,9 @@ impl KnownHosts {
                 Some(facts) => {
                     self.replace(facts);
                     pull.learn_nodes(facts);
+                    if let Some(allowed) = &facts.private_repositories {
+                        pull.delegated_tokens.allow_only(allowed);
+                    }
                     QueryOutcome::Answered
                 }
                 None if pull.is_any_node_alive().await => QueryOutcome::NoAnswer,

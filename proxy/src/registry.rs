@@ -19,7 +19,9 @@ use crate::http_totals::{HttpEnd, HttpTotals};
 use crate::known_hosts::KnownHosts;
 use crate::pull::{Body, ClientFallback, Pull};
 use crate::refusal::Refusal;
-use crate::supply::{BlobRequest, BlobStat, FailureReasons, ManifestRequest, ReferrersRequest, Supply, TagsRequest};
+use crate::supply::{
+    BlobRequest, BlobStat, FailureReasons, ManifestRequest, ReferrersRequest, Supply, TagsRequest, Tokens,
+};
 
 /// The `Retry-After` of errors: long enough for a node to restart, short compared to a runtime's own back-off.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -90,6 +92,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = ManifestRequest {
             repository: repository.clone(),
+            tokens: tokens(&query.context),
             reference: query.reference,
             head: query.head,
             cache_index: None,
@@ -111,6 +114,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         }
         let request = BlobRequest {
             repository: repository.clone(),
+            tokens: tokens(&query.context),
             digest: query.digest.clone(),
         };
         let (partial, digest) = (query.range.is_some(), query.digest.clone());
@@ -132,6 +136,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = TagsRequest {
             repository: repository.clone(),
+            tokens: tokens(&query.context),
             limit: query.limit,
             last: query.last,
         };
@@ -143,6 +148,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = ReferrersRequest {
             repository: repository.clone(),
+            tokens: tokens(&query.context),
             digest: query.digest,
             artifact_type: query.artifact_type,
             last: query.last,
@@ -175,6 +181,13 @@ impl<S: Supply> BlobReader for BodyReader<S> {
             }
         };
         stream::try_unfold(self, next).boxed()
+    }
+}
+
+fn tokens(context: &RequestContext) -> Tokens {
+    match context.ns {
+        Some(_) => Tokens::Forbidden,
+        None => Tokens::Allowed,
     }
 }
 

@@ -95,10 +95,19 @@ pub(crate) struct FailureReasons {
     pub(crate) upstream: Option<Arc<str>>,
 }
 
+/// Whether a request to the source registry may carry a delegated token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tokens {
+    Allowed,
+    /// For mirror requests. Any pod on the node can cause one, and the runtime has that pod's credentials for its next host.
+    Forbidden,
+}
+
 /// A request for a manifest.
 #[derive(Debug, Clone)]
 pub(crate) struct ManifestRequest {
     pub(crate) repository: Repository,
+    pub(crate) tokens: Tokens,
     pub(crate) reference: ManifestReference,
     /// Whether only its digest, length and media type are needed.
     pub(crate) head: bool,
@@ -110,6 +119,7 @@ pub(crate) struct ManifestRequest {
 #[derive(Debug, Clone)]
 pub(crate) struct BlobRequest {
     pub(crate) repository: Repository,
+    pub(crate) tokens: Tokens,
     pub(crate) digest: Digest,
 }
 
@@ -166,6 +176,7 @@ pub(crate) struct BlobStat {
 #[derive(Debug, Clone)]
 pub(crate) struct TagsRequest {
     pub(crate) repository: Repository,
+    pub(crate) tokens: Tokens,
     pub(crate) limit: Option<usize>,
     pub(crate) last: Option<Tag>,
 }
@@ -174,6 +185,7 @@ pub(crate) struct TagsRequest {
 #[derive(Debug, Clone)]
 pub(crate) struct ReferrersRequest {
     pub(crate) repository: Repository,
+    pub(crate) tokens: Tokens,
     pub(crate) digest: Digest,
     pub(crate) artifact_type: Option<String>,
     pub(crate) last: Option<Digest>,

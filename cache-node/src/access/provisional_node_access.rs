@@ -102,6 +102,13 @@ impl ProvisionalNodeAccess {
         result
     }
 
+    /// Returns the repositories that `node` may pull.
+    pub(crate) fn repositories(&self, node: &str) -> BTreeSet<Repository> {
+        let entries = self.entries();
+        let repositories = entries.nodes.get(node).filter(|_| entries.is_valid());
+        repositories.cloned().unwrap_or_default()
+    }
+
     /// Whether the controller has lately sent placements without a quorum.
     pub(crate) fn is_in_use(&self) -> bool {
         self.entries().is_valid()

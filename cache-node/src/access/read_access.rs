@@ -164,6 +164,17 @@ impl ReadAccess {
         let placement = view::node_access(&self.metadata.local(), node).map_err(unreadable)?;
         Ok(placement.holds(repository) || self.provisional_access.contains(node, repository))
     }
+
+    /// Returns the repositories that admitted pods on `node` use, as `host/name`.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub(crate) fn private_repositories(&self, node: &str) -> Result<Vec<String>, ReadError> {
+        let recorded = view::node_access(&self.metadata.local(), node)?.repositories;
+        let provisional = self.provisional_access.repositories(node);
+        let all: BTreeSet<String> = provisional.iter().map(ToString::to_string).chain(recorded).collect();
+        Ok(all.into_iter().collect())
+    }
 }
 
 fn denied(repository: &Repository, reason: &str) -> PullError {

@@ -54,7 +54,7 @@ impl ProxyRoutes {
         }
     }
 
-    fn facts(&self) -> Result<TierFacts, Refusal> {
+    fn facts(&self, reader: &Reader) -> Result<TierFacts, Refusal> {
         let unreadable = |error| Refusal::Unavailable(one_line(&error));
         let state = self.metadata.local();
         let configured = self.client.configured_hosts();
@@ -63,7 +63,12 @@ impl ProxyRoutes {
         let configured = configured.into_iter().filter(|host| host.port().is_some());
         let with_port: BTreeSet<SourceHost> = known.into_iter().chain(configured).collect();
         let texts = |hosts: BTreeSet<SourceHost>| hosts.iter().map(ToString::to_string).collect();
+        let private_repositories = match reader {
+            Reader::Proxy(Some(node)) => Some(self.read_access.private_repositories(node).map_err(unreadable)?),
+            _ => None,
+        };
         Ok(TierFacts {
+            private_repositories,
             hosts_with_port: texts(with_port),
             hosts_like_port: Some(texts(hosts_like_port)),
             cache_nodes: Some(node_list(&self.metadata).map_err(unreadable)?),
@@ -122,7 +127,7 @@ impl Routes for ProxyRoutes {
         let certificate: Option<&PeerCertificate> = head.extensions.get();
         let reader = Reader::from_parts(client, certificate, node.map(Arc::from));
         if head.uri.path() == FACTS_PATH {
-            return json(self.facts());
+            return json(self.facts(&reader));
         }
         json(self.authorization(&reader, head.uri.query()).await)
     }

@@ -67,7 +67,8 @@ impl Search {
             nodes,
             repository: repository.clone(),
             content: Content::Document,
-            token_reply: None,
+            // A mirror request never uses a token.
+            token_reply: limit.map(|_| TokenReply::Refused),
             started: Instant::now(),
             rest_limit: None,
         };

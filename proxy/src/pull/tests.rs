@@ -66,6 +66,7 @@ async fn fetch(
     fallback: ClientFallback,
 ) -> Result<(Bytes, Result<(), Refusal>), Refusal> {
     let request = BlobRequest {
+        tokens: crate::supply::Tokens::Allowed,
         repository: repository(),
         digest: Digest::sha256(body),
     };

@@ -6,7 +6,7 @@ mod upstream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::upstream::{BlobPart, NodeClient, NodeTransport, RegistryClient};
+use ::upstream::{BlobPart, DelegatedAuthorizations, NodeClient, NodeTransport, RegistryClient};
 use daemon::tls::{Protocol, Tls};
 use distribution::{ManifestAnswer, ReferrersAnswer, TagList};
 use futures::FutureExt;
@@ -17,7 +17,7 @@ use proto::access::{NODE_HEADER, SourceAuthorization, TierFacts};
 
 use super::{
     BlobRequest, BlobStat, FailureReasons, ManifestRequest, OpenBlob, Ordinal, Part, ReferrersRequest, Supplier,
-    Supply, SupplyFuture, TagsRequest,
+    Supply, SupplyFuture, TagsRequest, Tokens,
 };
 use crate::cache_nodes::CacheNodes;
 use crate::failure::Failure;
@@ -32,7 +32,9 @@ pub(crate) struct NetworkSupply {
     cache_nodes: Arc<CacheNodes>,
     /// All cache nodes share it.
     client: NodeClient,
+    /// Sends no credentials.
     registries: RegistryClient,
+    registries_with_tokens: RegistryClient,
 }
 
 impl NetworkSupply {
@@ -43,6 +45,7 @@ impl NetworkSupply {
         tls: Option<&Tls>,
         node_name: Option<HeaderValue>,
         registries: RegistryClient,
+        tokens: Arc<dyn DelegatedAuthorizations>,
     ) -> Self {
         let client = NodeClient::new(NodeTransport {
             tls: tls.map(|tls| tls.client_config(Protocol::Http1)),
@@ -55,6 +58,7 @@ impl NetworkSupply {
         Self {
             cache_nodes,
             client,
+            registries_with_tokens: registries.clone().with_delegated(tokens),
             registries,
         }
     }
@@ -62,6 +66,13 @@ impl NetworkSupply {
     /// Returns the client of the cache nodes.
     pub(crate) fn node_client(&self) -> &NodeClient {
         &self.client
+    }
+
+    fn registries(&self, tokens: Tokens) -> &RegistryClient {
+        match tokens {
+            Tokens::Allowed => &self.registries_with_tokens,
+            Tokens::Forbidden => &self.registries,
+        }
     }
 
     /// Returns a node. One that has left the cluster is [`Failure::Unreachable`].
@@ -83,28 +94,28 @@ impl Supply for NetworkSupply {
     fn manifest<'a>(&'a self, from: Supplier, request: &'a ManifestRequest) -> SupplyFuture<'a, ManifestAnswer> {
         match from {
             Supplier::Node(node) => async move { self.node(node)?.manifest(request).await }.boxed(),
-            Supplier::Upstream => upstream::manifest(&self.registries, request).boxed(),
+            Supplier::Upstream => upstream::manifest(self.registries(request.tokens), request).boxed(),
         }
     }
 
     fn blob<'a>(&'a self, from: Supplier, request: &'a BlobRequest, part: Part) -> SupplyFuture<'a, OpenBlob> {
         match from {
             Supplier::Node(node) => async move { self.node(node)?.blob(request, part).await }.boxed(),
-            Supplier::Upstream => upstream::blob(&self.registries, request, part).boxed(),
+            Supplier::Upstream => upstream::blob(self.registries(request.tokens), request, part).boxed(),
         }
     }
 
     fn stat<'a>(&'a self, from: Supplier, request: &'a BlobRequest) -> SupplyFuture<'a, BlobStat> {
         match from {
             Supplier::Node(node) => async move { self.node(node)?.stat(request).await }.boxed(),
-            Supplier::Upstream => upstream::stat(&self.registries, request).boxed(),
+            Supplier::Upstream => upstream::stat(self.registries(request.tokens), request).boxed(),
         }
     }
 
     fn tags<'a>(&'a self, from: Supplier, request: &'a TagsRequest) -> SupplyFuture<'a, TagList> {
         match from {
             Supplier::Node(node) => async move { self.node(node)?.tags(request).await }.boxed(),
-            Supplier::Upstream => upstream::tags(&self.registries, request).boxed(),
+            Supplier::Upstream => upstream::tags(self.registries(request.tokens), request).boxed(),
         }
     }
 
@@ -115,7 +126,7 @@ impl Supply for NetworkSupply {
     ) -> SupplyFuture<'a, Option<ReferrersAnswer>> {
         match from {
             Supplier::Node(node) => async move { self.node(node)?.referrers(request).await }.boxed(),
-            Supplier::Upstream => upstream::referrers(&self.registries, request).boxed(),
+            Supplier::Upstream => upstream::referrers(self.registries(request.tokens), request).boxed(),
         }
     }
 

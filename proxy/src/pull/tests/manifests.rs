@@ -25,6 +25,7 @@ fn answer(index: Option<u64>) -> ManifestAnswer {
 fn by_tag() -> ManifestRequest {
     let reference = ManifestReference::Tag("v1".parse().unwrap());
     ManifestRequest {
+        tokens: crate::supply::Tokens::Allowed,
         repository: repository(),
         reference,
         head: false,

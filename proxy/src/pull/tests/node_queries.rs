@@ -8,6 +8,7 @@ use crate::known_hosts::KnownHosts;
 
 fn blob_request(body: &Bytes) -> BlobRequest {
     BlobRequest {
+        tokens: crate::supply::Tokens::Allowed,
         repository: repository(),
         digest: Digest::sha256(body),
     }

@@ -49,6 +49,8 @@ pub(crate) enum Documents {
     Good,
     /// With [`CURRENT_FACTS`] and [`AUTHORIZATION`].
     Current,
+    /// With [`WITHOUT_ACCESS`] and [`AUTHORIZATION`].
+    WithoutAccess,
     Fail,
     Refuse,
     Hang,
@@ -62,6 +64,7 @@ pub(crate) enum Documents {
 /// The known hosts from older cache nodes, which do not report the hosts whose own names look like one with a port.
 pub(crate) const FACTS: &str = r#"{"hosts_with_port":["reg.corp:5000"]}"#;
 pub(crate) const CURRENT_FACTS: &str = r#"{"hosts_with_port":["registry.dc:1"],"hosts_like_port":["old.corp-5000"]}"#;
+const WITHOUT_ACCESS: &str = r#"{"hosts_with_port":["last.corp:5000"],"private_repositories":["quay.example/other"]}"#;
 /// "user:secret".
 pub(crate) const AUTHORIZATION: &str = r#"{"authorization":"Basic dXNlcjpzZWNyZXQ=","seconds":300}"#;
 const FOR_ANOTHER_SERVER: &str =
@@ -299,7 +302,8 @@ impl Routes for OtherRoutes {
         let (status, body) = match documents {
             Documents::Good | Documents::ForAnotherServer if head.uri.path() == FACTS_PATH => (200, FACTS),
             Documents::Current if head.uri.path() == FACTS_PATH => (200, CURRENT_FACTS),
-            Documents::Good | Documents::Current => (200, AUTHORIZATION),
+            Documents::WithoutAccess if head.uri.path() == FACTS_PATH => (200, WITHOUT_ACCESS),
+            Documents::Good | Documents::Current | Documents::WithoutAccess => (200, AUTHORIZATION),
             Documents::ForAnotherServer => (200, FOR_ANOTHER_SERVER),
             Documents::Fail => (503, ""),
             Documents::Refuse => (403, ""),

@@ -172,6 +172,46 @@ async fn private_images_are_pulled_if_all_cache_nodes_are_down() {
     world.assert_whole_blob(&reply);
 }
 
+#[tokio::test]
+async fn mirror_request_never_uses_a_delegated_token() {
+    let mut world = private_world(1, Documents::Good).await;
+    assert_eq!(world.get(MANIFEST).await.status, 200, "from the cache");
+    until(async || got_token_request(&world.nodes[0])).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    world.nodes[0].kill();
+    assert_eq!(world.get(MANIFEST).await.status, 200, "from the source");
+    world.source.forget_requests();
+    let manifest = format!("/v2/a/b/manifests/v1?ns={HOST}");
+    let tags = format!("/v2/a/b/tags/list?ns={HOST}");
+    for path in [manifest, tags, world.blob_path_with_ns()] {
+        assert_ne!(world.get(&path).await.status, 200, "{path}");
+    }
+    let seen = world.source.requests();
+    assert!(!seen.is_empty() && seen.iter().all(|seen| seen.header(AUTHORIZATION).is_none()));
+    assert_eq!(world.get(MANIFEST).await.status, 200, "the token is still there");
+}
+
+#[tokio::test]
+async fn delegated_token_is_not_used_after_the_last_pod_has_left_the_node() {
+    let mut world = private_world(1, Documents::Good).await;
+    assert_eq!(world.get(MANIFEST).await.status, 200, "from the cache");
+    until(async || got_token_request(&world.nodes[0])).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    world.nodes[0].set(|settings| settings.documents = Documents::WithoutAccess);
+    // The new facts also have a host, which shows that the proxy has read them.
+    until(async || {
+        world.get("/v2/last.corp-5000/a/b/manifests/v1").await;
+        let requests = world.nodes[0].state.requests.lock().unwrap();
+        requests
+            .iter()
+            .any(|request| request.ns.as_deref() == Some("last.corp:5000"))
+    })
+    .await;
+    world.nodes[0].kill();
+    assert_ne!(world.get(MANIFEST).await.status, 200);
+    assert_ne!(world.get(&world.blob_path()).await.status, 200);
+}
+
 /// As after a change of the registry's URL.
 #[tokio::test]
 async fn delegated_token_for_another_server_is_not_sent() {
