@@ -5,8 +5,10 @@
 //! continues with the next one after the last byte received. No response is complete before the digest is verified. On
 //! a mismatch every response ends early and nothing is stored. With a full disk the blob is still streamed.
 //!
-//! The caller decides which sources are used ([`SourcePlan`]) and which clients may read the blob.
+//! The caller decides which sources are used ([`SourcePlan`]) and which clients may read the blob. Repositories share a
+//! fill only if each of them may have the blob. Otherwise a repository gets an exclusive fill ([`Sharing`]).
 
+mod deliveries;
 mod flight;
 mod plans;
 mod reader;
@@ -26,6 +28,7 @@ use oci::{Digest, Repository, SourceHost};
 use tokio::sync::Semaphore;
 use upstream::Patience;
 
+use self::deliveries::Deliveries;
 use self::flight::Flight;
 use self::task::FillTask;
 use crate::error::PullError;
@@ -88,6 +91,9 @@ impl Default for FillLimits {
 pub(crate) trait CommittedSink: Send + Sync + 'static {
     /// Called when the store has the blob. Runs in the fill's task, so a slow implementation delays no client.
     async fn committed(&self, filled: Filled);
+
+    /// Called instead if an exclusive fill has verified the blob, and has stored no new copy.
+    fn delivered(&self, repository: &Repository, digest: &Digest);
 }
 
 /// A blob that was fetched and stored.
@@ -107,6 +113,37 @@ pub(crate) struct FillPlan {
     /// Length in bytes from the descriptor. A source that reports another length is not used.
     pub size_bytes: Option<u64>,
     pub sources: Box<dyn SourcePlan>,
+    pub sharing: Sharing,
+}
+
+/// Whether a repository may get the bytes of a blob from elsewhere than its own source registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    /// It may: from this node's disk, and from the sources of other repositories.
+    Shared,
+    /// It may not, because the blob may be private. All bytes come from the repository's own plan, so a fill that matches
+    /// the digest proves that the repository has the blob.
+    Exclusive,
+}
+
+/// Identifies a fill.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct FillKey {
+    digest: Digest,
+    /// The repository of an exclusive fill.
+    only_for: Option<Repository>,
+}
+
+impl FillKey {
+    fn shared(digest: &Digest) -> Self {
+        let (digest, only_for) = (digest.clone(), None);
+        Self { digest, only_for }
+    }
+
+    fn exclusive(digest: &Digest, repository: &Repository) -> Self {
+        let (digest, only_for) = (digest.clone(), Some(repository.clone()));
+        Self { digest, only_for }
+    }
 }
 
 /// The progress of a fill in flight, for status reports.
@@ -126,7 +163,7 @@ pub(crate) struct FillStatus {
     pub is_storing: bool,
 }
 
-/// All fills of this process, at most one in flight per digest. Cheap to clone.
+/// All fills of this process, at most one shared fill per digest and one exclusive fill per repository. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Fills {
     shared: Arc<Shared>,
@@ -139,7 +176,8 @@ struct Shared {
     tasks: TaskSet,
     limits: FillLimits,
     slots: Arc<Semaphore>,
-    flights: Mutex<HashMap<Digest, Arc<Flight>>>,
+    flights: Mutex<HashMap<FillKey, Arc<Flight>>>,
+    deliveries: Deliveries,
 }
 
 impl Fills {
@@ -159,6 +197,7 @@ impl Fills {
             limits,
             slots: Arc::new(Semaphore::new(limits.fills_max)),
             flights: Mutex::default(),
+            deliveries: Deliveries::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -183,7 +222,14 @@ impl Fills {
     pub(crate) fn attach(&self, digest: &Digest, plan: FillPlan) -> Result<FillReader, PullError> {
         let mut flights = self.shared.lock();
         let repository = Some(plan.repository.clone());
-        let plan = match flights.get(digest) {
+        let exclusive = FillKey::exclusive(digest, &plan.repository);
+        // The repository's proof may be known a moment before its exclusive fill has stored the blob.
+        let has_exclusive = flights.get(&exclusive).is_some_and(|flight| !flight.is_failed());
+        let key = match plan.sharing {
+            Sharing::Shared if !has_exclusive => FillKey::shared(digest),
+            Sharing::Shared | Sharing::Exclusive => exclusive,
+        };
+        let plan = match flights.get(&key) {
             Some(flight) => match flight.join(plan, self.shared.limits.not_found_cached_for) {
                 Ok(id) => return Ok(FillReader::new(Arc::clone(flight), id, repository)),
                 Err(plan) => plan,
@@ -195,35 +241,44 @@ impl Fills {
         }
         let slot = Arc::clone(&self.shared.slots).try_acquire_owned();
         let slot = slot.map_err(|_| PullError::unavailable("too many fills"))?;
-        let flight = Arc::new(Flight::new(digest.clone(), plan));
+        let key = match plan.sharing {
+            Sharing::Shared => FillKey::shared(digest),
+            Sharing::Exclusive => key,
+        };
+        let flight = Arc::new(Flight::new(key.clone(), plan));
         let id = flight.join_in_flight().ok_or_else(stopped)?;
-        flights.insert(digest.clone(), Arc::clone(&flight));
+        flights.insert(key, Arc::clone(&flight));
         drop(flights);
         let task = FillTask::new(Arc::clone(&self.shared), Arc::clone(&flight));
         self.shared.tasks.spawn("fill", task.run(slot));
         Ok(FillReader::new(flight, id, repository))
     }
 
-    /// Attaches to the fill of `digest` if one is in flight. Never starts one.
+    /// Attaches to the shared fill of `digest` if one is in flight. Never starts one.
     pub(crate) fn attach_in_flight(&self, digest: &Digest) -> Option<FillReader> {
-        let flight = self.shared.lock().get(digest).cloned()?;
+        let flight = self.shared.lock().get(&FillKey::shared(digest)).cloned()?;
         let id = flight.join_in_flight()?;
         Some(FillReader::new(flight, id, None))
     }
 
-    /// Returns the progress of the fill of `digest`, if one is in flight.
+    /// Returns the progress of the shared fill of `digest`, if one is in flight.
     pub(crate) fn status_of(&self, digest: &Digest) -> Option<FillStatus> {
-        let flight = self.shared.lock().get(digest).cloned()?;
+        let flight = self.shared.lock().get(&FillKey::shared(digest)).cloned()?;
         (!flight.is_failed()).then(|| flight.status())
     }
 
-    /// Waits until no fill of `digest` is in flight.
+    /// Waits until no shared fill of `digest` is in flight.
     pub(crate) async fn ended(&self, digest: &Digest) {
-        let Some(flight) = self.shared.lock().get(digest).cloned() else {
+        let Some(flight) = self.shared.lock().get(&FillKey::shared(digest)).cloned() else {
             return;
         };
         let mut changes = flight.changes();
         while !flight.is_failed() && self.shared.has(&flight) && changes.changed().await.is_ok() {}
+    }
+
+    /// Whether an exclusive fill of this process has shown that `repository` has the blob.
+    pub(crate) fn was_delivered(&self, repository: &Repository, digest: &Digest) -> bool {
+        self.shared.deliveries.contains(repository, digest)
     }
 
     /// Returns the progress of all fills in flight, sorted by digest.
@@ -237,12 +292,12 @@ impl Fills {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Digest, Arc<Flight>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<FillKey, Arc<Flight>>> {
         self.flights.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns an error if too many fills already wait for a first byte from `host`.
-    fn check_host_limit(&self, flights: &HashMap<Digest, Arc<Flight>>, host: &SourceHost) -> Result<(), PullError> {
+    fn check_host_limit(&self, flights: &HashMap<FillKey, Arc<Flight>>, host: &SourceHost) -> Result<(), PullError> {
         let n_waiting = flights.values().filter(|flight| flight.waits_for(host)).count();
         let n_left = self.slots.available_permits();
         if n_left == 0 || n_waiting <= n_left {
@@ -257,7 +312,7 @@ impl Shared {
     /// Whether a flight is in the map, and no newer one has replaced it.
     fn has(&self, flight: &Arc<Flight>) -> bool {
         let flights = self.lock();
-        let current = flights.get(&flight.digest);
+        let current = flights.get(&flight.key);
         current.is_some_and(|current| Arc::ptr_eq(current, flight))
     }
 
@@ -265,10 +320,10 @@ impl Shared {
     fn forget(&self, flight: &Arc<Flight>) {
         let mut flights = self.lock();
         if flights
-            .get(&flight.digest)
+            .get(&flight.key)
             .is_some_and(|current| Arc::ptr_eq(current, flight))
         {
-            flights.remove(&flight.digest);
+            flights.remove(&flight.key);
         }
         drop(flights);
         flight.forgotten();

@@ -6,6 +6,7 @@ mod cluster;
 mod collection;
 mod completion;
 mod desired;
+mod links;
 mod loss;
 mod manifests;
 mod nodes;
@@ -23,6 +24,7 @@ use crate::feature_level::FeatureLevel;
 use crate::mutation::Mutation;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::{Read, ReadError};
+use crate::record::LinkKind;
 
 pub use collection::simulate_removal;
 pub use completion::{CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX};
@@ -90,7 +92,8 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::SetCandidate(command) => tags::set_candidate(tx, command),
         Command::PromoteTag(command) => tags::promote(tx, command),
         Command::TagChecked(command) => tags::checked(tx, command),
-        Command::Link(command) => manifests::link(tx, command),
+        Command::Link(command) => links::link(tx, command, LinkKind::Claimed),
+        Command::ProveLink(command) => links::link(tx, command, LinkKind::Proven),
         Command::ChangeDesired(command) => desired::change(tx, command),
         Command::NoteDesired(command) => desired::note(tx, command),
         Command::SetVisibility(command) => access::set_visibility(tx, command),

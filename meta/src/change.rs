@@ -6,7 +6,7 @@ use crate::family::Family;
 use crate::id::RepositoryId;
 use crate::mutation::Mutation;
 use crate::read::ReadError;
-use crate::record::{TagRecord, split_grant_key, text_of_key};
+use crate::record::{TagRecord, split_grant_key, split_link_key, text_of_key};
 
 /// A record that was written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +17,8 @@ pub enum Change {
     Manifest(Digest),
     /// The record of a blob, or whether it is in the bootstrap set.
     Blob(Digest),
+    /// The link of a repository to a blob or manifest.
+    Link(RepositoryId, Digest),
     /// A desired image.
     Desired(ImageReference),
     /// The settings for all desired images.
@@ -39,6 +41,10 @@ impl Change {
             }
             Family::Manifests => Self::Manifest(text_of_key(*family, key)?),
             Family::Blobs | Family::BootstrapBlobs => Self::Blob(text_of_key(*family, key)?),
+            Family::Links => {
+                let (repository, digest) = split_link_key(key)?;
+                Self::Link(repository, digest)
+            }
             Family::Desired => Self::Desired(text_of_key(*family, key)?),
             Family::Wanted => Self::Wanted,
             Family::Visibilities => Self::Access(text_of_key(*family, key)?),
@@ -51,7 +57,7 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{BlobRecord, DesiredRecord, ManifestRecord, WantedRecord, grant_key, visibility_key};
+    use crate::record::{BlobRecord, DesiredRecord, ManifestRecord, WantedRecord, grant_key, link_key, visibility_key};
 
     #[test]
     fn change_names_the_record_of_a_mutation() {
@@ -69,6 +75,7 @@ mod tests {
                 ManifestRecord::key(&digest).to_vec(),
                 Change::Manifest(digest.clone()),
             ),
+            (Family::Links, link_key(id, &digest), Change::Link(id, digest.clone())),
             (Family::Blobs, BlobRecord::key(&digest).to_vec(), Change::Blob(digest)),
             (Family::Desired, DesiredRecord::key(&image), Change::Desired(image)),
             (Family::Wanted, WantedRecord::KEY.to_vec(), Change::Wanted),

@@ -79,7 +79,7 @@ pub enum Command {
     /// Records that a tag was checked upstream.
     #[n(12)]
     TagChecked(#[n(0)] TagChecked),
-    /// Lets a repository read a blob or manifest.
+    /// Records that the source of a repository claims to have a blob or manifest.
     #[n(13)]
     Link(#[n(0)] Link),
     /// Puts, drops or replaces desired images.
@@ -139,6 +139,9 @@ pub enum Command {
     /// Changes which blobs keep their copies although they are in the object store.
     #[n(32)]
     ChangeBootstrapSet(#[n(0)] ChangeBootstrapSet),
+    /// Records that the source of a repository has delivered a blob of which no new copy was stored.
+    #[n(33)]
+    ProveLink(#[n(0)] Link),
     /// A command that this version is too old to decode. It is never written as such: its own bytes are.
     #[n(65535)]
     Newer(#[n(0)] NewerCommand),
@@ -180,6 +183,7 @@ impl Command {
             | Self::ReleaseObjects(_)
             | Self::ForgetObjects(_)
             | Self::ChangeBootstrapSet(_) => FeatureLevel::OBJECT_STORE,
+            Self::ProveLink(_) => FeatureLevel::PROOFS,
             _ => FeatureLevel::FIRST,
         }
     }
@@ -209,6 +213,7 @@ impl Command {
             Self::PromoteTag(_) => "promote_tag",
             Self::TagChecked(_) => "tag_checked",
             Self::Link(_) => "link",
+            Self::ProveLink(_) => "prove_link",
             Self::ChangeDesired(_) => "change_desired",
             Self::NoteDesired(_) => "note_desired",
             Self::SetVisibility(_) => "set_visibility",

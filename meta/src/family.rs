@@ -27,7 +27,7 @@ pub enum Family {
     BlobReferences = 8,
     /// Child manifest, held or not, index: the inverse of the children that indexes name. Values are empty.
     ManifestParents = 9,
-    /// Repository id, and a digest that may be read through it. Values are empty.
+    /// Repository id, and a digest that it has. Values are empty for a proof, and one byte for a claim.
     Links = 10,
     /// Repository id, subject, manifest. Values are empty.
     Referrers = 11,
@@ -66,11 +66,13 @@ pub enum Family {
     LooseObjects = 27,
     /// Digests of blobs that keep their copies although they are in the object store. Values are empty.
     BootstrapBlobs = 28,
+    /// Digest to the id of a repository that is proven to have it, and was not private then.
+    PublicDigests = 29,
 }
 
 impl Family {
     /// Every family, in the order of snapshots.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Cluster,
         Self::Repositories,
         Self::RepositoryNames,
@@ -99,6 +101,7 @@ impl Family {
         Self::Collection,
         Self::LooseObjects,
         Self::BootstrapBlobs,
+        Self::PublicDigests,
     ];
 
     /// Returns the name of the column family.
@@ -132,6 +135,7 @@ impl Family {
             Self::Collection => "collection",
             Self::LooseObjects => "loose_objects",
             Self::BootstrapBlobs => "bootstrap_blobs",
+            Self::PublicDigests => "public_digests",
         }
     }
 

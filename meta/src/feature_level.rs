@@ -28,8 +28,10 @@ impl FeatureLevel {
     pub const COLLECTION: Self = Self(6);
     /// Blobs can be kept in an object store.
     pub const OBJECT_STORE: Self = Self(7);
+    /// A link is a claim or a proof, and only proofs give access to private content.
+    pub const PROOFS: Self = Self(8);
     /// The highest level that this version supports.
-    pub const SUPPORTED: Self = Self::OBJECT_STORE;
+    pub const SUPPORTED: Self = Self::PROOFS;
 
     /// Returns the level with that number.
     pub const fn new(level: u32) -> Self {

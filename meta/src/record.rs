@@ -35,7 +35,9 @@ pub use tag::{TAG_HISTORY_MAX, TagHistoryEntry, TagRecord};
 pub use usage::{CollectionRecord, Usage, Walk, WalkStep};
 
 pub(crate) use access::{grant_key, grant_prefix, split_grant_key, visibility_key};
-pub(crate) use link::{link_key, referrer_key, referrer_prefix, split_link_key, split_referrer_key};
+pub(crate) use link::{
+    LinkKind, PublicIn, link_key, referrer_key, referrer_prefix, split_link_key, split_referrer_key,
+};
 pub(crate) use node::nonce_key;
 pub(crate) use reference::{Held, ReferenceKey};
 pub(crate) use repository::{repository_name_key, repository_name_prefix};

@@ -2,6 +2,7 @@
 
 mod access;
 pub mod completeness;
+pub(crate) mod links;
 mod objects;
 mod usage;
 
@@ -21,6 +22,7 @@ pub use access::{
     Grant, credential, desired, grant, grants_of, is_known_host, known_hosts, list_credentials, list_desired,
     list_grants, list_node_access, node_access, visibility, wanted,
 };
+pub use links::{Links, RESERVED_HOST, reserved_repository};
 pub use objects::{
     blob_home, bootstrap_set, is_object_known, is_uploading, list_loose_objects, needs_copies, object_store,
     record_needs_copies, uploads_of,
@@ -82,6 +84,14 @@ pub fn layout(state: &impl Read) -> Result<LayoutRecord, ReadError> {
 /// [`ReadError`].
 pub fn node(state: &impl Read, id: NodeId) -> Result<Option<NodeRecord>, ReadError> {
     record::get(state, &id.to_key())
+}
+
+/// Whether the state includes the registration of a node. Until then the node has only a part of the state from before it joined.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn has_registered(state: &impl Read, id: NodeId) -> Result<bool, ReadError> {
+    Ok(cluster(state)?.is_some_and(|cluster| id < cluster.next_node_id))
 }
 
 /// Returns the id that was given to a nonce.
@@ -267,7 +277,7 @@ pub fn list_blobs(
         .collect()
 }
 
-/// Whether a repository may read a blob or manifest.
+/// Whether a repository has a link to a blob or manifest. [`Links`] tells whether the link lets it serve the content.
 ///
 /// # Errors
 /// [`ReadError`].

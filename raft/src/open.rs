@@ -139,6 +139,7 @@ mod tests {
             serving_changes: 0,
             requests_remembered: 0,
             object_store: None,
+            proofs_since_ms: None,
         };
         let mut state = MemoryState::new();
         state.apply_mutations([Mutation {

@@ -180,6 +180,14 @@ impl Image {
             .expect("every image has a config")
     }
 
+    /// Returns the same image without the manifests and blobs that `is_missing` selects. Its manifests still name them.
+    #[must_use]
+    pub fn without(mut self, is_missing: impl Fn(&Digest) -> bool) -> Self {
+        self.manifests.retain(|digest, _| !is_missing(digest));
+        self.blobs.retain(|digest, _| !is_missing(digest));
+        self
+    }
+
     /// Returns the same image as if the registry served its manifests with another media type.
     #[must_use]
     pub fn served_as(mut self, media_type: &str) -> Self {

@@ -234,17 +234,15 @@ fn is_cached(state: &impl Read, image: &ImageReference) -> Result<bool, ReadErro
         return Ok(false);
     };
     let digest = match image.manifest() {
-        ManifestReference::Digest(digest) => Some(digest).filter(|digest| {
-            // Content that only other repositories contain is not available in this one.
-            view::is_linked(state, id, digest).unwrap_or(false)
-        }),
+        // Content that only other repositories contain is not available in this one.
+        ManifestReference::Digest(digest) => view::is_linked(state, id, &digest)?.then_some(digest),
         ManifestReference::Tag(tag) => match view::tag(state, id, &tag)? {
-            Some(record) => completeness::image_to_serve(state, &record)?,
+            Some(record) => completeness::image_to_serve(state, &image.repository, &record)?,
             None => None,
         },
     };
     match digest {
-        Some(digest) => completeness::is_complete(state, &digest),
+        Some(digest) => completeness::is_complete_in(state, &image.repository, &digest),
         None => Ok(false),
     }
 }

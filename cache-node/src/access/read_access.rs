@@ -87,7 +87,7 @@ impl ReadAccess {
     ///
     /// # Errors
     /// [`PullError::Denied`] if it may not. [`PullError::Unavailable`] if another cache node may know of the node's
-    /// access. [`PullError::Internal`] if the state cannot be read.
+    /// access, or this one has just joined. [`PullError::Internal`] if the state cannot be read.
     pub(crate) async fn authorize(
         &self,
         reader: &Reader,
@@ -101,6 +101,14 @@ impl ReadAccess {
             return Err(PullError::Denied(format!(
                 "the cache denies access to {repository}: {reason}"
             )));
+        }
+        // A node that joins with the blobs of an earlier life does not know yet which of them are private.
+        if self.enforce
+            && !view::has_registered(&self.metadata.local(), self.metadata.member().node).map_err(unreadable)?
+        {
+            return Err(PullError::unavailable(
+                "this node has not received the state of the cluster yet",
+            ));
         }
         if !self.enforce || *reader == Reader::CacheNode || !self.is_private(repository)? {
             return Ok(());

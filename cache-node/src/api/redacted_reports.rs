@@ -103,7 +103,7 @@ impl RedactedReports {
         }
     }
 
-    /// Whether the report may describe this image. A digest is visible only in a repository that contains it.
+    /// Whether the report may describe this image. A digest is visible only in a repository that may serve it.
     fn is_visible(&self, reference: &ImageReference) -> bool {
         if !self.read_access.is_open(&reference.repository) {
             return false;
@@ -112,7 +112,7 @@ impl RedactedReports {
             return true;
         };
         let state = self.metadata.local();
-        let repository = view::repository_id(&state, &reference.repository).ok().flatten();
-        repository.is_some_and(|id| view::is_linked(&state, id, &digest).unwrap_or(false))
+        let links = view::Links::of(&state, &reference.repository);
+        links.and_then(|links| links.may_serve(&digest)).unwrap_or(false)
     }
 }

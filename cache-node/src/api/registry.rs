@@ -8,6 +8,7 @@ use distribution::{
     BlobAnswer, BlobQuery, ManifestAnswer, ManifestQuery, Notes, ReferrersAnswer, ReferrersQuery, RegistryError,
     RequestContext, TagList, TagsQuery,
 };
+use meta::view::RESERVED_HOST;
 use oci::{Digest, ManifestReference, RawManifest, Repository, RepositoryName, SourceHost};
 use raft::MetaHandle;
 use tokio::time::timeout;
@@ -17,7 +18,6 @@ use crate::access::hosts;
 use crate::access::read_access::{ReadAccess, Reader};
 use crate::api::metrics::Answers;
 use crate::background::collection::usage_log::UsageLog;
-use crate::background::replication::RESERVED_HOST;
 use crate::error::{PullError, RequestedObject};
 use crate::pull::blobs::Blobs;
 use crate::pull::listings::Listings;

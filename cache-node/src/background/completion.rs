@@ -2,9 +2,10 @@
 //!
 //! Container runtimes skip layers they already have, so their requests alone may never complete an image. The owner of
 //! a manifest's digest requests each blob from its owner, waits until the state has all of them as present, and
-//! proposes that the manifest is Complete. Then it promotes the tags whose candidate became complete.
+//! proposes that the manifest is Complete. Then it promotes the tags whose candidate became complete. A repository also
+//! needs its proofs, so an image is completed for each of its repositories.
 //!
-//! The [`worker`] follows the changes of tags, manifests and blobs. It reads all tags only for a reason ([`walk`]), such as
+//! The [`worker`] follows the changes of tags, manifests, blobs and links. It reads all tags only for a reason ([`walk`]), such as
 //! a restart.
 
 mod plan;

@@ -37,8 +37,6 @@ pub(crate) use enqueuer::has_no_node_any;
 use node_comparison::NodeComparison;
 use node_copying::NodeCopying;
 
-/// A host name that no source registry can have.
-pub(crate) const RESERVED_HOST: &str = "kuik.local";
 /// How often progress is reported to those that wait for all copies.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use oci::{Digest, Repository, SourceHost};
+use oci::{Repository, SourceHost};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::state::{Phase, Position, State, UNSTORED_WINDOW_BYTES};
 use super::window::Window;
-use super::{FillPlan, FillStatus};
+use super::{FillKey, FillPlan, FillStatus};
 use crate::error::PullError;
 use crate::fill::lagged;
 use crate::store::BlobReader;
@@ -25,7 +25,7 @@ pub(super) use self::state::TAIL_BYTES;
 
 /// A fill in flight, shared by its task and its readers.
 pub(super) struct Flight {
-    pub(super) digest: Digest,
+    pub(super) key: FillKey,
     started: Instant,
     state: Mutex<State>,
     changed: watch::Sender<()>,
@@ -40,9 +40,9 @@ pub(super) enum WindowSpace {
 }
 
 impl Flight {
-    pub(super) fn new(digest: Digest, plan: FillPlan) -> Self {
+    pub(super) fn new(key: FillKey, plan: FillPlan) -> Self {
         Self {
-            digest,
+            key,
             started: Instant::now(),
             state: Mutex::new(State::new(plan)),
             changed: watch::Sender::new(()),
@@ -108,7 +108,7 @@ impl Flight {
     pub(super) fn status(&self) -> FillStatus {
         let state = self.lock();
         FillStatus {
-            digest: self.digest.clone(),
+            digest: self.key.digest.clone(),
             done_bytes: state.window.end(),
             total_bytes: state.total,
             repository: state.repository.clone(),

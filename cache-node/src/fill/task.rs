@@ -13,7 +13,7 @@ use super::plans::Plans;
 use super::response::SourceResponse;
 use super::source::{Source, SourceFailure};
 use super::writer::{AppendOutcome, FillWriter};
-use super::{Filled, Shared};
+use super::{FillKey, Filled, Shared};
 use crate::error::PullError;
 use crate::store::{BlobKey, BlobReader, BlobStat, VerifiedBlob, WriteError};
 
@@ -64,7 +64,7 @@ impl FillTask {
                 self.report(outcome, plans.repository()).await;
             }
             Err(error) => {
-                tracing::debug!(digest = %self.flight.digest, error = &error as &dyn std::error::Error, "fill failed");
+                tracing::debug!(digest = %self.flight.key.digest, error = &error as &dyn std::error::Error, "fill failed");
                 let remember = (error == PullError::NotFound) && self.shared.can_remember_more();
                 if !remember {
                     self.shared.forget(&self.flight);
@@ -80,6 +80,9 @@ impl FillTask {
 
     async fn report(self, outcome: Outcome, repository: Option<Repository>) {
         let (Outcome::Committed(blob), Some(repository)) = (outcome, repository) else {
+            if let Some(repository) = &self.flight.key.only_for {
+                self.shared.sink.delivered(repository, &self.flight.key.digest);
+            }
             return;
         };
         let filled = Filled {
@@ -91,16 +94,27 @@ impl FillTask {
     }
 
     async fn fill(&self, plans: &mut Plans) -> Result<Outcome, PullError> {
+        let (FillKey { digest, only_for }, deliveries) = (&self.flight.key, &self.shared.deliveries);
+        let may_use_store = only_for
+            .as_ref()
+            .is_none_or(|repository| deliveries.contains(repository, digest));
         // Another fill may have stored the blob since the caller checked.
-        if let Some(stored) = self.already_stored().await {
+        if may_use_store && let Some(stored) = self.already_stored().await {
             self.flight.found_in_store(stored);
             return Ok(Outcome::Streamed);
         }
         let verified = self.fetch(plans).await?;
+        if let Some(repository) = only_for {
+            deliveries.insert(repository, digest);
+        }
         self.flight.verified();
         let Some(verified) = verified else {
             return Ok(Outcome::Streamed);
         };
+        // An exclusive fill runs although the blob is stored, or beside other fills of the blob.
+        if self.already_stored().await.is_some() {
+            return Ok(Outcome::Streamed);
+        }
         match verified.commit().await {
             Ok(blob) => {
                 self.flight.committed();
@@ -114,7 +128,7 @@ impl FillTask {
     }
 
     async fn already_stored(&self) -> Option<Arc<dyn BlobReader>> {
-        let blob = self.shared.store.find(&self.flight.digest).await.ok()??;
+        let blob = self.shared.store.find(&self.flight.key.digest).await.ok()??;
         // The store quarantines a corrupt copy, and this fill fetches the blob again.
         let reader = self.shared.store.open(&blob.key).await.ok()?;
         Some(Arc::from(reader))
@@ -139,7 +153,7 @@ impl FillTask {
                 },
                 Err(error) => error,
             };
-            tracing::debug!(digest = %self.flight.digest, source = label, %error, "fill source failed, trying the next one");
+            tracing::debug!(digest = %self.flight.key.digest, source = label, %error, "fill source failed, trying the next one");
             source = plans.next(Some(&SourceFailure {
                 label,
                 received_bytes: self.flight.received_bytes(),
@@ -151,7 +165,7 @@ impl FillTask {
 
     async fn start_writing(&self) -> Result<FillWriter, PullError> {
         let key = BlobKey {
-            digest: self.flight.digest.clone(),
+            digest: self.flight.key.digest.clone(),
             generation: self.shared.generations.next(),
         };
         let verifier = key
@@ -256,7 +270,8 @@ impl FillTask {
         Ok(())
     }
 
-    /// While the blob cannot be stored, waits for the slowest reader, for a limited time. Fails if there are no readers.
+    /// While the blob cannot be stored, waits for the slowest reader, for a limited time. Without readers, only
+    /// an exclusive fill continues: its proof may be all that an image lacks.
     async fn wait_for_window_space(&self) -> Result<(), PullError> {
         let mut readers = self.flight.reader_changes();
         let limit = sleep(self.shared.limits.slow_reader_timeout);
@@ -264,6 +279,7 @@ impl FillTask {
         loop {
             match self.flight.window_space() {
                 WindowSpace::Free => return Ok(()),
+                WindowSpace::NoReaders if self.flight.key.only_for.is_some() => return Ok(()),
                 WindowSpace::NoReaders => return Err(super::lagged()),
                 WindowSpace::Full => {}
             }
@@ -279,7 +295,7 @@ impl FillTask {
 
     fn warn_not_stored(&self, error: &WriteError) {
         let error = error as &dyn std::error::Error;
-        tracing::warn!(digest = %self.flight.digest, error, "blob streamed but not stored");
+        tracing::warn!(digest = %self.flight.key.digest, error, "blob streamed but not stored");
     }
 }
 

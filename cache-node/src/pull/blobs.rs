@@ -1,18 +1,17 @@
 //! Blobs: served from this node's disk, or from a fill that all clients of the same blob share.
 //!
-//! A blob is fetched and stored once, whichever repositories have it. But a client gets it only from a repository that
-//! is proven to have it ([`repository_proofs`]). [`stored`] reads this node's disk, and [`fetch_plan`] decides where a
-//! missing blob is fetched from.
+//! A blob is stored once, whichever repositories have it; [`claims`] decides which of them may serve the copy. [`stored`]
+//! reads this node's disk, and [`fetch_plan`] decides where a missing blob is fetched from.
 
 mod announce;
 mod answer;
 mod background_fetch;
+mod claims;
 mod copy_rate;
 mod fetch_plan;
 mod fill_sources;
 mod object_source;
 mod range_request;
-mod repository_proofs;
 mod stored;
 
 use std::sync::{Arc, Mutex};
@@ -26,7 +25,7 @@ use tokio::sync::Semaphore;
 
 use crate::bucket::Bucket;
 use crate::error::PullError;
-use crate::fill::{FillPlan, FillReader, FillStatus, Fills};
+use crate::fill::{FillPlan, FillReader, FillStatus, Fills, Sharing};
 use crate::peers::Peers;
 use crate::proposals::{Proposals, StoredCopies};
 use crate::request::RequestScope;
@@ -38,13 +37,13 @@ use crate::store::read_times::ReadTimes;
 use announce::Announcer;
 use answer::{FillAnswer, PeerCopy, StoredAnswer};
 pub(crate) use background_fetch::FetchOutcome;
+use claims::Claims;
 pub(crate) use copy_rate::CopyRate;
 use copy_rate::LimitedCopy;
 use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
 pub(crate) use fill_sources::UPSTREAM;
 use object_source::ObjectSource;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
-use repository_proofs::RepositoryProofs;
 
 /// The dependencies of [`Blobs`].
 pub(crate) struct BlobParts {
@@ -75,7 +74,7 @@ pub(crate) struct BlobParts {
 pub(crate) struct Blobs {
     parts: BlobParts,
     announcer: Announcer,
-    proofs: RepositoryProofs,
+    claims: Claims,
     range_request_slots: Arc<Semaphore>,
     /// Locked while a background fill starts.
     background_start: Mutex<()>,
@@ -87,7 +86,7 @@ impl Blobs {
         Self {
             parts,
             announcer,
-            proofs: RepositoryProofs::default(),
+            claims: Claims::default(),
             range_request_slots: Arc::new(Semaphore::new(RANGE_REQUESTS_MAX)),
             background_start: Mutex::default(),
         }
@@ -104,11 +103,17 @@ impl Blobs {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<BlobAnswer, PullError> {
+        if request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
+            let fill = self.fetch_exclusively(repository, digest, None, request)?;
+            return self
+                .answer_from(fill, (repository, digest), Source::Upstream, request)
+                .await;
+        }
         let stat = self.find(digest).await;
         if request.needs_proof()
             && (stat.is_some() || self.is_cached(digest)? || self.is_fetched_for_another(repository, digest))
         {
-            self.ensure_proven(repository, digest).await?;
+            self.ensure_claimed(repository, digest).await?;
         }
         if let Some(stat) = stat
             && let Some(reader) = self.open(&stat.key).await
@@ -131,30 +136,44 @@ impl Blobs {
                 reader,
             });
         }
-        let has_peer_copy = self.is_cached(digest)?;
-        let mut fill = self.fetch(repository, digest, None, request)?;
-        // The length may be known earlier. But a client with another mirror to try must learn in time that this node
-        // cannot get the blob.
-        let size = fill.first_byte().await?;
-        // A blob that arrives through the sources of this repository is proven to be in it.
+        let source = if self.is_cached(digest)? {
+            Source::Peer
+        } else {
+            Source::Upstream
+        };
+        let fill = self.fetch(repository, digest, None, request)?;
+        let answer = self.answer_from(fill, (repository, digest), source, request).await?;
+        // A repository claims the blob that its source has begun to send.
         if self
             .fill_status(digest)
             .is_some_and(|fill| fill.repository.as_ref() == Some(repository))
         {
-            self.proofs.insert(repository, digest);
+            self.claims.insert(repository, digest);
         }
+        Ok(answer)
+    }
+
+    async fn answer_from(
+        &self,
+        mut fill: FillReader,
+        (repository, digest): (&Repository, &Digest),
+        source: Source,
+        request: RequestScope,
+    ) -> Result<BlobAnswer, PullError> {
+        // The length may be known earlier. But a client with another mirror to try must learn in time that this node
+        // cannot get the blob.
+        let size = fill.first_byte().await?;
         // A copy of another node arrives at the speed of the local network, so its ranges need no separate requests.
-        let range_request = (request.may_ask_owner() && !has_peer_copy).then(|| RangeRequest {
+        let range_request = (request.may_ask_owner() && source == Source::Upstream).then(|| RangeRequest {
             sources: Arc::clone(&self.parts.sources),
             slots: Arc::clone(&self.range_request_slots),
             repository: repository.clone(),
             digest: digest.clone(),
         });
-        let notes = Notes::from_source(if has_peer_copy { Source::Peer } else { Source::Upstream });
         Ok(BlobAnswer {
             digest: digest.clone(),
             size,
-            notes,
+            notes: Notes::from_source(source),
             reader: Box::new(FillAnswer::new(fill, range_request)),
         })
     }
@@ -169,15 +188,14 @@ impl Blobs {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<BlobAnswer, PullError> {
-        let fill = self.fill_status(digest);
-        let stored_size = self.find(digest).await.map(|stat| stat.size_bytes);
-        let size = stored_size
-            .or(fill.and_then(|fill| fill.total_bytes))
-            .or(self.cached_size(digest)?);
+        let size = match request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
+            true => None,
+            false => self.known_size(digest).await?,
+        };
         let (size, source) = match size {
             Some(size) => {
                 if request.needs_proof() {
-                    self.ensure_proven(repository, digest).await?;
+                    self.ensure_claimed(repository, digest).await?;
                 }
                 (Some(size), Source::Local)
             }
@@ -199,6 +217,14 @@ impl Blobs {
         })
     }
 
+    /// Returns the length in bytes of a blob that is stored on any node, or is being fetched.
+    async fn known_size(&self, digest: &Digest) -> Result<Option<u64>, PullError> {
+        let fill = self.fill_status(digest);
+        let stored_size = self.find(digest).await.map(|stat| stat.size_bytes);
+        let size = stored_size.or(fill.and_then(|fill| fill.total_bytes));
+        Ok(size.or(self.cached_size(digest)?))
+    }
+
     /// Returns the progress of all fills in flight.
     pub(crate) fn fills(&self) -> Vec<FillStatus> {
         self.parts.fills.status()
@@ -213,7 +239,7 @@ impl Blobs {
         self.parts.fills.status_of(digest)
     }
 
-    /// Whether a blob is being fetched for another repository, which does not prove that this one has it.
+    /// Whether a blob is being fetched for another repository, which does not show that this one has it.
     fn is_fetched_for_another(&self, repository: &Repository, digest: &Digest) -> bool {
         self.fill_status(digest)
             .is_some_and(|fill| fill.repository.as_ref() != Some(repository))
@@ -239,10 +265,33 @@ impl Blobs {
         let allowed = AllowedSources {
             copies: self.is_cached(digest)?,
             owner: request.may_ask_owner(),
-            ongoing_fetches: self.parts.peers.view().has_restarted_recently() && self.is_proven(repository, digest)?,
+            ongoing_fetches: self.parts.peers.view().has_restarted_recently() && self.is_claimed(repository, digest)?,
             source_registry: true,
+            sharing: Sharing::Shared,
         };
         self.attach(self.plan(repository, digest, size_bytes, allowed, None)?)
+    }
+
+    /// Attaches to a fill that takes all bytes from the source of `repository`. The blob's owner applies the same rule, so
+    /// the fill may go through the owner.
+    fn fetch_exclusively(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        size_bytes: Option<u64>,
+        request: RequestScope,
+    ) -> Result<FillReader, PullError> {
+        let allowed = AllowedSources {
+            copies: false,
+            owner: request.may_ask_owner(),
+            ongoing_fetches: false,
+            source_registry: true,
+            sharing: Sharing::Exclusive,
+        };
+        let mut plan = self.plan(repository, digest, size_bytes, allowed, None)?;
+        // The holders need no second copy.
+        plan.announcer = plan.announcer.filter(|_| !self.is_cached(digest).unwrap_or(true));
+        self.attach(plan)
     }
 
     /// Reads a blob from another node that has a complete copy, not from one that is fetching it: unverified bytes may
@@ -262,14 +311,17 @@ impl Blobs {
         Ok(FetchPlanParts {
             peers: self.parts.peers.clone(),
             sources: Arc::clone(&self.parts.sources),
-            announcer: self.announcer.clone(),
+            announcer: Some(self.announcer.clone()),
             repository: repository.clone(),
             digest: digest.clone(),
             // The size is also zero if the manifest does not state it.
             size_bytes: size_bytes.filter(|size| *size > 0),
             limits: *self.parts.fills.limits(),
             allowed,
-            object: self.object_source(digest, limit.clone())?,
+            object: match allowed.sharing {
+                Sharing::Shared => self.object_source(digest, limit.clone())?,
+                Sharing::Exclusive => None,
+            },
             limit,
         })
     }
@@ -279,6 +331,7 @@ impl Blobs {
         let plan = FillPlan {
             repository: plan.repository.clone(),
             size_bytes: plan.size_bytes,
+            sharing: plan.allowed.sharing,
             sources: Box::new(FetchPlan::new(plan)),
         };
         self.parts.fills.attach(&digest, plan)

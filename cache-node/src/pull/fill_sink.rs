@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use meta::{Command, CommitBlob};
+use meta::{Command, CommitBlob, Link};
+use oci::{Digest, Repository};
 
 use crate::fill::{CommittedSink, Filled};
 use crate::proposals::Proposals;
@@ -41,5 +42,10 @@ impl CommittedSink for StoredBlobs {
             repository: filled.repository,
             collection: None,
         }));
+    }
+
+    fn delivered(&self, repository: &Repository, digest: &Digest) {
+        let (repository, digest) = (repository.clone(), digest.clone());
+        self.proposals.propose(Command::ProveLink(Link { repository, digest }));
     }
 }

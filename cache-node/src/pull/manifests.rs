@@ -182,7 +182,10 @@ impl Manifests {
             }
             return Ok(Some(raw));
         }
-        let Some(ManifestEntry { media_type, content }) = self.read_entry(repository, digest).await? else {
+        let Some(ManifestEntry {
+            media_type, content, ..
+        }) = self.read_entry(repository, digest).await?
+        else {
             return Ok(None);
         };
         let bytes = match content {
@@ -210,7 +213,7 @@ impl Manifests {
         Ok(())
     }
 
-    /// Returns the entry of a manifest that `repository` has.
+    /// Returns the entry of a manifest that `repository` may serve. Has its image completed if the repository lacks the proof.
     async fn read_entry(&self, repository: &Repository, digest: &Digest) -> Result<Option<ManifestEntry>, PullError> {
         let state = self.metadata.local();
         let entry = match state.read_from_memory(|state| ManifestEntry::read(&state, repository, digest)) {
@@ -221,7 +224,11 @@ impl Manifests {
                 read.await.map_err(|error| PullError::unreadable_state(&error))?
             }
         };
-        entry.map_err(|error| PullError::unreadable_state(&error))
+        let entry = entry.map_err(|error| PullError::unreadable_state(&error))?;
+        if entry.as_ref().is_some_and(|entry| !entry.is_proven) {
+            self.completion.complete(repository, digest);
+        }
+        Ok(entry)
     }
 
     /// Returns `None` if the owner could not answer.
@@ -302,9 +309,9 @@ impl Manifests {
         StoredParts::split(raw, manifest, level)
     }
 
-    /// Caches a manifest in memory unless it is large, and allows `repository` to serve the blobs that it names.
+    /// Caches a manifest in memory unless it is large, and remembers that `repository` claims the blobs that it names.
     fn cache(&self, repository: &Repository, raw: &RawManifest) {
-        self.blobs.remember_proofs(repository, raw);
+        self.blobs.remember_claims(repository, raw);
         if raw.bytes().len() <= MEMORY_MANIFEST_BYTES_MAX {
             let cached = MemoryManifest {
                 raw: raw.clone(),

@@ -10,6 +10,7 @@ mod descriptors;
 mod failures;
 mod feature_level;
 mod fills;
+mod foreign_digests;
 mod fsck;
 mod grants;
 mod joining;

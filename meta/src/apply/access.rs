@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use oci::{Repository, SourceHost};
 
-use super::Refusal;
 use super::transaction::Transaction;
+use super::{Refusal, links};
 use crate::command::{
     ACCESS_AT_ONCE_MAX, KNOWN_HOSTS_MAX, KnowHosts, MarkGrants, NodeAccess, PLACED_REPOSITORIES_MAX, PutGrant,
     ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetNodeAccess, SetVisibility,
@@ -39,6 +39,9 @@ fn record_visibility<R: Read>(tx: &mut Transaction<R>, repository: &Repository, 
         false => Visibility::Private { since_ms },
     };
     tx.put(&visibility_key(repository), &visibility);
+    if !public {
+        links::require_proofs(tx);
+    }
     Ok(())
 }
 

@@ -3,12 +3,12 @@
 use oci::Digest;
 
 use super::transaction::Transaction;
-use super::{Refusal, nodes, references, usage};
+use super::{Refusal, links, nodes, usage};
 use crate::command::{AbandonGens, CommitBlob};
 use crate::generation::Gen;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::Read;
-use crate::record::{BlobRecord, BlobState, Unneeded};
+use crate::record::{BlobRecord, BlobState, LinkKind, Unneeded};
 use crate::view;
 
 pub(super) fn commit<R: Read>(tx: &mut Transaction<R>, command: &CommitBlob) -> Result<Outcome, Refusal> {
@@ -45,7 +45,7 @@ pub(super) fn commit<R: Read>(tx: &mut Transaction<R>, command: &CommitBlob) -> 
         }
     };
     let repository = tx.repository_id(repository)?;
-    references::link(tx, repository, digest);
+    links::put(tx, repository, digest, LinkKind::Proven)?;
     Ok(outcome)
 }
 

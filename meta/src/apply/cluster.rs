@@ -1,7 +1,7 @@
 //! Creates the cluster, and raises its feature level.
 
 use super::transaction::Transaction;
-use super::{Refusal, too_old};
+use super::{Refusal, links, too_old};
 use crate::command::{InitCluster, SetFeatureLevel};
 use crate::feature_level::FeatureLevel;
 use crate::id::{NodeId, RepositoryId};
@@ -23,7 +23,7 @@ pub(super) fn init<R: Read>(tx: &mut Transaction<R>, command: &InitCluster) -> R
         let cluster = tx.cluster_mut()?;
         cluster.cluster_id = command.cluster_id;
         cluster.epoch = command.epoch;
-        cluster.feature_level = command.feature_level;
+        raise(tx, command.feature_level)?;
         return Ok(Outcome::Initialized);
     }
     check_supported(command.feature_level)?;
@@ -38,6 +38,7 @@ pub(super) fn init<R: Read>(tx: &mut Transaction<R>, command: &InitCluster) -> R
         serving_changes: 0,
         requests_remembered: 0,
         object_store: None,
+        proofs_since_ms: None,
     });
     Ok(Outcome::Initialized)
 }
@@ -73,6 +74,14 @@ pub(super) fn set_feature_level<R: Read>(
     }
     // Every registered node supports the level, so a replica that does not is no longer one of them.
     check_supported(level)?;
-    tx.cluster_mut()?.feature_level = level;
+    raise(tx, level)?;
     Ok(Outcome::FeatureLevelSet)
+}
+
+fn raise<R: Read>(tx: &mut Transaction<R>, level: FeatureLevel) -> Result<(), Refusal> {
+    let before = std::mem::replace(&mut tx.cluster_mut()?.feature_level, level);
+    if before < FeatureLevel::PROOFS {
+        links::require_proofs_if_any_is_private(tx)?;
+    }
+    Ok(())
 }

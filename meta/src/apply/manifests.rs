@@ -1,15 +1,15 @@
-//! Stores manifests, and links manifests and blobs to repositories.
+//! Stores manifests.
 
 use bytes::Bytes;
 use oci::{ManifestError, RawManifest};
 
 use super::transaction::Transaction;
-use super::{Refusal, references, tags, usage};
-use crate::command::{Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, REFERENCES_MAX};
+use super::{Refusal, links, references, tags, usage};
+use crate::command::{MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, REFERENCES_MAX};
 use crate::family::Family;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::Read;
-use crate::record::{Completeness, ManifestRecord, ManifestReferences};
+use crate::record::{Completeness, LinkKind, ManifestRecord, ManifestReferences};
 use crate::view;
 
 pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Result<Outcome, Refusal> {
@@ -20,7 +20,8 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Re
         None => store(tx, command)?,
     };
     let repository = tx.repository_id(&command.repository)?;
-    references::link_manifest(tx, repository, digest, &manifest);
+    links::put(tx, repository, digest, LinkKind::Proven)?;
+    links::claim_references(tx, repository, digest, &manifest)?;
     usage::keep_children(tx, repository, &manifest)?;
     if let Some(candidate) = &command.candidate_of {
         tags::record_candidate(
@@ -32,20 +33,6 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Re
     }
     usage::keep_by_digest(tx, (repository, &command.repository), digest)?;
     Ok(Outcome::ManifestStored { repository })
-}
-
-pub(super) fn link<R: Read>(tx: &mut Transaction<R>, command: &Link) -> Result<Outcome, Refusal> {
-    let digest = &command.digest;
-    let manifest = view::manifest(tx, digest)?;
-    if !references::is_known(tx, digest)? {
-        return Err(Rejected::UnknownDigest.into());
-    }
-    let repository = tx.repository_id(&command.repository)?;
-    match manifest {
-        Some(manifest) => references::link_manifest(tx, repository, digest, &manifest),
-        None => references::link(tx, repository, digest),
-    }
-    Ok(Outcome::Linked)
 }
 
 /// Stores a manifest for the first time.

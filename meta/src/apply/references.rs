@@ -1,12 +1,11 @@
-//! Keeps the records that follow from manifests: inverse references, links, referrers.
+//! Keeps the records that follow from manifests: the inverse of their references.
 
 use oci::Digest;
 
 use super::transaction::Transaction;
 use crate::family::Family;
-use crate::id::RepositoryId;
 use crate::read::{Read, ReadError};
-use crate::record::{ManifestRecord, ReferenceKey, link_key, referrer_key};
+use crate::record::{ManifestRecord, ReferenceKey};
 use crate::view;
 
 /// Stores a new manifest, with the inverse of its references.
@@ -31,28 +30,6 @@ pub(super) fn update<R: Read>(
         }
     }
     tx.put(ManifestRecord::key(digest), after);
-}
-
-/// Lets `repository` read `manifest` and everything it names, and lists it as a referrer of its subject.
-pub(super) fn link_manifest<R: Read>(
-    tx: &mut Transaction<R>,
-    repository: RepositoryId,
-    digest: &Digest,
-    manifest: &ManifestRecord,
-) {
-    link(tx, repository, digest);
-    for (_, key) in manifest.inverse(digest) {
-        link(tx, repository, &key.to);
-    }
-    if let Some(subject) = &manifest.references.subject {
-        let key = referrer_key(repository, subject, digest);
-        tx.put_bytes(Family::Referrers, key, Vec::new());
-    }
-}
-
-/// Lets `repository` read `digest`.
-pub(super) fn link<R: Read>(tx: &mut Transaction<R>, repository: RepositoryId, digest: &Digest) {
-    tx.put_bytes(Family::Links, link_key(repository, digest), Vec::new());
 }
 
 /// Returns a manifest that holds a reference to `digest`, if there is one.

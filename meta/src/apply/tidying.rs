@@ -3,9 +3,9 @@
 
 use oci::Digest;
 
-use super::references;
 use super::transaction::Transaction;
 use super::usage::{keep_by_digest, mark_unneeded, note_tag_use, used_now};
+use super::{links, references};
 use crate::family::Family;
 use crate::read::{Read, ReadError};
 use crate::record::{
@@ -66,14 +66,18 @@ fn visit<R: Read>(tx: &mut Transaction<R>, step: WalkStep, key: &[u8], value: &[
             }
         }
         WalkStep::Links => {
-            let (_, digest) = split_link_key(key)?;
-            delete_if(tx, Family::Links, key, |tx| Ok(!references::is_known(tx, &digest)?))
+            let (repository, digest) = split_link_key(key)?;
+            match references::is_known(tx, &digest)? {
+                true => Ok(()),
+                false => links::remove(tx, repository, &digest),
+            }
         }
         WalkStep::Referrers => {
             let (_, _, digest) = split_referrer_key(key)?;
-            delete_if(tx, Family::Referrers, key, |tx| {
-                Ok(view::manifest(tx, &digest)?.is_none())
-            })
+            if view::manifest(tx, &digest)?.is_none() {
+                tx.delete(Family::Referrers, key.to_vec());
+            }
+            Ok(())
         }
     }
 }
@@ -87,18 +91,6 @@ fn index_tag<R: Read>(tx: &mut Transaction<R>, key: &[u8], value: &[u8]) -> Resu
     if record.usage.is_none() {
         record.usage = Some(used_now(tx)?);
         tx.put(key, &record);
-    }
-    Ok(())
-}
-
-fn delete_if<R: Read>(
-    tx: &mut Transaction<R>,
-    family: Family,
-    key: &[u8],
-    condition: impl Fn(&Transaction<R>) -> Result<bool, ReadError>,
-) -> Result<(), ReadError> {
-    if condition(tx)? {
-        tx.delete(family, key.to_vec());
     }
     Ok(())
 }

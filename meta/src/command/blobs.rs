@@ -21,7 +21,7 @@ pub struct CommitBlob {
     /// The copy that was written.
     #[cbor(n(2), with = "crate::codec::text")]
     pub generation: Gen,
-    /// The repository it came from; it may read the blob from now on.
+    /// The repository it came from; it is proven to have the blob from now on.
     #[cbor(n(3), with = "crate::codec::repository")]
     pub repository: Repository,
     /// Number of the last collection before the copy was seen on the disk. Rejected if there was another one since, as the

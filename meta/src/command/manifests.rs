@@ -11,7 +11,7 @@ pub const MANIFEST_INLINE_BYTES_MAX: usize = 64 << 10;
 /// some 130 layers, large indexes some 100 entries. A manifest that names more is served but not stored.
 pub const REFERENCES_MAX: usize = 1024;
 
-/// Stores a manifest, and links it and the blobs and children it names to the repository it came from.
+/// Stores a manifest. The repository it came from is proven to have it, and claims the blobs and children that it names.
 ///
 /// Its outcome is [`Outcome::ManifestStored`](crate::Outcome::ManifestStored), also if the manifest was stored before.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -80,11 +80,10 @@ pub struct CompleteManifest {
     pub children: Vec<Digest>,
 }
 
-/// Lets a repository read a blob or manifest that is already known, after upstream confirmed that the repository has
-/// it.
+/// Links a repository to a blob or manifest that is already known. The repository claims all that a manifest names.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Link {
-    /// The repository that gets access.
+    /// The repository that has the content.
     #[cbor(n(0), with = "crate::codec::repository")]
     pub repository: Repository,
     /// Digest of the blob or manifest.

@@ -43,6 +43,10 @@ pub struct ClusterRecord {
     /// `None` if the cluster has never been told to use an object store.
     #[n(9)]
     pub object_store: Option<ObjectStoreRecord>,
+    /// Since when a claim gives access only to content of public repositories, in logical milliseconds. `None` until the
+    /// cluster has both [`FeatureLevel::PROOFS`] and a private repository.
+    #[n(10)]
+    pub proofs_since_ms: Option<u64>,
 }
 
 impl ClusterRecord {

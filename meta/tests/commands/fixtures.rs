@@ -32,6 +32,8 @@ const RECORDS_OF_LEVEL_5: &str = include_str!("fixtures/records-level-5.txt");
 const RECORDS_OF_LEVEL_6: &str = include_str!("fixtures/records-level-6.txt");
 /// The cluster, blobs, loose objects, and the bootstrap set.
 const RECORDS_OF_LEVEL_7: &str = include_str!("fixtures/records-level-7.txt");
+/// The cluster, links, and public digests.
+const RECORDS_OF_LEVEL_8: &str = include_str!("fixtures/records-level-8.txt");
 
 /// A script that proposes every command at least once.
 fn script() -> Vec<Command> {
@@ -448,6 +450,21 @@ fn script_of_level_7() -> Vec<Command> {
     script
 }
 
+/// A script that continues after [`script_of_level_7`], with a claim and a proof.
+fn script_of_level_8() -> Vec<Command> {
+    let mut script = raising_to(FeatureLevel::PROOFS);
+    let (repository, digest) = (repository(0), blob(4).digest);
+    script.extend([
+        Command::SetVisibility(SetVisibility {
+            repository: repository.clone(),
+            public: true,
+        }),
+        put(&repository, &image(&[4, 9])),
+        Command::ProveLink(Link { repository, digest }),
+    ]);
+    script
+}
+
 fn commit_of_unnamed_blob() -> Command {
     let Command::CommitBlob(commit) = commit(&repository(0), &blob(6), generation(1, 5, 1)) else {
         unreachable!("a commit");
@@ -465,6 +482,7 @@ fn envelopes() -> Vec<Envelope> {
         script_of_level_5(),
         script_of_level_6(),
         script_of_level_7(),
+        script_of_level_8(),
     ];
     let numbered = (1..).zip(commands.into_iter().flatten());
     numbered
@@ -476,7 +494,7 @@ fn envelopes() -> Vec<Envelope> {
 fn envelopes_keep_their_bytes() {
     let envelopes = envelopes();
     let names: BTreeSet<_> = envelopes.iter().map(|envelope| envelope.command.name()).collect();
-    assert_eq!(names.len(), 33, "a command without a fixture: {names:?}");
+    assert_eq!(names.len(), 34, "a command without a fixture: {names:?}");
     assert!(envelopes.iter().any(|envelope| matches!(
         &envelope.command,
         Command::PutManifest(PutManifest {
@@ -512,7 +530,8 @@ fn records_keep_their_keys_and_bytes() {
     let (first, later) = envelopes.split_at(script().len());
     let (second, later) = later.split_at(script_of_level_2().len());
     let (fifth, later) = later.split_at(script_of_level_5().len());
-    let (sixth, seventh) = later.split_at(script_of_level_6().len());
+    let (sixth, later) = later.split_at(script_of_level_6().len());
+    let (seventh, eighth) = later.split_at(script_of_level_7().len());
     apply_all(&mut replica, first);
     let lines = record_lines(&replica, |_| true);
     assert_same(&lines, RECORDS);
@@ -527,8 +546,6 @@ fn records_keep_their_keys_and_bytes() {
     let lines = record_lines(&replica, |family| family == Family::Tags || family > Family::KnownHosts);
     assert_same(&lines, RECORDS_OF_LEVEL_6);
     apply_all(&mut replica, seventh);
-    let families: BTreeSet<_> = replica.state.records().map(|(family, _, _)| family).collect();
-    assert_eq!(families.len(), meta::Family::ALL.len(), "a family without a fixture");
     let changed = [
         Family::Cluster,
         Family::Blobs,
@@ -539,6 +556,12 @@ fn records_keep_their_keys_and_bytes() {
         &record_lines(&replica, |family| changed.contains(&family)),
         RECORDS_OF_LEVEL_7,
     );
+    apply_all(&mut replica, eighth);
+    let changed = [Family::Cluster, Family::Links, Family::PublicDigests];
+    let lines = record_lines(&replica, |family| changed.contains(&family));
+    assert_same(&lines, RECORDS_OF_LEVEL_8);
+    let families: BTreeSet<_> = replica.state.records().map(|(family, _, _)| family).collect();
+    assert_eq!(families.len(), meta::Family::ALL.len(), "a family without a fixture");
 }
 
 fn record_lines(replica: &Replica, shown: impl Fn(meta::Family) -> bool) -> String {

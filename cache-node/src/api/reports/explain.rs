@@ -24,7 +24,9 @@ impl Reports {
         };
         let mut manifests = vec![self.manifest(&digest, None, Some(record.clone())).await];
         for child in &record.references.children {
-            let child_record = view::manifest(&state, &child.digest).map_err(unreadable)?;
+            let child_record =
+                view::Links::of(&state, &reference.repository).and_then(|links| links.manifest(&child.digest));
+            let child_record = child_record.map_err(unreadable)?;
             manifests.push(self.manifest(&child.digest, Some(child), child_record).await);
         }
         self.explain_report(&reference, &digest, tag.as_ref(), manifests)
@@ -188,7 +190,7 @@ fn find(state: &impl Read, reference: &ImageReference) -> Result<Option<ImageRec
             let record = id.map(|id| view::tag(state, id, &tag)).transpose()?.flatten();
             let newest = record
                 .as_ref()
-                .map(|record| completeness::image_to_serve(state, record))
+                .map(|record| completeness::image_to_serve(state, &reference.repository, record))
                 .transpose()?;
             (newest.flatten(), record)
         }

@@ -54,15 +54,16 @@ impl Reports {
 
 /// Describes a tag; `None` if there is no image to serve for it.
 fn image_report(state: &impl Read, image: &view::Image) -> Result<Option<Image>, meta::ReadError> {
-    let Some(digest) = completeness::image_to_serve(state, &image.record)? else {
+    let Some(digest) = completeness::image_to_serve(state, &image.repository, &image.record)? else {
         return Ok(None);
     };
+    let links = view::Links::of(state, &image.repository)?;
     let record = view::manifest(state, &digest)?;
     let (mut size_bytes, mut platforms) = (0, Vec::new());
     if let Some(record) = &record {
         size_bytes += blob_bytes(record);
         for child in &record.references.children {
-            if let Some(child_record) = view::manifest(state, &child.digest)? {
+            if let Some(child_record) = links.manifest(&child.digest)? {
                 size_bytes += blob_bytes(&child_record);
                 platforms.extend(platform(child).filter(|_| child_record.is_complete()));
             }
@@ -71,7 +72,7 @@ fn image_report(state: &impl Read, image: &view::Image) -> Result<Option<Image>,
     Ok(Some(Image {
         repository: image.repository.to_string(),
         tag: image.tag.to_string(),
-        complete: completeness::is_complete(state, &digest)?,
+        complete: completeness::is_complete_in(state, &image.repository, &digest)?,
         digest: digest.to_string(),
         size_bytes,
         platforms,

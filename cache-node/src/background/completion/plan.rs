@@ -1,17 +1,19 @@
 //! Determines the next step to complete an image. Only reads the state.
 
+use meta::view::Links;
+use meta::view::completeness::{requested_children, requested_children_in};
 use meta::{CHILDREN_COMPLETED_AT_ONCE_MAX, Read, ReadError, view};
-use oci::Digest;
-
-use meta::view::completeness::requested_children;
+use oci::{Digest, Repository};
 
 /// The next step to complete an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum NextStep {
     /// Wait until its manifest is recorded.
     AwaitManifest,
-    /// Fetch these missing blobs.
+    /// Fetch these blobs. They are missing, or the repository's own source has yet to deliver them.
     Fetch(Vec<MissingBlob>),
+    /// Propose the repository's claim again. The content is public by now, so the claim becomes a proof.
+    Link,
     /// Wait until a client requests a child of the index, or until these children are Complete.
     AwaitChildren(Vec<Digest>),
     /// Propose that it is Complete; an index for these children, as many as one log entry may contain.
@@ -25,34 +27,34 @@ pub(super) struct MissingBlob {
     pub(super) size_bytes: u64,
 }
 
-pub(super) fn next_step(state: &impl Read, digest: &Digest) -> Result<NextStep, ReadError> {
+pub(super) fn next_step(state: &impl Read, repository: &Repository, digest: &Digest) -> Result<NextStep, ReadError> {
     let Some(record) = view::manifest(state, digest)? else {
         return Ok(NextStep::AwaitManifest);
     };
+    // The index of another repository is updated too when one of its children is complete. That needs no proofs.
+    let links = Links::of(state, repository)?;
+    let links = links.may_serve(digest)?.then_some(&links);
+    let missing = missing_blobs(state, links, digest, &record)?;
+    if !missing.is_empty() {
+        return Ok(NextStep::Fetch(missing));
+    }
+    if let Some(links) = links {
+        for content in record.required_blobs(digest).chain([digest]) {
+            if !links.is_proven(content)? {
+                return Ok(NextStep::Link);
+            }
+        }
+    }
     if record.references.children.is_empty() {
-        if record.is_complete() {
-            return Ok(NextStep::Done);
-        }
-        let mut missing = missing_blobs(state, &record)?;
-        if !record.inline && !is_present(state, digest)? {
-            missing.push(MissingBlob {
-                digest: digest.clone(),
-                size_bytes: record.size,
-            });
-        }
-        return Ok(if missing.is_empty() {
-            NextStep::Complete(Vec::new())
-        } else {
-            NextStep::Fetch(missing)
+        return Ok(match record.is_complete() {
+            true => NextStep::Done,
+            false => NextStep::Complete(Vec::new()),
         });
     }
-    if !record.inline && !is_present(state, digest)? {
-        return Ok(NextStep::Fetch(vec![MissingBlob {
-            digest: digest.clone(),
-            size_bytes: record.size,
-        }]));
-    }
-    let requested = requested_children(state, &record)?;
+    let requested = match links {
+        Some(_) => requested_children_in(state, repository, &record)?,
+        None => requested_children(state, &record)?,
+    };
     let mut complete = Vec::new();
     let mut incomplete = Vec::new();
     for child in requested {
@@ -87,20 +89,28 @@ pub(super) fn awaited(state: &impl Read, digest: &Digest, step: &NextStep) -> Re
             let children = view::manifest(state, digest)?.map(|record| record.references.children);
             awaited.extend(children.into_iter().flatten().map(|child| child.digest));
         }
+        NextStep::Link => {
+            let blobs = view::manifest(state, digest)?.map(|record| record.references.blobs);
+            awaited.extend(blobs.into_iter().flatten().map(|blob| blob.digest));
+        }
         NextStep::AwaitManifest | NextStep::Complete(_) | NextStep::Done => {}
     }
     Ok(awaited)
 }
 
-fn missing_blobs(state: &impl Read, record: &meta::ManifestRecord) -> Result<Vec<MissingBlob>, ReadError> {
-    let mut missing: Vec<MissingBlob> = Vec::new();
-    for blob in record.references.blobs.iter().filter(|blob| blob.required) {
-        let is_listed = missing.iter().any(|other| other.digest == blob.digest);
-        if !is_listed && !is_present(state, &blob.digest)? {
-            missing.push(MissingBlob {
-                digest: blob.digest.clone(),
-                size_bytes: blob.size,
-            });
+fn missing_blobs<R: Read>(
+    state: &R,
+    links: Option<&Links<'_, R>>,
+    digest: &Digest,
+    record: &meta::ManifestRecord,
+) -> Result<Vec<MissingBlob>, ReadError> {
+    let named = record.references.blobs.iter().filter(|blob| blob.required);
+    let own = (!record.inline).then_some((digest, record.size));
+    let mut missing = Vec::new();
+    for (digest, size_bytes) in named.map(|blob| (&blob.digest, blob.size)).chain(own) {
+        if !is_present(state, digest)? || links.map_or(Ok(false), |links| links.needs_delivery(digest))? {
+            let digest = digest.clone();
+            missing.push(MissingBlob { digest, size_bytes });
         }
     }
     Ok(missing)

@@ -107,10 +107,6 @@ impl<K: Clone + Eq + Hash, V> Waitlist<K, V> {
         }
     }
 
-    pub(super) fn get(&self, key: &K) -> Option<&V> {
-        self.items.get(key).map(|item| &item.value)
-    }
-
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.items.get_mut(key).map(|item| &mut item.value)
     }
@@ -168,8 +164,8 @@ mod tests {
             assert!(list.add(number, (), now));
         }
         let new = LEN_MAX;
-        assert!(!list.add(new, (), now + MINUTE) && list.get(&new).is_none());
+        assert!(!list.add(new, (), now + MINUTE) && list.get_mut(&new).is_none());
         assert!(!list.add(new, (), now + KEPT_FOR), "the others have lost their places");
-        assert!(list.get(&new).is_some() && list.items.len() == 1);
+        assert!(list.get_mut(&new).is_some() && list.items.len() == 1);
     }
 }

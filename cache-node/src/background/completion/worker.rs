@@ -10,7 +10,7 @@ use std::slice;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use meta::{Change, Command, CompleteManifest, Outcome, ReadError, view};
+use meta::{Change, Command, CompleteManifest, Link, Outcome, ReadError, view};
 use oci::{Digest, Repository};
 use raft::{ChangeFollower, Changes};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -47,21 +47,28 @@ pub(super) struct Worker {
     parts: CompletionParts,
     stop: CancellationToken,
     changes: ChangeFollower,
-    images: Waitlist<Digest, PendingImage>,
+    images: Waitlist<PendingImage, Backoff<Digest>>,
     tags: Waitlist<PendingTag, ()>,
     walk: Walk,
     /// The nodes that own images now.
     owners: BTreeSet<Ordinal>,
 }
 
+/// A manifest that is to be complete in a repository.
+#[derive(Clone, PartialEq, Eq, Hash)]
 struct PendingImage {
     repository: Repository,
-    retries: Backoff<Digest>,
+    digest: Digest,
 }
 
 impl Worker {
     pub(super) fn new(parts: CompletionParts, stop: CancellationToken) -> Self {
-        let is_followed = |change: &Change| matches!(change, Change::Tag(..) | Change::Manifest(_) | Change::Blob(_));
+        let is_followed = |change: &Change| {
+            matches!(
+                change,
+                Change::Tag(..) | Change::Manifest(_) | Change::Blob(_) | Change::Link(..)
+            )
+        };
         Self {
             changes: parts.metadata.follow_changes(is_followed),
             parts,
@@ -110,13 +117,8 @@ impl Worker {
         let now = Instant::now();
         let has_room = match item {
             ToComplete::Manifest { repository, digest } => {
-                if let Some(image) = self.images.wake(&digest, now) {
-                    // The last client may have credentials that the previous one lacked.
-                    image.repository = repository;
-                    return;
-                }
                 let retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, RETRIES_MAX);
-                self.images.add(digest, PendingImage { repository, retries }, now)
+                self.images.add(PendingImage { repository, digest }, retries, now)
             }
             ToComplete::Tag {
                 repository,
@@ -138,13 +140,13 @@ impl Worker {
 
     /// Looks at the items that are due, or wait for a `changed` manifest or blob.
     async fn process(&mut self, changed: &[Digest]) {
-        let mut due: Vec<Digest> = self.images.due(changed, Instant::now()).into_iter().collect();
-        while let Some(digest) = due.pop() {
-            match self.advance(&digest).await {
+        let mut due: Vec<PendingImage> = self.images.due(changed, Instant::now()).into_iter().collect();
+        while let Some(image) = due.pop() {
+            match self.advance(&image).await {
                 Ok(parents) => due.extend(parents),
                 Err(error) => {
-                    tracing::error!(%digest, error = one_line(&error), "replicated state unreadable");
-                    self.images.wait(&digest, Vec::new(), Instant::now() + RETRY_AFTER);
+                    tracing::error!(digest = %image.digest, error = one_line(&error), "replicated state unreadable");
+                    self.images.wait(&image, Vec::new(), Instant::now() + RETRY_AFTER);
                 }
             }
         }
@@ -158,67 +160,66 @@ impl Worker {
     }
 
     /// Takes the next step of an image. Once it is complete, returns the indexes that have to be updated for it.
-    async fn advance(&mut self, digest: &Digest) -> Result<Vec<Digest>, ReadError> {
+    async fn advance(&mut self, image: &PendingImage) -> Result<Vec<PendingImage>, ReadError> {
+        let PendingImage { repository, digest } = image.clone();
         let state = self.parts.metadata.local();
-        let step = next_step(&state, digest)?;
-        let awaited = awaited(&state, digest, &step)?;
+        let step = next_step(&state, &repository, &digest)?;
+        let awaited = awaited(&state, &digest, &step)?;
         drop(state);
         let look_again_after = match step {
             NextStep::AwaitManifest | NextStep::AwaitChildren(_) => LOOK_AGAIN_AFTER,
             NextStep::Fetch(blobs) => {
-                self.fetch(digest, blobs).await;
+                self.fetch(image, blobs).await;
                 RETRY_AFTER
             }
+            NextStep::Link => {
+                self.propose(Command::Link(Link { repository, digest })).await;
+                PROPOSE_AGAIN_AFTER
+            }
             NextStep::Complete(children) => {
-                let digest = digest.clone();
                 self.propose(Command::CompleteManifest(CompleteManifest { digest, children }))
                     .await;
                 PROPOSE_AGAIN_AFTER
             }
             NextStep::Done => {
-                let parents = self.add_parents(digest)?;
-                self.images.remove(digest);
+                let parents = self.add_parents(image)?;
+                self.images.remove(image);
                 return Ok(parents);
             }
         };
-        self.images.wait(digest, awaited, Instant::now() + look_again_after);
+        self.images.wait(image, awaited, Instant::now() + look_again_after);
         Ok(Vec::new())
     }
 
     /// Adds the indexes that are not complete for this child yet, and returns them.
-    fn add_parents(&mut self, child: &Digest) -> Result<Vec<Digest>, ReadError> {
-        let Some(repository) = self.images.get(child).map(|image| image.repository.clone()) else {
-            return Ok(Vec::new());
-        };
+    fn add_parents(&mut self, child: &PendingImage) -> Result<Vec<PendingImage>, ReadError> {
         let state = self.parts.metadata.local();
-        let mut parents = view::list_parents(&state, child, PARENTS_MAX)?;
+        let parents = view::list_parents(&state, &child.digest, PARENTS_MAX)?;
         if parents.len() == PARENTS_MAX {
             self.walk.request_later(Instant::now());
         }
         let mut outdated = Vec::new();
-        for parent in parents.drain(..) {
-            let record = view::manifest(&state, &parent)?;
-            if record.is_some_and(|record| !record.is_complete_for(slice::from_ref(child))) {
-                outdated.push(parent);
+        for parent in &parents {
+            let record = view::manifest(&state, parent)?;
+            if record.is_some_and(|record| !record.is_complete_for(slice::from_ref(&child.digest))) {
+                let (repository, digest) = (child.repository.clone(), parent.clone());
+                outdated.push(PendingImage { repository, digest });
             }
         }
-        for parent in &outdated {
-            self.add(ToComplete::Manifest {
-                repository: repository.clone(),
-                digest: parent.clone(),
-            });
+        for PendingImage { repository, digest } in outdated.clone() {
+            self.add(ToComplete::Manifest { repository, digest });
         }
         Ok(outdated)
     }
 
-    async fn fetch(&mut self, image: &Digest, blobs: Vec<MissingBlob>) {
-        let Some(pending) = self.images.get_mut(image) else {
+    async fn fetch(&mut self, image: &PendingImage, blobs: Vec<MissingBlob>) {
+        let Some(retries) = self.images.get_mut(image) else {
             return;
         };
         let now = Instant::now();
         let mut by_owner: HashMap<Owner, Vec<(Digest, Option<u64>)>> = HashMap::new();
         for blob in blobs {
-            if !pending.retries.try_now(&blob.digest, now) {
+            if !retries.try_now(&blob.digest, now) {
                 continue;
             }
             let owner = self.parts.peers.view().owner(blob.digest.as_str());
@@ -227,9 +228,8 @@ impl Worker {
                 .or_default()
                 .push((blob.digest, Some(blob.size_bytes)));
         }
-        let repository = pending.repository.clone();
         for (owner, blobs) in by_owner {
-            self.request(owner, &repository, blobs).await;
+            self.request(owner, &image.repository, blobs).await;
         }
     }
 

@@ -6,7 +6,7 @@ use meta::{BlobRecord, Completeness, Gen, ManifestRecord, Platform, Read, ReadEr
 use oci::{Digest, ImageReference, ManifestReference};
 
 use super::platforms;
-use meta::view::completeness;
+use meta::view::{Links, completeness};
 
 /// Limit of nested indexes.
 const NESTING_MAX: u32 = 3;
@@ -16,11 +16,11 @@ const NESTING_MAX: u32 = 3;
 pub(super) struct Assessment {
     /// Required manifests that are recorded, the image's own first.
     pub(super) manifests: Vec<Digest>,
-    /// Required manifests that were never fetched.
+    /// Required manifests that were never fetched, or not from a source that gives the repository access to them.
     pub(super) missing_manifests: Vec<Digest>,
     /// All required blobs of `manifests`.
     pub(super) blobs: BTreeMap<Digest, RequiredBlob>,
-    /// All required manifests are Complete.
+    /// All required manifests are Complete, and the repository has proofs for them and their blobs.
     pub(super) is_complete: bool,
     /// A required manifest was Complete until one of its blobs was lost.
     pub(super) is_degraded: bool,
@@ -29,7 +29,7 @@ pub(super) struct Assessment {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RequiredBlob {
     pub(super) size_bytes: u64,
-    /// Generation of the blob if it is Present.
+    /// Generation of the blob if it is Present, and the repository may serve it.
     pub(super) present: Option<Gen>,
     /// Whether it is in the object store, so that it outlives all copies.
     pub(super) has_object: bool,
@@ -69,7 +69,7 @@ pub(super) fn resolve(state: &impl Read, reference: &ImageReference) -> Result<R
     };
     Ok(ResolvedReference {
         target: record.candidate.clone().or_else(|| record.serving.clone()),
-        served: completeness::image_to_serve(state, &record)?,
+        served: completeness::image_to_serve(state, &reference.repository, &record)?,
         tag: Some(record),
     })
 }
@@ -88,15 +88,8 @@ pub(super) fn assess(
         is_complete: true,
         ..Assessment::default()
     };
-    let linked = match view::repository_id(state, &reference.repository)? {
-        Some(id) => view::is_linked(state, id, digest)?,
-        None => false,
-    };
-    if linked {
-        assessment.add_manifest(state, digest, wanted, NESTING_MAX)?;
-    } else {
-        assessment.add_missing(digest);
-    }
+    let links = Links::of(state, &reference.repository)?;
+    assessment.add_manifest((state, &links), digest, wanted, NESTING_MAX)?;
     Ok(assessment)
 }
 
@@ -106,14 +99,14 @@ impl Assessment {
         self.is_complete = false;
     }
 
-    fn add_manifest(
+    fn add_manifest<R: Read>(
         &mut self,
-        state: &impl Read,
+        (state, links): (&R, &Links<'_, R>),
         digest: &Digest,
         wanted: &[Platform],
         depth: u32,
     ) -> Result<(), ReadError> {
-        let Some(record) = view::manifest(state, digest)? else {
+        let Some(record) = links.manifest(digest)? else {
             self.add_missing(digest);
             return Ok(());
         };
@@ -123,21 +116,28 @@ impl Assessment {
             .into_iter()
             .map(|child| child.digest.clone())
             .collect();
-        self.is_complete &= record.is_complete() && record.is_complete_for(&children);
-        self.add_blobs(state, digest, &record)?;
+        self.is_complete &= record.is_complete() && record.is_complete_for(&children) && links.is_proven(digest)?;
+        self.add_blobs((state, links), digest, &record)?;
         if depth > 0 {
             for child in &children {
-                self.add_manifest(state, child, wanted, depth - 1)?;
+                self.add_manifest((state, links), child, wanted, depth - 1)?;
             }
         }
         Ok(())
     }
 
-    fn add_blobs(&mut self, state: &impl Read, digest: &Digest, record: &ManifestRecord) -> Result<(), ReadError> {
+    fn add_blobs<R: Read>(
+        &mut self,
+        (state, links): (&R, &Links<'_, R>),
+        digest: &Digest,
+        record: &ManifestRecord,
+    ) -> Result<(), ReadError> {
         let own = (!record.inline).then_some((digest, record.size));
         let required = record.references.blobs.iter().filter(|blob| blob.required);
         for (blob, size_bytes) in own.into_iter().chain(required.map(|blob| (&blob.digest, blob.size))) {
-            let record = view::blob(state, blob)?;
+            let needs_delivery = links.needs_delivery(blob)?;
+            let record = view::blob(state, blob)?.filter(|_| !needs_delivery);
+            self.is_complete &= links.is_proven(blob)?;
             let required = RequiredBlob {
                 size_bytes,
                 present: record.as_ref().and_then(BlobRecord::present),

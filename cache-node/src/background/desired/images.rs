@@ -122,6 +122,7 @@ impl DesiredImages {
                 }
             }
             Change::Manifest(digest) | Change::Blob(digest) => self.concern_content(digest),
+            Change::Link(repository, digest) => self.concern_noted(ContentId::of_link(*repository, digest)),
             Change::Access(repository) => self.concern_repository(repository),
             // The platforms are compared in each round, as this record changes with each list of the controller.
             Change::Wanted => {}
@@ -137,7 +138,10 @@ impl DesiredImages {
 
     /// Finds the images that need a manifest or blob.
     pub(super) fn concern_content(&mut self, digest: &Digest) {
-        let content = ContentId::of(digest);
+        self.concern_noted(ContentId::of(digest));
+    }
+
+    fn concern_noted(&mut self, content: ContentId) {
         let from = (content, ImageName::from(""));
         let images = self.by_content.range(from..).take_while(|(other, _)| *other == content);
         self.concerned.extend(images.map(|(_, name)| Arc::clone(name)));

@@ -1,18 +1,18 @@
-//! Notes which manifests and blobs are looked up in the state, so that a change of one of them leads back to the image.
+//! Notes which manifests, blobs and links are looked up in the state, so that a change of one of them leads back to the image.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use meta::{Change, Entry, Family, Mutation, Read, ReadError};
+use meta::{Change, Entry, Family, Mutation, Read, ReadError, RepositoryId};
 use oci::Digest;
 
-/// A short form of the digest of a manifest or blob. Should two digests have the same one, an image is looked at without
+/// A short form of the digest of a manifest or blob, or of a link to it. Should two digests have the same one, an image is looked at without
 /// need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ContentId(u64);
 
-/// A state that notes which records of manifests and blobs are read, whether they exist or not.
+/// A state that notes which records of manifests, blobs and links are read, whether they exist or not.
 pub(super) struct NotedReads<S> {
     state: S,
     contents: RefCell<BTreeSet<ContentId>>,
@@ -20,8 +20,16 @@ pub(super) struct NotedReads<S> {
 
 impl ContentId {
     pub(super) fn of(digest: &Digest) -> Self {
+        Self::hashed(digest)
+    }
+
+    pub(super) fn of_link(repository: RepositoryId, digest: &Digest) -> Self {
+        Self::hashed((repository, digest))
+    }
+
+    fn hashed(key: impl Hash) -> Self {
         let mut hasher = DefaultHasher::new();
-        digest.hash(&mut hasher);
+        key.hash(&mut hasher);
         Self(hasher.finish())
     }
 }
@@ -41,15 +49,17 @@ impl<S: Read> NotedReads<S> {
 
 impl<S: Read> Read for NotedReads<S> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        if matches!(family, Family::Manifests | Family::Blobs) {
+        if matches!(family, Family::Manifests | Family::Blobs | Family::Links) {
             let change = Change::of(&Mutation {
                 family,
                 key: key.to_vec(),
                 value: None,
             })?;
-            if let Some(Change::Manifest(digest) | Change::Blob(digest)) = change {
-                self.contents.borrow_mut().insert(ContentId::of(&digest));
-            }
+            self.contents.borrow_mut().extend(match change {
+                Some(Change::Manifest(digest) | Change::Blob(digest)) => Some(ContentId::of(&digest)),
+                Some(Change::Link(repository, digest)) => Some(ContentId::of_link(repository, &digest)),
+                _ => None,
+            });
         }
         self.state.get(family, key)
     }

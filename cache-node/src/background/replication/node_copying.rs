@@ -7,16 +7,13 @@ use meta::view;
 use oci::Repository;
 use raft::MetaHandle;
 
+use super::CopyParts;
 use super::copier::{Attempt, Copying};
 use super::missing::MissingBlob;
-use super::{CopyParts, RESERVED_HOST};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::store::BlobStore;
 use crate::store::provenance::Provenance;
-
-/// Name of the repository under which copies between nodes are recorded.
-const REPOSITORY_NAME: &str = "copies";
 
 /// Copies to this node.
 pub(super) struct NodeCopying {
@@ -30,15 +27,13 @@ pub(super) struct NodeCopying {
 
 impl NodeCopying {
     pub(super) fn new(parts: &CopyParts) -> Self {
-        let host = RESERVED_HOST.parse().expect("a valid host name");
-        let name = REPOSITORY_NAME.parse().expect("a valid repository name");
         Self {
             metadata: parts.metadata.clone(),
             peers: parts.peers.clone(),
             blobs: Arc::clone(&parts.blobs),
             store: Arc::clone(&parts.store),
             provenance: Arc::clone(&parts.provenance),
-            repository: Repository::new(host, name),
+            repository: view::reserved_repository(),
         }
     }
 }

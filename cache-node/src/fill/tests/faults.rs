@@ -234,6 +234,7 @@ async fn empty_plan_and_unknown_digest_algorithm_fail_at_once() {
         repository: "reg.example/app".parse().unwrap(),
         size_bytes: None,
         sources,
+        sharing: crate::fill::Sharing::Shared,
     };
     let error = kit
         .fills

@@ -174,6 +174,8 @@ impl CommittedSink for CommittedChannel {
     async fn committed(&self, filled: Filled) {
         self.0.send(filled).await.unwrap();
     }
+
+    fn delivered(&self, _: &oci::Repository, _: &Digest) {}
 }
 
 /// Fills into a store in memory.
@@ -258,6 +260,7 @@ impl Kit {
             repository: repository.parse().unwrap(),
             size_bytes,
             sources: self.sources(scripts),
+            sharing: crate::fill::Sharing::Shared,
         }
     }
 

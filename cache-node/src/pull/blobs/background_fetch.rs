@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use bytes::{Bytes, BytesMut};
 use daemon::runtime::one_line;
 use futures::StreamExt;
+use meta::view::Links;
 use meta::{BlobState, Command, CommitBlob, ReadError, view};
 use oci::{Digest, MANIFEST_SIZE_BYTES_MAX, Repository, SourceHost};
 
@@ -12,7 +13,7 @@ use super::Blobs;
 use super::copy_rate::LimitedCopy;
 use super::fetch_plan::AllowedSources;
 use crate::error::PullError;
-use crate::fill::{FillReader, FillStatus};
+use crate::fill::{FillReader, FillStatus, Sharing};
 use crate::peers::{Ordinal, Owner};
 use crate::request::RequestScope;
 use crate::store::{BlobKey, BlobStat, BlobStore, WriteError};
@@ -44,38 +45,64 @@ impl Blobs {
         });
     }
 
-    /// Starts to fetch a blob, unless it is stored or being fetched. Does not wait for the fetch.
+    /// Starts to fetch a blob, unless it is being fetched, or it is stored and `repository` may serve it. Does not wait for
+    /// the fetch.
     pub(crate) async fn fetch_if_missing(
         &self,
         repository: &Repository,
         digest: &Digest,
         size_bytes: Option<u64>,
     ) -> FetchOutcome {
-        if let Some(stat) = self.find(digest).await {
+        let outcome = self.try_fetch_if_missing(repository, digest, size_bytes).await;
+        outcome.unwrap_or_else(|error| {
+            tracing::debug!(digest = %digest, error = one_line(&error), "background fetch not started");
+            FetchOutcome::Filling
+        })
+    }
+
+    async fn try_fetch_if_missing(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        size_bytes: Option<u64>,
+    ) -> Result<FetchOutcome, PullError> {
+        let has_state = view::has_registered(&self.parts.metadata.local(), self.parts.metadata.member().node);
+        if !has_state.map_err(|error| PullError::unreadable_state(&error))? {
+            return Err(PullError::unavailable(
+                "this node cannot tell yet whether the blob is private",
+            ));
+        }
+        self.propose_lost_proof(repository, digest)?;
+        let sharing = self.sharing(repository, digest)?;
+        if sharing == Sharing::Shared
+            && let Some(stat) = self.find(digest).await
+        {
             if let Err(error) = self.propose_if_unrecorded(repository, stat).await {
                 tracing::error!(error = one_line(&error), "replicated state unreadable");
             }
-            return FetchOutcome::Stored;
+            return Ok(FetchOutcome::Stored);
         }
         if !self.may_fill_in_background(&repository.host) {
-            return FetchOutcome::Filling;
+            return Ok(FetchOutcome::Filling);
         }
-        if !self.has_room(size_bytes).await {
-            return FetchOutcome::NoRoom;
+        let is_only_for_proof = sharing == Sharing::Exclusive && self.is_cached(digest)?;
+        if !is_only_for_proof && !self.has_room(size_bytes).await {
+            return Ok(FetchOutcome::NoRoom);
         }
-        if self.is_rate_limited(repository, digest) {
-            return FetchOutcome::RateLimited;
+        if self.is_rate_limited(repository, digest, sharing) {
+            return Ok(FetchOutcome::RateLimited);
         }
         // The blobs of an image are requested at once. One starts after the other, so that each counts those before it.
         let _start = self.background_start.lock().unwrap_or_else(PoisonError::into_inner);
-        if !self.may_fill_in_background(&repository.host) {
-            return FetchOutcome::Filling;
+        if self.may_fill_in_background(&repository.host) {
+            // The fill continues without its reader.
+            let request = RequestScope::background();
+            match sharing {
+                Sharing::Shared => self.fetch(repository, digest, size_bytes, request)?,
+                Sharing::Exclusive => self.fetch_exclusively(repository, digest, size_bytes, request)?,
+            };
         }
-        // The fill continues without its reader.
-        if let Err(error) = self.fetch(repository, digest, size_bytes, RequestScope::background()) {
-            tracing::debug!(digest = %digest, error = one_line(&error), "background fetch not started");
-        }
-        FetchOutcome::Filling
+        Ok(FetchOutcome::Filling)
     }
 
     /// Whether another background fill of a blob from `host` may start. Fills that wait for a first byte from
@@ -95,10 +122,11 @@ impl Blobs {
     }
 
     /// Whether this node would have to fetch the blob from its source registry, which limits the rate at the moment.
-    fn is_rate_limited(&self, repository: &Repository, digest: &Digest) -> bool {
+    fn is_rate_limited(&self, repository: &Repository, digest: &Digest, sharing: Sharing) -> bool {
+        let is_missing =
+            || self.fill_status(digest).is_none() && self.is_cached(digest).is_ok_and(|is_cached| !is_cached);
         let needs_source = self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode
-            && self.fill_status(digest).is_none()
-            && self.is_cached(digest).is_ok_and(|is_cached| !is_cached);
+            && (sharing == Sharing::Exclusive || is_missing());
         needs_source && self.parts.sources.is_limiting(repository)
     }
 
@@ -151,7 +179,7 @@ impl Blobs {
     }
 
     /// Proposes a stored blob again if the replicated state does not have it as present: its first proposal was lost, or it
-    /// is recorded as lost.
+    /// is recorded as lost. The record is a proof for `repository`, which must be allowed to serve the blob.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -164,11 +192,18 @@ impl Blobs {
             Some(BlobState::Lost { .. }) => self.parts.generations.next(),
             None => stat.key.generation,
         };
+        // A state from a backup may not know the repository, and would take it for a public one.
+        let (state, digest) = (self.parts.metadata.local(), &stat.key.digest);
+        let links = Links::of(&state, repository)?;
+        let repository = match links.needs_delivery(digest)? && !links.is_claimed(digest)? {
+            true => view::reserved_repository(),
+            false => repository.clone(),
+        };
         self.parts.proposals.propose(Command::CommitBlob(CommitBlob {
             digest: stat.key.digest,
             size: stat.size_bytes,
             generation,
-            repository: repository.clone(),
+            repository,
             collection: None,
         }));
         Ok(())

@@ -27,7 +27,7 @@ use super::copy_rate::LimitedCopy;
 use super::fill_sources::{PeerSource, UpstreamSource};
 use super::object_source::ObjectSource;
 use crate::error::PullError;
-use crate::fill::{FillLimits, Source, SourceFailure, SourcePlan};
+use crate::fill::{FillLimits, Sharing, Source, SourceFailure, SourcePlan};
 use crate::peers::Peers;
 use crate::peers::{Ordinal, PeerView};
 use crate::request::Hops;
@@ -49,7 +49,8 @@ pub(super) struct FetchPlanParts {
     pub(super) repository: Repository,
     pub(super) digest: Digest,
     pub(super) size_bytes: Option<u64>,
-    pub(super) announcer: Announcer,
+    /// `None` if the other holders are not to be told of a fetch from the source registry.
+    pub(super) announcer: Option<Announcer>,
     pub(super) limits: FillLimits,
     pub(super) allowed: AllowedSources,
     /// The limit of the rate at which other cache nodes send the blob; `None` if a client waits for it.
@@ -66,9 +67,10 @@ pub(super) struct AllowedSources {
     /// The owner. Not set for requests of other cache nodes, which could otherwise travel in circles.
     pub(super) owner: bool,
     /// Fetches that other nodes may have taken over while this one was down. These nodes do not check whether the
-    /// repository has the blob, so this node must have a proof.
+    /// repository has the blob, so this node must know its claim.
     pub(super) ongoing_fetches: bool,
     pub(super) source_registry: bool,
+    pub(super) sharing: Sharing,
 }
 
 impl AllowedSources {
@@ -77,6 +79,7 @@ impl AllowedSources {
         owner: false,
         ongoing_fetches: false,
         source_registry: false,
+        sharing: Sharing::Shared,
     };
 }
 
@@ -183,14 +186,17 @@ impl FetchPlan {
         if let FetchFrom::Copy(peer) | FetchFrom::OngoingFetch(peer) = from {
             self.attempts.tried_peers.insert(peer);
         }
-        if from == FetchFrom::SourceRegistry && !std::mem::replace(&mut self.attempts.is_announced, true) {
+        if from == FetchFrom::SourceRegistry
+            && !std::mem::replace(&mut self.attempts.is_announced, true)
+            && let Some(announcer) = &self.parts.announcer
+        {
             let FetchPlanParts {
                 repository,
                 digest,
                 size_bytes,
                 ..
             } = &self.parts;
-            self.parts.announcer.announce_fetch(repository, digest, *size_bytes);
+            announcer.announce_fetch(repository, digest, *size_bytes);
         }
         self.attempts.last = Some(from);
         self.attempts.is_store_next &= from != FetchFrom::Store;

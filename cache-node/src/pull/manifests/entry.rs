@@ -10,6 +10,8 @@ use super::storage;
 pub(crate) struct ManifestEntry {
     pub(super) media_type: MediaType,
     pub(super) content: EntryContent,
+    /// `false` if the repository may serve it only because another repository is public.
+    pub(super) is_proven: bool,
 }
 
 pub(super) enum EntryContent {
@@ -20,15 +22,10 @@ pub(super) enum EntryContent {
 }
 
 impl ManifestEntry {
-    /// Returns the entry of a manifest that `repository` has.
+    /// Returns the entry of a manifest that `repository` may serve.
     pub(crate) fn read(state: &impl Read, repository: &Repository, digest: &Digest) -> Result<Option<Self>, ReadError> {
-        let Some(id) = view::repository_id(state, repository)? else {
-            return Ok(None);
-        };
-        if !view::is_linked(state, id, digest)? {
-            return Ok(None);
-        }
-        let Some(record) = view::manifest(state, digest)? else {
+        let links = view::Links::of(state, repository)?;
+        let Some(record) = links.manifest(digest)? else {
             return Ok(None);
         };
         let inline = match record.inline {
@@ -40,6 +37,11 @@ impl ManifestEntry {
             None => EntryContent::Blob(storage::content_blob(digest, &record)),
         };
         let media_type = record.media_type;
-        Ok(Some(Self { media_type, content }))
+        let is_proven = links.is_proven(digest)?;
+        Ok(Some(Self {
+            media_type,
+            content,
+            is_proven,
+        }))
     }
 }

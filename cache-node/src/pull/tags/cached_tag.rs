@@ -132,7 +132,7 @@ fn read_tag(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<Tag
     let Some(record) = record else {
         return Ok((cache_index, None));
     };
-    let cached = completeness::image_to_serve(state, &record)?.map(|image| CachedTag {
+    let cached = completeness::image_to_serve(state, repository, &record)?.map(|image| CachedTag {
         record,
         image,
         cache_index,

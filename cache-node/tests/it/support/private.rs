@@ -22,7 +22,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use testkit::{Auth, FakeRegistry, Image, eventually, free_port, image};
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use upstream::{NodeCall, NodeClient, NodeTransport, NodeUrl, UpstreamError};
+use upstream::{NodeCall, NodeClient, NodeTransport, NodeUrl, SilencePolicy, UpstreamError};
 
 use super::SOON;
 
@@ -125,14 +125,19 @@ impl Cluster {
 
     /// Starts another node, which the configurations of the others do not name.
     pub(crate) async fn add_node(&mut self, source: &FakeRegistry) {
+        let readiness = self.start_another_node(source).await;
+        tokio::time::timeout(SOON * 3, readiness.ready())
+            .await
+            .expect("the node is ready");
+    }
+
+    /// Does the same as [`Self::add_node`], without waiting for the node.
+    pub(crate) async fn start_another_node(&mut self, source: &FakeRegistry) -> Readiness {
         let own = free_addresses();
         let before = self.nodes.iter();
         let before = before.map(|node| [node.registry.clone(), node.grpc.clone(), node.admin.clone()]);
         let peers = peers(&before.chain([own.clone()]).collect::<Vec<_>>());
-        let readiness = self.start_node(own, &peers, source, "", "").await;
-        tokio::time::timeout(SOON * 3, readiness.ready())
-            .await
-            .expect("the node is ready");
+        self.start_node(own, &peers, source, "", "").await
     }
 
     async fn start_node(
@@ -208,10 +213,17 @@ impl Cluster {
         if let Some(worker) = worker {
             headers.insert(NODE_HEADER, HeaderValue::from_str(worker).unwrap());
         }
+        let defaults = NodeTransport::default();
         NodeClient::new(NodeTransport {
+            // A proxy would try the next node if this one is slow. The tests have no such fallback.
+            connect_timeout: SOON,
+            silence: SilencePolicy {
+                ping_deadline: SOON,
+                ..defaults.silence
+            },
             tls: Some(Tls::load(files).unwrap().client_config(Protocol::Http1)),
             headers,
-            ..NodeTransport::default()
+            ..defaults
         })
     }
 

@@ -111,7 +111,7 @@ impl State {
     }
 
     fn next_step(&self, digest: &Digest) -> NextStep {
-        next_step(&self.memory, digest).unwrap()
+        next_step(&self.memory, &repository(), digest).unwrap()
     }
 
     /// Takes the next steps until none is left for this image.
@@ -127,7 +127,7 @@ impl State {
 
 fn digest_of(change: Change) -> Option<Digest> {
     match change {
-        Change::Manifest(digest) | Change::Blob(digest) => Some(digest),
+        Change::Manifest(digest) | Change::Blob(digest) | Change::Link(_, digest) => Some(digest),
         _ => None,
     }
 }
@@ -235,7 +235,7 @@ fn tag_without_its_source_serves_the_newest_complete_image() {
         candidate: Some(new.root().clone()),
         ..meta::TagRecord::default()
     };
-    let answer = |state: &State, tag| image_to_serve(&state.memory, &tag).unwrap().unwrap();
+    let answer = |state: &State, tag| image_to_serve(&state.memory, &repository(), &tag).unwrap().unwrap();
     assert_eq!(
         &answer(&state, tag(Some(old.root()))),
         old.root(),

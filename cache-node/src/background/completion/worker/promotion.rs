@@ -7,7 +7,7 @@ use meta::{Command, PromoteTag, ReadError, view};
 use oci::{Digest, Repository, Tag};
 use tokio::time::Instant;
 
-use super::{LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, TICK, Worker};
+use super::{LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, RETRY_AFTER, TICK, Worker};
 
 /// How long the candidate of a tag may take to be recorded. Later, another one has replaced it.
 const CANDIDATE_RECORDED_WITHIN: Duration = Duration::from_secs(60);
@@ -45,8 +45,13 @@ impl Worker {
             return Ok(());
         }
         let children = match view::manifest(&state, candidate)? {
-            Some(record) if completeness::is_complete(&state, candidate)? => {
-                completeness::requested_children(&state, &record)?
+            Some(record) if completeness::is_complete_in(&state, repository, candidate)? => {
+                completeness::requested_children_in(&state, repository, &record)?
+            }
+            // It may only lack proofs, which do not change its record.
+            Some(record) if record.is_complete() => {
+                self.tags.wait(key, vec![candidate.clone()], now + RETRY_AFTER);
+                return Ok(());
             }
             _ => {
                 self.tags.wait(key, vec![candidate.clone()], now + LOOK_AGAIN_AFTER);

@@ -1,7 +1,7 @@
 //! Finds the images that are not complete: after changes, and in a walk over all tags if there is a reason.
 
 use daemon::runtime::one_line;
-use meta::view::{Image, completeness};
+use meta::view::{Image, Links, completeness};
 use meta::{Change, Completeness, Read, ReadError, RepositoryId, view};
 use oci::{Digest, Repository, Tag};
 use raft::Changes;
@@ -59,6 +59,7 @@ impl Worker {
                 Change::Tag(repository, tag) => self.note_tag(&state, repository, &tag),
                 Change::Blob(digest) => self.note_blob(&state, digest, &mut changed),
                 Change::Manifest(digest) => self.note_manifest(&state, digest, &mut changed),
+                Change::Link(repository, digest) => self.note_link(&state, repository, digest, &mut changed),
                 Change::Desired(_) | Change::Wanted | Change::Access(_) => Ok(()),
             };
             if let Err(error) = noted {
@@ -93,6 +94,26 @@ impl Worker {
         Ok(())
     }
 
+    /// A repository that links a complete image of another repository needs its own proofs.
+    fn note_link(
+        &mut self,
+        state: &impl Read,
+        repository: RepositoryId,
+        digest: Digest,
+        changed: &mut Vec<Digest>,
+    ) -> Result<(), ReadError> {
+        if self.parts.peers.view().may_own(digest.as_str())
+            && completeness::is_complete(state, &digest)?
+            && let Some(repository) = view::repository(state, repository)?
+            && Links::of(state, &repository)?.may_serve(&digest)?
+            && !completeness::is_proven_in(state, &repository, &digest)?
+        {
+            self.add_with_children(state, &repository, &digest)?;
+        }
+        changed.push(digest);
+        Ok(())
+    }
+
     /// Adds an image if it is not complete and this node may own it.
     fn add_unfinished(&mut self, state: &impl Read, image: &Image) -> Result<(), ReadError> {
         let Some(digest) = image.record.candidate.as_ref().or(image.record.serving.as_ref()) else {
@@ -108,7 +129,7 @@ impl Worker {
                 candidate: candidate.clone(),
             });
         }
-        if !completeness::is_complete(state, digest)? {
+        if !completeness::is_proven_in(state, &image.repository, digest)? {
             self.add_with_children(state, &image.repository, digest)?;
         }
         Ok(())
@@ -124,7 +145,11 @@ impl Worker {
             Some(record) => completeness::requested_children(state, &record)?,
             None => Vec::new(),
         };
+        let links = Links::of(state, repository)?;
         for digest in children.into_iter().chain([digest.clone()]) {
+            if !links.may_serve(&digest)? {
+                continue;
+            }
             self.add(ToComplete::Manifest {
                 repository: repository.clone(),
                 digest,

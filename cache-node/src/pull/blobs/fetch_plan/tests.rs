@@ -7,6 +7,7 @@ const UNCACHED: AllowedSources = AllowedSources {
     owner: true,
     ongoing_fetches: false,
     source_registry: true,
+    sharing: Sharing::Shared,
 };
 
 /// The same on a node that restarted recently.
@@ -90,6 +91,7 @@ async fn all_nodes_are_tried_for_a_copy_before_the_source_registry() {
         owner: false,
         ongoing_fetches: false,
         source_registry: true,
+        sharing: Sharing::Shared,
     };
     let ranking = view(0, 3).ranking(digest().as_str());
     let own = ranking[0];
