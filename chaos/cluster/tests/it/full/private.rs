@@ -75,6 +75,62 @@ fn private_image_is_served_only_to_namespaces_with_its_secret() {
     }
 }
 
+#[test]
+#[ignore = "long: 70 s, needs the test cluster"]
+fn public_manifest_that_names_private_layers_starts_no_pod() {
+    let fixture = Fixture::own_with_kuik();
+    let (cluster, infra) = (fixture.cluster(), fixture.infra());
+    for namespace in ["team", "other"] {
+        fixture.must(cluster.make_namespace(namespace));
+    }
+    fixture.must(cluster.apply(&pull_secret("pull", "team")));
+    let image = fixture.must(infra.publish(Source::Private, "team/secret:1"));
+    let nodes = fixture.must(cluster.nodes());
+    let owner = Pod::new("owner", &image)
+        .namespace("team")
+        .pull_secret("pull")
+        .on(&nodes[0]);
+    fixture.must(cluster.start(&owner, RUNNING));
+    fixture.must(cluster.wait_cached(&image, CACHED));
+
+    // The public source gets the image, and loses its last layer, which no other image has.
+    let host = Source::Public.host();
+    let script = format!(
+        r#"set -e
+        skopeo copy --quiet --src-creds puller:{PASSWORD} --src-tls-verify=false --dest-tls-verify=false docker://{image} docker://{host}/pub/decoy:1
+        layer=$(skopeo inspect --tls-verify=false --format '{{{{range .Layers}}}}{{{{println .}}}}{{{{end}}}}' docker://{host}/pub/decoy:1 | grep . | tail -1)
+        curl --silent --fail --request DELETE http://{host}/v2/pub/decoy/blobs/$layer
+        echo $layer"#
+    );
+    let layer = fixture.must(infra.exec(&nodes[2], &["sh", "-c", &script]));
+    let decoy = Pod::new("decoy", &format!("{host}/pub/decoy:1"))
+        .namespace("other")
+        .on(&nodes[2]);
+    assert!(
+        cluster.start(&decoy, OBSERVED).is_err(),
+        "the pod runs with the private layer"
+    );
+    let found = fixture.must(cluster.pod(&decoy));
+    assert_eq!(
+        fixture.must(image_of(&found)),
+        format!("localhost:7439/{host}/pub/decoy:1")
+    );
+    let url = format!("http://localhost:7439/v2/{host}/pub/decoy/blobs/{}", layer.trim());
+    let curl = [
+        "curl",
+        "--silent",
+        "--output",
+        "/dev/null",
+        "--write-out",
+        "%{http_code}",
+        &url,
+    ];
+    assert_eq!(fixture.must(infra.exec(&nodes[2], &curl)), "404");
+    for pod in [owner, decoy] {
+        fixture.must(cluster.delete(&pod));
+    }
+}
+
 /// Scales the cache nodes and waits until exactly `replicas` are ready.
 fn scale(cluster: &Cluster, replicas: u32) -> Result<()> {
     let set = "statefulset/kuik-kube-image-keeper-registry";
