@@ -335,7 +335,7 @@ async fn proxy_learns_which_private_repositories_its_node_may_pull() {
     );
 }
 
-/// What has happened in a random sequence.
+/// The state of a random sequence of events.
 struct Story {
     world: World,
     secrets: Vec<Image>,

@@ -256,7 +256,6 @@ pub(crate) fn built_by(tool: &str, arguments: &[&str]) -> Result<PathBuf> {
 
 /// Returns the root directory of the project.
 fn checkout() -> Result<PathBuf> {
-    // Read at run time: checkouts share build results, so this program may have been built in another one.
     let crate_dir = std::env::var_os("CARGO_MANIFEST_DIR").context("run this through cargo")?;
     let root = Path::new(&crate_dir).ancestors().find(|dir| dir.join("tools").is_dir());
     Ok(root.context("find tools above the crate")?.to_owned())
