@@ -58,7 +58,7 @@ fn this_version_starts_with_the_data_of_the_first_release() {
 }
 
 #[test]
-#[ignore = "long: 60 s, needs the first release"]
+#[ignore = "long: 100 s, needs the first release"]
 fn first_release_starts_with_the_data_of_this_version() {
     let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
     for archive in archives() {
