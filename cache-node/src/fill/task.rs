@@ -271,15 +271,16 @@ impl FillTask {
     }
 
     /// While the blob cannot be stored, waits for the slowest reader, for a limited time. Without readers, only
-    /// an exclusive fill continues: its proof may be all that an image lacks.
+    /// an exclusive fill of a known length continues: its proof may be all that an image lacks.
     async fn wait_for_window_space(&self) -> Result<(), PullError> {
+        let may_prove = self.flight.key.only_for.is_some() && self.flight.total().is_some();
         let mut readers = self.flight.reader_changes();
         let limit = sleep(self.shared.limits.slow_reader_timeout);
         tokio::pin!(limit);
         loop {
             match self.flight.window_space() {
                 WindowSpace::Free => return Ok(()),
-                WindowSpace::NoReaders if self.flight.key.only_for.is_some() => return Ok(()),
+                WindowSpace::NoReaders if may_prove => return Ok(()),
                 WindowSpace::NoReaders => return Err(super::lagged()),
                 WindowSpace::Full => {}
             }
