@@ -3,6 +3,7 @@
 //! The program itself decides which values are valid.
 
 mod form;
+mod invisible;
 mod position;
 mod reason;
 
@@ -44,6 +45,7 @@ impl ConfigFileError {
         match position::of(&text, keys) {
             Some(position) => {
                 let line = line_at(text.as_bytes(), position);
+                let reason = invisible::add_to(reason, &text, line);
                 let mistake = Mistake { line, reason };
                 Self::Parse { path, mistake }
             }
@@ -107,10 +109,9 @@ fn line_at(text: &[u8], offset: usize) -> usize {
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, Mistake> {
     toml::from_str(text).map_err(|error| {
         let start = error.span().map_or(0, |span| span.start);
-        Mistake {
-            line: line_at(text.as_bytes(), start),
-            reason: reason::of(error, text, start),
-        }
+        let line = line_at(text.as_bytes(), start);
+        let reason = invisible::add_to(reason::of(error, text, start), text, line);
+        Mistake { line, reason }
     })
 }
 
@@ -153,6 +154,21 @@ mod tests {
 
     fn error(text: &str) -> String {
         parse::<Settings>(text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn invisible_character_in_the_line_of_an_error_is_named() {
+        for (text, expected) in [
+            ("\nport\u{a0}= 1", "column 5 has a non-breaking space (U+00A0)"),
+            ("\u{feff}port =\u{2003}1", "column 7 has an unusual space (U+2003)"),
+            (
+                "mode = \"own\u{200b}\"\r\n",
+                "column 12 has an invisible character (U+200B)",
+            ),
+        ] {
+            assert!(error(text).ends_with(expected), "{}", error(text));
+        }
+        assert!(!error("# a\u{a0}b\r\n\tprot = 1\r\n").contains("column"));
     }
 
     #[test]
