@@ -99,10 +99,11 @@ impl Connector {
     }
 
     /// Creates a connector for an object store and the services that issue its credentials, which may have any address. It
-    /// uses the proxies of `config`, and the system's CAs.
+    /// uses the system's CAs, and the proxies of `config`, except for metadata services and the Services of the cluster.
     pub fn to_object_store(config: &UpstreamConfig, timeout: Duration) -> Self {
         let shared = Shared {
             allowed: Destinations::All,
+            proxies: config.proxies.for_object_store(config.api_server.is_some()),
             tcp_timeout: timeout,
             ..Shared::guarded(config, Resolver::default(), Arc::default())
         };

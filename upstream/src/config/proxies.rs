@@ -3,6 +3,7 @@
 //! The variables have the same meaning as for container runtimes, by the rules of Go's
 //! `golang.org/x/net/http/httpproxy` and `net/http`. Only one function here reads the environment.
 
+mod nearby;
 mod no_proxy;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use http::{HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
 use crate::origin::Origin;
+use nearby::Nearby;
 use no_proxy::NoProxy;
 
 /// The default port of a SOCKS proxy.
@@ -26,6 +28,8 @@ pub struct ProxyRules {
     http: Option<Proxy>,
     https: Option<Proxy>,
     no_proxy: NoProxy,
+    /// Further exceptions, for an object store.
+    nearby: Option<Nearby>,
 }
 
 /// A proxy server and its protocol.
@@ -102,8 +106,15 @@ impl ProxyRules {
             no_proxy: read(["NO_PROXY", "no_proxy"])
                 .map(|(_, value)| NoProxy::parse(&value))
                 .unwrap_or_default(),
+            nearby: None,
         };
         (rules, errors)
+    }
+
+    /// Returns the rules for an object store and the services that issue its credentials.
+    pub(crate) fn for_object_store(&self, is_in_cluster: bool) -> Self {
+        let nearby = Some(Nearby { is_in_cluster });
+        Self { nearby, ..self.clone() }
     }
 
     /// Returns a warning about settings that are valid but probably a mistake.
@@ -118,7 +129,8 @@ impl ProxyRules {
             true => &self.https,
             false => &self.http,
         };
-        proxy.as_ref().filter(|_| !self.no_proxy.covers(origin))
+        let is_nearby = || self.nearby.is_some_and(|nearby| nearby.covers(origin));
+        proxy.as_ref().filter(|_| !self.no_proxy.covers(origin) && !is_nearby())
     }
 }
 
@@ -259,6 +271,34 @@ mod tests {
         for (written, has_warning) in [("localhost .corp 10.0.0.0/8", true), (" a.corp, .b.corp ,", false)] {
             let rules = ProxyRules::new(None, Some("p:3128"), written).unwrap();
             assert_eq!(rules.warning().is_some(), has_warning, "{written}");
+        }
+    }
+
+    #[test]
+    fn object_store_reaches_metadata_services_and_those_of_the_cluster_directly() {
+        let rules = ProxyRules::new(Some("proxy.test"), Some("proxy.test"), "").unwrap();
+        let all = [
+            rules.clone(),
+            rules.for_object_store(false),
+            rules.for_object_store(true),
+        ];
+        let (metadata, service, other) = ([true, false, false], [true, true, false], [true; 3]);
+        for (uri, expected) in [
+            ("http://169.254.170.23/v1/credentials", metadata),
+            ("http://169.254.1.1/", metadata),
+            ("http://[fd00:ec2::23]/", metadata),
+            ("http://[fe80::1]/", metadata),
+            ("http://Metadata.Google.Internal./", metadata),
+            ("https://minio:9000/", service),
+            ("http://minio.storage/", service),
+            ("https://minio.storage.svc/", service),
+            ("https://minio-0.minio.storage.svc.cluster.local/", service),
+            ("https://store.test/", other),
+            ("http://s3.store.test/", other),
+            ("https://s3.svc.test/", other),
+            ("http://[fd00::1]/", other),
+        ] {
+            assert_eq!(all.each_ref().map(|rules| through(rules, uri)), expected, "{uri}");
         }
     }
 
