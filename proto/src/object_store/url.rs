@@ -48,6 +48,9 @@ pub enum StoreUrlError {
     /// The prefix cannot be part of an object's name.
     #[error("the prefix must be UTF-8, without control characters, and without . or .. between slashes")]
     Prefix,
+    /// An option is in the prefix.
+    #[error("the first option must follow a ?, not a &")]
+    Separator,
     /// The provider has no such option.
     #[error("unknown option; there are {}, and keys go in environment variables", .0.options().join(", "))]
     Option(Provider),
@@ -120,6 +123,13 @@ impl FromStr for StoreUrl {
             _ => return Err(StoreUrlError::Scheme),
         };
         let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+        if provider
+            .options()
+            .iter()
+            .any(|option| location.contains(&format!("&{option}=")))
+        {
+            return Err(StoreUrlError::Separator);
+        }
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         if !is_name(bucket) {
             return Err(StoreUrlError::Bucket);
@@ -233,6 +243,8 @@ mod tests {
             ("s3://images?endpoint=store.test", "http://HOST:PORT"),
             ("gs://images?region=eu", "unknown option"),
             ("s3://images/a/../b", "prefix"),
+            ("s3://images/kuik&endpoint=http://store.test", "must follow a ?"),
+            ("s3://images&region=eu", "must follow a ?"),
         ] {
             let error = text.parse::<StoreUrl>().unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
