@@ -13,13 +13,23 @@
 {{- include "kuik.storeProviders" . | splitList " " | first -}}
 {{- end -}}
 
-{{/* The values of the provider as JSON, all as text: v1 passed them on as environment variables, where `false` is "false". */}}
+{{/* The keys whose values are true or false, separated by spaces. */}}
+{{- define "kuik.storeSwitches" -}}
+encrypt secure forcepathstyle skipverify v4auth
+{{- end -}}
+
+{{/* The values of the provider as JSON, all as text. Each spelling of a switch that v1's registry took becomes "true" or "false". */}}
 {{- define "kuik.storeValues" -}}
 {{- $texts := dict -}}
 {{- range $key, $value := get .Values.registry.persistence (include "kuik.storeProvider" .) | default dict -}}
 {{- if not (kindIs "invalid" $value) -}}
 {{- $_ := set $texts (lower $key) (ternary $value (toJson $value) (kindIs "string" $value)) -}}
 {{- end -}}
+{{- end -}}
+{{- range $key := include "kuik.storeSwitches" . | splitList " " -}}
+{{- $text := get $texts $key | trim | lower -}}
+{{- if has $text (list "true" "t" "1" "yes" "y" "on") }}{{ $_ := set $texts $key "true" }}{{ end -}}
+{{- if has $text (list "false" "f" "0" "no" "n" "off") }}{{ $_ := set $texts $key "false" }}{{ end -}}
 {{- end -}}
 {{- toJson $texts -}}
 {{- end -}}
@@ -47,7 +57,7 @@
 {{- end -}}
 {{- $query := list -}}
 {{- range $name, $value := $options }}{{ if $value }}{{ $query = append $query (printf "%s=%s" $name (urlquery $value)) }}{{ end }}{{ end -}}
-{{- $prefix := get $store "rootdirectory" | trimAll "/" | replace "%" "%25" | replace "?" "%3F" -}}
+{{- $prefix := get $store "rootdirectory" | trimAll "/" | replace "%" "%25" | replace "?" "%3F" | replace "&" "%26" -}}
 {{- get (dict "s3" "s3" "gcs" "gs" "azure" "az") $provider }}://{{ $store.bucket | default $store.container }}/{{ $prefix }}{{ with $query }}?{{ join "&" . }}{{ end -}}
 {{- end -}}
 
@@ -145,6 +155,9 @@ credentials_dir = "/etc/kuik/object-store"
 {{- else if regexMatch "(^|/)\\.\\.?(/|$)|\\p{Cc}" (get $store "rootdirectory") -}}
 {{- $problem = "rootdirectory must not have control characters, or . or .. between slashes" -}}
 {{- end -}}
+{{- range include "kuik.storeSwitches" . | splitList " " -}}
+{{- if not (has (get $store .) (list "" "true" "false")) }}{{ $problem = printf "%s must be true or false" . }}{{ end -}}
+{{- end -}}
 {{- with $problem }}{{ fail (printf "\n\nregistry.persistence.%s: %s\n" (include "kuik.storeProvider" $) .) }}{{ end -}}
 {{- end -}}
 
@@ -164,6 +177,13 @@ credentials_dir = "/etc/kuik/object-store"
 {{- range keys $store | sortAlpha }}{{ if not (has . (append (get $known $provider) "rootdirectory")) }}
 - registry.persistence.{{ $provider }}.{{ . }}: not used: it was for v1's registry
 {{- end }}{{ end -}}
+{{- if and $store.keyid (eq $provider "s3") (ne (get $store "encrypt") "true") }}
+- registry.persistence.s3.keyid: not used: it needs encrypt=true
+{{- end -}}
+{{- $isService := regexMatch "^(https?://[^./]+|http://[^./]+\\.[^./]+|https?://([^./]+\\.){2,}svc(\\.[^/]*|:\\d+)?)(/|$)" (include "kuik.storeEndpoint" . | lower) -}}
+{{- if and (regexMatch "(?i)name: https?_proxy" (include "kuik.inheritedProxyEnv" .)) (not $isService) }}
+- registry.persistence.{{ $provider }}: unlike in v1, requests to the store use the proxy in controllers.env. To reach the store directly, add it to no_proxy
+{{- end -}}
 {{- $keys := omit (include "kuik.storeKeys" . | fromJson) "AZURE_STORAGE_ACCOUNT_NAME" "AWS_ACCESS_KEY_ID" -}}
 {{- if not (or $keys (include "kuik.storeExistingSecret" .) .Values.registry.persistence.instanceCredentials) }}
 - registry.persistence.{{ $provider }}: there are no keys, so the cache nodes need a role for their service account. For the identity of their machine, and for GKE's Workload Identity, set registry.persistence.instanceCredentials=true

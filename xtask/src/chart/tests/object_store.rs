@@ -33,6 +33,14 @@ fn values_of_v1_become_a_url() {
             "s3://images?encryption=aws:kms&kms_key_id=alias/a&region=eu-west-1&style=virtual store",
         ),
         (
+            json!({ "s3": { "bucket": "images", "encrypt": "True", "keyid": "alias/a", "regionendpoint": "store.test", "secure": "False" } }),
+            "s3://images?encryption=aws:kms&endpoint=http://store.test&kms_key_id=alias/a store",
+        ),
+        (
+            json!({ "s3": { "bucket": "images", "encrypt": 1, "forcepathstyle": 0, "rootdirectory": "a&region=b" } }),
+            "s3://images/a%26region=b?encryption=AES256&style=virtual store",
+        ),
+        (
             json!({ "gcs": { "bucket": "images" }, "instanceCredentials": true, "blobHome": "both" }),
             "gs://images?credentials=instance both",
         ),
@@ -96,6 +104,11 @@ fn values_that_cannot_work_are_refused_with_the_way_out() {
             json!({ "bucket": "images", "skipverify": true }),
             "rootCertificateAuthorities",
         ),
+        (json!({ "bucket": "images", "skipverify": "True" }), "skipverify"),
+        (
+            json!({ "bucket": "images", "encrypt": "AES256" }),
+            "encrypt must be true or false",
+        ),
         (json!({ "bucket": "images", "v4auth": false }), "version 4"),
         (
             json!({ "bucket": "images", "endpoint": "store.test" }),
@@ -120,11 +133,12 @@ fn values_that_cannot_work_are_refused_with_the_way_out() {
 #[test]
 #[ignore = "needs Helm"]
 fn notes_name_unused_values_and_missing_keys() {
-    let values = json!({ "s3": { "bucket": "images", "chunksize": 5 }, "gcs": { "bucket": "images" }, "azure": { "realm": "a" } });
+    let values = json!({ "s3": { "bucket": "images", "chunksize": 5, "keyid": "a" }, "gcs": { "bucket": "images" }, "azure": { "realm": "a" } });
     let chart = with(&values);
     let warnings = chart.warnings();
     for expected in [
         "s3.chunksize: not used",
+        "s3.keyid: not used: it needs encrypt=true",
         "gcs: not used: there is one object store",
         "azure: not used: it has no container",
         "instanceCredentials=true",
@@ -144,4 +158,18 @@ fn notes_of_an_upgrade_say_that_it_moves_no_blobs() {
         warnings.contains(note) && warnings.contains("kuik blobs move --to store"),
         "{warnings}"
     );
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn notes_say_if_the_store_is_reached_through_the_proxy_of_the_controllers() {
+    for (endpoint, has_note) in [
+        ("http://minio:9000", false),
+        ("minio.storage.svc:9000", false),
+        ("store.test", true),
+    ] {
+        let chart = with(&json!({ "s3": { "bucket": "images", "regionendpoint": endpoint } }));
+        let chart = chart.set_json(r#"controllers.env=[{"name":"https_proxy","value":"http://proxy.test"}]"#);
+        assert_eq!(chart.warnings().contains("add it to no_proxy"), has_note, "{endpoint}");
+    }
 }
