@@ -6,8 +6,12 @@ pub(crate) mod checksums;
 mod client;
 mod credentials;
 mod error;
+mod form;
+mod google_key;
 mod health;
 mod layout;
+mod panic;
+mod quote;
 mod read_ahead;
 mod renewal;
 mod transport;
@@ -55,7 +59,7 @@ pub(crate) struct Bucket {
 /// The client for the present credentials.
 struct Connected {
     variables: Variables,
-    client: Result<Arc<dyn Client>, BucketError>,
+    client: Result<Client, BucketError>,
 }
 
 impl Bucket {
@@ -90,7 +94,7 @@ impl Bucket {
         }
     }
 
-    fn client(&self) -> Result<Arc<dyn Client>, BucketError> {
+    fn client(&self) -> Result<Client, BucketError> {
         let connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
         connected.client.clone()
     }
@@ -98,7 +102,8 @@ impl Bucket {
     /// Returns the length of an object, and its bytes from `offset` on. `None` if there is no such object.
     pub(crate) async fn open(&self, path: &Path, offset: u64) -> Result<Option<(u64, ObjectStream)>, BucketError> {
         let options = GetOptions::new().with_range((offset > 0).then_some(GetRange::Offset(offset)));
-        match found(self.client()?.get_opts(path, options).await) {
+        let object = self.client()?.call(|api| api.get_opts(path, options)).await;
+        match self.found_or_unlisted(path, object).await {
             Ok(object) => Ok(object.map(|object| (object.meta.size, object.into_stream().err_into().boxed()))),
             // Stores refuse a range that begins at the end, each with another error.
             Err(error) if error.kind == ErrorKind::Failing && self.size(path).await? == Some(offset) => {
@@ -132,12 +137,34 @@ impl Bucket {
 
     /// Returns the length of an object; `None` if there is none. Some stores say the same for a bucket that does not exist.
     pub(crate) async fn size(&self, path: &Path) -> Result<Option<u64>, BucketError> {
-        Ok(found(self.client()?.head(path).await)?.map(|object| object.size))
+        let object = self.client()?.call(|api| api.head(path)).await;
+        Ok(self.found_or_unlisted(path, object).await?.map(|object| object.size))
+    }
+
+    /// As [`found`]. If the right to list is limited to a prefix, some stores deny access to an object that does not exist.
+    async fn found_or_unlisted<T>(
+        &self,
+        path: &Path,
+        result: object_store::Result<T>,
+    ) -> Result<Option<T>, BucketError> {
+        let denied = match found(result) {
+            Err(error) if error.is_denied() => error,
+            other => return other,
+        };
+        let directory = path.parent();
+        match self
+            .client()?
+            .call(|api| api.list_with_delimiter(directory.as_ref()))
+            .await
+        {
+            Ok(listed) if listed.objects.iter().all(|object| object.location != *path) => Ok(None),
+            _ => Err(denied),
+        }
     }
 
     /// Writes an object that fits into one request.
     pub(crate) async fn put(&self, path: &Path, content: Bytes) -> Result<(), BucketError> {
-        self.client()?.put(path, content.into()).await?;
+        self.client()?.call(|api| api.put(path, content.into())).await?;
         Ok(())
     }
 
@@ -145,20 +172,20 @@ impl Bucket {
     pub(crate) async fn delete(&self, path: &Path, upload_id: Option<&String>) -> Result<(), BucketError> {
         let client = self.client()?;
         if let Some(id) = upload_id {
-            match found(client.abort_multipart(path, id).await) {
+            match found(client.call(|api| api.abort_multipart(path, id)).await) {
                 // Not all stores say "not found" about an upload that has ended.
                 Err(error) if error.kind != ErrorKind::Failing => return Err(error),
                 _ => {}
             }
         }
-        found(client.delete(path).await).map(drop)
+        found(client.call(|api| api.delete(path)).await).map(drop)
     }
 
     /// Lists the objects below a path with their lengths, in any order.
     pub(crate) fn list(&self, directory: &Path) -> BoxStream<'static, Result<(Path, u64), BucketError>> {
         match self.client() {
             Ok(client) => {
-                let objects = client.list(Some(directory));
+                let objects = client.list(directory);
                 objects
                     .map_ok(|object| (object.location, object.size))
                     .err_into()
@@ -179,7 +206,8 @@ struct StoredObject {
 impl read_ahead::Object for StoredObject {
     async fn open(&self, range: Range<u64>) -> Result<ObjectStream, BucketError> {
         let options = GetOptions::new().with_range(Some(range));
-        let object = found(self.bucket.client()?.get_opts(&self.path, options).await)?;
+        let client = self.bucket.client()?;
+        let object = found(client.call(|api| api.get_opts(&self.path, options)).await)?;
         // An object that was deleted meanwhile ends early. An error would count against the whole store.
         Ok(object.map_or_else(
             || stream::empty().boxed(),

@@ -85,9 +85,13 @@ async fn check(config: Option<&Path>, url: Option<&str>) -> Result<String, Failu
         (None, None) => return Err(Failure::bad_start("no object store is configured: give the URL of one")),
     };
     let location = settings.url.location();
+    let note = match settings.url.prefix().ends_with([' ', '*']) {
+        true => "\nnote: the space or * at the end of the prefix is part of the name of each object",
+        false => "",
+    };
     // The last line reports an output that is closed.
     let passed = |step| drop(writeln!(std::io::stdout(), "ok  {step}"));
     let tried = try_store(settings, &upstream, passed).await;
     tried.map_err(|(step, source)| Failure::failed(FailedStep { step, source }))?;
-    Ok(format!("{location} works"))
+    Ok(format!("{location} works{note}"))
 }

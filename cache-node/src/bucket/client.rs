@@ -1,36 +1,59 @@
 //! Creates the client of a provider from a URL and credentials.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::multipart::MultipartStore;
-use object_store::{ObjectStore, RetryConfig};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, RetryConfig};
 use proto::object_store::{Provider, StoreUrl};
-use url::Url;
 
 use super::credentials::{self, Settings, Variables};
 use super::renewal::KeptCredentials;
 use super::transport::Transport;
-use super::{BucketError, ErrorKind};
+use super::{BucketError, ErrorKind, form, google_key, panic};
 
 /// A request is repeated this often, within [`RETRIES_WITHIN`]. Callers that can wait for longer retry by themselves.
 const RETRIES_MAX: usize = 2;
 const RETRIES_WITHIN: Duration = Duration::from_secs(2);
 
-/// The calls that kuik needs of a provider.
-pub(super) trait Client: ObjectStore + MultipartStore {}
+/// The beginnings of Amazon's regions whose hosts are not below `amazonaws.com`, and their domains.
+const AMAZON_DOMAINS: [(&str, &str); 2] = [("cn-", "amazonaws.com.cn"), ("eusc-", "amazonaws.eu")];
 
-impl<T: ObjectStore + MultipartStore> Client for T {}
+/// The calls that kuik needs of a provider.
+pub(super) trait Api: ObjectStore + MultipartStore {}
+
+impl<T: ObjectStore + MultipartStore> Api for T {}
+
+/// The client of a provider. Its calls do not panic.
+#[derive(Clone)]
+pub(super) struct Client(Arc<dyn Api>);
+
+impl Client {
+    pub(super) async fn call<'a, T, F>(&'a self, call: impl FnOnce(&'a dyn Api) -> F) -> object_store::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        panic::catch(async { call(&*self.0).await }).await
+    }
+
+    pub(super) fn list(&self, directory: &Path) -> BoxStream<'static, object_store::Result<ObjectMeta>> {
+        let objects = AssertUnwindSafe(self.0.list(Some(directory))).catch_unwind();
+        objects.map(|object| object.map_err(panic::error)?).boxed()
+    }
+}
 
 /// The builders have the same methods, but no common trait.
 macro_rules! build_with {
     ($builder:ty, $settings:expr, $transport:expr) => {{
-        let mut builder = <$builder>::new().with_http_connector($transport.clone());
-        builder = builder.with_retry(RetryConfig {
+        let mut builder = <$builder>::new().with_retry(RetryConfig {
             max_retries: RETRIES_MAX,
             retry_timeout: RETRIES_WITHIN,
             ..RetryConfig::default()
@@ -38,30 +61,29 @@ macro_rules! build_with {
         for (name, value) in $settings {
             builder = builder.with_config(FromStr::from_str(name)?, value);
         }
-        let credentials = KeptCredentials::new(Arc::clone(builder.clone().build()?.credentials()));
-        Arc::new(builder.with_credentials(Arc::new(credentials)).build()?)
+        let issuer = builder.clone().with_http_connector($transport.to_identity()).build()?;
+        let credentials = Arc::new(KeptCredentials::new(Arc::clone(issuer.credentials())));
+        let builder = builder.with_http_connector($transport.clone());
+        Arc::new(builder.with_credentials(credentials).build()?)
     }};
 }
 
 /// Creates a client, without a request. May read files.
-pub(super) fn build(
-    url: &StoreUrl,
-    variables: &Variables,
-    transport: &Transport,
-) -> Result<Arc<dyn Client>, BucketError> {
+pub(super) fn build(url: &StoreUrl, variables: &Variables, transport: &Transport) -> Result<Client, BucketError> {
     let settings = settings(url, variables)?;
-    let build = || -> object_store::Result<Arc<dyn Client>> {
+    let build = || -> object_store::Result<Arc<dyn Api>> {
         Ok(match url.provider() {
             Provider::S3 => build_with!(AmazonS3Builder, settings, transport),
             Provider::Gcs => build_with!(GoogleCloudStorageBuilder, settings, transport),
             Provider::Azure => build_with!(MicrosoftAzureBuilder, settings, transport),
         })
     };
+    let built = catch_unwind(AssertUnwindSafe(build)).map_err(panic::error)?;
     // The error of a parser may quote the key.
-    build().map_err(|_| {
+    built.map(Client).map_err(|_| {
         let detail = match url.provider() {
             Provider::S3 => "only one of the two keys is set",
-            Provider::Gcs => "the credentials are not the readable JSON key of a service account",
+            Provider::Gcs => "the JSON is not the complete key of a service account",
             Provider::Azure => "the account's key is not Base64, or the SAS token is invalid",
         };
         BucketError::new(ErrorKind::Refusing, detail)
@@ -71,14 +93,15 @@ pub(super) fn build(
 /// Returns the settings of `object_store`. The options of the URL take precedence over variables.
 fn settings(url: &StoreUrl, variables: &Variables) -> Result<Settings, BucketError> {
     let mut settings = variables.settings(url.provider());
-    if let Some(names) = credentials::missing(url.provider(), &settings)
-        && url.option("credentials").is_none()
-    {
-        let detail = format!(
-            "the credentials are missing or incomplete; set {names}, or add credentials=instance to the URL for those of the machine \
-             (with Helm: see registry.persistence in the chart's README)"
-        );
-        return Err(BucketError::new(ErrorKind::Refusing, detail));
+    if let Some(names) = credentials::missing(url.provider(), &settings) {
+        if url.option("credentials").is_none() {
+            let detail = format!(
+                "the credentials are missing or incomplete; set {names}, or add credentials=instance to the URL for those of \
+                 the machine (with Helm: instanceCredentials)"
+            );
+            return Err(BucketError::new(ErrorKind::Refusing, detail));
+        }
+        form::check_machine(url.provider(), |name| std::env::var(name).ok())?;
     }
     let (bucket, endpoint) = match url.provider() {
         Provider::S3 => ("bucket", "endpoint"),
@@ -97,14 +120,15 @@ fn settings(url: &StoreUrl, variables: &Variables) -> Result<Settings, BucketErr
     }
     match url.provider() {
         Provider::S3 => complete_s3(url, &mut settings),
+        Provider::Gcs => google_key::complete(variables, &mut settings)?,
         Provider::Azure if !settings.contains_key("account_name") => {
             let detail =
                 "the storage account is unknown; add account=NAME to the URL, or set AZURE_STORAGE_ACCOUNT_NAME";
             return Err(BucketError::new(ErrorKind::Misconfigured, detail));
         }
-        Provider::Azure | Provider::Gcs => {}
+        Provider::Azure => {}
     }
-    check(&settings, settings.get(endpoint))?;
+    form::check(&settings, variables)?;
     Ok(settings)
 }
 
@@ -114,6 +138,14 @@ fn complete_s3(url: &StoreUrl, settings: &mut Settings) {
     if settings.contains_key("sse_kms_key_id") {
         settings.insert("server_side_encryption", "aws:kms".to_owned());
     }
+    let region = settings.get("region").cloned().unwrap_or_default();
+    if let Some((_, domain)) = AMAZON_DOMAINS.iter().find(|(start, _)| region.starts_with(start)) {
+        for (setting, service) in [("endpoint", "s3"), ("endpoint_url_sts", "sts")] {
+            settings
+                .entry(setting)
+                .or_insert(format!("https://{service}.{region}.{domain}"));
+        }
+    }
     if url.option("style") == Some("virtual") {
         settings.insert("virtual_hosted_style_request", "true".to_owned());
         if let Some(endpoint) = settings.get_mut("endpoint") {
@@ -122,42 +154,15 @@ fn complete_s3(url: &StoreUrl, settings: &mut Settings) {
     }
 }
 
-/// `object_store` panics when it signs a request to an invalid URL, or with an invalid header.
-fn check(settings: &Settings, endpoint: Option<&String>) -> Result<(), BucketError> {
-    let is_url = |text: &String| {
-        let url = Url::parse(text).ok().filter(|_| text.parse::<http::Uri>().is_ok());
-        url.is_some_and(|url| matches!(url.scheme(), "http" | "https") && !text.contains('@'))
-    };
-    let has_only =
-        |name, is_allowed: fn(char) -> bool| settings.get(name).is_none_or(|text| text.chars().all(is_allowed));
-    let is_name = |name| has_only(name, |c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
-    let is_one_word = |name| has_only(name, |c| c.is_ascii_graphic());
-    let detail = if !endpoint.is_none_or(is_url) {
-        "the endpoint must be http://HOST:PORT or https://HOST; with style=virtual, HOST cannot be an IP address"
-    } else if !["region", "account_name"].into_iter().all(is_name) {
-        "the region and the account may only have letters, digits and dashes"
-    } else if !["access_key_id", "token", "sas_token"].into_iter().all(is_one_word) {
-        "the id of the key and the token must be one word each, without line breaks"
-    } else {
-        return Ok(());
-    };
-    Err(BucketError::new(ErrorKind::Misconfigured, detail))
-}
-
 #[cfg(test)]
 mod tests {
     use upstream::RawUpstreamConfig;
 
     use super::*;
 
-    fn variables(values: &[(&str, &str)]) -> Variables {
-        let value = |name: &str| values.iter().find(|(known, _)| *known == name);
-        Variables::from_source(|name| value(name).map(|(_, value)| (*value).to_owned()))
-    }
-
     fn built(url: &str, values: &[(&str, &str)]) -> Result<(), String> {
         let transport = Transport::new(&RawUpstreamConfig::default().load().unwrap());
-        let client = build(&url.parse().unwrap(), &variables(values), &transport);
+        let client = build(&url.parse().unwrap(), &Variables::of(values), &transport);
         client.map(drop).map_err(|error| error.to_string())
     }
 
@@ -199,33 +204,40 @@ mod tests {
 
     #[tokio::test]
     async fn invalid_keys_and_endpoints_are_named_but_not_quoted() {
-        let error = built("gs://images", &[("GOOGLE_SERVICE_ACCOUNT_KEY", "\"hunter2\"")]).unwrap_err();
-        assert!(error.contains("JSON key") && !error.contains("hunter2"), "{error}");
-        for endpoint in [
-            "store.test",
-            "http://store.test:port",
-            "http://hunter2@store.test",
-            "http://10.0.0.256",
-        ] {
-            let error = built("s3://images?credentials=instance", &[("AWS_ENDPOINT_URL", endpoint)]).unwrap_err();
-            assert!(error.contains("the endpoint must be"), "{error}");
-        }
+        let key = ("GOOGLE_SERVICE_ACCOUNT_KEY", r#"{"disable_oauth":"hunter2"}"#);
+        let error = built("gs://images", &[key]).unwrap_err();
+        assert!(error.contains("complete key") && !error.contains("hunter2"), "{error}");
         let error = built(
             "s3://images?credentials=instance&style=virtual&endpoint=http://127.0.0.1:1",
             &[],
         );
         assert!(error.unwrap_err().contains("IP address"));
-        for name in ["AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
-            let error = built("s3://images?credentials=instance", &[(name, "hunter2\nhunter2")]).unwrap_err();
-            assert!(error.contains("misconfigured") && !error.contains("hunter2"), "{error}");
-        }
     }
 
     #[test]
     fn virtual_host_has_the_name_of_the_bucket() {
         let url = "s3://images?style=virtual&endpoint=https://store.test&credentials=instance";
-        let variables = variables(&[("AWS_ENDPOINT_URL", "https://other.test")]);
+        let variables = Variables::of(&[("AWS_ENDPOINT_URL", "https://other.test")]);
         let settings = settings(&url.parse().unwrap(), &variables).unwrap();
         assert_eq!(settings["endpoint"], "https://images.store.test");
+    }
+
+    #[test]
+    fn regions_in_china_have_their_own_domain() {
+        let hosts = |options: &str| {
+            let url = format!("s3://images?credentials=instance&{options}").parse().unwrap();
+            let settings = settings(&url, &Variables::default()).unwrap();
+            ["endpoint", "endpoint_url_sts"].map(|name| settings.get(name).cloned().unwrap_or_default())
+        };
+        let sts = "https://sts.cn-north-1.amazonaws.com.cn";
+        assert_eq!(
+            hosts("region=cn-north-1"),
+            ["https://s3.cn-north-1.amazonaws.com.cn", sts]
+        );
+        assert_eq!(
+            hosts("region=cn-north-1&endpoint=https://store.test"),
+            ["https://store.test", sts]
+        );
+        assert_eq!(hosts("region=eu-west-1"), ["", ""]);
     }
 }

@@ -1,9 +1,13 @@
 //! The usual environment variables of the providers, and files of the same names.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 
 use proto::object_store::Provider;
+
+pub(super) const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
+pub(super) const GOOGLE_KEY_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
 /// Each variable, and the setting of `object_store` that it is. Of two for the same setting, the later one counts.
 const VARIABLES: &[(Provider, &str, &str)] = &[
@@ -29,12 +33,8 @@ const VARIABLES: &[(Provider, &str, &str)] = &[
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
         "container_authorization_token_file",
     ),
-    (
-        Provider::Gcs,
-        "GOOGLE_APPLICATION_CREDENTIALS",
-        "application_credentials",
-    ),
-    (Provider::Gcs, "GOOGLE_SERVICE_ACCOUNT_KEY", "service_account_key"),
+    (Provider::Gcs, GOOGLE_KEY_FILE, "application_credentials"),
+    (Provider::Gcs, GOOGLE_KEY, "service_account_key"),
     (Provider::Azure, "AZURE_STORAGE_ACCOUNT", "account_name"),
     (Provider::Azure, "AZURE_STORAGE_ACCOUNT_NAME", "account_name"),
     (Provider::Azure, "AZURE_STORAGE_KEY", "account_key"),
@@ -48,9 +48,13 @@ const VARIABLES: &[(Provider, &str, &str)] = &[
     (Provider::Azure, "IDENTITY_ENDPOINT", "msi_endpoint"),
 ];
 
-/// The variables that are set, by name. It has no `Debug`, since they are secret.
+/// The variables that are set. It has no `Debug`, since they are secret.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Variables(BTreeMap<&'static str, String>);
+pub(super) struct Variables {
+    by_name: BTreeMap<&'static str, String>,
+    /// The content of that file. `object_store` reads it only once, unlike token files, so a new key needs a new client.
+    pub(super) google_key_file: Option<Result<String, io::ErrorKind>>,
+}
 
 /// Settings of `object_store`, by name.
 pub(super) type Settings = BTreeMap<&'static str, String>;
@@ -65,20 +69,43 @@ impl Variables {
     }
 
     pub(super) fn from_source(get: impl Fn(&str) -> Option<String>) -> Self {
-        let values = VARIABLES.iter().filter_map(|(_, name, _)| {
-            // Editors add a line end, some also a byte order mark.
-            let value = get(name)?.trim_start_matches('\u{feff}').trim().to_owned();
-            (!value.is_empty()).then_some((*name, value))
-        });
-        Self(values.collect())
+        let values = VARIABLES
+            .iter()
+            .filter_map(|(_, name, _)| Some((*name, trimmed(&get(name)?))));
+        let by_name: BTreeMap<_, _> = values.filter(|(_, value)| !value.is_empty()).collect();
+        let key = by_name.get(GOOGLE_KEY_FILE).map(std::fs::read_to_string);
+        Self {
+            google_key_file: key.map(|key| key.map(|key| trimmed(&key)).map_err(|error| error.kind())),
+            by_name,
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn of(values: &[(&str, &str)]) -> Self {
+        let value = |name: &str| values.iter().find(|(known, _)| *known == name);
+        Self::from_source(|name| value(name).map(|(_, value)| (*value).to_owned()))
     }
 
     /// Returns the settings for a provider.
     pub(super) fn settings(&self, provider: Provider) -> Settings {
         let own = VARIABLES.iter().filter(|(of, _, _)| *of == provider);
-        own.filter_map(|(_, name, setting)| Some((*setting, self.0.get(name)?.clone())))
+        own.filter_map(|(_, name, setting)| Some((*setting, self.by_name.get(name)?.clone())))
             .collect()
     }
+
+    /// Returns the variable from which a setting has this value.
+    pub(super) fn name_of(&self, setting: &str, value: &str) -> Option<&'static str> {
+        let mut names = VARIABLES
+            .iter()
+            .filter(|(_, _, of)| *of == setting)
+            .map(|(_, name, _)| *name);
+        names.rfind(|name| self.by_name.get(name).is_some_and(|own| own == value))
+    }
+}
+
+/// Editors add a line end, some also a byte order mark.
+fn trimmed(text: &str) -> String {
+    text.trim_start_matches('\u{feff}').trim().to_owned()
 }
 
 /// Returns what to set if `settings` have no credentials. `object_store` would then ask the metadata service of the machine.
@@ -90,11 +117,11 @@ pub(super) fn missing(provider: Provider, settings: &Settings) -> Option<&'stati
                 &["web_identity_token_file", "role_arn"],
                 &["container_credentials_full_uri", "container_authorization_token_file"],
             ],
-            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (with Helm: the keys accessKey and secretKey of s3ExistingSecret)",
         ),
         Provider::Gcs => (
             &[&["application_credentials"], &["service_account_key"]],
-            "GOOGLE_APPLICATION_CREDENTIALS",
+            "GOOGLE_APPLICATION_CREDENTIALS (with Helm: the key credentials.json of gcsExistingSecret)",
         ),
         Provider::Azure => (
             &[
@@ -103,7 +130,7 @@ pub(super) fn missing(provider: Provider, settings: &Settings) -> Option<&'stati
                 &["client_id", "tenant_id", "client_secret"],
                 &["client_id", "tenant_id", "federated_token_file"],
             ],
-            "AZURE_STORAGE_ACCOUNT_KEY",
+            "AZURE_STORAGE_ACCOUNT_KEY (with Helm: the key accountkey of azureExistingSecret)",
         ),
     };
     let are_set = |names: &&[&str]| names.iter().all(|name| settings.contains_key(name));
@@ -130,5 +157,15 @@ mod tests {
         };
         assert!(with(&["AWS_ROLE_ARN", "AWS_REGION"]).is_some());
         assert_eq!(with(&["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"]), None);
+    }
+
+    #[test]
+    fn replaced_key_file_is_a_change() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let [old, same, new] = ["old", "old", "new"].map(|key| {
+            std::fs::write(&file, key).unwrap();
+            Variables::of(&[(GOOGLE_KEY_FILE, file.path().to_str().unwrap())])
+        });
+        assert!(old == same && old != new);
     }
 }

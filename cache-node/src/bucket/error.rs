@@ -6,17 +6,30 @@ use std::time::{Duration, SystemTime};
 use http::header::DATE;
 use http::{HeaderMap, StatusCode};
 
+use super::quote::{element, explanation, joined, printable};
+
 /// S3 and Azure refuse requests from a clock that is further off.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(15 * 60);
-/// Longest quotation of a store's message.
-const QUOTE_CHARS_MAX: usize = 200;
+/// Garage and Backblaze B2 report a used-up quota as `AccessDenied`, with these words.
+const WORDS_OF_QUOTAS: [&str; 2] = ["quota is reached", "storage cap exceeded"];
 
 /// A problem with the object store. Its text has no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("object store {}: {detail}", kind.phrase())]
+#[error("object store {}: {detail}", self.phrase())]
 pub struct BucketError {
     pub(crate) kind: ErrorKind,
     detail: String,
+    origin: Origin,
+}
+
+/// Where a problem showed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    Store,
+    /// In a response that is not one of a store's API.
+    Stranger,
+    /// In the request for credentials.
+    Identity,
 }
 
 /// The kind of a problem.
@@ -86,15 +99,58 @@ impl ErrorKind {
 impl BucketError {
     pub(crate) fn new(kind: ErrorKind, detail: impl Into<String>) -> Self {
         let detail = detail.into();
-        Self { kind, detail }
+        Self {
+            kind,
+            detail,
+            origin: Origin::Store,
+        }
+    }
+
+    fn phrase(&self) -> &'static str {
+        match self.origin {
+            Origin::Identity => "was not asked, since no credentials were issued",
+            Origin::Store | Origin::Stranger => self.kind.phrase(),
+        }
+    }
+
+    /// Whether the store itself has refused access.
+    pub(super) fn is_denied(&self) -> bool {
+        self.kind == ErrorKind::Refusing && self.origin != Origin::Identity
     }
 
     /// Adds the usual cause of responses that make no sense.
     pub(super) fn with_endpoint_advice(mut self) -> Self {
-        if self.kind == ErrorKind::Failing {
+        if self.kind == ErrorKind::Failing && self.origin == Origin::Stranger {
             self.detail += "; check that the endpoint is that of the store's API, without the bucket";
         }
         self
+    }
+
+    /// Returns the same problem as the reason why there are no credentials.
+    pub(super) fn of_credentials(mut self) -> Self {
+        if self.kind == ErrorKind::Failing {
+            self.kind = ErrorKind::Refusing;
+        }
+        Self {
+            origin: Origin::Identity,
+            ..self
+        }
+    }
+
+    /// Returns the problem that an error response of a service for credentials shows.
+    pub(super) fn of_identity_response(host: &str, status: StatusCode, body: &str) -> Self {
+        let code = element(body, "Code").unwrap_or_default();
+        let kind = match (status.as_u16(), code) {
+            (429, _) | (_, "Throttling") => ErrorKind::Throttling,
+            (408 | 500.., _) => ErrorKind::Unreachable,
+            _ => ErrorKind::Refusing,
+        };
+        let advice = match status {
+            StatusCode::NOT_FOUND => "; check that the pod or the machine has a role",
+            _ => "",
+        };
+        let quote = printable(&joined([&*status.to_string(), code, &explanation(body)]));
+        Self::new(kind, format!("{host} responds with {quote}{advice}"))
     }
 
     /// Returns the problem that an error response shows. `None` if the response is an answer, such as "no such object".
@@ -104,15 +160,20 @@ impl BucketError {
         let theirs = header(DATE.as_str()).and_then(|date| httpdate::parse_http_date(date).ok());
         let skew = theirs.map(|theirs| now.duration_since(theirs).unwrap_or_else(|ahead| ahead.duration()));
         let skew = skew.unwrap_or_default();
+        let explanation = explanation(body);
+        let is_full = status == StatusCode::INSUFFICIENT_STORAGE
+            || matches!(
+                code,
+                "QuotaExceeded" | "InsufficientStorage" | "XMinioAdminBucketQuotaExceeded"
+            )
+            || WORDS_OF_QUOTAS.iter().any(|words| explanation.contains(words));
         let (kind, advice) = match (status.as_u16(), code) {
             (400..=403, _) if skew > CLOCK_SKEW_MAX || code == "RequestTimeTooSkewed" => {
                 let minutes = skew.as_secs() / 60;
                 let detail = format!("the clock of this machine differs by {minutes} minutes; synchronize it");
                 return Some(Self::new(ErrorKind::Clock, detail));
             }
-            (507, _) | (_, "QuotaExceeded" | "InsufficientStorage" | "XMinioAdminBucketQuotaExceeded") => {
-                (ErrorKind::Full, "; raise its quota")
-            }
+            _ if is_full => (ErrorKind::Full, "; raise its quota, or remove images"),
             (429, _) | (_, "SlowDown" | "ServerBusy" | "TooManyRequests") => (ErrorKind::Throttling, ""),
             (_, "InvalidObjectState" | "BlobArchived") => {
                 (ErrorKind::Corrupt, "; let no lifecycle rule archive objects")
@@ -127,19 +188,17 @@ impl BucketError {
                 (ErrorKind::Refusing, "; check the keys")
             }
             (401 | 403, _) => (ErrorKind::Refusing, "; check the credentials and their rights"),
-            (408 | 500 | 502.., _) | (_, "RequestTimeout") => (ErrorKind::Unreachable, ""),
+            (408 | 500 | 502.., _) | (_, "RequestTimeout" | "InternalError") => (ErrorKind::Unreachable, ""),
             (404, _) => return None,
             _ => (ErrorKind::Failing, ""),
         };
-        // Other elements, and the other lines of Azure's message, may repeat the key and the signature.
-        let message = element(body, "Message").and_then(|message| message.lines().next());
-        let words = [Some(code), message, header("x-amz-bucket-region")];
-        let words: Vec<&str> = words.into_iter().flatten().filter(|word| !word.is_empty()).collect();
-        let quote = match words.is_empty() {
-            true => status.to_string(),
-            false => printable(&words.join(": ")),
+        let (origin, name) = match code {
+            "" => (Origin::Stranger, status.to_string()),
+            code => (Origin::Store, code.to_owned()),
         };
-        Some(Self::new(kind, format!("{}{advice}", quote.trim_end_matches('.'))))
+        let region = header("x-amz-bucket-region").unwrap_or_default();
+        let detail = printable(&joined([&*name, &explanation, region])) + advice;
+        Some(Self { kind, detail, origin })
     }
 }
 
@@ -147,23 +206,26 @@ impl From<object_store::Error> for BucketError {
     fn from(error: object_store::Error) -> Self {
         let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
         let causes: Vec<&(dyn Error + 'static)> = causes.collect();
-        let known = causes.iter().find_map(|cause| cause.downcast_ref::<Self>());
-        known.cloned().unwrap_or_else(|| {
-            // The outer errors have the URL, which may contain a signature.
-            let innermost = causes.last().map(ToString::to_string);
-            Self::new(ErrorKind::Failing, printable(&innermost.unwrap_or_default()))
+        if let Some(known) = causes.iter().find_map(|cause| cause.downcast_ref::<Self>()) {
+            return known.clone();
+        }
+        // The outer errors have the URL, which may contain a signature.
+        let innermost = causes.last().map(ToString::to_string).unwrap_or_default();
+        // S3 may report a failure in the body of a response with status 200.
+        let in_body = element(&innermost, "Code")
+            .and_then(|_| Self::of_response(StatusCode::OK, &HeaderMap::new(), &innermost, SystemTime::UNIX_EPOCH));
+        in_body.unwrap_or_else(|| Self {
+            origin: Origin::Stranger,
+            ..Self::new(ErrorKind::Failing, printable(&innermost))
         })
     }
 }
 
-/// Returns the text of the first XML element with this name.
-fn element<'body>(body: &'body str, name: &str) -> Option<&'body str> {
-    let (_, rest) = body.split_once(&format!("<{name}>"))?;
-    rest.split('<').next()
-}
-
-fn printable(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(QUOTE_CHARS_MAX).collect()
+impl From<BucketError> for object_store::Error {
+    fn from(problem: BucketError) -> Self {
+        let (store, source) = ("kuik", Box::new(problem));
+        Self::Generic { store, source }
+    }
 }
 
 #[cfg(test)]
@@ -171,6 +233,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::bucket::quote::CHARS_MAX;
 
     fn problem(status: u16, body: &str, skew_minutes: u64) -> Option<BucketError> {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
@@ -215,11 +278,33 @@ mod tests {
         );
     }
 
+    #[test]
+    fn quota_is_recognized_by_its_message() {
+        for (message, expected) in [
+            ("Forbidden: Bucket size quota is reached", ErrorKind::Full),
+            ("Cannot upload files, storage cap exceeded.", ErrorKind::Full),
+            ("Cannot download file, transaction cap exceeded.", ErrorKind::Refusing),
+        ] {
+            let body = format!("<Code>AccessDenied</Code><Message>{message}</Message>");
+            assert_eq!(problem(403, &body, 0).unwrap().kind, expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn endpoint_is_blamed_only_if_the_response_is_not_a_stores() {
+        let is_blamed = |problem: BucketError| problem.with_endpoint_advice().detail.contains("endpoint");
+        assert!(is_blamed(problem(405, "<html>", 0).unwrap()));
+        assert!(!is_blamed(problem(400, "<Code>InvalidRequest</Code>", 0).unwrap()));
+        let (store, source) = ("S3", "error response: <Code>InternalError</Code>".into());
+        let in_body = BucketError::from(object_store::Error::Generic { store, source });
+        assert_eq!(in_body.to_string(), "object store is unreachable: InternalError");
+    }
+
     proptest! {
         #[test]
         fn any_body_gives_one_short_line(status in 300_u16..600, body in "(<Code>|<Message>|</|\n|\\PC){0,400}") {
             let text = problem(status, &body, 0).map(|problem| problem.to_string()).unwrap_or_default();
-            prop_assert!(!text.contains('\n') && text.chars().count() < 2 * QUOTE_CHARS_MAX);
+            prop_assert!(!text.contains('\n') && text.chars().count() < CHARS_MAX + 100);
         }
     }
 }

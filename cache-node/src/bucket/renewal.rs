@@ -10,6 +10,8 @@ use async_trait::async_trait;
 use object_store::CredentialProvider;
 use tokio::time::{Instant, timeout};
 
+use super::{BucketError, panic};
+
 /// Credentials are valid for at least so long after their provider has returned them.
 const VALID_FOR: Duration = Duration::from_secs(230);
 /// Timeout of a renewal. It leaves a pull time for its request.
@@ -57,13 +59,16 @@ impl<C: Send + Sync + 'static> CredentialProvider for KeptCredentials<C> {
     type Credential = C;
 
     async fn get_credential(&self) -> object_store::Result<Arc<C>> {
+        let renewal = panic::catch(async { self.provider.get_credential().await });
         let credentials = match self.take_turn() {
             Some((kept, false)) => return Ok(kept),
-            Some((kept, true)) => match timeout(RENEWAL_MAX, self.provider.get_credential()).await {
+            Some((kept, true)) => match timeout(RENEWAL_MAX, renewal).await {
                 Ok(Ok(credentials)) => credentials,
                 Ok(Err(_)) | Err(_) => return Ok(kept),
             },
-            None => self.provider.get_credential().await?,
+            None => renewal
+                .await
+                .map_err(|error| BucketError::from(error).of_credentials())?,
         };
         let now = Instant::now();
         *self.lock() = Some(Kept {

@@ -42,6 +42,8 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Transport {
     client: Client<Connector, HttpRequestBody>,
     pub(super) connector: Connector,
+    /// Whether the requests are those for credentials.
+    is_for_identity: bool,
 }
 
 impl Transport {
@@ -52,7 +54,19 @@ impl Transport {
             .pool_idle_timeout(IDLE_MAX)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
             .build(connector.clone());
-        Self { client, connector }
+        Self {
+            client,
+            connector,
+            is_for_identity: false,
+        }
+    }
+
+    /// Returns the same pool, for the services that issue credentials.
+    pub(super) fn to_identity(&self) -> Self {
+        Self {
+            is_for_identity: true,
+            ..self.clone()
+        }
     }
 }
 
@@ -93,7 +107,11 @@ impl HttpService for Transport {
         let body = timeout(SILENCE_MAX, Limited::new(body, ERROR_BYTES_MAX).collect()).await;
         let body = body.ok().and_then(Result::ok).unwrap_or_default().to_bytes();
         let text = String::from_utf8_lossy(&body);
-        match BucketError::of_response(head.status, &head.headers, &text, SystemTime::now()) {
+        let problem = match self.is_for_identity {
+            true => Some(BucketError::of_identity_response(&host, head.status, &text)),
+            false => BucketError::of_response(head.status, &head.headers, &text, SystemTime::now()),
+        };
+        match problem {
             // `object_store` retries a request after an error of this kind.
             Some(problem) if problem.kind.is_temporary() => Err(HttpError::new(HttpErrorKind::Request, problem)),
             Some(problem) => Err(HttpError::new(HttpErrorKind::Unknown, problem)),

@@ -1,9 +1,12 @@
 //! Tries everything that kuik needs of a store, on one object that is deleted afterwards.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use proto::object_store::ObjectStoreSettings;
+use tokio::time::sleep;
 use upstream::UpstreamConfig;
 
 use super::upload::PART_BYTES_MIN;
@@ -11,6 +14,8 @@ use super::{Bucket, BucketError, ErrorKind};
 
 /// Three parts: some stores put them together wrongly.
 const LARGE_BYTES: u64 = 2 * PART_BYTES_MIN + 1000;
+/// Pause before the object is replaced or deleted. GCS allows one change of a name per second.
+const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Tries a store. Calls `passed` with the name of each step that worked.
 ///
@@ -35,6 +40,7 @@ pub async fn try_store(
     step("write", bucket.put(&path, small.clone()).await)?;
     let tried = async {
         step("read", compare(&bucket, &path, &small, 0).await)?;
+        sleep(CHANGE_PAUSE).await;
         step("upload in parts", upload(&bucket, &path, &content).await)?;
         step("read the parts", compare(&bucket, &path, &content, 0).await)?;
         let offset = PART_BYTES_MIN - 1;
@@ -43,6 +49,7 @@ pub async fn try_store(
         step("abort an upload", abort(&bucket, &path).await)
     };
     let tried = tried.await;
+    sleep(CHANGE_PAUSE).await;
     let deleted = delete(&bucket, &path).await;
     tried.and_then(|()| step("delete", deleted))
 }
@@ -77,8 +84,8 @@ async fn list(bucket: &Bucket, path: &Path) -> Result<(), BucketError> {
 
 async fn abort(bucket: &Bucket, path: &Path) -> Result<(), BucketError> {
     let client = bucket.client()?;
-    let id = client.create_multipart(path).await?;
-    Ok(client.abort_multipart(path, &id).await?)
+    let id = client.call(|api| api.create_multipart(path)).await?;
+    Ok(client.call(|api| api.abort_multipart(path, &id)).await?)
 }
 
 async fn delete(bucket: &Bucket, path: &Path) -> Result<(), BucketError> {

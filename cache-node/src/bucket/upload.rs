@@ -20,6 +20,8 @@ const MIB: u64 = 1 << 20;
 pub(super) const PART_BYTES_MIN: u64 = 5 * MIB;
 /// The most parts that they accept.
 const PARTS_MAX: u64 = 10_000;
+/// The most parts that Scaleway accepts.
+const PARTS_PREFERRED: u64 = 1000;
 /// Parts in memory, of all uploads together.
 const PARTS_AT_ONCE: usize = 4;
 const BUDGET_MIB: u32 = 20;
@@ -65,9 +67,8 @@ impl Bucket {
         let (part_bytes, id) = match size_bytes {
             Some(size_bytes @ ..=PART_BYTES_MIN) => (size_bytes, None),
             _ => {
-                let part_bytes = size_bytes.unwrap_or(0).div_ceil(PARTS_MAX).next_multiple_of(MIB);
-                let id = self.client()?.create_multipart(&path).await?;
-                (part_bytes.max(PART_BYTES_MIN), Some(id))
+                let id = self.client()?.call(|api| api.create_multipart(&path)).await?;
+                (part_bytes(size_bytes.unwrap_or(0)), Some(id))
             }
         };
         Ok(Upload {
@@ -77,6 +78,15 @@ impl Bucket {
             may_replace: size_bytes.is_none(),
             id,
         })
+    }
+}
+
+/// Returns the length of the parts of an object: few enough for all stores, if such a part fits into the budget.
+fn part_bytes(size_bytes: u64) -> u64 {
+    let in_parts = |n_parts| size_bytes.div_ceil(n_parts).next_multiple_of(MIB).max(PART_BYTES_MIN);
+    match in_parts(PARTS_PREFERRED) {
+        preferred if preferred <= u64::from(BUDGET_MIB) * MIB => preferred,
+        _ => in_parts(PARTS_MAX),
     }
 }
 
@@ -91,12 +101,14 @@ impl Upload<'_> {
                     kill_point!("object-parts-sent");
                 }
                 let client = self.bucket.client()?;
-                client.complete_multipart(&self.path, id, sent_parts).await
+                client
+                    .call(|api| api.complete_multipart(&self.path, id, sent_parts))
+                    .await
             }
             None => {
                 let _memory = self.bucket.budget.reserve(self.part_bytes).await;
                 let whole = parts.next().await?;
-                self.bucket.client()?.put(&self.path, whole).await
+                self.bucket.client()?.call(|api| api.put(&self.path, whole)).await
             }
         };
         // The response may have been lost, and not the object. Stores refuse a second completion.
@@ -116,7 +128,7 @@ impl Upload<'_> {
     /// Deletes the parts after a failure, if the store lets it. An earlier object of the same name stays.
     pub(crate) async fn abort(&self) {
         if let (Some(id), Ok(client)) = (&self.id, self.bucket.client()) {
-            client.abort_multipart(&self.path, id).await.ok();
+            client.call(|api| api.abort_multipart(&self.path, id)).await.ok();
         }
     }
 
@@ -141,10 +153,9 @@ impl Upload<'_> {
     async fn send_part(&self, id: &String, number: usize, part: PutPayload) -> Result<PartId, BucketError> {
         let began_at = Instant::now();
         loop {
-            let sent = self
-                .bucket
-                .client()?
-                .put_part(&self.path, id, number, part.clone())
+            let client = self.bucket.client()?;
+            let sent = client
+                .call(|api| api.put_part(&self.path, id, number, part.clone()))
                 .await;
             match sent.map_err(BucketError::from) {
                 Err(error) if error.kind.is_temporary() && began_at.elapsed() < PART_RETRIED_FOR => {
@@ -205,5 +216,12 @@ mod tests {
             assert_eq!(Bytes::from(parts.next().await.unwrap()), expected);
         }
         assert_eq!(parts.read_bytes, 10);
+    }
+
+    #[test]
+    fn object_has_at_most_a_thousand_parts_while_those_fit_into_the_budget() {
+        for (size_mib, part_mib) in [(0, 5), (5000, 5), (5001, 6), (20_000, 20), (20_001, 5), (100_001, 11)] {
+            assert_eq!(part_bytes(size_mib * MIB), part_mib * MIB, "{size_mib}");
+        }
     }
 }
