@@ -1,8 +1,11 @@
 //! The leader's chores for the store: saves the state, and then deletes the garbage that the saved state no longer needs.
+//!
+//! A full store takes no state, so there the garbage is deleted without a save. The current state needs none of it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::policy_timer::scaled;
 use meta::{BlobHome, view};
 use raft::ChangeFollower;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -15,6 +18,9 @@ use crate::bucket::{Activity, ErrorKind};
 const STATE_BYTES_PER_SECOND: u64 = 500_000;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// A store that serves the owner file, but has refused each save for so long, may be full. SeaweedFS reports that as a server
+/// error.
+const FULL_AFTER: Duration = Duration::from_secs(60);
 /// How often a node looks whether it has become responsible.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,6 +35,8 @@ struct Upkeep {
     pause: Duration,
     /// The end of the last save, or of the decision against one. Deletions take place within the pause.
     paused_at: Instant,
+    /// Since when the store has refused each save.
+    refused_since: Option<Instant>,
 }
 
 /// Never returns.
@@ -41,6 +49,7 @@ pub(super) async fn run(objects: Arc<Objects>) {
         cleaned_hour: None,
         pause: PAUSE_MIN,
         paused_at: Instant::now(),
+        refused_since: None,
     };
     loop {
         upkeep.has_changed |= !upkeep.changes.take().is_empty();
@@ -51,7 +60,7 @@ pub(super) async fn run(objects: Arc<Objects>) {
         } else {
             upkeep.objects.saved_at.send_if_modified(|at| at.take().is_some());
             upkeep.objects.parts.bucket.health.note(Activity::Upkeep, None);
-            upkeep.has_changed = true;
+            (upkeep.has_changed, upkeep.refused_since) = (true, None);
             sleep(CHECK_INTERVAL).await;
         }
     }
@@ -74,6 +83,11 @@ impl Upkeep {
             false => return until_next_save(self.delete_orphans()).await,
         };
         self.paused_at = Instant::now();
+        let is_refused = matches!(saved, Err(ObjectError::Bucket(_)));
+        self.refused_since = is_refused.then(|| self.refused_since.unwrap_or(began_at));
+        let may_be_full = self
+            .refused_since
+            .is_some_and(|since| since.elapsed() >= scaled(FULL_AFTER));
         match &saved {
             Ok(size_bytes) => {
                 objects.saved_at.send_replace(Some(began_at));
@@ -81,7 +95,9 @@ impl Upkeep {
                 self.pause = Duration::from_secs(size_bytes / STATE_BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
             }
             // Only deletions can make room for the state.
-            Err(ObjectError::Bucket(problem)) if problem.kind == ErrorKind::Full => {}
+            Err(ObjectError::Bucket(problem)) if problem.kind == ErrorKind::Full || may_be_full => {
+                self.pause = (self.pause / 2).max(PAUSE_MIN);
+            }
             Err(_) => {
                 self.pause = (self.pause / 2).max(PAUSE_MIN);
                 return saved.map(drop);
