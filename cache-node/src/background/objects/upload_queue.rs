@@ -1,17 +1,22 @@
 //! The blobs that wait for their upload, by the time of their next attempt. Pure.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
 use oci::Digest;
 use tokio::time::Instant;
 
 /// Limit of blobs in memory. A later sweep finds the others again.
 const BLOBS_MAX: usize = 20_000;
+/// The pause of a blob that the store rejects doubles within these bounds. Each attempt may send gigabytes.
+const REJECTED_PAUSE_MIN: Duration = Duration::from_secs(60);
+const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Each blob is in it once, also while it is being uploaded.
 #[derive(Default)]
 pub(super) struct UploadQueue {
-    blobs: HashSet<Digest>,
+    /// The pause after the last rejection of each blob; zero if there was none.
+    blobs: HashMap<Digest, Duration>,
     waiting: BTreeSet<(Instant, Digest)>,
 }
 
@@ -21,7 +26,7 @@ impl UploadQueue {
     }
 
     pub(super) fn contains(&self, digest: &Digest) -> bool {
-        self.blobs.contains(digest)
+        self.blobs.contains_key(digest)
     }
 
     /// Whether so many more blobs fit.
@@ -31,10 +36,11 @@ impl UploadQueue {
 
     /// Adds a blob, unless it is queued. Returns `false` if it does not fit.
     pub(super) fn add(&mut self, digest: &Digest, due_at: Instant) -> bool {
-        if self.has_room(1) && self.blobs.insert(digest.clone()) {
+        if self.has_room(1) && !self.contains(digest) {
+            self.blobs.insert(digest.clone(), Duration::ZERO);
             self.waiting.insert((due_at, digest.clone()));
         }
-        self.blobs.contains(digest)
+        self.blobs.contains_key(digest)
     }
 
     /// Takes a blob that is due. Call [`UploadQueue::end`] after the attempt.
@@ -46,23 +52,29 @@ impl UploadQueue {
     /// Ends an attempt. Without a time for the next one, the blob leaves the queue.
     pub(super) fn end(&mut self, digest: Digest, retry_at: Option<Instant>) {
         match retry_at {
-            Some(retry_at) => self.waiting.insert((retry_at, digest)),
-            None => self.blobs.remove(&digest),
-        };
+            Some(retry_at) => drop(self.waiting.insert((retry_at, digest))),
+            None => drop(self.blobs.remove(&digest)),
+        }
+    }
+
+    /// Returns the pause of a blob that the store has rejected once more.
+    pub(super) fn note_rejection(&mut self, digest: &Digest) -> Duration {
+        self.blobs.get_mut(digest).map_or(REJECTED_PAUSE_MIN, |pause| {
+            *pause = (*pause * 2).clamp(REJECTED_PAUSE_MIN, REJECTED_PAUSE_MAX);
+            *pause
+        })
     }
 
     /// Removes the waiting blobs that `is_needed` returns `false` for.
     pub(super) fn retain(&mut self, is_needed: impl Fn(&Digest) -> bool) {
         let blobs = &mut self.blobs;
         self.waiting
-            .retain(|(_, digest)| is_needed(digest) || !blobs.remove(digest));
+            .retain(|(_, digest)| is_needed(digest) || blobs.remove(digest).is_none());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -77,5 +89,15 @@ mod tests {
         queue.end(digest, Some(later));
         queue.retain(|_| false);
         assert_eq!((queue.take(later), queue.len()), (None, 0));
+    }
+
+    #[test]
+    fn pause_of_a_rejected_blob_doubles_up_to_the_longest() {
+        let (mut queue, digest) = (UploadQueue::default(), Digest::sha256(b"blob"));
+        let pauses = [(); 11].map(|()| {
+            queue.add(&digest, Instant::now());
+            queue.note_rejection(&digest).as_secs() / 60
+        });
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 64, 128, 256, 360, 360]);
     }
 }

@@ -19,8 +19,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::upload_queue::UploadQueue;
 use super::{ObjectError, Objects};
-use crate::bucket::Activity;
 use crate::bucket::checksums::Checksums;
+use crate::bucket::{Activity, ErrorKind};
 use crate::store::{BlobKey, BlobStat};
 
 const TICK: Duration = Duration::from_millis(500);
@@ -192,7 +192,16 @@ impl Uploader {
             true => self.failed = Some(digest.clone()),
             false => drop(self.failed.take_if(|failed| *failed == digest)),
         }
-        self.queue.end(digest, (!is_done).then_some(now + RETRY_AFTER));
+        let retry_after = match &attempt {
+            // Other kinds concern all blobs, whose uploads should resume as soon as the store works.
+            Err(ObjectError::Bucket(problem)) if problem.kind == ErrorKind::Failing => {
+                let pause = self.queue.note_rejection(&digest);
+                tracing::warn!(%digest, error = %problem, pause_s = pause.as_secs(), "object store rejected a blob");
+                pause
+            }
+            _ => RETRY_AFTER,
+        };
+        self.queue.end(digest, (!is_done).then_some(now + retry_after));
         self.paused = match &attempt {
             Ok(Attempt::Unneeded | Attempt::Later) => return,
             Ok(Attempt::Uploaded) => None,
