@@ -1,9 +1,11 @@
-//! Blobs in an object store, on a real server.
+//! Blobs in an object store, on a real server or on an imitation.
 
 mod check;
 mod identity;
+mod imitation;
 mod large;
 mod ownership;
+mod providers;
 mod storing;
 mod tls;
 mod trouble;

@@ -12,6 +12,7 @@ use tempfile::NamedTempFile;
 use tokio::runtime::Runtime;
 
 use crate::object_store::check::check;
+use crate::object_store::imitation::Imitation;
 use crate::object_store::world::Store;
 
 const POD_TOKEN: &str = "canary-of-the-pod";
@@ -107,6 +108,43 @@ fn token_of_the_pod_is_exchanged_for_credentials() {
             requests[1].starts_with("/images") && requests[1].contains("canary-issued"),
             "{requests:?}"
         );
+    }
+}
+
+#[test]
+fn refusal_of_an_identity_service_keeps_its_cause() {
+    let entra = r#"{"error":"invalid_request","error_description":"AADSTS700213: No matching federated identity."}"#;
+    let sts = "<Error><Code>InvalidIdentityToken</Code><Message>No provider found</Message></Error>";
+    let (s3, azure) = ("s3://images?credentials=instance", "az://images?account=corp");
+    for (store, variables, status, body, expected) in [
+        (
+            azure,
+            WORKLOAD_ID,
+            400,
+            entra,
+            "400 Bad Request: AADSTS700213: No matching",
+        ),
+        (s3, WEB_IDENTITY, 400, sts, "InvalidIdentityToken: No provider found"),
+        (s3, POD_IDENTITY, 400, "The token has expired", "The token has expired"),
+        (
+            s3,
+            "",
+            404,
+            "<html>",
+            "404 Not Found; check that the pod or the machine has a role",
+        ),
+    ] {
+        let service = Imitation::start(move |_| Some((StatusCode::from_u16(status).unwrap(), body).into_response()));
+        let mut cloud = Cloud::start("", "", "");
+        let url = format!("{store}&endpoint={}", cloud.url);
+        cloud.url.clone_from(&service.endpoint);
+
+        let (_, printed) = check(&url, &cloud.variables(variables));
+
+        let host = service.endpoint.trim_start_matches("http://");
+        let start = format!("object store was not asked, since no credentials were issued: {host} responds with");
+        assert!(printed.contains(&start) && printed.contains(expected), "{printed}");
+        assert!(!printed.contains("endpoint"), "{printed}");
     }
 }
 
