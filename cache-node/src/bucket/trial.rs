@@ -33,9 +33,9 @@ pub async fn try_store(
             .map(|()| passed(name))
             .map_err(|error| (name, error.with_endpoint_advice()))
     };
-    let content: Bytes = std::iter::repeat_with(|| fastrand::u8(..))
-        .take(LARGE_BYTES as usize)
-        .collect();
+    let mut content = vec![0; LARGE_BYTES as usize];
+    fastrand::Rng::new().fill(&mut content);
+    let content = Bytes::from(content);
     let small = content.slice(..1000);
     step("write", bucket.put(&path, small.clone()).await)?;
     let tried = async {

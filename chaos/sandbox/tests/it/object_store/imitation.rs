@@ -144,5 +144,5 @@ pub(crate) fn error(status: u16, code: &str, message: &str) -> Response {
 
 /// Decodes the characters of kuik's names that clients escape.
 fn decoded(text: &str) -> String {
-    text.replace("%2F", "/").replace("%2D", "-")
+    text.replace("%2F", "/").replace("%2D", "-").replace("%2A", "*")
 }

@@ -143,6 +143,14 @@ fn check_changes_its_object_at_most_once_per_second() {
 }
 
 #[test]
+fn check_points_out_a_wildcard_in_the_prefix() {
+    let store = Imitation::start(|_| None);
+    let url = url(&store, "s3").replace("/kuik?", "/kuik/*?");
+    let (_, printed) = check(&url, &KEYS.map(|(name, value)| (name, value.to_owned())));
+    assert!(printed.contains("works\nnote: the space or *"), "{printed}");
+}
+
+#[test]
 fn store_that_denies_access_to_missing_objects_works() {
     let store = Imitation::start(|request| {
         let is_read = matches!(request.method, Method::GET | Method::HEAD) && !request.name.is_empty();
