@@ -9,6 +9,7 @@
 //! fill only if each of them may have the blob. Otherwise a repository gets an exclusive fill ([`Sharing`]).
 
 mod deliveries;
+mod download;
 mod flight;
 mod plans;
 mod reader;

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use upstream::{BlobHead, ManifestHead, RegistryClient, TagsPage, UpstreamError};
 
 use crate::sources::coalesce::Coalescer;
-use crate::sources::health::{Health, SourceHealth};
+use crate::sources::health::{Health, Query, SourceHealth};
 use crate::sources::last_answers::{LastAnswer, LastAnswers};
 
 /// Maximum number of requests of each kind that are in flight or whose result is cached.
@@ -68,14 +68,15 @@ impl Sources {
         self.client.patience().document()
     }
 
-    /// Returns whether `host` is down. While a probe is due, one caller gets [`Health::ProbeDue`] and is to send it.
-    pub(crate) fn health(&self, host: &SourceHost) -> Health {
-        self.lock_health().check(host, Instant::now())
+    /// Returns whether `query` is known to fail. While a probe is due, one caller gets [`Health::ProbeDue`] and is to send
+    /// it.
+    pub(crate) fn health(&self, repository: &Repository, query: &Query) -> Health {
+        self.lock_health().check(repository, query, Instant::now())
     }
 
-    /// Whether `host` is down, for callers that are not to send the probe that may be due.
-    pub(crate) fn is_down(&self, host: &SourceHost) -> bool {
-        self.lock_health().is_down(host)
+    /// Whether `query` is known to fail, for callers that are not to send the probe that may be due.
+    pub(crate) fn is_down(&self, repository: &Repository, query: &Query) -> bool {
+        self.lock_health().is_down(repository, query)
     }
 
     /// Hosts that failed at the last request, and how long ago that was, for status reports.

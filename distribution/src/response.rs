@@ -85,6 +85,10 @@ impl Reply {
         self.header(CONTENT_TYPE, OCTET_STREAM).header(ACCEPT_RANGES, BYTES)
     }
 
+    pub(crate) fn content_type(self, media_type: &str) -> Self {
+        self.header(CONTENT_TYPE, text_value(media_type))
+    }
+
     pub(crate) fn content_range(self, range: ContentRange) -> Self {
         self.header(CONTENT_RANGE, text_value(&range.to_string()))
     }

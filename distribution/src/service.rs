@@ -1,6 +1,7 @@
 //! Converts each request to a call of [`Registry`], and the answer to a response.
 
 mod blob;
+mod multipart;
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -210,8 +211,7 @@ impl<R: Registry> Protocol<R> {
             head: requested.head,
             range: requested.hint(),
         };
-        let answer = self.registry.blob(query).await?;
-        blob::respond(answer, &requested, parts).await
+        blob::respond(&self.registry, query, &requested, parts).await
     }
 
     async fn tags(&self, query: TagsQuery, head: bool) -> Result<Response<Body>, RegistryError> {

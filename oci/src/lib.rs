@@ -29,7 +29,7 @@ pub use manifest::{ImageIndex, ImageManifest, MANIFEST_SIZE_BYTES_MAX, Manifest,
 pub use media_type::{MediaType, MediaTypeError};
 pub use name::{NameError, RepositoryName, SourceHost, Tag};
 pub use pattern::{ImagePattern, PatternError};
-pub use range::{ByteRange, ContentRange, RangeError, RangeHeader, ResolvedRange};
+pub use range::{ByteRange, ContentRange, RANGES_MAX, RangeError, RangeHeader, RangeList, ResolvedRange};
 pub use reference::{ImageReference, ManifestReference, ReferenceError};
 pub use repository::Repository;
 pub use verifier::{DigestMismatch, UnsupportedAlgorithm, Verifier};

@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 /// A parsed `Range` header.
 ///
-/// A header with several ranges is valid, and resolves to the full content. A client that expects all of them (contract
-/// of containers/image) could not handle a single part, and RFC 9110 allows a server to ignore `Range`.
+/// A header with several ranges is valid, and resolves to the full content: RFC 9110 allows a server to ignore `Range`.
+/// [`RangeList`] has its ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RangeHeader(Form);
 
@@ -18,6 +18,13 @@ enum Form {
     Last { count: u64 },
     Several,
 }
+
+/// The ranges of a header that has several, up to [`RANGES_MAX`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeList(Vec<RangeHeader>);
+
+/// Maximum number of ranges in a [`RangeList`]: the most that podman and CRI-O request at once.
+pub const RANGES_MAX: usize = 1024;
 
 /// A non-empty range of bytes, including both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +122,52 @@ impl RangeHeader {
                 end_inclusive: last,
             }),
         }
+    }
+}
+
+impl From<ByteRange> for RangeHeader {
+    fn from(range: ByteRange) -> Self {
+        Self(Form::From {
+            start: range.start,
+            end_inclusive: Some(range.end_inclusive),
+        })
+    }
+}
+
+impl RangeList {
+    /// Parses `bytes=0-9,20-29`. Returns `None` for an invalid header, a single range, or too many.
+    pub fn parse(text: &str) -> Option<Self> {
+        let specs = text.trim().strip_prefix("bytes=")?.split(',').take(RANGES_MAX + 1);
+        let ranges = specs.map(|spec| parse_spec(spec.trim()).map(RangeHeader));
+        let ranges: Vec<_> = ranges.collect::<Option<_>>()?;
+        (2..=RANGES_MAX).contains(&ranges.len()).then_some(Self(ranges))
+    }
+
+    /// Returns the first range.
+    pub fn first(&self) -> RangeHeader {
+        self.0[0]
+    }
+
+    /// Returns the parts that content of `size_bytes` has of these ranges; none if all are unsatisfiable.
+    ///
+    /// Clients match the parts with their ranges by position, so the parts keep their order and are not joined. Only if
+    /// ranges overlap are they sorted and merged, so that no byte is sent twice.
+    pub fn resolve(&self, size_bytes: u64) -> Vec<ByteRange> {
+        let part = |range: &RangeHeader| match range.resolve(size_bytes) {
+            ResolvedRange::Partial(part) => Some(part),
+            ResolvedRange::Full | ResolvedRange::Unsatisfiable => None,
+        };
+        let parts: Vec<_> = self.0.iter().filter_map(part).collect();
+        let mut merged = parts.clone();
+        merged.sort_by_key(ByteRange::start);
+        merged.dedup_by(|next, last| {
+            let overlaps = next.start <= last.end_inclusive;
+            if overlaps {
+                last.end_inclusive = last.end_inclusive.max(next.end_inclusive);
+            }
+            overlaps
+        });
+        if merged.len() < parts.len() { merged } else { parts }
     }
 }
 

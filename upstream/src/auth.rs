@@ -1,7 +1,7 @@
 //! Authentication to registries: answers challenges, shares tokens and renews them.
 //!
-//! Tokens are cached by source host, realm, service, scope and credential. Only one refresh runs at a time, however
-//! many requests wait for it. The scheme that a registry required is remembered per repository, only to save a round
+//! Tokens are cached by source host, realm, service, scope and credential. Requests share one refresh, unless it
+//! hangs ([`SharedWait`]). The scheme that a registry required is remembered per repository, only to save a round
 //! trip. Any 401 forgets it, so a bad response never outlives its request. No other server, and no server under other
 //! settings, receives the authorization.
 
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use docker_config::Scope;
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared, WeakShared};
+use futures::future::{BoxFuture, Shared, WeakShared, select_all};
 use http::HeaderValue;
 use oci::Repository;
 use tokio::time::Instant;
@@ -25,6 +25,7 @@ use crate::challenge::Challenge;
 use crate::config::{Credential, Patience};
 use crate::error::{Shown, UpstreamError};
 use crate::origin::Origin;
+use crate::shared_wait::SharedWait;
 use crate::transport::Transport;
 pub(crate) use credential_state::{CredentialStates, Rejection, Turn};
 pub(crate) use realm::Realm;
@@ -136,7 +137,7 @@ type Fetch = BoxFuture<'static, Result<Token, UpstreamError>>;
 enum Slot {
     Ready(Token),
     /// Weak: when no request waits any more, the fetch is cancelled, and the next request starts a new one.
-    Fetching(WeakShared<Fetch>),
+    Fetching(WeakShared<Fetch>, SharedWait),
 }
 
 impl Authenticator {
@@ -240,19 +241,23 @@ impl Authenticator {
 
     /// Returns a token, and whether it had to be requested from the token server.
     async fn token(&self, key: &TokenKey, patience: &Patience) -> Result<(Token, bool), UpstreamError> {
-        let fetch = {
-            let mut state = lock(&self.state);
+        let (running, fetch) = {
+            let (mut state, now) = (lock(&self.state), Instant::now());
             let running = match state.tokens.get(key) {
-                Some(Slot::Ready(token)) if Instant::now() < token.expires => return Ok((token.clone(), false)),
-                Some(Slot::Fetching(fetch)) => fetch.upgrade(),
+                Some(Slot::Ready(token)) if now < token.expires => return Ok((token.clone(), false)),
+                Some(Slot::Fetching(fetch, wait)) => fetch.upgrade().map(|fetch| (fetch, *wait)),
                 _ => None,
             };
-            running.unwrap_or_else(|| self.start_fetch(&mut state, key, patience))
+            let mut wait = running.as_ref().map_or(SharedWait::since(now), |(_, wait)| *wait);
+            let is_own = running.is_none() || wait.take_repeat(now);
+            let fetch = is_own.then(|| self.start_fetch(&mut state, key, patience, wait));
+            (running.map(|(fetch, _)| fetch), fetch)
         };
-        Ok((fetch.await?, true))
+        let (token, ..) = select_all(running.into_iter().chain(fetch)).await;
+        Ok((token?, true))
     }
 
-    fn start_fetch(&self, state: &mut State, key: &TokenKey, patience: &Patience) -> Shared<Fetch> {
+    fn start_fetch(&self, state: &mut State, key: &TokenKey, patience: &Patience, wait: SharedWait) -> Shared<Fetch> {
         let (shared_state, cache_key) = (Arc::clone(&self.state), key.clone());
         let fetching = token::fetch(self.transport.for_host(&key.host), key.clone(), patience.clone());
         let fetch: Fetch = Box::pin(async move {
@@ -263,7 +268,7 @@ impl Authenticator {
         let fetch = fetch.shared();
         if let Some(weak) = fetch.downgrade() {
             state.make_room();
-            state.tokens.insert(key.clone(), Slot::Fetching(weak));
+            state.tokens.insert(key.clone(), Slot::Fetching(weak, wait));
         }
         fetch
     }
@@ -273,6 +278,8 @@ impl State {
     fn finish(&mut self, key: TokenKey, fetched: Option<&Token>) {
         match fetched {
             Some(token) => self.tokens.insert(key, Slot::Ready(token.clone())),
+            // A repeated request may have got a token meanwhile.
+            None if matches!(self.tokens.get(&key), Some(Slot::Ready(_))) => None,
             None => self.tokens.remove(&key),
         };
     }
@@ -284,12 +291,12 @@ impl State {
         let now = Instant::now();
         self.tokens.retain(|_, slot| match slot {
             Slot::Ready(token) => now < token.expires,
-            Slot::Fetching(fetch) => fetch.upgrade().is_some(),
+            Slot::Fetching(fetch, _) => fetch.upgrade().is_some(),
         });
         if self.tokens.len() >= TOKENS_MAX {
             let expires = |slot: &Slot| match slot {
                 Slot::Ready(token) => Some(token.expires),
-                Slot::Fetching(_) => None,
+                Slot::Fetching(..) => None,
             };
             let first = self
                 .tokens

@@ -16,6 +16,7 @@ use oci::ManifestError;
 use proto::node_http::NodeFailure;
 
 use crate::address::ForbiddenAddress;
+use crate::connector::ConnectError;
 use crate::origin::Origin;
 
 /// The cause of an error, shared by all waiters of one response.
@@ -220,6 +221,15 @@ impl UpstreamError {
             Self::Denied { status, .. } | Self::Node { status, .. } => Some(*status),
             Self::Unavailable { source, .. } => find_cause::<FailureStatus>(&**source).map(|status| status.0),
             _ => None,
+        }
+    }
+
+    /// Returns true if no connection to the server came about, so that every other request would have failed too.
+    pub fn is_connection_failure(&self) -> bool {
+        match self {
+            Self::Timeout { phase, .. } => phase.is_before_request(),
+            Self::Unavailable { source, .. } => find_cause::<ConnectError>(&**source).is_some(),
+            _ => false,
         }
     }
 

@@ -24,6 +24,7 @@ mod redirect;
 mod retry;
 mod retry_after;
 mod secrets;
+mod shared_wait;
 mod tls;
 mod transport;
 mod troubles;
@@ -48,5 +49,6 @@ pub use node_client::{
     node_failure, node_notes,
 };
 pub use retry::{RetryPolicy, Verdict};
+pub use shared_wait::SharedWait;
 pub use transport::ACCEPT_ANY;
 pub use troubles::Met;

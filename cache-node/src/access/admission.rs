@@ -27,7 +27,7 @@ use crate::proposals::Proposals;
 use crate::request::Urgency;
 use crate::sources::Sources;
 use crate::sources::coalesce::Coalescer;
-use crate::sources::health::Health;
+use crate::sources::health::{Health, Query};
 pub(crate) use decision::Admission;
 use decision::{Facts, KnownAccess, SourceAnswer};
 use meta::view::completeness;
@@ -209,19 +209,20 @@ impl Admissions {
     /// If the caller gives up, the probe goes on in the background.
     async fn is_source_down(&self, repository: &Repository, reference: &ManifestReference) -> bool {
         let sources = &self.parts.sources;
-        let health = sources.health(&repository.host);
-        if health != Health::ProbeDue {
-            return health == Health::Down;
-        }
         // Any tag will do: "not found" shows as well that the source responds.
         let tag = match reference {
             ManifestReference::Tag(tag) => tag.clone(),
             ManifestReference::Digest(_) => "latest".parse().expect("a valid tag"),
         };
+        let query = Query::Tag(tag.clone());
+        let health = sources.health(repository, &query);
+        if health != Health::ProbeDue {
+            return health == Health::Down;
+        }
         let patience = sources.response_timeout();
         let answer = sources.head_tag(repository, &tag, Urgency::Background, patience);
         answer.await.ok();
-        sources.is_down(&repository.host)
+        sources.is_down(repository, &query)
     }
 }
 

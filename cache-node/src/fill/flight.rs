@@ -30,6 +30,7 @@ pub(super) struct Flight {
     state: Mutex<State>,
     changed: watch::Sender<()>,
     readers_changed: watch::Sender<()>,
+    client_arrived: watch::Sender<()>,
 }
 
 /// Whether the window has space for more bytes, while the blob cannot be stored.
@@ -47,6 +48,7 @@ impl Flight {
             state: Mutex::new(State::new(plan)),
             changed: watch::Sender::new(()),
             readers_changed: watch::Sender::new(()),
+            client_arrived: watch::Sender::new(()),
         }
     }
 
@@ -56,6 +58,11 @@ impl Flight {
 
     pub(super) fn reader_changes(&self) -> watch::Receiver<()> {
         self.readers_changed.subscribe()
+    }
+
+    /// Changes whenever a reader begins to wait for the blob. A reader that only starts the fill does not.
+    pub(super) fn client_arrivals(&self) -> watch::Receiver<()> {
+        self.client_arrived.subscribe()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -275,13 +282,19 @@ impl Flight {
         }
     }
 
-    /// Returns how many bytes must still arrive before the one at `offset`.
-    pub(super) fn bytes_before(&self, offset: u64) -> u64 {
+    pub(super) fn note_client(&self) {
+        self.client_arrived.send_replace(());
+    }
+
+    /// Returns how long the fill needs to reach `offset`, at its rate so far.
+    pub(super) fn time_until(&self, offset: u64) -> Duration {
         let state = self.lock();
-        match state.phase {
-            Phase::Verified => 0,
-            _ => offset.saturating_sub(state.window.end()),
+        let received = state.window.end();
+        if matches!(state.phase, Phase::Verified) || offset <= received {
+            return Duration::ZERO;
         }
+        let seconds = self.started.elapsed().as_secs_f64() * (offset - received) as f64 / received as f64;
+        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
     }
 
     /// Updates the position of a reader.

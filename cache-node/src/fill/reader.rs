@@ -1,6 +1,7 @@
 //! A reader attached to a fill.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use daemon::runtime::one_line;
@@ -48,12 +49,13 @@ impl FillReader {
     /// The error of the fill, if it fails before that.
     pub(crate) async fn first_byte(&mut self) -> Result<Option<u64>, PullError> {
         let flight = &self.registration.flight;
+        flight.note_client();
         wait_for(flight, || flight.first_byte(self.repository.as_ref())).await
     }
 
-    /// Returns how many bytes must still arrive before the one at `offset`.
-    pub(crate) fn bytes_before(&self, offset: u64) -> u64 {
-        self.registration.flight.bytes_before(offset)
+    /// Returns how long the fill needs to reach `offset`, at its rate so far.
+    pub(crate) fn time_until(&self, offset: u64) -> Duration {
+        self.registration.flight.time_until(offset)
     }
 
     /// Streams the blob from `start` on, up to `end` (exclusive) or its last byte, as bytes arrive.

@@ -30,6 +30,11 @@ pub(crate) trait Source: Send + Sync {
         None
     }
 
+    /// Whether the source may be silent for as long as a registry. Other sources time out within seconds.
+    fn may_wait_for_registry(&self) -> bool {
+        false
+    }
+
     /// Is called if the blob does not match its digest after the last bytes came from this source.
     fn note_wrong_bytes(&self) {}
 }

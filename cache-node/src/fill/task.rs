@@ -8,9 +8,9 @@ use oci::Repository;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::download::{Download, Received};
 use super::flight::{Flight, WindowSpace};
 use super::plans::Plans;
-use super::response::SourceResponse;
 use super::source::{Source, SourceFailure};
 use super::writer::{AppendOutcome, FillWriter};
 use super::{FillKey, Filled, Shared};
@@ -197,35 +197,35 @@ impl FillTask {
         silent_for: &mut Duration,
     ) -> Result<Result<(), PullError>, PullError> {
         let flight = &self.flight;
-        let requested_at = Instant::now();
-        let response = SourceResponse::open(source, flight.received_bytes(), &self.shared.limits).await;
-        *silent_for += requested_at.elapsed();
-        let mut response = match response {
-            Ok(response) => response,
-            Err(error) => return Ok(Err(error)),
-        };
-        if let Err(error) = self.check_length(response.total) {
-            return Ok(Err(error));
-        }
+        let mut download = Download::new(source, flight, &self.shared.limits);
         loop {
-            let (received, total) = (flight.received_bytes(), flight.total());
-            if total == Some(received) {
-                return Ok(Ok(()));
-            }
             // Count only the time spent on the source, not on slow readers.
             let requested_at = Instant::now();
-            let batch = response.next_batch().await;
+            let next = download.next().await;
             *silent_for += requested_at.elapsed();
-            let batch = match batch {
-                Ok(batch) if batch.is_empty() => return Ok(self.ended_at(received, total, source)),
-                Ok(batch) => batch,
+            let (batch, reported) = match next {
+                Ok(Received::Headers(reported)) => (None, reported),
+                Ok(Received::Batch(batch, reported)) => (Some(batch), reported),
                 Err(error) => return Ok(Err(error)),
             };
-            *silent_for = Duration::ZERO;
-            // Drop bytes beyond the announced length. The digest verifies the rest.
-            let batch = truncate(batch, total.map_or(u64::MAX, |total| total - received));
-            flight.receive(&batch);
-            self.write(writer, batch).await?;
+            if let Err(error) = self.check_length(reported) {
+                return Ok(Err(error));
+            }
+            let (received, total) = (flight.received_bytes(), flight.total());
+            match batch {
+                Some(batch) if batch.is_empty() => return Ok(self.ended_at(received, total, source)),
+                Some(batch) => {
+                    *silent_for = Duration::ZERO;
+                    // Drop bytes beyond the announced length. The digest verifies the rest.
+                    let batch = truncate(batch, total.map_or(u64::MAX, |total| total - received));
+                    flight.receive(&batch);
+                    self.write(writer, batch).await?;
+                }
+                None => {}
+            }
+            if total == Some(flight.received_bytes()) {
+                return Ok(Ok(()));
+            }
         }
     }
 

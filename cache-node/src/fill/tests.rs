@@ -168,13 +168,22 @@ async fn range_that_starts_beyond_the_end_is_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn wait_for_an_offset_is_estimated_from_the_rate_so_far() {
+    let kit = Kit::new();
+    let content = content(MIB);
+    let script = Script::of(&content).sleep(1).send(1000).sleep(60).rest();
+    let mut reader = kit.attach(&content, [script]).unwrap();
+    reader.first_byte().await.unwrap();
+    assert_eq!([1000, 4000].map(|offset| reader.time_until(offset).as_secs()), [0, 3]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn status_shows_the_progress_of_a_fill() {
     let kit = Kit::new();
     let content = content(MIB);
     let script = Script::of(&content).send(1000).sleep(60).rest();
     let mut reader = kit.attach(&content, [script]).unwrap();
     reader.first_byte().await.unwrap();
-    assert_eq!((reader.bytes_before(1000), reader.bytes_before(1500)), (0, 500));
     let status = kit.fills.status();
     let expected = FillStatus {
         digest: Digest::sha256(&content),

@@ -12,7 +12,7 @@ use raft::MetaHandle;
 
 use crate::error::PullError;
 use crate::sources::Sources;
-use crate::sources::health::Health;
+use crate::sources::health::{Health, Query};
 
 /// How long to wait for a source if tags of the repository are cached. Longer than for one tag: a long list takes a
 /// registry seconds.
@@ -46,7 +46,7 @@ impl Listings {
         let page_max = limit.unwrap_or(PAGE_DEFAULT).min(PAGE_MAX);
         let is_cached = !self.cached_tags(repository, 1, None)?.is_empty();
         let page = match source_patience(
-            self.sources.health(&repository.host),
+            self.sources.health(repository, &Query::TagList),
             is_cached,
             self.sources.response_timeout(),
         ) {

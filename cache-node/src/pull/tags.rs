@@ -29,7 +29,7 @@ use crate::pull::freshness::{CacheAge, Freshness, FreshnessPolicies, TagDecision
 use crate::pull::manifests::Manifests;
 use crate::request::RequestScope;
 use crate::sources::Sources;
-use crate::sources::health::Health;
+use crate::sources::health::{Health, Query};
 
 pub(crate) use cached_tag::LAG_ENTRIES_MAX;
 
@@ -90,7 +90,7 @@ impl Tags {
     ) -> Result<TagAnswer, PullError> {
         self.check_own_state()?;
         let cached = self.cached_since(repository, tag, request.cache_index).await?;
-        let health = self.parts.sources.health(&repository.host);
+        let health = self.parts.sources.health(repository, &Query::Tag(tag.clone()));
         if health == Health::ProbeDue {
             self.parts.sources.probe(repository, tag, &self.parts.tasks);
         }

@@ -1,7 +1,8 @@
 //! Coalesces requests: callers that need the same key at the same time share one fetch ("single flight").
 //!
 //! The fetch runs as a task of its own, so it goes on if a client disconnects. Its result can be cached for a moment,
-//! so that a burst of requests causes one request to the source.
+//! so that a burst of requests causes one request to the source. A caller that finds a fetch hanging starts another one
+//! ([`SharedWait`]).
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -9,13 +10,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use daemon::task::TaskSet;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use upstream::SharedWait;
 
 /// Coalesces fetches of `V` by `K`.
 ///
-/// Guarantees: at most one fetch of a key is in flight; every caller of [`Coalescer::get`] gets the result of a fetch
-/// that was in flight when it called, or whose time to live had not expired.
+/// Guarantees: only one fetch of a key is in flight, unless it hangs; every caller of [`Coalescer::get`] gets the first
+/// result of the fetches that were in flight when it called, or one whose time to live had not expired.
 pub(crate) struct Coalescer<K, V> {
     /// The name of the tasks.
     name: &'static str,
@@ -24,13 +28,12 @@ pub(crate) struct Coalescer<K, V> {
     entries: Arc<Mutex<HashMap<K, Entry<V>>>>,
 }
 
+/// Receives the result of a fetch. Closed without one if the fetch panicked or was stopped.
+type Fetch<V> = watch::Receiver<Option<V>>;
+
 enum Entry<V> {
-    /// Receives the result. Closed without one if the fetch panicked or was stopped.
-    InFlight(watch::Receiver<Option<V>>),
-    Cached {
-        value: V,
-        until: Instant,
-    },
+    InFlight(Vec<Fetch<V>>, SharedWait),
+    Cached { value: V, until: Instant },
 }
 
 impl<K, V> Coalescer<K, V>
@@ -58,29 +61,40 @@ where
     where
         F: Future<Output = V> + Send + 'static,
     {
-        let mut receiver = match self.look_up(&key) {
+        let fetches = match self.look_up(&key) {
             Lookup::Cached(value) => return Some(value),
-            Lookup::InFlight(receiver) => receiver,
+            Lookup::InFlight(fetches) => fetches,
             Lookup::Full => return Some(fetch.await),
-            Lookup::Reserved(sender, receiver) => {
+            Lookup::Reserved(sender, fetches) => {
                 self.start(key, fetch, ttl, sender);
-                receiver
+                fetches
             }
         };
-        let result = receiver.wait_for(Option::is_some).await.ok()?;
-        result.clone()
+        let result = |mut fetch: Fetch<V>| async move { fetch.wait_for(Option::is_some).await.ok()?.clone() };
+        let mut results: FuturesUnordered<_> = fetches.into_iter().map(result).collect();
+        while let Some(result) = results.next().await {
+            if result.is_some() {
+                return result;
+            }
+        }
+        None
     }
 
     /// Finds the entry of `key`, or reserves one for the caller's fetch.
     fn look_up(&self, key: &K) -> Lookup<V> {
         let now = Instant::now();
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        match entries.get(key) {
-            Some(Entry::InFlight(receiver)) if receiver.has_changed().is_ok() || receiver.borrow().is_some() => {
-                return Lookup::InFlight(receiver.clone());
+        match entries.get_mut(key).filter(|entry| !entry.is_expired(now)) {
+            Some(Entry::InFlight(fetches, wait)) => {
+                if !wait.take_repeat(now) {
+                    return Lookup::InFlight(fetches.clone());
+                }
+                let (sender, receiver) = watch::channel(None);
+                fetches.push(receiver);
+                return Lookup::Reserved(sender, fetches.clone());
             }
-            Some(Entry::Cached { value, until }) if now < *until => return Lookup::Cached(value.clone()),
-            _ => {}
+            Some(Entry::Cached { value, .. }) => return Lookup::Cached(value.clone()),
+            None => {}
         }
         if entries.len() >= self.entries_max {
             entries.retain(|_, entry| !entry.is_expired(now));
@@ -89,8 +103,9 @@ where
             return Lookup::Full;
         }
         let (sender, receiver) = watch::channel(None);
-        entries.insert(key.clone(), Entry::InFlight(receiver.clone()));
-        Lookup::Reserved(sender, receiver)
+        let fetches = vec![receiver];
+        entries.insert(key.clone(), Entry::InFlight(fetches.clone(), SharedWait::since(now)));
+        Lookup::Reserved(sender, fetches)
     }
 
     fn start<F>(
@@ -106,20 +121,17 @@ where
         self.tasks.spawn(self.name, async move {
             let value = fetch.await;
             let ttl = ttl(&value);
-            {
-                let mut entries = entries.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut entries = entries.lock().unwrap_or_else(PoisonError::into_inner);
+            // The result of a fetch that another one has overtaken may be outdated.
+            if entries.get(&key).is_some_and(|entry| entry.has(&sender.subscribe())) {
                 if ttl.is_zero() {
                     entries.remove(&key);
                 } else {
-                    entries.insert(
-                        key,
-                        Entry::Cached {
-                            value: value.clone(),
-                            until: Instant::now() + ttl,
-                        },
-                    );
+                    let (value, until) = (value.clone(), Instant::now() + ttl);
+                    entries.insert(key, Entry::Cached { value, until });
                 }
             }
+            drop(entries);
             sender.send_replace(Some(value));
         });
     }
@@ -127,18 +139,22 @@ where
 
 enum Lookup<V> {
     Cached(V),
-    InFlight(watch::Receiver<Option<V>>),
-    /// The caller is to start the fetch.
-    Reserved(watch::Sender<Option<V>>, watch::Receiver<Option<V>>),
+    InFlight(Vec<Fetch<V>>),
+    /// The caller is to start the last of these fetches.
+    Reserved(watch::Sender<Option<V>>, Vec<Fetch<V>>),
     Full,
 }
 
 impl<V> Entry<V> {
     fn is_expired(&self, now: Instant) -> bool {
         match self {
-            Self::InFlight(receiver) => receiver.has_changed().is_err(),
+            Self::InFlight(fetches, _) => fetches.iter().all(|fetch| fetch.has_changed().is_err()),
             Self::Cached { until, .. } => now >= *until,
         }
+    }
+
+    fn has(&self, fetch: &Fetch<V>) -> bool {
+        matches!(self, Self::InFlight(fetches, _) if fetches.iter().any(|own| own.same_channel(fetch)))
     }
 }
 
@@ -196,6 +212,22 @@ mod tests {
         assert!(tokio::time::timeout(SECOND / 2, first).await.is_err());
         assert_eq!(coalescer.get(1, fetch(&calls), |_| Duration::ZERO).await, Some(1));
         assert_eq!(calls.load(Ordering::SeqCst), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_callers_share_one_more_fetch_if_the_first_one_hangs() {
+        let (coalescer, calls) = (coalescer(10), Arc::default());
+        let hanging = async {
+            sleep(10 * SECOND).await;
+            0
+        };
+        let late = async {
+            sleep(3 * SECOND).await;
+            futures::future::join_all((0..50).map(|_| coalescer.get(1, fetch(&calls), |_| 60 * SECOND))).await
+        };
+        let (first, late) = tokio::join!(coalescer.get(1, hanging, |_| 60 * SECOND), late);
+        assert_eq!((first, late), (Some(0), vec![Some(1); 50]));
+        assert_eq!(coalescer.get(1, fetch(&calls), |_| SECOND).await, Some(1));
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,12 +1,13 @@
-//! Which source registries are down, so that an unreachable one costs one timeout and not one per request.
+//! Which requests to source registries fail, so that an outage costs one timeout and not one per pull.
 //!
-//! A source that failed is down until a probe succeeds. Only requests trigger probes, so an idle cache causes no
-//! traffic. Time is passed as an argument.
+//! A registry may have many backends, so the failure of a request says nothing about other requests. A registry is down
+//! for all requests only if it accepts no connection, or limits the rate. What has failed is down until a probe
+//! succeeds. Only requests trigger probes, so an idle cache causes no traffic. Time is passed as an argument.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use oci::SourceHost;
+use oci::{Digest, Repository, SourceHost, Tag};
 use tokio::time::Instant;
 
 /// First pause before a source that failed is probed.
@@ -16,10 +17,27 @@ const PROBE_AFTER_MAX: Duration = Duration::from_secs(30);
 /// Longest pause between probes that a source can request. One probe a minute is no load, and a source may be healthy
 /// again before the time that it named, with tags that have moved.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A host whose probe has been due for this long, or whose last failure is this old, is no longer in use.
+/// An outage whose probe has been due for this long, or whose last failure is this old, concerns nothing that is in use.
 const UNUSED_AFTER: Duration = Duration::from_secs(600);
-/// Maximum number of hosts. The failure of one more is not recorded, which only costs its timeout again.
-const HOSTS_MAX: usize = 1024;
+/// Maximum number of outages. One more is not recorded, which only costs its timeout again.
+const OUTAGES_MAX: usize = 10_000;
+
+/// A request whose response may change, and for which the cache may have an earlier one.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Query {
+    Tag(Tag),
+    TagList,
+    Referrers(Digest),
+}
+
+/// The extent of a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// Other requests to the registry may work.
+    Request,
+    /// All requests to the registry would fail alike.
+    Registry,
+}
 
 /// The health of a source, and what a caller is to do about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,15 +50,22 @@ pub(crate) enum Health {
     ProbeDue,
 }
 
-/// The sources that are down.
+/// The registries and queries that are down.
 #[derive(Debug, Default)]
 pub(crate) struct SourceHealth {
-    down: HashMap<SourceHost, Outage>,
+    down: HashMap<Subject, Outage>,
+    /// Registries whose last request failed, and when.
+    failed_at: HashMap<SourceHost, Instant>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Subject {
+    Registry(SourceHost),
+    Query(Repository, Query),
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Outage {
-    last_failure_at: Instant,
     /// Time of the last probe, or of the first failure.
     last_probe_at: Instant,
     next_probe_at: Instant,
@@ -49,9 +74,10 @@ struct Outage {
 }
 
 impl SourceHealth {
-    /// Returns whether to wait for `host`. While a probe is due, one caller is told to send it.
-    pub(crate) fn check(&mut self, host: &SourceHost, now: Instant) -> Health {
-        let Some(outage) = self.down.get_mut(host) else {
+    /// Returns whether to wait for the response to `query`. While a probe is due, one caller is told to send it.
+    pub(crate) fn check(&mut self, repository: &Repository, query: &Query, now: Instant) -> Health {
+        let subject = self.outage_of(repository, query);
+        let Some(outage) = subject.and_then(|subject| self.down.get_mut(&subject)) else {
             return Health::Up;
         };
         if now < outage.next_probe_at {
@@ -63,52 +89,88 @@ impl SourceHealth {
         Health::ProbeDue
     }
 
-    /// Records that `host` did not respond, or responded that it is unavailable, and the pause that it requested.
+    /// Records that a request failed or has no response yet, and the pause that the registry requested. `query` is `None`
+    /// for a request by digest.
     ///
-    /// If the host is down already, only the pause changes its next probe. The pause is limited: steady requests must
-    /// not postpone the probe for ever.
-    pub(crate) fn record_failure(&mut self, host: &SourceHost, requested_pause: Option<Duration>, now: Instant) {
-        if !self.down.contains_key(host) && !self.make_room(now) {
+    /// During an outage, only the pause changes the next probe. The pause is limited: steady requests must not postpone
+    /// the probe for ever.
+    pub(crate) fn record_failure(
+        &mut self,
+        (repository, query): (&Repository, Option<&Query>),
+        extent: Extent,
+        requested_pause: Option<Duration>,
+        now: Instant,
+    ) {
+        let has_room = self.make_room(now);
+        if has_room || self.failed_at.contains_key(&repository.host) {
+            self.failed_at.insert(repository.host.clone(), now);
+        }
+        let subject = match (extent, query) {
+            (Extent::Registry, _) => Subject::Registry(repository.host.clone()),
+            (Extent::Request, Some(query)) => Subject::Query(repository.clone(), query.clone()),
+            (Extent::Request, None) => return,
+        };
+        if !has_room && !self.down.contains_key(&subject) {
             return;
         }
-        let outage = self.down.entry(host.clone()).or_insert_with(|| Outage::new(now));
-        outage.last_failure_at = now;
+        let outage = self.down.entry(subject).or_insert_with(|| Outage::new(now));
         if let Some(pause) = requested_pause {
             outage.postpone_probe(now + pause);
         }
     }
 
-    /// Records that `host` responded, so it is up.
-    pub(crate) fn record_response(&mut self, host: &SourceHost) {
-        self.down.remove(host);
+    /// Records that the registry has accepted a request, whatever it responded.
+    pub(crate) fn record_reachable(&mut self, host: &SourceHost) {
+        self.down.remove(&Subject::Registry(host.clone()));
     }
 
-    /// Whether `host` has failed and not responded since.
-    pub(crate) fn is_down(&self, host: &SourceHost) -> bool {
-        self.down.contains_key(host)
+    /// Records that a request was answered.
+    pub(crate) fn record_response(&mut self, repository: &Repository, query: Option<&Query>) {
+        self.failed_at.remove(&repository.host);
+        self.record_reachable(&repository.host);
+        if let Some(query) = query {
+            self.down.remove(&Subject::Query(repository.clone(), query.clone()));
+        }
+    }
+
+    /// Whether `query` or its registry has failed, and has not responded since.
+    pub(crate) fn is_down(&self, repository: &Repository, query: &Query) -> bool {
+        self.outage_of(repository, query).is_some()
     }
 
     /// Hosts that failed at the last request, and how long ago that was. A host without recent requests is left out: it
     /// may work again.
     pub(crate) fn failures(&self, now: Instant) -> Vec<(SourceHost, Duration)> {
-        let ago = |outage: &Outage| now.saturating_duration_since(outage.last_failure_at);
-        let failures = self.down.iter().map(|(host, outage)| (host.clone(), ago(outage)));
+        let failures = self.failed_at.iter();
+        let failures = failures.map(|(host, at)| (host.clone(), now.saturating_duration_since(*at)));
         failures.filter(|(_, ago)| *ago < UNUSED_AFTER).collect()
     }
 
-    /// Removes hosts that are no longer in use if the limit is reached. Returns whether there is room for one more.
-    fn make_room(&mut self, now: Instant) -> bool {
-        if self.down.len() >= HOSTS_MAX {
-            self.down.retain(|_, outage| now < outage.next_probe_at + UNUSED_AFTER);
+    fn outage_of(&self, repository: &Repository, query: &Query) -> Option<Subject> {
+        if self.down.is_empty() {
+            return None;
         }
-        self.down.len() < HOSTS_MAX
+        let subjects = [
+            Subject::Registry(repository.host.clone()),
+            Subject::Query(repository.clone(), query.clone()),
+        ];
+        subjects.into_iter().find(|subject| self.down.contains_key(subject))
+    }
+
+    /// Removes what is no longer in use if the limit is reached. Returns whether there is room for one more outage.
+    fn make_room(&mut self, now: Instant) -> bool {
+        let is_full = |health: &Self| health.down.len().max(health.failed_at.len()) >= OUTAGES_MAX;
+        if is_full(self) {
+            self.down.retain(|_, outage| now < outage.next_probe_at + UNUSED_AFTER);
+            self.failed_at.retain(|_, at| now < *at + UNUSED_AFTER);
+        }
+        !is_full(self)
     }
 }
 
 impl Outage {
     fn new(now: Instant) -> Self {
         Self {
-            last_failure_at: now,
             last_probe_at: now,
             next_probe_at: now + PROBE_AFTER_MIN,
             pause: PROBE_AFTER_MIN,
@@ -126,67 +188,101 @@ impl Outage {
 mod tests {
     use super::*;
 
-    fn host() -> SourceHost {
-        "registry.example".parse().unwrap()
+    fn app() -> Repository {
+        "registry.example/app".parse().unwrap()
+    }
+
+    fn of_host(n: usize) -> Repository {
+        format!("h{n}.example/app").parse().unwrap()
+    }
+
+    fn tag(name: &str) -> Query {
+        Query::Tag(name.parse().unwrap())
+    }
+
+    fn fail(health: &mut SourceHealth, repository: &Repository, pause: Option<Duration>, now: Instant) {
+        health.record_failure((repository, Some(&tag("1"))), Extent::Request, pause, now);
+    }
+
+    #[test]
+    fn a_failed_request_concerns_no_other_one() {
+        let (mut health, now) = (SourceHealth::default(), Instant::now());
+        let other = "registry.example/other".parse().unwrap();
+        fail(&mut health, &app(), None, now);
+        assert_eq!(health.check(&other, &tag("1"), now), Health::Up);
+        assert_eq!(health.check(&app(), &tag("2"), now), Health::Up);
+        assert_eq!(health.check(&app(), &Query::TagList, now), Health::Up);
+        health.record_response(&other, Some(&tag("1")));
+        assert_eq!(health.check(&app(), &tag("1"), now), Health::Down);
+    }
+
+    #[test]
+    fn an_unreachable_registry_is_down_for_all_requests_until_it_accepts_one() {
+        let (mut health, now) = (SourceHealth::default(), Instant::now());
+        health.record_failure((&app(), None), Extent::Registry, None, now);
+        assert_eq!(health.check(&app(), &tag("2"), now), Health::Down);
+        assert_eq!(health.check(&of_host(1), &tag("2"), now), Health::Up);
+        health.record_reachable(&app().host);
+        assert_eq!(health.check(&app(), &tag("2"), now), Health::Up);
     }
 
     #[test]
     fn a_source_is_down_from_a_failure_to_the_next_response() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
-        assert_eq!(health.check(&host(), now), Health::Up);
-        health.record_failure(&host(), None, now);
-        assert_eq!(health.check(&host(), now), Health::Down);
-        health.record_response(&host());
-        assert_eq!(health.check(&host(), now), Health::Up);
+        assert_eq!(health.check(&app(), &tag("1"), now), Health::Up);
+        fail(&mut health, &app(), None, now);
+        assert_eq!(health.check(&app(), &tag("1"), now), Health::Down);
+        health.record_response(&app(), Some(&tag("1")));
+        assert_eq!(health.check(&app(), &tag("1"), now), Health::Up);
     }
 
     #[test]
     fn one_caller_at_a_time_sends_the_probe() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
-        health.record_failure(&host(), None, now);
+        fail(&mut health, &app(), None, now);
         let due = now + PROBE_AFTER_MIN;
-        assert_eq!(health.check(&host(), due), Health::ProbeDue);
-        assert_eq!(health.check(&host(), due), Health::Down);
+        assert_eq!(health.check(&app(), &tag("1"), due), Health::ProbeDue);
+        assert_eq!(health.check(&app(), &tag("1"), due), Health::Down);
     }
 
     #[test]
     fn the_pause_between_probes_grows_up_to_a_limit() {
         let (mut health, mut now) = (SourceHealth::default(), Instant::now());
-        health.record_failure(&host(), None, now);
+        fail(&mut health, &app(), None, now);
         for _ in 0..20 {
             now += PROBE_AFTER_MAX;
-            assert_eq!(health.check(&host(), now), Health::ProbeDue);
-            health.record_failure(&host(), None, now);
+            assert_eq!(health.check(&app(), &tag("1"), now), Health::ProbeDue);
+            fail(&mut health, &app(), None, now);
         }
-        assert_eq!(health.check(&host(), now + PROBE_AFTER_MAX), Health::ProbeDue);
+        assert_eq!(health.check(&app(), &tag("1"), now + PROBE_AFTER_MAX), Health::ProbeDue);
     }
 
     #[test]
     fn further_failures_do_not_postpone_the_probe() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
-        health.record_failure(&host(), None, now);
+        fail(&mut health, &app(), None, now);
         for _ in 0..100 {
-            health.record_failure(&host(), None, now + PROBE_AFTER_MIN / 2);
+            fail(&mut health, &app(), None, now + PROBE_AFTER_MIN / 2);
         }
-        assert_eq!(health.check(&host(), now + PROBE_AFTER_MIN), Health::ProbeDue);
+        assert_eq!(health.check(&app(), &tag("1"), now + PROBE_AFTER_MIN), Health::ProbeDue);
     }
 
     #[test]
     fn the_pause_that_a_source_requests_is_respected_up_to_a_limit() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
         let pause = Duration::from_secs(45);
-        health.record_failure(&host(), Some(pause), now);
-        assert_eq!(health.check(&host(), now + PROBE_AFTER_MAX), Health::Down);
-        assert_eq!(health.check(&host(), now + pause), Health::ProbeDue);
+        fail(&mut health, &app(), Some(pause), now);
+        assert_eq!(health.check(&app(), &tag("1"), now + PROBE_AFTER_MAX), Health::Down);
+        assert_eq!(health.check(&app(), &tag("1"), now + pause), Health::ProbeDue);
         // Further requests fail, and the source requests the same pause each time.
         let last_probe_at = now + pause;
         for second in 0..REQUESTED_PAUSE_MAX.as_secs() {
             let now = last_probe_at + Duration::from_secs(second);
-            health.record_failure(&host(), Some(pause), now);
-            assert_eq!(health.check(&host(), now), Health::Down);
+            fail(&mut health, &app(), Some(pause), now);
+            assert_eq!(health.check(&app(), &tag("1"), now), Health::Down);
         }
         assert_eq!(
-            health.check(&host(), last_probe_at + REQUESTED_PAUSE_MAX),
+            health.check(&app(), &tag("1"), last_probe_at + REQUESTED_PAUSE_MAX),
             Health::ProbeDue
         );
     }
@@ -195,32 +291,32 @@ mod tests {
     fn failures_are_reported_only_for_sources_in_use() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
         let minute = Duration::from_secs(60);
-        health.record_failure(&host(), None, now);
-        health.record_failure(&host(), None, now + minute);
-        assert_eq!(health.failures(now + 3 * minute), [(host(), 2 * minute)]);
+        fail(&mut health, &app(), None, now);
+        fail(&mut health, &app(), None, now + minute);
+        assert_eq!(health.failures(now + 3 * minute), [(app().host, 2 * minute)]);
         assert!(health.failures(now + minute + UNUSED_AFTER).is_empty());
         assert!(
-            health.down.contains_key(&host()),
+            health.is_down(&app(), &tag("1")),
             "the next request does not wait for it"
         );
     }
 
     #[test]
-    fn unused_hosts_make_room_for_new_ones() {
+    fn unused_outages_make_room_for_new_ones() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
-        for n in 0..HOSTS_MAX {
-            health.record_failure(&format!("h{n}.example").parse().unwrap(), None, now);
+        for n in 0..OUTAGES_MAX {
+            fail(&mut health, &of_host(n), None, now);
         }
-        health.record_failure(&host(), None, now + 2 * UNUSED_AFTER);
-        assert!(health.down.contains_key(&host()));
+        fail(&mut health, &app(), None, now + 2 * UNUSED_AFTER);
+        assert!(health.is_down(&app(), &tag("1")));
     }
 
     #[test]
-    fn the_number_of_hosts_is_limited() {
+    fn the_number_of_outages_is_limited() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
-        for n in 0..HOSTS_MAX + 10 {
-            health.record_failure(&format!("h{n}.example").parse().unwrap(), None, now);
+        for n in 0..OUTAGES_MAX + 10 {
+            fail(&mut health, &of_host(n), None, now);
         }
-        assert_eq!(health.down.len(), HOSTS_MAX);
+        assert_eq!(health.down.len(), OUTAGES_MAX);
     }
 }

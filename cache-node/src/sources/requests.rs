@@ -1,7 +1,6 @@
-//! Requests to source registries. Callers that request the same thing at the same time share one request, and every
-//! outcome updates the source's health.
+//! Requests to source registries. Callers that request the same thing at the same time share one request, and the
+//! outcomes update the source's health.
 
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use oci::{Digest, ManifestReference, RawManifest, Repository, SourceHost, Tag};
 use tokio::time::{Instant, timeout};
 use upstream::{BlobHead, ManifestHead, ReferrersPage, TagsPage, UpstreamError};
 
-use super::health::SourceHealth;
+use super::health::{Extent, Query, SourceHealth};
 use super::{HeadResult, ManifestResult, Sources, lock};
 use crate::error::PullError;
 use crate::request::Urgency;
@@ -19,7 +18,7 @@ use crate::request::Urgency;
 const TAG_CHECK_TTL: Duration = Duration::from_secs(1);
 /// How long a "not found" is served to later callers. Short: images appear.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(1);
-/// A source that has not responded to a tag check after this time counts as down until it does.
+/// A query without a response after this time counts as failed until the response arrives.
 const SLOW_AFTER: Duration = Duration::from_millis(1700);
 
 impl Sources {
@@ -58,15 +57,8 @@ impl Sources {
         let (repository, tag) = (repository.clone(), tag.clone());
         let reference = ManifestReference::Tag(tag.clone());
         let fetch = async move {
-            let mut request = pin!(client.head_manifest(&repository, &reference));
-            let result = match timeout(SLOW_AFTER, &mut request).await {
-                Ok(result) => result,
-                Err(_) => {
-                    lock(&health).record_failure(&repository.host, None, Instant::now());
-                    request.await
-                }
-            };
-            update_health(&health, &repository.host, result.as_ref().err());
+            let request = client.head_manifest(&repository, &reference);
+            let result = observe(&health, &repository, &Query::Tag(tag.clone()), request).await;
             match &result {
                 Ok(head) => last_answers.record_digest(&repository, &tag, &head.digest),
                 Err(UpstreamError::NotFound { .. }) => last_answers.record_missing(&repository, &tag),
@@ -97,7 +89,7 @@ impl Sources {
         let host = repository.host.clone();
         let fetch = async move {
             let result = client.get_manifest(&repository, &reference).await;
-            update_health(&health, &repository.host, result.as_ref().err());
+            update_health(&health, &repository, None, result.as_ref().err());
             result
         };
         let request = self.manifests.get(key, fetch, error_ttl);
@@ -138,15 +130,11 @@ impl Sources {
         digest: &Digest,
         patience: Duration,
     ) -> Result<BlobHead, PullError> {
-        let (client, health) = (self.client.clone(), Arc::clone(&self.health));
-        let key = (repository.clone(), digest.clone());
-        let (repository, digest) = (repository.clone(), digest.clone());
+        let (client, key) = (self.client.clone(), (repository.clone(), digest.clone()));
+        let (repository, digest) = key.clone();
         let host = repository.host.clone();
-        let fetch = async move {
-            let result = client.head_blob(&repository, &digest).await;
-            update_health(&health, &repository.host, result.as_ref().err());
-            result
-        };
+        // Another server often has the blobs, so the outcome says nothing about the registry's health.
+        let fetch = async move { client.head_blob(&repository, &digest).await };
         within(patience, &host, self.blob_heads.get(key, fetch, error_ttl)).await
     }
 
@@ -170,7 +158,7 @@ impl Sources {
         let host = repository.host.clone();
         let fetch = async move {
             let result = client.list_tags(&repository, limit, last.as_ref()).await;
-            update_health(&health, &repository.host, result.as_ref().err());
+            update_health(&health, &repository, Some(&Query::TagList), result.as_ref().err());
             result
         };
         within(patience, &host, self.tag_pages.get(key, fetch, error_ttl)).await
@@ -189,9 +177,8 @@ impl Sources {
         last: Option<&Digest>,
     ) -> Result<Option<ReferrersPage>, PullError> {
         let request = async {
-            let result = self.client.referrers(repository, subject, artifact_type, last).await;
-            update_health(&self.health, &repository.host, result.as_ref().err());
-            Some(result)
+            let request = self.client.referrers(repository, subject, artifact_type, last);
+            Some(observe(&self.health, repository, &Query::Referrers(subject.clone()), request).await)
         };
         within(self.response_timeout(), &repository.host, request).await
     }
@@ -222,13 +209,41 @@ fn error_ttl<T>(result: &Result<T, UpstreamError>) -> Duration {
     }
 }
 
-fn update_health(health: &Mutex<SourceHealth>, host: &SourceHost, error: Option<&UpstreamError>) {
-    let mut health = lock(health);
-    match error {
-        Some(UpstreamError::Unavailable { after, .. } | UpstreamError::RateLimited { after, .. }) => {
-            health.record_failure(host, *after, Instant::now());
+/// Waits for the response to `query`, and records a slow response and the outcome.
+async fn observe<T>(
+    health: &Mutex<SourceHealth>,
+    repository: &Repository,
+    query: &Query,
+    request: impl Future<Output = Result<T, UpstreamError>>,
+) -> Result<T, UpstreamError> {
+    let mut request = Box::pin(request);
+    let result = match timeout(SLOW_AFTER, &mut request).await {
+        Ok(result) => result,
+        Err(_) => {
+            lock(health).record_failure((repository, Some(query)), Extent::Request, None, Instant::now());
+            request.await
         }
-        Some(UpstreamError::Timeout { .. }) => health.record_failure(host, None, Instant::now()),
-        _ => health.record_response(host),
-    }
+    };
+    update_health(health, repository, Some(query), result.as_ref().err());
+    result
+}
+
+fn update_health(
+    health: &Mutex<SourceHealth>,
+    repository: &Repository,
+    query: Option<&Query>,
+    error: Option<&UpstreamError>,
+) {
+    let mut health = lock(health);
+    let (extent, pause) = match error {
+        Some(UpstreamError::RateLimited { after, .. }) => (Extent::Registry, *after),
+        Some(error) if error.is_connection_failure() => (Extent::Registry, None),
+        Some(UpstreamError::Unavailable { after, .. }) => {
+            health.record_reachable(&repository.host);
+            (Extent::Request, *after)
+        }
+        Some(UpstreamError::Timeout { .. }) => (Extent::Request, None),
+        _ => return health.record_response(repository, query),
+    };
+    health.record_failure((repository, query), extent, pause, Instant::now());
 }

@@ -1,17 +1,21 @@
 //! Converts a registry's answer for a blob to a response: resolves ranges, and reads the first chunk before the head is
 //! sent.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::StreamExt;
 use http::header::RANGE;
 use http::request::Parts;
 use http::{Method, Response, StatusCode, Version};
-use oci::{ByteRange, ContentRange, RangeHeader, ResolvedRange};
+use oci::{ByteRange, ContentRange, RangeHeader, RangeList, ResolvedRange};
 
+use super::multipart::Multipart;
 use crate::body::Body;
 use crate::conditional::EntityTag;
 use crate::error::RegistryError;
-use crate::registry::{BlobAnswer, BlobStream};
+use crate::query::BlobQuery;
+use crate::registry::{BlobAnswer, BlobStream, Registry};
 use crate::response::{self, Reply};
 
 /// The requested part of a blob.
@@ -26,6 +30,7 @@ enum RequestedRange {
     /// No range, or one of another unit, which a server ignores.
     Full,
     Range(RangeHeader),
+    Several(RangeList),
     /// `bytes=` with an invalid range. RFC 9110 allows rejecting it, as registries do.
     Invalid,
 }
@@ -40,38 +45,46 @@ impl RequestedPart {
             .filter(|_| !head)
             .map(|value| value.to_str().unwrap_or_default());
         let range = match text {
-            Some(text) if text.trim_start().starts_with("bytes=") => {
-                RangeHeader::parse(text).map_or(RequestedRange::Invalid, RequestedRange::Range)
-            }
+            Some(text) if text.trim_start().starts_with("bytes=") => match RangeList::parse(text) {
+                Some(ranges) => RequestedRange::Several(ranges),
+                None => RangeHeader::parse(text).map_or(RequestedRange::Invalid, RequestedRange::Range),
+            },
             _ => RequestedRange::Full,
         };
         Self { head, range }
     }
 
     pub(super) fn hint(&self) -> Option<RangeHeader> {
-        match self.range {
-            RequestedRange::Range(range) => Some(range),
+        match &self.range {
+            RequestedRange::Range(range) => Some(*range),
+            RequestedRange::Several(ranges) => Some(ranges.first()),
             RequestedRange::Full | RequestedRange::Invalid => None,
         }
     }
 
-    /// Resolves the range. A blob of unknown length is sent completely, which every client that resumes accepts or
-    /// rejects cleanly.
-    fn resolve(&self, size: Option<u64>) -> ResolvedRange {
-        match (&self.range, size) {
-            (RequestedRange::Full, _) | (_, None) => ResolvedRange::Full,
-            (RequestedRange::Range(range), Some(size)) => range.resolve(size),
-            (RequestedRange::Invalid, Some(_)) => ResolvedRange::Unsatisfiable,
+    /// Returns the parts to send, none if the ranges are unsatisfiable, or `None` for the complete blob.
+    fn resolve(&self, size: u64) -> Option<Vec<ByteRange>> {
+        match &self.range {
+            RequestedRange::Full => None,
+            RequestedRange::Range(range) => match range.resolve(size) {
+                ResolvedRange::Full => None,
+                ResolvedRange::Partial(range) => Some(vec![range]),
+                ResolvedRange::Unsatisfiable => Some(Vec::new()),
+            },
+            RequestedRange::Several(ranges) => Some(ranges.resolve(size)),
+            RequestedRange::Invalid => Some(Vec::new()),
         }
     }
 }
 
-/// Returns the complete blob, the requested part, or an error.
-pub(super) async fn respond(
-    answer: BlobAnswer,
+/// Returns the complete blob, the requested parts, or an error.
+pub(super) async fn respond<R: Registry>(
+    registry: &Arc<R>,
+    query: BlobQuery,
     requested: &RequestedPart,
     parts: &Parts,
 ) -> Result<Response<Body>, RegistryError> {
+    let answer = registry.blob(query.clone()).await?;
     let tag = EntityTag::new(&answer.digest);
     if tag.none_match_fails(&parts.headers) {
         return Ok(response::not_modified(&tag, &answer.notes));
@@ -79,17 +92,22 @@ pub(super) async fn respond(
     if requested.head {
         return Ok(reply(StatusCode::OK, &tag, &answer).length_only(answer.size));
     }
-    let resolved = match tag.if_range_holds(&parts.headers) {
-        true => requested.resolve(answer.size),
-        false => ResolvedRange::Full,
-    };
-    match (resolved, answer.size) {
-        (ResolvedRange::Partial(range), total @ Some(_)) => {
+    // A blob of unknown length is sent completely, which every client that resumes accepts or rejects cleanly.
+    let size = answer.size.filter(|_| tag.if_range_holds(&parts.headers));
+    let ranges = size.and_then(|size| requested.resolve(size));
+    match (ranges.as_deref(), answer.size) {
+        (Some([]), Some(size)) => Ok(response::unsatisfiable(size, &tag, &answer.notes)),
+        (Some(&[range]), total @ Some(_)) => {
             let head =
                 reply(StatusCode::PARTIAL_CONTENT, &tag, &answer).content_range(ContentRange::Part { range, total });
             Ok(head.body(start(answer, Some(range)).await?))
         }
-        (ResolvedRange::Unsatisfiable, Some(size)) => Ok(response::unsatisfiable(size, &tag, &answer.notes)),
+        (Some(ranges @ [first, ..]), Some(size)) => {
+            let multipart = Multipart::new(query, size, ranges);
+            let head = reply(StatusCode::PARTIAL_CONTENT, &tag, &answer).content_type(&multipart.media_type());
+            let first = start(answer, Some(*first)).await?;
+            Ok(head.body(multipart.body(first, Arc::clone(registry))))
+        }
         (_, None) if parts.version < Version::HTTP_11 => {
             // Without chunked encoding, the end of the connection ends the body, and a truncated body would look
             // complete.
@@ -104,7 +122,7 @@ fn reply(status: StatusCode, tag: &EntityTag, answer: &BlobAnswer) -> Reply {
 }
 
 /// Reads the first chunk, so that a failure of the source before it still gets its own status.
-async fn start(answer: BlobAnswer, range: Option<ByteRange>) -> Result<Body, RegistryError> {
+pub(super) async fn start(answer: BlobAnswer, range: Option<ByteRange>) -> Result<Body, RegistryError> {
     let length = range.map(|range| range.len_bytes()).or(answer.size);
     if length == Some(0) {
         return Ok(Body::empty());

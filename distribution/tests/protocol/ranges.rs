@@ -46,8 +46,42 @@ async fn a_single_range_returns_that_part() {
 
 // G-26
 #[tokio::test]
-async fn several_ranges_return_the_complete_blob() {
-    let answer = range("bytes=0-9,100-109").await;
+async fn several_ranges_return_a_part_each() {
+    for (requested, expected) in [
+        ("bytes=0-9,100-109", vec![(0, 9), (100, 109)]),
+        ("bytes=10-19, 0-9,-5", vec![(10, 19), (0, 9), (2995, 2999)]),
+        ("bytes=50-99,0-9,5-20,9000-", vec![(0, 20), (50, 99)]),
+    ] {
+        let answer = range(requested).await;
+        assert_eq!((answer.status, answer.truncated), (206, false), "{requested}");
+        let media_type = answer.header("content-type").unwrap();
+        let boundary = media_type.strip_prefix("multipart/byteranges; boundary=").unwrap();
+        let mut body = Vec::new();
+        for (start, end) in expected {
+            body.extend(format!("\r\n--{boundary}\r\nContent-Type: application/octet-stream\r\n").bytes());
+            body.extend(format!("Content-Range: bytes {start}-{end}/3000\r\n\r\n").bytes());
+            body.extend(&blob_bytes()[start..=end]);
+        }
+        body.extend(format!("\r\n--{boundary}--\r\n").bytes());
+        assert_eq!(answer.body, body, "{requested}");
+    }
+}
+
+#[tokio::test]
+async fn ranges_that_overlap_send_no_byte_twice() {
+    let answer = range("bytes=0-,0-,100-199").await;
+    assert_eq!(answer.header("content-range"), Some("bytes 0-2999/3000"));
+    assert_eq!(answer.body, blob_bytes());
+}
+
+#[tokio::test]
+async fn too_many_ranges_return_the_complete_blob() {
+    let header = |n_ranges| {
+        let ranges: Vec<_> = (0..n_ranges).map(|at| format!("{at}-{at}")).collect();
+        format!("bytes={}", ranges.join(","))
+    };
+    assert_eq!(range(&header(oci::RANGES_MAX)).await.status, 206);
+    let answer = range(&header(oci::RANGES_MAX + 1)).await;
     assert_eq!((answer.status, answer.header("content-range")), (200, None));
     assert_eq!(answer.body, blob_bytes());
 }
@@ -58,6 +92,7 @@ async fn an_unsatisfiable_range_is_a_416_with_the_length() {
     for requested in [
         "bytes=3000-",
         "bytes=3000-4000",
+        "bytes=3000-,4000-",
         "bytes=500-0",
         "bytes=-0",
         "bytes=x-y",

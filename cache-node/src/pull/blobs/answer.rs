@@ -110,10 +110,10 @@ impl BlobReader for FillAnswer {
         let Some(range) = range else {
             return read_range(self.fill, 0, None);
         };
-        let bytes_before = self.fill.bytes_before(range.start());
+        let fill_wait = self.fill.time_until(range.start());
         let fill = read_range(self.fill, range.start(), Some(range.end_exclusive()));
         match self.range_request {
-            Some(request) => request.race(fill, bytes_before, range),
+            Some(request) => request.race(fill, fill_wait, range),
             None => fill,
         }
     }

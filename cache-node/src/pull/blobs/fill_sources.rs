@@ -62,6 +62,10 @@ impl Source for PeerSource {
     fn patience(&self) -> Option<Duration> {
         self.patience
     }
+
+    fn may_wait_for_registry(&self) -> bool {
+        self.hop == Hops::Peer
+    }
 }
 
 #[async_trait]
@@ -86,6 +90,10 @@ impl Source for UpstreamSource {
 
     fn retry_after(&self) -> Option<Duration> {
         Some(SOURCE_RETRY_AFTER)
+    }
+
+    fn may_wait_for_registry(&self) -> bool {
+        true
     }
 }
 

@@ -1,12 +1,13 @@
-//! Requests a range from the source registry separately, if the fill of the blob would reach it much later.
+//! Requests a range from the source registry separately, if the fill of the blob would reach it later.
 //!
 //! Some clients read a few bytes near a layer's end first, and then the parts that they need: partial pulls of podman,
-//! snapshotters that unpack lazily. Such a range is forwarded as the source registry sends it, unverified and not
-//! stored, as in a direct pull (ADR 4). All clients that want the complete blob still share one fetch, even if they
-//! request it in several ranges at once.
+//! snapshotters that unpack lazily. containerd can fetch all parts of a layer at once, because registries limit the rate
+//! of each connection. Such a range is forwarded as the source registry sends it, unverified and not stored, as in a
+//! direct pull (ADR 4). The fill goes on and stores the blob.
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use distribution::BlobStream;
@@ -20,12 +21,8 @@ use crate::sources::Sources;
 
 /// Limit of concurrent range requests. Each is a connection to a source registry; further clients wait for the fill.
 pub(super) const RANGE_REQUESTS_MAX: usize = 64;
-/// Bytes that a source registry sends in about the time that a separate request takes.
-const REQUEST_COST_BYTES: u64 = 1 << 20;
-/// A client waits for the fill if that has at most this many times the length of the range to download first.
-/// containerd can fetch one layer by several requests, each for everything after its offset: they are near enough to
-/// wait.
-const WAIT_FACTOR: u64 = 4;
+/// A client waits for a fill that is expected this soon: a separate request takes about as long.
+const FILL_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// Can request a range of one blob from the source registry.
 pub(super) struct RangeRequest {
@@ -35,16 +32,11 @@ pub(super) struct RangeRequest {
     pub(super) digest: Digest,
 }
 
-/// Whether a separate request is faster than the fill, which has `bytes_before` to download before the range.
-fn is_faster_than_fill(bytes_before: u64, range_bytes: u64) -> bool {
-    bytes_before > REQUEST_COST_BYTES.max(range_bytes.saturating_mul(WAIT_FACTOR))
-}
-
 impl RangeRequest {
-    /// Returns the range from the source registry or from `fill`, whichever sends its first bytes sooner. `fill` has
-    /// `bytes_before` to download before them.
-    pub(super) fn race(self, fill: BlobStream, bytes_before: u64, range: ByteRange) -> BlobStream {
-        if !is_faster_than_fill(bytes_before, range.len_bytes()) {
+    /// Returns the range from the source registry or from `fill`, whichever sends its first bytes sooner. `fill` is
+    /// expected to reach them after `fill_wait`.
+    pub(super) fn race(self, fill: BlobStream, fill_wait: Duration, range: ByteRange) -> BlobStream {
+        if fill_wait <= FILL_WAIT_MAX {
             return fill;
         }
         let Ok(slot) = self.slots.try_acquire_owned() else {
@@ -87,25 +79,6 @@ async fn first_to_send(mut one: BlobStream, mut other: BlobStream) -> BlobStream
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_ranges_far_ahead_of_the_fill_are_requested_separately() {
-        const MIB: u64 = 1 << 20;
-        let (layer, chunk) = (5000 * MIB, 8 * MIB);
-        let table = [
-            ("the last MiB of an uncached layer", layer - MIB, MIB, true),
-            ("a file in the middle of it", layer / 2, 64 << 10, true),
-            ("bytes that the fill has already", 0, MIB, false),
-            ("bytes that the fill has in a moment", MIB, 1000, false),
-            ("the second of parallel requests", chunk, layer - chunk, false),
-            ("the sixteenth", 15 * chunk, layer - 15 * chunk, false),
-            ("the fourth, with an end", 3 * chunk, chunk, false),
-            ("the rest after an interruption", layer / 2, layer / 2, false),
-        ];
-        for (case, bytes_before, range_bytes, expected) in table {
-            assert_eq!(is_faster_than_fill(bytes_before, range_bytes), expected, "{case}");
-        }
-    }
 
     fn stream_of(items: Vec<io::Result<&'static str>>) -> BlobStream {
         stream::iter(items).map_ok(Bytes::from).boxed()

@@ -1,0 +1,59 @@
+//! Decides when a caller does not wait for a request that it could share, but sends another one.
+//!
+//! Sharing a request also shares its bad luck: a dead backend behind a load balancer, or a connection that a NAT has
+//! forgotten. A direct pull gets out of that with a retry, so a caller that arrives late does the same. The pauses grow,
+//! so a source that is slow for everybody gets few more requests.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A healthy source responds sooner, and the pulls of one rollout begin closer together.
+const FIRST_REPEAT_AFTER: Duration = Duration::from_secs(2);
+/// Further requests may follow after 8, 32 and 128 s. After 240 s the first request times out.
+const GROWTH: u32 = 4;
+
+/// A wait for a source, which several callers share.
+#[derive(Clone, Copy, Debug)]
+pub struct SharedWait {
+    since: Instant,
+    repeat_after: Duration,
+}
+
+impl SharedWait {
+    /// Begins a wait.
+    pub fn since(since: Instant) -> Self {
+        let repeat_after = FIRST_REPEAT_AFTER;
+        Self { since, repeat_after }
+    }
+
+    /// Returns true if a caller that arrives `now` is to repeat the request.
+    pub fn take_repeat(&mut self, now: Instant) -> bool {
+        let waited = now.saturating_duration_since(self.since);
+        let is_due = waited >= self.repeat_after;
+        while self.repeat_after <= waited {
+            self.repeat_after *= GROWTH;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_callers_repeat_a_request_four_times_until_it_times_out() {
+        let start = Instant::now();
+        let mut wait = SharedWait::since(start);
+        let repeats = (0..240).filter(|second| wait.take_repeat(start + Duration::from_secs(*second)));
+        assert_eq!(repeats.collect::<Vec<_>>(), [2, 8, 32, 128]);
+    }
+
+    #[test]
+    fn late_callers_that_arrive_together_repeat_it_once() {
+        let start = Instant::now();
+        let (mut wait, late) = (SharedWait::since(start), start + Duration::from_secs(40));
+        assert!(wait.take_repeat(late) && !wait.take_repeat(late));
+    }
+}
