@@ -22,6 +22,9 @@ pub(crate) enum PullError {
     /// The source registry does not have the content, and neither does the cache.
     #[error("not found")]
     NotFound,
+    /// The source registry does not respond, and had no such tag at its last response.
+    #[error("not found at the last check")]
+    LastSeenMissing,
     /// The source registry or the cache denies access; the text says which.
     #[error("{0}")]
     Denied(String),
@@ -101,6 +104,7 @@ impl PullError {
                 RequestedObject::Blob => RegistryError::BlobUnknown,
                 RequestedObject::Repository => RegistryError::NameUnknown,
             },
+            Self::LastSeenMissing => RegistryError::ManifestLastSeenMissing,
             Self::Denied(why) => RegistryError::Denied { why },
             Self::Unavailable { why, after } => RegistryError::Unavailable {
                 why,
@@ -140,6 +144,7 @@ impl From<UpstreamError> for PullError {
                     after: after.or(Some(SOURCE_RETRY_AFTER)),
                 },
                 NodeFailure::Unavailable => Self::Unavailable { why, after },
+                NodeFailure::LastSeenMissing => Self::LastSeenMissing,
             },
             UpstreamError::Corrupt { .. } | UpstreamError::Protocol { .. } => Self::Corrupt(why),
         }

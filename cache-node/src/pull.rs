@@ -5,5 +5,7 @@ pub(crate) mod completion_queue;
 pub(crate) mod fill_sink;
 pub(crate) mod freshness;
 pub(crate) mod listings;
+pub(crate) mod lookups;
 pub(crate) mod manifests;
+pub(crate) mod referrers;
 pub(crate) mod tags;

@@ -27,6 +27,9 @@ pub enum RegistryError {
     /// 404 `MANIFEST_UNKNOWN`: no such manifest or tag; the client tries its next host.
     #[error("manifest unknown")]
     ManifestUnknown,
+    /// The same, according to the last response of a source that does not respond now.
+    #[error("manifest unknown")]
+    ManifestLastSeenMissing,
     /// 404 `BLOB_UNKNOWN`: no such blob; the client tries its next host.
     #[error("blob unknown to registry")]
     BlobUnknown,
@@ -95,6 +98,7 @@ impl RegistryError {
             Self::NameInvalid { .. }
             | Self::NameUnknown
             | Self::ManifestUnknown
+            | Self::ManifestLastSeenMissing
             | Self::BlobUnknown
             | Self::NoReferrersApi
             | Self::Unsupported { .. }
@@ -108,6 +112,7 @@ impl RegistryError {
     pub fn node_failure(&self) -> Option<NodeFailure> {
         match self {
             Self::Timeout { .. } => Some(NodeFailure::SourceTimedOut),
+            Self::ManifestLastSeenMissing => Some(NodeFailure::LastSeenMissing),
             Self::RateLimited { .. } => Some(NodeFailure::SourceRateLimited),
             Self::Unavailable {
                 retry_after: Some(_), ..
@@ -130,7 +135,9 @@ impl RegistryError {
         match self {
             Self::NameInvalid { .. } => (StatusCode::BAD_REQUEST, ErrorCode::NameInvalid),
             Self::NameUnknown => (StatusCode::NOT_FOUND, ErrorCode::NameUnknown),
-            Self::ManifestUnknown => (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown),
+            Self::ManifestUnknown | Self::ManifestLastSeenMissing => {
+                (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown)
+            }
             Self::BlobUnknown => (StatusCode::NOT_FOUND, ErrorCode::BlobUnknown),
             Self::Unauthorized { .. } => (StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized),
             Self::Denied { .. } => (StatusCode::FORBIDDEN, ErrorCode::Denied),

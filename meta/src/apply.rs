@@ -7,6 +7,7 @@ mod collection;
 mod completion;
 mod desired;
 mod links;
+mod lookups;
 mod loss;
 mod manifests;
 mod nodes;
@@ -94,6 +95,7 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::TagChecked(command) => tags::checked(tx, command),
         Command::Link(command) => links::link(tx, command, LinkKind::Claimed),
         Command::ProveLink(command) => links::link(tx, command, LinkKind::Proven),
+        Command::PutLookup(command) => lookups::put(tx, command),
         Command::ChangeDesired(command) => desired::change(tx, command),
         Command::NoteDesired(command) => desired::note(tx, command),
         Command::SetVisibility(command) => access::set_visibility(tx, command),

@@ -5,6 +5,7 @@ mod blobs;
 mod cluster;
 mod collection;
 mod desired;
+mod lookups;
 mod manifests;
 mod nodes;
 mod objects;
@@ -23,6 +24,7 @@ pub use blobs::{AbandonGens, CommitBlob, MarkLost};
 pub use cluster::{InitCluster, SetFeatureLevel};
 pub use collection::{CollectGarbage, NoteUsage, USAGE_AT_ONCE_MAX, UnusedImage};
 pub use desired::{ChangeDesired, DESIRED_AT_ONCE_MAX, DESIRED_MAX, DesiredImage, NoteDesired, PLATFORMS_MAX};
+pub use lookups::{LOOKUPS_MAX, PutLookup};
 pub use manifests::{
     Candidate, CompleteManifest, Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, REFERENCES_MAX,
 };
@@ -142,6 +144,9 @@ pub enum Command {
     /// Records that the source of a repository has delivered a blob of which no new copy was stored.
     #[n(33)]
     ProveLink(#[n(0)] Link),
+    /// Records the last answer about a signature or the referrers of a manifest.
+    #[n(34)]
+    PutLookup(#[n(0)] PutLookup),
     /// A command that this version is too old to decode. It is never written as such: its own bytes are.
     #[n(65535)]
     Newer(#[n(0)] NewerCommand),
@@ -184,6 +189,7 @@ impl Command {
             | Self::ForgetObjects(_)
             | Self::ChangeBootstrapSet(_) => FeatureLevel::OBJECT_STORE,
             Self::ProveLink(_) => FeatureLevel::PROOFS,
+            Self::PutLookup(_) => FeatureLevel::LOOKUPS,
             _ => FeatureLevel::FIRST,
         }
     }
@@ -214,6 +220,7 @@ impl Command {
             Self::TagChecked(_) => "tag_checked",
             Self::Link(_) => "link",
             Self::ProveLink(_) => "prove_link",
+            Self::PutLookup(_) => "put_lookup",
             Self::ChangeDesired(_) => "change_desired",
             Self::NoteDesired(_) => "note_desired",
             Self::SetVisibility(_) => "set_visibility",

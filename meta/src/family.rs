@@ -68,11 +68,13 @@ pub enum Family {
     BootstrapBlobs = 28,
     /// Digest to the id of a repository that is proven to have it, and was not private then.
     PublicDigests = 29,
+    /// Manifest, repository id and [`Lookup`](crate::Lookup) to [`LookupAnswer`](crate::LookupAnswer).
+    Lookups = 30,
 }
 
 impl Family {
     /// Every family, in the order of snapshots.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::Cluster,
         Self::Repositories,
         Self::RepositoryNames,
@@ -102,6 +104,7 @@ impl Family {
         Self::LooseObjects,
         Self::BootstrapBlobs,
         Self::PublicDigests,
+        Self::Lookups,
     ];
 
     /// Returns the name of the column family.
@@ -136,6 +139,7 @@ impl Family {
             Self::LooseObjects => "loose_objects",
             Self::BootstrapBlobs => "bootstrap_blobs",
             Self::PublicDigests => "public_digests",
+            Self::Lookups => "lookups",
         }
     }
 

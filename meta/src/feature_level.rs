@@ -30,8 +30,10 @@ impl FeatureLevel {
     pub const OBJECT_STORE: Self = Self(7);
     /// A link is a claim or a proof, and only proofs give access to private content.
     pub const PROOFS: Self = Self(8);
+    /// The state keeps the last answers about the signatures and referrers of a manifest.
+    pub const LOOKUPS: Self = Self(9);
     /// The highest level that this version supports.
-    pub const SUPPORTED: Self = Self::PROOFS;
+    pub const SUPPORTED: Self = Self::LOOKUPS;
 
     /// Returns the level with that number.
     pub const fn new(level: u32) -> Self {

@@ -21,7 +21,7 @@ pub use identities::{
 };
 pub use manifests::{
     complete_manifests_have_all_they_need, inline_bytes_match_their_digest, links_and_referrers_resolve,
-    present_generations_could_exist, references_mirror_manifests,
+    lookups_have_their_manifest, present_generations_could_exist, references_mirror_manifests,
 };
 pub use objects::objects_are_counted_and_no_garbage;
 pub use tags::tags_serve_what_was_complete;
@@ -45,13 +45,14 @@ pub enum Violation {
 
 type Check<R> = fn(&R) -> Result<(), Violation>;
 
-fn checks<R: Read>() -> [Check<R>; 14] {
+fn checks<R: Read>() -> [Check<R>; 15] {
     [
         complete_manifests_have_all_they_need,
         references_mirror_manifests,
         inline_bytes_match_their_digest,
         present_generations_could_exist,
         links_and_referrers_resolve,
+        lookups_have_their_manifest,
         tags_serve_what_was_complete,
         node_ids_are_unique,
         layout_names_registered_nodes,

@@ -39,12 +39,12 @@ pub use codec::DecodeError;
 pub use command::{
     ACCESS_AT_ONCE_MAX, AbandonGens, BOOTSTRAP_BLOBS_MAX, BeginUpload, BootNode, Candidate, ChangeBootstrapSet,
     ChangeDesired, CollectGarbage, Command, CommitBlob, CompleteManifest, DESIRED_AT_ONCE_MAX, DESIRED_MAX,
-    DesiredImage, EndUpload, ForgetObjects, InitCluster, KNOWN_HOSTS_MAX, KnowHosts, LAYOUT_SLOTS_MAX, Link,
-    MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess, NoteDesired, NoteUsage,
-    OBJECT_SUMS_MAX, OBJECTS_AT_ONCE_MAX, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant, PutManifest,
-    REFERENCES_MAX, RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants,
-    SEALED_BYTES_MAX, SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess, SetObjectStore, SetSize, SetVisibility,
-    TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage,
+    DesiredImage, EndUpload, ForgetObjects, InitCluster, KNOWN_HOSTS_MAX, KnowHosts, LAYOUT_SLOTS_MAX, LOOKUPS_MAX,
+    Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess, NoteDesired,
+    NoteUsage, OBJECT_SUMS_MAX, OBJECTS_AT_ONCE_MAX, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant,
+    PutLookup, PutManifest, REFERENCES_MAX, RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem,
+    ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess,
+    SetObjectStore, SetSize, SetVisibility, TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage,
 };
 pub use envelope::Envelope;
 pub use family::Family;
@@ -59,8 +59,8 @@ pub use read::{Entry, Read, ReadError};
 pub use record::{
     Addresses, BlobHome, BlobRecord, BlobReference, BlobState, ChildReference, ClusterRecord, ClusterSize,
     CollectionRecord, Completeness, CredentialRecord, DesiredRecord, GrantRecord, InvalidObjectName, LayoutRecord,
-    LooseObjectRecord, ManifestRecord, ManifestReferences, NodeAccessRecord, NodeRecord, ObjectName, ObjectStoreRecord,
-    Platform, RepositoryRecord, StoreClaim, TAG_HISTORY_MAX, TagHistoryEntry, TagRecord, Usage, Visibility, Walk,
-    WalkStep, WantedRecord,
+    Lookup, LookupAnswer, LooseObjectRecord, ManifestRecord, ManifestReferences, NodeAccessRecord, NodeRecord,
+    ObjectName, ObjectStoreRecord, Platform, RepositoryRecord, StoreClaim, TAG_HISTORY_MAX, TagHistoryEntry, TagRecord,
+    Usage, Visibility, Walk, WalkStep, WantedRecord,
 };
 pub use state_hash::StateHash;

@@ -126,6 +126,9 @@ pub enum Outcome {
     /// The change concerning the object store is recorded.
     #[n(28)]
     ObjectsChanged,
+    /// The answer to the lookup is recorded, or dropped.
+    #[n(29)]
+    LookupRecorded,
 }
 
 /// Why a command changed nothing.

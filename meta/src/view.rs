@@ -13,9 +13,9 @@ use crate::feature_level::FeatureLevel;
 use crate::id::{JoinNonce, NodeId, RepositoryId};
 use crate::read::{Read, ReadError};
 use crate::record::{
-    self, BlobRecord, ClusterRecord, LayoutRecord, ManifestRecord, NodeRecord, Record, ReferenceKey, RepositoryRecord,
-    TagRecord, bad_key, link_key, nonce_key, referrer_prefix, repository_name_key, repository_name_prefix,
-    split_referrer_key,
+    self, BlobRecord, ClusterRecord, LayoutRecord, Lookup, LookupAnswer, ManifestRecord, NodeRecord, Record,
+    ReferenceKey, RepositoryRecord, TagRecord, bad_key, link_key, nonce_key, referrer_prefix, repository_name_key,
+    repository_name_prefix, split_referrer_key,
 };
 
 pub use access::{
@@ -283,6 +283,22 @@ pub fn list_blobs(
 /// [`ReadError`].
 pub fn is_linked(state: &impl Read, repository: RepositoryId, digest: &Digest) -> Result<bool, ReadError> {
     Ok(state.get(Family::Links, &link_key(repository, digest))?.is_some())
+}
+
+/// Returns the last answer of the source of `repository` to a lookup about `manifest`.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn lookup(
+    state: &impl Read,
+    repository: &Repository,
+    manifest: &Digest,
+    lookup: &Lookup,
+) -> Result<Option<LookupAnswer>, ReadError> {
+    match repository_id(state, repository)? {
+        Some(id) => record::get(state, &lookup.key(manifest, id)),
+        None => Ok(None),
+    }
 }
 
 /// Returns up to `limit` manifests of a repository that are about `subject`, those after `after`.

@@ -69,6 +69,8 @@ pub enum Urgency {
     Fresher,
     /// No client is waiting.
     Background,
+    /// A client is waiting, and goes to the source itself unless the content is cached.
+    CachedOnly,
 }
 
 impl Urgency {
@@ -78,12 +80,13 @@ impl Urgency {
             Self::Needed => "needed",
             Self::Fresher => "fresher",
             Self::Background => "background",
+            Self::CachedOnly => "cached-only",
         }
     }
 
     /// Parses the header's value. An unknown value counts as needed.
     pub fn parse(value: Option<&str>) -> Self {
-        let known = [Self::Fresher, Self::Background].into_iter();
+        let known = [Self::Fresher, Self::Background, Self::CachedOnly].into_iter();
         let mut named = known.filter(|urgency| value == Some(urgency.as_str()));
         named.next().unwrap_or_default()
     }
@@ -232,10 +235,13 @@ pub enum NodeFailure {
     SourceRateLimited,
     /// The node itself cannot serve the request now.
     Unavailable,
+    /// The source registry does not respond, and had no such content at its last response. Comes with status 404.
+    LastSeenMissing,
 }
 
 impl NodeFailure {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 5] = [
+        Self::LastSeenMissing,
         Self::SourceTimedOut,
         Self::SourceFailed,
         Self::SourceRateLimited,
@@ -249,6 +255,7 @@ impl NodeFailure {
             Self::SourceFailed => "source-failed",
             Self::SourceRateLimited => "source-rate-limited",
             Self::Unavailable => "unavailable",
+            Self::LastSeenMissing => "last-seen-missing",
         }
     }
 

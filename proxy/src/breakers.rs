@@ -6,6 +6,7 @@
 
 mod breaker;
 mod head_starts;
+mod slow_sources;
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, pending};
@@ -22,6 +23,7 @@ use breaker::{Breaker, Fault};
 pub(crate) use head_starts::{Content, HEAD_START, HeadStarts, Target, Winner};
 #[cfg(test)]
 pub(crate) use head_starts::{HEAD_START_LONG, HEAD_START_SHORT};
+use slow_sources::SlowSources;
 
 /// Maximum number of source registries with a breaker; a node pulls from a dozen.
 const UPSTREAMS_MAX: usize = 256;
@@ -35,6 +37,8 @@ pub(crate) struct Breakers {
     metrics: Metrics,
     /// How long to wait for a node before the source registry is queried as well.
     pub(crate) head_starts: HeadStarts,
+    /// The source registries that mirror requests do not wait for.
+    pub(crate) slow_sources: SlowSources,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +57,7 @@ impl Breakers {
             opened: Notify::new(),
             metrics,
             head_starts: HeadStarts::default(),
+            slow_sources: SlowSources::default(),
         };
         breakers.set_nodes(nodes);
         breakers

@@ -34,8 +34,8 @@ use crate::metrics::{Metrics, Outcome};
 use crate::missed_manifests::MissedManifests;
 use crate::refusal::Refusal;
 use crate::supply::{
-    BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, Supplier, Supply, SupplyFuture,
-    TagsRequest,
+    BlobRequest, BlobStat, ClientFallback, ManifestRequest, OpenBlob, Part, ReferrersRequest, Supplier, Supply,
+    SupplyFuture, TagsRequest,
 };
 use crate::tag_tokens::{Judgement, TagTokens};
 
@@ -54,28 +54,15 @@ pub(crate) struct Pull<S> {
     pub(crate) source_patience: upstream::Patience,
 }
 
-/// Whether the client has another host to pull from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClientFallback {
-    /// The client has no other host, so it waits as long as necessary.
-    None,
-    /// The client has a next host, so it gets an error early.
-    NextHost,
-}
-
 impl<S: Supply> Pull<S> {
     /// Finds a manifest by tag or digest.
-    pub(crate) async fn manifest(
-        &self,
-        mut request: ManifestRequest,
-        fallback: ClientFallback,
-    ) -> Result<ManifestAnswer, Refusal> {
+    pub(crate) async fn manifest(&self, mut request: ManifestRequest) -> Result<ManifestAnswer, Refusal> {
         let tag = tag_of(&request.reference).cloned();
         request.cache_index = tag
             .as_ref()
             .and_then(|tag| self.tag_tokens.get(&request.repository, tag));
         let key = manifest_key(&request.repository, &request.reference);
-        let mut search = self.search(&key, &request.repository, fallback);
+        let mut search = self.search(&key, &request.repository, request.fallback);
         let mut behind = None;
         loop {
             let result = self
@@ -103,7 +90,14 @@ impl<S: Supply> Pull<S> {
                     answer.notes.warning = Some(Warning::Stale);
                     return Ok(self.answered(&search, supplier, answer));
                 }
-                Err(refusal) => return Err(self.refused(&search, refusal)),
+                Err(refusal) => {
+                    // The client pulls the image from its next host, and the cache should still get it.
+                    if refusal == Refusal::TimedOut && request.fallback != ClientFallback::None {
+                        self.missed_manifests
+                            .add(&request.repository, &request.reference, Instant::now());
+                    }
+                    return Err(self.refused(&search, refusal));
+                }
             }
         }
     }
@@ -113,9 +107,8 @@ impl<S: Supply> Pull<S> {
         self: &Arc<Self>,
         request: BlobRequest,
         range: Option<RangeHeader>,
-        fallback: ClientFallback,
     ) -> Result<(BlobStat, Body<S>), Refusal> {
-        let mut search = self.blob_search(&request, fallback);
+        let mut search = self.blob_search(&request);
         let part = match range {
             None => Part::WHOLE,
             Some(range) if range.start().is_none() => self.part_by_size(&mut search.clone(), &request, range).await?,
@@ -135,8 +128,8 @@ impl<S: Supply> Pull<S> {
     }
 
     /// Finds a blob's properties without its bytes.
-    pub(crate) async fn stat(&self, request: &BlobRequest, fallback: ClientFallback) -> Result<BlobStat, Refusal> {
-        let mut search = self.blob_search(request, fallback);
+    pub(crate) async fn stat(&self, request: &BlobRequest) -> Result<BlobStat, Refusal> {
+        let mut search = self.blob_search(request);
         let result = self
             .find(&mut search, &|supplier| self.supply.stat(supplier, request))
             .await;
@@ -147,8 +140,12 @@ impl<S: Supply> Pull<S> {
     }
 
     /// Lists tags.
-    pub(crate) async fn tags(&self, request: &TagsRequest, fallback: ClientFallback) -> Result<TagList, Refusal> {
-        let mut search = self.search(request.repository.to_string().as_bytes(), &request.repository, fallback);
+    pub(crate) async fn tags(&self, request: &TagsRequest) -> Result<TagList, Refusal> {
+        let mut search = self.search(
+            request.repository.to_string().as_bytes(),
+            &request.repository,
+            request.fallback,
+        );
         let result = self
             .find(&mut search, &|supplier| self.supply.tags(supplier, request))
             .await;
@@ -156,12 +153,12 @@ impl<S: Supply> Pull<S> {
     }
 
     /// Lists a manifest's referrers. `None` if its source registry does not support that.
-    pub(crate) async fn referrers(
-        &self,
-        request: &ReferrersRequest,
-        fallback: ClientFallback,
-    ) -> Result<Option<ReferrersAnswer>, Refusal> {
-        let mut search = self.search(&placement::digest_key(&request.digest), &request.repository, fallback);
+    pub(crate) async fn referrers(&self, request: &ReferrersRequest) -> Result<Option<ReferrersAnswer>, Refusal> {
+        let mut search = self.search(
+            &placement::digest_key(&request.digest),
+            &request.repository,
+            request.fallback,
+        );
         let result = self
             .find(&mut search, &|supplier| self.supply.referrers(supplier, request))
             .await;
@@ -179,13 +176,21 @@ impl<S: Supply> Pull<S> {
     }
 
     fn search(&self, key: &[u8], repository: &Repository, fallback: ClientFallback) -> Search {
-        let limit = (fallback == ClientFallback::NextHost).then_some(self.next_host_limit);
-        Search::new(&self.cache_nodes.ranked(key), repository, &self.breakers, limit)
+        let limit = (fallback != ClientFallback::None).then_some(self.next_host_limit);
+        let mut search = Search::new(&self.cache_nodes.ranked(key), repository, &self.breakers, limit);
+        if fallback == ClientFallback::NextHostAtOnce {
+            search.failed(Supplier::Upstream, Failure::SourceTimedOut);
+        }
+        search
     }
 
-    fn blob_search(&self, request: &BlobRequest, fallback: ClientFallback) -> Search {
-        self.search(&placement::digest_key(&request.digest), &request.repository, fallback)
-            .for_blob()
+    fn blob_search(&self, request: &BlobRequest) -> Search {
+        self.search(
+            &placement::digest_key(&request.digest),
+            &request.repository,
+            request.fallback,
+        )
+        .for_blob()
     }
 
     /// Resolves a range that counts from the end of the blob.

@@ -14,13 +14,14 @@ use distribution::{
 use futures::StreamExt;
 use futures::stream;
 use oci::{ByteRange, Repository, RepositoryName, SourceHost, only_host_and_port};
+use tokio::time::Instant;
 
 use crate::http_totals::{HttpEnd, HttpTotals};
 use crate::known_hosts::KnownHosts;
-use crate::pull::{Body, ClientFallback, Pull};
+use crate::pull::{Body, Pull};
 use crate::refusal::Refusal;
 use crate::supply::{
-    BlobRequest, BlobStat, FailureReasons, ManifestRequest, ReferrersRequest, Supply, TagsRequest, Tokens,
+    BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, ReferrersRequest, Supply, TagsRequest,
 };
 
 /// The `Retry-After` of errors: long enough for a node to restart, short compared to a runtime's own back-off.
@@ -59,6 +60,16 @@ impl<S> ProxyRegistry<S> {
             .map_err(|error| RegistryError::NameInvalid { why: error.to_string() })
     }
 
+    fn fallback(&self, context: &RequestContext) -> ClientFallback {
+        match &context.ns {
+            None => ClientFallback::None,
+            Some(host) if self.pull.breakers.slow_sources.contains(host, Instant::now()) => {
+                ClientFallback::NextHostAtOnce
+            }
+            Some(_) => ClientFallback::NextHost,
+        }
+    }
+
     /// Returns whether a path is unambiguous that begins like an unknown host with a port.
     async fn can_read(&self, name: &RepositoryName) -> bool {
         let is_plain = name.components().next().and_then(only_host_and_port).is_some();
@@ -75,13 +86,12 @@ impl<S> ProxyRegistry<S> {
 
 impl<S: Supply> ProxyRegistry<S> {
     async fn open(&self, request: BlobRequest, query: &BlobQuery) -> Result<(BlobStat, Box<dyn BlobReader>), Refusal> {
-        let fallback = client_fallback(&query.context);
         if query.head {
-            let stat = self.pull.stat(&request, fallback).await?;
+            let stat = self.pull.stat(&request).await?;
             return Ok((stat, Box::new(UnreadBlob)));
         }
         let (pull, repository) = (Arc::clone(&self.pull), request.repository.clone());
-        let (stat, body) = self.pull.blob(request, query.range, fallback).await?;
+        let (stat, body) = self.pull.blob(request, query.range).await?;
         let reader = BodyReader { body, pull, repository };
         Ok((stat, Box::new(reader)))
     }
@@ -92,12 +102,12 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = ManifestRequest {
             repository: repository.clone(),
-            tokens: tokens(&query.context),
+            fallback: self.fallback(&query.context),
             reference: query.reference,
             head: query.head,
             cache_index: None,
         };
-        let result = self.pull.manifest(request, client_fallback(&query.context)).await;
+        let result = self.pull.manifest(request).await;
         let result = result.map_err(|refusal| error(&self.pull, refusal, &repository, RegistryError::ManifestUnknown));
         let end = |answer: &ManifestAnswer| HttpEnd::found(answer.notes.source, false);
         self.totals
@@ -114,7 +124,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         }
         let request = BlobRequest {
             repository: repository.clone(),
-            tokens: tokens(&query.context),
+            fallback: self.fallback(&query.context),
             digest: query.digest.clone(),
         };
         let (partial, digest) = (query.range.is_some(), query.digest.clone());
@@ -136,11 +146,11 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = TagsRequest {
             repository: repository.clone(),
-            tokens: tokens(&query.context),
+            fallback: self.fallback(&query.context),
             limit: query.limit,
             last: query.last,
         };
-        let result = self.pull.tags(&request, client_fallback(&query.context)).await;
+        let result = self.pull.tags(&request).await;
         result.map_err(|refusal| error(&self.pull, refusal, &repository, RegistryError::NameUnknown))
     }
 
@@ -148,12 +158,12 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = ReferrersRequest {
             repository: repository.clone(),
-            tokens: tokens(&query.context),
+            fallback: self.fallback(&query.context),
             digest: query.digest,
             artifact_type: query.artifact_type,
             last: query.last,
         };
-        let result = self.pull.referrers(&request, client_fallback(&query.context)).await;
+        let result = self.pull.referrers(&request).await;
         let unknown = RegistryError::NameUnknown;
         let result = result.map_err(|refusal| error(&self.pull, refusal, &repository, unknown))?;
         result.ok_or(RegistryError::NoReferrersApi)
@@ -181,21 +191,6 @@ impl<S: Supply> BlobReader for BodyReader<S> {
             }
         };
         stream::try_unfold(self, next).boxed()
-    }
-}
-
-fn tokens(context: &RequestContext) -> Tokens {
-    match context.ns {
-        Some(_) => Tokens::Forbidden,
-        None => Tokens::Allowed,
-    }
-}
-
-fn client_fallback(context: &RequestContext) -> ClientFallback {
-    if context.ns.is_some() {
-        ClientFallback::NextHost
-    } else {
-        ClientFallback::None
     }
 }
 

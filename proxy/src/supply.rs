@@ -95,19 +95,23 @@ pub(crate) struct FailureReasons {
     pub(crate) upstream: Option<Arc<str>>,
 }
 
-/// Whether a request to the source registry may carry a delegated token.
+/// Whether the client has another host to pull from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tokens {
-    Allowed,
-    /// For mirror requests. Any pod on the node can cause one, and the runtime has that pod's credentials for its next host.
-    Forbidden,
+pub(crate) enum ClientFallback {
+    /// The client has no other host, so it waits as long as necessary.
+    None,
+    /// A mirror request: the client has a next host, so it gets an error early. The request never uses a delegated token.
+    /// Any pod on the node can cause one, and the runtime has that pod's credentials for its next host.
+    NextHost,
+    /// The same, and the client gets the error at once unless the content is cached.
+    NextHostAtOnce,
 }
 
 /// A request for a manifest.
 #[derive(Debug, Clone)]
 pub(crate) struct ManifestRequest {
     pub(crate) repository: Repository,
-    pub(crate) tokens: Tokens,
+    pub(crate) fallback: ClientFallback,
     pub(crate) reference: ManifestReference,
     /// Whether only its digest, length and media type are needed.
     pub(crate) head: bool,
@@ -119,7 +123,7 @@ pub(crate) struct ManifestRequest {
 #[derive(Debug, Clone)]
 pub(crate) struct BlobRequest {
     pub(crate) repository: Repository,
-    pub(crate) tokens: Tokens,
+    pub(crate) fallback: ClientFallback,
     pub(crate) digest: Digest,
 }
 
@@ -176,7 +180,7 @@ pub(crate) struct BlobStat {
 #[derive(Debug, Clone)]
 pub(crate) struct TagsRequest {
     pub(crate) repository: Repository,
-    pub(crate) tokens: Tokens,
+    pub(crate) fallback: ClientFallback,
     pub(crate) limit: Option<usize>,
     pub(crate) last: Option<Tag>,
 }
@@ -185,7 +189,7 @@ pub(crate) struct TagsRequest {
 #[derive(Debug, Clone)]
 pub(crate) struct ReferrersRequest {
     pub(crate) repository: Repository,
-    pub(crate) tokens: Tokens,
+    pub(crate) fallback: ClientFallback,
     pub(crate) digest: Digest,
     pub(crate) artifact_type: Option<String>,
     pub(crate) last: Option<Digest>,

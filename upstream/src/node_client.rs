@@ -19,7 +19,7 @@ use http::{HeaderMap, HeaderValue, Method, Response};
 use hyper::body::Incoming;
 use oci::{Digest, Endpoint, MANIFEST_SIZE_BYTES_MAX, ManifestReference, MediaType, Repository};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use proto::node_http::{CAUSE_HEADER, Notes, URGENCY_HEADER, Urgency};
+use proto::node_http::{CAUSE_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
 
 use crate::body::{self, BodyStream};
@@ -410,7 +410,7 @@ async fn failure(response: Response<Incoming>, target: &Target) -> UpstreamError
     body::discard(response.into_body()).await;
     let target = target.clone();
     match status {
-        404 => UpstreamError::NotFound { target },
+        404 if failure != NodeFailure::LastSeenMissing => UpstreamError::NotFound { target },
         401 | 403 => UpstreamError::Denied {
             target,
             status,
@@ -420,7 +420,7 @@ async fn failure(response: Response<Incoming>, target: &Target) -> UpstreamError
         },
         // A node gives the cause; without one, something in front of it limits the rate.
         429 if cause.is_none() => UpstreamError::RateLimited { target, after },
-        429 | 500..=599 => UpstreamError::Node {
+        404 | 429 | 500..=599 => UpstreamError::Node {
             target,
             failure,
             status,

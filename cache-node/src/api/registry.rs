@@ -22,6 +22,7 @@ use crate::error::{PullError, RequestedObject};
 use crate::pull::blobs::Blobs;
 use crate::pull::listings::Listings;
 use crate::pull::manifests::Manifests;
+use crate::pull::referrers::{Referrers, ReferrersRequest};
 use crate::pull::tags::Tags;
 use crate::request::{NEXT_HOST_PATIENCE, RequestScope, Urgency};
 
@@ -45,6 +46,7 @@ pub(crate) struct RegistryParts {
     pub tags: Arc<Tags>,
     pub blobs: Arc<Blobs>,
     pub listings: Listings,
+    pub referrers: Referrers,
     /// Takes note of the images that clients pull.
     pub usage: UsageLog,
 }
@@ -169,7 +171,7 @@ impl distribution::Registry for Registry {
         let answer = within_client_timeout(request, self.find_manifest(&query)).await;
         let answer = answer.map_err(|error| match request.urgency {
             Urgency::Background => error.into_background_error(RequestedObject::Manifest),
-            Urgency::Needed | Urgency::Fresher => error.into_registry_error(RequestedObject::Manifest),
+            _ => error.into_registry_error(RequestedObject::Manifest),
         });
         self.metrics.manifest(answer.as_ref().map(|found| &found.notes));
         answer
@@ -209,15 +211,13 @@ impl distribution::Registry for Registry {
         let request = self.scope(&query.context);
         let answer = async {
             let repository = self.repository(&query.name, &query.context, false).await?;
-            self.parts
-                .listings
-                .referrers(
-                    &repository,
-                    &query.digest,
-                    query.artifact_type.as_deref(),
-                    query.last.as_ref(),
-                )
-                .await
+            let list = ReferrersRequest {
+                repository,
+                subject: query.digest,
+                artifact_type: query.artifact_type,
+                last: query.last,
+            };
+            self.parts.referrers.list(list, request).await
         };
         let answer = within_client_timeout(request, answer).await;
         let answer = answer.map_err(|error| error.into_registry_error(RequestedObject::Repository))?;

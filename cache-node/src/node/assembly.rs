@@ -35,7 +35,9 @@ use crate::proposals::StoredCopies;
 use crate::pull::blobs::{BlobParts, Blobs, CopyRate};
 use crate::pull::completion_queue::CompletionQueue;
 use crate::pull::listings::Listings;
+use crate::pull::lookups::Lookups;
 use crate::pull::manifests::{ManifestParts, Manifests};
+use crate::pull::referrers::Referrers;
 use crate::pull::tags::{TagParts, Tags};
 use crate::store::BlobStore;
 use crate::store::read_times::ReadTimes;
@@ -127,7 +129,8 @@ impl Domain {
             Arc::clone(&store),
             &base.tasks,
         );
-        let tags = Arc::new(tags(config, base, &manifests, &completion));
+        let lookups = Lookups::new(base.metadata.clone(), base.proposals.clone(), base.tasks.clone());
+        let tags = Arc::new(tags(config, base, &manifests, &completion, &lookups));
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
         let reports = Arc::new(Reports::new(ReportParts {
             collections: base.collections.clone(),
@@ -163,6 +166,7 @@ impl Domain {
             tags,
             blobs: Arc::clone(&blobs),
             listings: Listings::new(base.metadata.clone(), Arc::clone(&base.sources)),
+            referrers: Referrers::new(Arc::clone(&base.sources), lookups, base.tasks.clone()),
             usage,
         }));
         Self {
@@ -274,12 +278,19 @@ fn manifests(base: &Base, blobs: &Arc<Blobs>, completion: &CompletionQueue) -> A
     }))
 }
 
-fn tags(config: &Config, base: &Base, manifests: &Arc<Manifests>, completion: &CompletionQueue) -> Tags {
+fn tags(
+    config: &Config,
+    base: &Base,
+    manifests: &Arc<Manifests>,
+    completion: &CompletionQueue,
+    lookups: &Lookups,
+) -> Tags {
     Tags::new(TagParts {
         metadata: base.metadata.clone(),
         peers: base.peers.clone(),
         sources: Arc::clone(&base.sources),
         manifests: Arc::clone(manifests),
+        lookups: lookups.clone(),
         policies: config.freshness.clone(),
         proposals: base.proposals.clone(),
         completion: completion.clone(),

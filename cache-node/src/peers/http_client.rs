@@ -29,7 +29,7 @@ impl Peers {
         };
         let http = match request.urgency {
             Urgency::Needed => self.http.clone(),
-            Urgency::Fresher | Urgency::Background => self.http.with_urgency(request.urgency),
+            Urgency::Fresher | Urgency::Background | Urgency::CachedOnly => self.http.with_urgency(request.urgency),
         };
         let manifest = http.manifest(&address.registry, Method::GET, repository, reference, &call);
         let manifest = manifest.await.map_err(|error| self.failed(peer, error))?;
@@ -68,7 +68,7 @@ impl Peers {
             UpstreamError::NotFound { .. }
             | UpstreamError::Denied { .. }
             | UpstreamError::Node {
-                failure: NodeFailure::SourceTimedOut | NodeFailure::SourceRateLimited,
+                failure: NodeFailure::SourceTimedOut | NodeFailure::SourceRateLimited | NodeFailure::LastSeenMissing,
                 ..
             } => error.into(),
             other => PullError::unavailable(other.explanation()),

@@ -104,6 +104,7 @@ impl Blobs {
         request: RequestScope,
     ) -> Result<BlobAnswer, PullError> {
         if request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
+            request.check_may_wait()?;
             let fill = self.fetch_exclusively(repository, digest, None, request)?;
             return self
                 .answer_from(fill, (repository, digest), Source::Upstream, request)
@@ -139,6 +140,7 @@ impl Blobs {
         let source = if self.is_cached(digest)? {
             Source::Peer
         } else {
+            request.check_may_wait()?;
             Source::Upstream
         };
         let fill = self.fetch(repository, digest, None, request)?;
@@ -201,6 +203,7 @@ impl Blobs {
             }
             None if !request.may_ask_source() => return Err(PullError::NotFound),
             None => {
+                request.check_may_wait()?;
                 let sources = &self.parts.sources;
                 let head = sources
                     .head_blob(repository, digest, sources.response_timeout())

@@ -7,6 +7,13 @@ use std::time::Duration;
 
 pub(crate) use proto::freshness::{Freshness, FreshnessPolicies};
 
+use crate::sources::health::Health;
+
+/// How long a check may take if an earlier answer is cached: that answer is served within 2 s in all.
+const CACHED_PATIENCE: Duration = Duration::from_millis(1800);
+/// The same for the one request that probes a source known to be down: a round trip to a source that works again.
+const PROBE_PATIENCE: Duration = Duration::from_millis(500);
+
 /// How current a cached tag is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CacheAge {
@@ -42,6 +49,17 @@ pub(crate) fn decide(policy: Freshness, cached: Option<CacheAge>, source_is_down
         (false, _) => TagDecision::ServeCached,
         (true, true) => TagDecision::ServeStale,
         (true, false) => TagDecision::CheckThenServe,
+    }
+}
+
+/// Returns how long to wait for a source if its last answer is cached; `None` if it gets no request.
+///
+/// The request that is due to probe a source waits for it a moment: once the source works again, no pull gets an old answer.
+pub(crate) fn patience(health: Health) -> Option<Duration> {
+    match health {
+        Health::Up => Some(CACHED_PATIENCE),
+        Health::ProbeDue => Some(PROBE_PATIENCE),
+        Health::Down => None,
     }
 }
 

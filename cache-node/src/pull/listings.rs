@@ -1,13 +1,12 @@
-//! Lists the tags of a repository and the referrers of a manifest, as the source has them. While the source is
-//! unavailable, the cached tags are listed.
+//! Lists the tags of a repository as the source has them. While the source is unavailable, the cached tags are listed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use distribution::{Notes, ReferrersAnswer, Source, TagList, Warning};
+use distribution::{Notes, Source, TagList, Warning};
 use meta::view;
-use oci::{Digest, Repository, Tag};
+use oci::{Repository, Tag};
 use raft::MetaHandle;
 
 use crate::error::PullError;
@@ -22,7 +21,7 @@ const PAGE_DEFAULT: usize = 1000;
 /// Maximum number of cached tags in a page.
 const PAGE_MAX: usize = 10_000;
 
-/// Lists tags and referrers.
+/// Lists tags.
 pub(crate) struct Listings {
     metadata: MetaHandle,
     sources: Arc<Sources>,
@@ -83,27 +82,6 @@ impl Listings {
         };
         let tags = read().map_err(|error: meta::ReadError| PullError::unreadable_state(&error))?;
         Ok(tags.into_iter().map(|(tag, _)| tag).collect())
-    }
-
-    /// Lists the referrers of `subject` as the source has them now: they change, so they are never answered from the
-    /// cache. `None` if the source does not list referrers.
-    ///
-    /// # Errors
-    /// The source's error.
-    pub(crate) async fn referrers(
-        &self,
-        repository: &Repository,
-        subject: &Digest,
-        artifact_type: Option<&str>,
-        last: Option<&Digest>,
-    ) -> Result<Option<ReferrersAnswer>, PullError> {
-        let page = self.sources.referrers(repository, subject, artifact_type, last).await?;
-        Ok(page.map(|page| ReferrersAnswer {
-            index: page.index.bytes().clone(),
-            filtered: page.filtered,
-            more_after: page.more_after,
-            notes: Notes::from_source(Source::Upstream),
-        }))
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod cached_tag;
 mod check;
+mod signature;
 mod stalled_manifests;
 
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use distribution::{CacheIndex, Source, Warning};
-use meta::TagCheck;
+use meta::{Lookup, TagCheck};
 use oci::{RawManifest, Repository, Tag};
 use raft::MetaHandle;
 use tokio::time::{Instant, timeout_at};
@@ -25,18 +26,14 @@ use crate::error::PullError;
 use crate::peers::Peers;
 use crate::proposals::Proposals;
 use crate::pull::completion_queue::CompletionQueue;
-use crate::pull::freshness::{CacheAge, Freshness, FreshnessPolicies, TagDecision, decide};
+use crate::pull::freshness::{CacheAge, Freshness, FreshnessPolicies, TagDecision, decide, patience};
+use crate::pull::lookups::Lookups;
 use crate::pull::manifests::Manifests;
 use crate::request::RequestScope;
 use crate::sources::Sources;
 use crate::sources::health::{Health, Query};
 
 pub(crate) use cached_tag::LAG_ENTRIES_MAX;
-
-/// How long a check may take if the tag is cached: the cached image is served within 2 s in all.
-const CACHED_PATIENCE: Duration = Duration::from_millis(1800);
-/// The same for the one request that probes a source known to be down: a round trip to a source that works again.
-const PROBE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The answer to a request for a tag.
 #[derive(Debug, Clone)]
@@ -62,6 +59,8 @@ pub(crate) struct TagParts {
     pub peers: Peers,
     pub sources: Arc<Sources>,
     pub manifests: Arc<Manifests>,
+    /// Knows which signatures do not exist.
+    pub lookups: Lookups,
     pub policies: FreshnessPolicies,
     /// Records the results of checks.
     pub proposals: Proposals,
@@ -110,11 +109,18 @@ impl Tags {
             }
             (TagDecision::ServeStale, Some(cached)) => self.serve(tag_request, &cached, Some(Warning::Stale)).await,
             (TagDecision::CheckThenServe, Some(cached)) => self.check_or_stale(tag_request, &cached, health).await,
-            (TagDecision::Ask, _) | (_, None) => {
-                let deadline = Instant::now() + self.parts.sources.response_timeout();
-                self.check(tag_request, None, deadline).await
-            }
+            (TagDecision::Ask, _) | (_, None) => match Lookup::subject_of(tag) {
+                Some(subject) => Box::pin(self.look_up_signature(tag_request, subject, health)).await,
+                None => self.ask(tag_request).await,
+            },
         }
+    }
+
+    /// Waits for the source of a tag that is not cached, as a direct pull would.
+    async fn ask(&self, tag_request: TagRequest<'_>) -> Result<TagAnswer, PullError> {
+        tag_request.request.check_may_wait()?;
+        let deadline = Instant::now() + self.parts.sources.response_timeout();
+        self.check(tag_request, None, deadline).await
     }
 
     /// Checks a tag at its source registry, whatever the policy, and records the result.
@@ -169,14 +175,8 @@ impl Tags {
         cached: &CachedTag,
         health: Health,
     ) -> Result<TagAnswer, PullError> {
-        // The request that is due to probe a source that was down waits for it a moment: once the source works again, no
-        // pull gets an old image.
-        let patience = match health {
-            Health::Up => CACHED_PATIENCE,
-            Health::Down | Health::ProbeDue => PROBE_PATIENCE,
-        };
         let (repository, tag) = (tag_request.repository, tag_request.tag);
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + patience(health).unwrap_or_default();
         match timeout_at(deadline, self.check(tag_request, Some(cached), deadline)).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => {

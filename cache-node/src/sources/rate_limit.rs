@@ -57,7 +57,7 @@ impl Sources {
         let retry = match urgency {
             Urgency::Needed => return self.client.clone(),
             Urgency::Background => patience.retry.without_long_waits(),
-            Urgency::Fresher => patience.retry.without_rate_limits(),
+            Urgency::Fresher | Urgency::CachedOnly => patience.retry.without_rate_limits(),
         };
         self.client.with_patience(Patience {
             retry,

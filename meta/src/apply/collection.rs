@@ -9,7 +9,7 @@ use oci::{Digest, ImageReference};
 
 use super::transaction::Transaction;
 use super::usage::{digest_image, is_canonical, is_kept, remove_use, tag_use};
-use super::{Refusal, objects, tidying};
+use super::{Refusal, lookups, objects, tidying};
 use crate::command::{CollectGarbage, USAGE_AT_ONCE_MAX, UnusedImage};
 use crate::family::Family;
 use crate::outcome::{Outcome, Rejected};
@@ -164,6 +164,7 @@ fn remove_manifest<R: Read>(tx: &mut Transaction<R>, digest: Digest, n_deleted: 
             continue;
         }
         tx.delete(ManifestRecord::FAMILY, ManifestRecord::key(&digest).to_vec());
+        *n_deleted += lookups::remove_all(tx, &digest)?;
         if manifest.inline {
             tx.delete(Family::ManifestBytes, ManifestRecord::key(&digest).to_vec());
         }

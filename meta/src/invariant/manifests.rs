@@ -8,7 +8,7 @@ use super::{Violation, ensure};
 use crate::family::Family;
 use crate::read::{Read, for_each_entry};
 use crate::record::{
-    BlobRecord, ManifestRecord, Record, ReferenceKey, split_link_key, split_referrer_key, text_of_key,
+    BlobRecord, Lookup, ManifestRecord, Record, ReferenceKey, split_link_key, split_referrer_key, text_of_key,
 };
 use crate::view;
 
@@ -142,6 +142,21 @@ pub fn links_and_referrers_resolve(state: &impl Read) -> Result<(), Violation> {
             says_so && linked,
             NAME,
             format_args!("referrer {digest} of {repository}"),
+        )
+    })
+}
+
+/// The answer to a lookup is kept only as long as its manifest.
+///
+/// # Errors
+/// [`Violation`].
+pub fn lookups_have_their_manifest(state: &impl Read) -> Result<(), Violation> {
+    for_each_entry(state, Family::Lookups, |key, _| {
+        let digest = Lookup::manifest_of_key(key)?;
+        ensure(
+            view::manifest(state, &digest)?.is_some(),
+            "lookups have their manifest",
+            digest,
         )
     })
 }

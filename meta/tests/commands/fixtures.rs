@@ -9,10 +9,11 @@ use std::fmt::Write as _;
 use meta::{
     AbandonGens, BeginUpload, BlobHome, BootNode, Candidate, ChangeBootstrapSet, ChangeDesired, ClusterSize,
     CollectGarbage, Command, CommitBlob, CredentialId, DesiredImage, EndUpload, Envelope, Family, FeatureLevel,
-    ForgetObjects, KnowHosts, Link, LogPosition, ManifestContent, MarkGrants, MarkLost, NodeAccess, NodeId,
-    NoteDesired, NoteUsage, ObjectName, Outcome, Platform, PromoteTag, PutGrant, PutManifest, RegisterNode, Rejected,
-    ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants, SetCandidate, SetFeatureLevel,
-    SetNodeAccess, SetObjectStore, SetSize, SetVisibility, StoreClaim, TagCheck, TagChecked, UnusedImage, Usage,
+    ForgetObjects, KnowHosts, Link, LogPosition, Lookup, LookupAnswer, ManifestContent, MarkGrants, MarkLost,
+    NodeAccess, NodeId, NoteDesired, NoteUsage, ObjectName, Outcome, Platform, PromoteTag, PutGrant, PutLookup,
+    PutManifest, RegisterNode, Rejected, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants,
+    SetCandidate, SetFeatureLevel, SetNodeAccess, SetObjectStore, SetSize, SetVisibility, StoreClaim, TagCheck,
+    TagChecked, UnusedImage, Usage,
 };
 
 use oci::ImageReference;
@@ -34,6 +35,8 @@ const RECORDS_OF_LEVEL_6: &str = include_str!("fixtures/records-level-6.txt");
 const RECORDS_OF_LEVEL_7: &str = include_str!("fixtures/records-level-7.txt");
 /// The cluster, links, and public digests.
 const RECORDS_OF_LEVEL_8: &str = include_str!("fixtures/records-level-8.txt");
+/// Lookups.
+const RECORDS_OF_LEVEL_9: &str = include_str!("fixtures/records-level-9.txt");
 
 /// A script that proposes every command at least once.
 fn script() -> Vec<Command> {
@@ -221,7 +224,7 @@ fn outcomes() -> Vec<Outcome> {
     first
         .chain(second)
         .chain(since_level_6)
-        .chain([Outcome::ObjectsChanged])
+        .chain([Outcome::ObjectsChanged, Outcome::LookupRecorded])
         .collect()
 }
 
@@ -465,6 +468,29 @@ fn script_of_level_8() -> Vec<Command> {
     script
 }
 
+/// A script that continues after [`script_of_level_8`], with each kind of lookup and answer.
+fn script_of_level_9() -> Vec<Command> {
+    let put = |lookup, answer| {
+        Command::PutLookup(PutLookup {
+            repository: repository(0),
+            manifest: image(&[4, 9]).digest,
+            lookup,
+            answer,
+        })
+    };
+    let (index, filtered) = (b"{}".to_vec(), true);
+    let mut script = raising_to(FeatureLevel::LOOKUPS);
+    script.extend([
+        put(Lookup::Tag(tag(0)), Some(LookupAnswer::NotFound)),
+        put(
+            Lookup::Referrers("a/b".into()),
+            Some(LookupAnswer::Referrers { index, filtered }),
+        ),
+        put(Lookup::Referrers(String::new()), None),
+    ]);
+    script
+}
+
 fn commit_of_unnamed_blob() -> Command {
     let Command::CommitBlob(commit) = commit(&repository(0), &blob(6), generation(1, 5, 1)) else {
         unreachable!("a commit");
@@ -483,6 +509,7 @@ fn envelopes() -> Vec<Envelope> {
         script_of_level_6(),
         script_of_level_7(),
         script_of_level_8(),
+        script_of_level_9(),
     ];
     let numbered = (1..).zip(commands.into_iter().flatten());
     numbered
@@ -494,7 +521,7 @@ fn envelopes() -> Vec<Envelope> {
 fn envelopes_keep_their_bytes() {
     let envelopes = envelopes();
     let names: BTreeSet<_> = envelopes.iter().map(|envelope| envelope.command.name()).collect();
-    assert_eq!(names.len(), 34, "a command without a fixture: {names:?}");
+    assert_eq!(names.len(), 35, "a command without a fixture: {names:?}");
     assert!(envelopes.iter().any(|envelope| matches!(
         &envelope.command,
         Command::PutManifest(PutManifest {
@@ -531,7 +558,8 @@ fn records_keep_their_keys_and_bytes() {
     let (second, later) = later.split_at(script_of_level_2().len());
     let (fifth, later) = later.split_at(script_of_level_5().len());
     let (sixth, later) = later.split_at(script_of_level_6().len());
-    let (seventh, eighth) = later.split_at(script_of_level_7().len());
+    let (seventh, later) = later.split_at(script_of_level_7().len());
+    let (eighth, ninth) = later.split_at(script_of_level_8().len());
     apply_all(&mut replica, first);
     let lines = record_lines(&replica, |_| true);
     assert_same(&lines, RECORDS);
@@ -560,6 +588,9 @@ fn records_keep_their_keys_and_bytes() {
     let changed = [Family::Cluster, Family::Links, Family::PublicDigests];
     let lines = record_lines(&replica, |family| changed.contains(&family));
     assert_same(&lines, RECORDS_OF_LEVEL_8);
+    apply_all(&mut replica, ninth);
+    let lines = record_lines(&replica, |family| family == Family::Lookups);
+    assert_same(&lines, RECORDS_OF_LEVEL_9);
     let families: BTreeSet<_> = replica.state.records().map(|(family, _, _)| family).collect();
     assert_eq!(families.len(), meta::Family::ALL.len(), "a family without a fixture");
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use meta::{
-    Candidate, ChangeDesired, CollectGarbage, Command, DesiredImage, Family, NoteUsage, Outcome, PromoteTag,
-    PutManifest, Rejected, UnusedImage, Usage, view,
+    Candidate, ChangeDesired, CollectGarbage, Command, DesiredImage, Family, LOOKUPS_MAX, Lookup, LookupAnswer,
+    NoteUsage, Outcome, PromoteTag, PutLookup, PutManifest, Rejected, UnusedImage, Usage, view,
 };
 use oci::{Digest, ImageReference, Tag};
 
@@ -300,4 +300,31 @@ fn unknown_images_are_ignored_and_ambiguous_references_rejected() {
     for command in commands {
         assert_eq!(replica.refuse(command), Rejected::ReferenceNotCanonical);
     }
+}
+
+#[test]
+fn answers_to_lookups_are_limited_and_go_with_their_image() {
+    let (mut replica, sample) = (collecting(), image(&[0]));
+    let lookup = |number: usize| Lookup::Referrers(format!("type/{number}"));
+    let put = |repository, number| {
+        Command::PutLookup(PutLookup {
+            repository,
+            manifest: sample.digest.clone(),
+            lookup: lookup(number),
+            answer: Some(LookupAnswer::NotFound),
+        })
+    };
+    let kept = |replica: &Replica| view::lookup(&replica.state, &repository(0), &sample.digest, &lookup(0)).unwrap();
+    replica.serve(0, &sample, None);
+    let of_another = replica.refuse(put(repository(1), 0));
+    assert!(matches!(of_another, Rejected::UnknownManifest { .. }));
+    for number in (0..LOOKUPS_MAX).chain([0]) {
+        replica.accept(put(repository(0), number));
+    }
+    let one_more = replica.refuse(put(repository(0), LOOKUPS_MAX));
+    assert!(matches!(one_more, Rejected::TooMany { .. }));
+    replica.collect(Vec::new());
+    assert_eq!(kept(&replica), Some(LookupAnswer::NotFound));
+    replica.remove(&by_tag(0));
+    assert_eq!(kept(&replica), None);
 }

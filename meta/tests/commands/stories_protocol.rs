@@ -7,6 +7,8 @@ use meta::{
 
 use crate::replica::{Replica, envelope, init, register};
 
+const NEXT_LEVEL: u8 = FeatureLevel::SUPPORTED.get() as u8 + 1;
+
 /// Returns the bytes of an envelope whose command only a version of `level` can decode.
 fn newer_envelope(level: u8) -> Vec<u8> {
     let request = [0x82, 1, 2];
@@ -17,11 +19,11 @@ fn newer_envelope(level: u8) -> Vec<u8> {
 #[test]
 fn a_command_too_new_to_decode_is_rejected_like_on_newer_replicas() {
     let mut replica = Replica::formed();
-    let bytes = newer_envelope(9);
+    let bytes = newer_envelope(NEXT_LEVEL);
     let envelope = Envelope::decode(&bytes).unwrap();
     assert_eq!(envelope.encode(), bytes);
     let expected = Rejected::FeatureLevelTooLow {
-        required: FeatureLevel::new(9),
+        required: FeatureLevel::new(NEXT_LEVEL.into()),
         cluster: FeatureLevel::FIRST,
     };
     assert_eq!(replica.apply(&envelope), expected.into());
@@ -30,7 +32,7 @@ fn a_command_too_new_to_decode_is_rejected_like_on_newer_replicas() {
 #[test]
 fn a_replica_too_old_for_an_accepted_command_stops() {
     let replica = Replica::default();
-    let unreadable = Envelope::decode(&newer_envelope(9)).unwrap();
+    let unreadable = Envelope::decode(&newer_envelope(NEXT_LEVEL)).unwrap();
     assert!(matches!(
         apply(&replica.state, &unreadable),
         Err(ReadError::TooOld { .. })

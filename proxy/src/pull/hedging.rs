@@ -40,7 +40,12 @@ impl<S: Supply> Pull<S> {
         loop {
             let (chosen, limit) = match search.next() {
                 Next::Query(supplier, limit) => (supplier, limit),
-                Next::Answer(refusal) => return Err(refusal),
+                Next::Answer(refusal) => {
+                    if search.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
+                        self.breakers.slow_sources.insert(search.host(), Instant::now());
+                    }
+                    return Err(refusal);
+                }
             };
             let mut outcome = match chosen {
                 Supplier::Node(_) => {

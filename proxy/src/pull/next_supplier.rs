@@ -55,10 +55,10 @@ pub(crate) fn next(state: &SearchState) -> Step {
         return Step::Answer(Refusal::NotFound);
     }
     if state.limit.is_some_and(|limit| state.elapsed >= limit) {
-        return Step::Answer(if is_not_found {
-            Refusal::NotFound
-        } else {
-            Refusal::TimedOut
+        return Step::Answer(match verdict(state) {
+            _ if is_not_found => Refusal::NotFound,
+            Refusal::Denied => Refusal::Denied,
+            _ => Refusal::TimedOut,
         });
     }
     // All cache nodes would refuse too. The source registry may know this node by other credentials, so it is queried

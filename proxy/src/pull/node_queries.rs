@@ -141,7 +141,10 @@ impl<S: Supply> Pull<S> {
         }
         for node in self.healthy_nodes(&key) {
             match timeout(CACHE_DEADLINE, self.supply.keep(node, repository, reference)).await {
-                Ok(Ok(())) => return CacheOutcome::Cached,
+                Ok(Ok(())) => {
+                    self.breakers.slow_sources.remove(&repository.host);
+                    return CacheOutcome::Cached;
+                }
                 Ok(Err(failure)) => tracing::debug!(node, ?failure, "missed manifest not cached yet"),
                 Err(_) => {
                     tracing::debug!(node, "request to cache a missed manifest timed out");

@@ -66,12 +66,12 @@ async fn fetch(
     fallback: ClientFallback,
 ) -> Result<(Bytes, Result<(), Refusal>), Refusal> {
     let request = BlobRequest {
-        tokens: crate::supply::Tokens::Allowed,
+        fallback,
         repository: repository(),
         digest: Digest::sha256(body),
     };
     let range = range.map(|range| RangeHeader::parse(range).unwrap());
-    let (stat, mut found) = pull.blob(request, range, fallback).await?;
+    let (stat, mut found) = pull.blob(request, range).await?;
     let chosen = range
         .zip(stat.size)
         .and_then(|(range, size)| match range.resolve(size) {

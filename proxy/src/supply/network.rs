@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ::upstream::{BlobPart, DelegatedAuthorizations, NodeClient, NodeTransport, RegistryClient};
 use daemon::tls::{Protocol, Tls};
-use distribution::{ManifestAnswer, ReferrersAnswer, TagList};
+use distribution::{ManifestAnswer, ReferrersAnswer, TagList, Urgency};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
@@ -16,8 +16,8 @@ use oci::{ManifestReference, Repository};
 use proto::access::{NODE_HEADER, SourceAuthorization, TierFacts};
 
 use super::{
-    BlobRequest, BlobStat, FailureReasons, ManifestRequest, OpenBlob, Ordinal, Part, ReferrersRequest, Supplier,
-    Supply, SupplyFuture, TagsRequest, Tokens,
+    BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, OpenBlob, Ordinal, Part, ReferrersRequest,
+    Supplier, Supply, SupplyFuture, TagsRequest,
 };
 use crate::cache_nodes::CacheNodes;
 use crate::failure::Failure;
@@ -68,11 +68,20 @@ impl NetworkSupply {
         &self.client
     }
 
-    fn registries(&self, tokens: Tokens) -> &RegistryClient {
-        match tokens {
-            Tokens::Allowed => &self.registries_with_tokens,
-            Tokens::Forbidden => &self.registries,
+    fn registries(&self, fallback: ClientFallback) -> &RegistryClient {
+        match fallback {
+            ClientFallback::None => &self.registries_with_tokens,
+            ClientFallback::NextHost | ClientFallback::NextHostAtOnce => &self.registries,
         }
+    }
+
+    /// Returns a node for the request of a client.
+    fn node_for(&self, node: Ordinal, fallback: ClientFallback) -> Result<Node, Failure> {
+        let mut node = self.node(node)?;
+        if fallback == ClientFallback::NextHostAtOnce {
+            node.client = node.client.with_urgency(Urgency::CachedOnly);
+        }
+        Ok(node)
     }
 
     /// Returns a node. One that has left the cluster is [`Failure::Unreachable`].
@@ -93,29 +102,33 @@ impl From<Part> for BlobPart {
 impl Supply for NetworkSupply {
     fn manifest<'a>(&'a self, from: Supplier, request: &'a ManifestRequest) -> SupplyFuture<'a, ManifestAnswer> {
         match from {
-            Supplier::Node(node) => async move { self.node(node)?.manifest(request).await }.boxed(),
-            Supplier::Upstream => upstream::manifest(self.registries(request.tokens), request).boxed(),
+            Supplier::Node(node) => {
+                async move { self.node_for(node, request.fallback)?.manifest(request).await }.boxed()
+            }
+            Supplier::Upstream => upstream::manifest(self.registries(request.fallback), request).boxed(),
         }
     }
 
     fn blob<'a>(&'a self, from: Supplier, request: &'a BlobRequest, part: Part) -> SupplyFuture<'a, OpenBlob> {
         match from {
-            Supplier::Node(node) => async move { self.node(node)?.blob(request, part).await }.boxed(),
-            Supplier::Upstream => upstream::blob(self.registries(request.tokens), request, part).boxed(),
+            Supplier::Node(node) => {
+                async move { self.node_for(node, request.fallback)?.blob(request, part).await }.boxed()
+            }
+            Supplier::Upstream => upstream::blob(self.registries(request.fallback), request, part).boxed(),
         }
     }
 
     fn stat<'a>(&'a self, from: Supplier, request: &'a BlobRequest) -> SupplyFuture<'a, BlobStat> {
         match from {
-            Supplier::Node(node) => async move { self.node(node)?.stat(request).await }.boxed(),
-            Supplier::Upstream => upstream::stat(self.registries(request.tokens), request).boxed(),
+            Supplier::Node(node) => async move { self.node_for(node, request.fallback)?.stat(request).await }.boxed(),
+            Supplier::Upstream => upstream::stat(self.registries(request.fallback), request).boxed(),
         }
     }
 
     fn tags<'a>(&'a self, from: Supplier, request: &'a TagsRequest) -> SupplyFuture<'a, TagList> {
         match from {
             Supplier::Node(node) => async move { self.node(node)?.tags(request).await }.boxed(),
-            Supplier::Upstream => upstream::tags(self.registries(request.tokens), request).boxed(),
+            Supplier::Upstream => upstream::tags(self.registries(request.fallback), request).boxed(),
         }
     }
 
@@ -125,8 +138,10 @@ impl Supply for NetworkSupply {
         request: &'a ReferrersRequest,
     ) -> SupplyFuture<'a, Option<ReferrersAnswer>> {
         match from {
-            Supplier::Node(node) => async move { self.node(node)?.referrers(request).await }.boxed(),
-            Supplier::Upstream => upstream::referrers(self.registries(request.tokens), request).boxed(),
+            Supplier::Node(node) => {
+                async move { self.node_for(node, request.fallback)?.referrers(request).await }.boxed()
+            }
+            Supplier::Upstream => upstream::referrers(self.registries(request.fallback), request).boxed(),
         }
     }
 

@@ -25,7 +25,7 @@ fn answer(index: Option<u64>) -> ManifestAnswer {
 fn by_tag() -> ManifestRequest {
     let reference = ManifestReference::Tag("v1".parse().unwrap());
     ManifestRequest {
-        tokens: crate::supply::Tokens::Allowed,
+        fallback: ClientFallback::None,
         repository: repository(),
         reference,
         head: false,
@@ -34,7 +34,7 @@ fn by_tag() -> ManifestRequest {
 }
 
 async fn get(pull: &Pull<ScriptedSupply>) -> Result<ManifestAnswer, Refusal> {
-    pull.manifest(by_tag(), ClientFallback::None).await
+    pull.manifest(by_tag()).await
 }
 
 fn nodes(pull: &Pull<ScriptedSupply>) -> Vec<Supplier> {

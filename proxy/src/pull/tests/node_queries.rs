@@ -8,7 +8,7 @@ use crate::known_hosts::KnownHosts;
 
 fn blob_request(body: &Bytes) -> BlobRequest {
     BlobRequest {
-        tokens: crate::supply::Tokens::Allowed,
+        fallback: ClientFallback::None,
         repository: repository(),
         digest: Digest::sha256(body),
     }
@@ -98,7 +98,7 @@ async fn refused_request_is_retried_only_with_a_delegated_token() {
             pull.supply
                 .set(Supplier::Node(node), Behaviour::Fails(Failure::Unavailable));
         }
-        let found = pull.stat(&blob_request(&body), ClientFallback::None).await;
+        let found = pull.stat(&blob_request(&body)).await;
         assert_eq!(found.unwrap_err(), Refusal::Denied);
         let requests = pull.supply.requests();
         let n_upstream = requests
@@ -115,7 +115,7 @@ async fn hanging_node_delays_a_refused_pull_by_at_most_a_second() {
     let pull = pull();
     pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::Denied));
     let started = Instant::now();
-    let found = pull.stat(&blob_request(&content(10)), ClientFallback::None).await;
+    let found = pull.stat(&blob_request(&content(10))).await;
     assert_eq!(found.unwrap_err(), Refusal::Denied);
     assert!(started.elapsed() <= Duration::from_secs(1), "{:?}", started.elapsed());
 }
@@ -129,7 +129,7 @@ async fn refusal_of_the_cache_nodes_ends_the_search_within_seconds() {
     }
     pull.supply.set(Supplier::Upstream, Behaviour::Hangs);
     let started = Instant::now();
-    let found = pull.stat(&blob_request(&body), ClientFallback::None).await;
+    let found = pull.stat(&blob_request(&body)).await;
     assert_eq!(found.unwrap_err(), Refusal::Denied);
     assert!(started.elapsed() <= Duration::from_secs(5), "{:?}", started.elapsed());
     assert_eq!(pull.supply.requests().len(), 2, "one cache node, and the source");
@@ -151,7 +151,7 @@ async fn missing_image_is_requested_once_with_valid_credentials() {
     *pull.supply.authorization.lock().unwrap() = Some(Ok(token));
     // At the first pull the proxy requests a token from the cache nodes, and queries the source again with it.
     for expected in [2, 3] {
-        let found = pull.stat(&blob_request(&body), ClientFallback::None).await;
+        let found = pull.stat(&blob_request(&body)).await;
         assert_eq!(found.unwrap_err(), Refusal::NotFound);
         let requests = pull.supply.requests();
         let n_upstream = requests

@@ -277,6 +277,7 @@ fn from_node(failure: NodeFailure) -> Failure {
     match failure {
         NodeFailure::SourceTimedOut => Failure::SourceTimedOut,
         NodeFailure::SourceFailed => Failure::SourceFailed,
+        NodeFailure::LastSeenMissing => Failure::NotFound,
         NodeFailure::SourceRateLimited | NodeFailure::Unavailable => Failure::Unavailable,
     }
 }

@@ -1,0 +1,137 @@
+//! Lists the referrers of a manifest as the source has them, or as it last had them while it is unavailable.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::task::TaskSet;
+use distribution::{Notes, ReferrersAnswer, Source, Warning};
+use meta::{Lookup, LookupAnswer, PutLookup};
+use oci::{Digest, Repository};
+use tokio::time::timeout;
+
+use crate::error::PullError;
+use crate::pull::freshness::patience;
+use crate::pull::lookups::Lookups;
+use crate::request::RequestScope;
+use crate::sources::Sources;
+use crate::sources::coalesce::Coalescer;
+use crate::sources::health::Query;
+
+/// Maximum number of shared requests in flight.
+const REQUESTS_MAX: usize = 10_000;
+
+/// `None` if the source does not list referrers.
+type ReferrersResult = Result<Option<ReferrersAnswer>, PullError>;
+
+/// A request for the referrers of `subject`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct ReferrersRequest {
+    pub repository: Repository,
+    pub subject: Digest,
+    pub artifact_type: Option<String>,
+    /// The last referrer of the page before.
+    pub last: Option<Digest>,
+}
+
+/// Lists referrers.
+pub(crate) struct Referrers {
+    sources: Arc<Sources>,
+    lookups: Lookups,
+    requests: Coalescer<ReferrersRequest, ReferrersResult>,
+}
+
+impl Referrers {
+    pub(crate) fn new(sources: Arc<Sources>, lookups: Lookups, tasks: TaskSet) -> Self {
+        Self {
+            sources,
+            lookups,
+            requests: Coalescer::new("referrers list", tasks, REQUESTS_MAX),
+        }
+    }
+
+    /// Returns one page of referrers.
+    ///
+    /// # Errors
+    /// The source's error, if no earlier answer is cached.
+    pub(crate) async fn list(&self, request: ReferrersRequest, scope: RequestScope) -> ReferrersResult {
+        let Some(cached) = self.cached(&request)? else {
+            scope.check_may_wait()?;
+            return self.fetch(request).await;
+        };
+        let query = Query::Referrers(request.subject.clone());
+        if let Some(patience) = patience(self.sources.health(&request.repository, &query))
+            && let Ok(Ok(answer)) = timeout(patience, self.fetch(request)).await
+        {
+            return Ok(answer);
+        }
+        Ok(stale(cached))
+    }
+
+    /// Returns the last answer. The list of all referrers also answers a request for one type: the client filters it.
+    fn cached(&self, request: &ReferrersRequest) -> Result<Option<LookupAnswer>, PullError> {
+        if request.last.is_some() {
+            return Ok(None);
+        }
+        let read = |lookup| self.lookups.last_answer(&request.repository, &request.subject, &lookup);
+        match read(request.lookup())? {
+            None => read(Lookup::Referrers(String::new())),
+            cached => Ok(cached),
+        }
+    }
+
+    /// Asks the source and records its answer, even if that comes too late for this client.
+    async fn fetch(&self, request: ReferrersRequest) -> ReferrersResult {
+        let fetch = fetch_and_record(Arc::clone(&self.sources), self.lookups.clone(), request.clone());
+        let result = self.requests.get(request, fetch, |_| Duration::ZERO).await;
+        result.unwrap_or_else(|| Err(PullError::unavailable("the request for referrers was stopped")))
+    }
+}
+
+impl ReferrersRequest {
+    fn lookup(&self) -> Lookup {
+        Lookup::Referrers(self.artifact_type.clone().unwrap_or_default())
+    }
+}
+
+async fn fetch_and_record(sources: Arc<Sources>, lookups: Lookups, request: ReferrersRequest) -> ReferrersResult {
+    let (artifact_type, last) = (request.artifact_type.as_deref(), request.last.as_ref());
+    let page = sources
+        .referrers(&request.repository, &request.subject, artifact_type, last)
+        .await?;
+    if last.is_none() {
+        let answer = match &page {
+            None => Some(LookupAnswer::NotFound),
+            Some(page) => page.more_after.is_none().then(|| LookupAnswer::Referrers {
+                index: page.index.bytes().to_vec(),
+                filtered: page.filtered,
+            }),
+        };
+        lookups.record(PutLookup {
+            lookup: request.lookup(),
+            repository: request.repository,
+            manifest: request.subject,
+            answer,
+        });
+    }
+    Ok(page.map(|page| ReferrersAnswer {
+        index: page.index.bytes().clone(),
+        filtered: page.filtered,
+        more_after: page.more_after,
+        notes: Notes::from_source(Source::Upstream),
+    }))
+}
+
+fn stale(cached: LookupAnswer) -> Option<ReferrersAnswer> {
+    let LookupAnswer::Referrers { index, filtered } = cached else {
+        return None;
+    };
+    Some(ReferrersAnswer {
+        index: index.into(),
+        filtered,
+        more_after: None,
+        notes: Notes {
+            warning: Some(Warning::Stale),
+            ..Notes::from_source(Source::Local)
+        },
+    })
+}
