@@ -12,6 +12,7 @@ mod disk_hangs;
 mod extra_copies;
 mod faults;
 mod kill_points;
+mod like_direct;
 mod lost_disks;
 mod object_store;
 mod pull;
