@@ -73,7 +73,7 @@ impl RequestScope {
     pub(crate) fn check_may_wait(&self) -> Result<(), PullError> {
         match self.urgency {
             Urgency::CachedOnly => Err(PullError::Timeout("not cached, try the next host".into())),
-            Urgency::Needed | Urgency::Fresher | Urgency::Background => Ok(()),
+            Urgency::Needed | Urgency::Fresher | Urgency::Background | Urgency::Resumed => Ok(()),
         }
     }
 

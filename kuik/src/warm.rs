@@ -8,7 +8,7 @@ use std::time::Duration;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::Ended;
 use futures::{StreamExt, stream};
-use oci::{Digest, ImageReference};
+use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::report::NodeStatus;
 use proto::shortage::NO_SPACE;
@@ -160,9 +160,22 @@ async fn request_manifest(
 ) -> Result<Digest, WarmError> {
     let proxy = cluster.proxy().first();
     let proxy = proxy.ok_or_else(|| WarmError::Failed("the proxy has no address".to_owned()))?;
-    let host = utf8_percent_encode(image.repository.host.as_str(), NON_ALPHANUMERIC);
-    let path = format!("/v2/{}/manifests/{reference}?ns={host}", image.repository.name);
+    let path = manifest_path(&image.repository, reference);
     Ok(Digest::sha256(
         &admin_client::manifest(MANIFEST_TIMEOUT, *proxy, &path).await?,
     ))
+}
+
+/// Returns the path of a manifest at the proxy. The proxy waits only seconds for a request that names its registry in
+/// `?ns=`, so that form is only for hosts that a path cannot name without doubt.
+fn manifest_path(repository: &Repository, reference: &str) -> String {
+    let is_plain = |name: RepositoryName| {
+        let read = Repository::from_path(&name, None, |_| false);
+        Repository::host_with_port(&name).is_none() && read.is_ok_and(|read| read == *repository)
+    };
+    if repository.to_string().parse().is_ok_and(is_plain) {
+        return format!("/v2/{repository}/manifests/{reference}");
+    }
+    let host = utf8_percent_encode(repository.host.as_str(), NON_ALPHANUMERIC);
+    format!("/v2/{}/manifests/{reference}?ns={host}", repository.name)
 }

@@ -71,6 +71,8 @@ pub enum Urgency {
     Background,
     /// A client is waiting, and goes to the source itself unless the content is cached.
     CachedOnly,
+    /// A client is waiting for the rest of a blob, like all others whose cache node has failed.
+    Resumed,
 }
 
 impl Urgency {
@@ -81,12 +83,13 @@ impl Urgency {
             Self::Fresher => "fresher",
             Self::Background => "background",
             Self::CachedOnly => "cached-only",
+            Self::Resumed => "resumed",
         }
     }
 
     /// Parses the header's value. An unknown value counts as needed.
     pub fn parse(value: Option<&str>) -> Self {
-        let known = [Self::Fresher, Self::Background, Self::CachedOnly].into_iter();
+        let known = [Self::Fresher, Self::Background, Self::CachedOnly, Self::Resumed].into_iter();
         let mut named = known.filter(|urgency| value == Some(urgency.as_str()));
         named.next().unwrap_or_default()
     }

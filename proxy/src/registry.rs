@@ -60,12 +60,11 @@ impl<S> ProxyRegistry<S> {
             .map_err(|error| RegistryError::NameInvalid { why: error.to_string() })
     }
 
-    fn fallback(&self, context: &RequestContext) -> ClientFallback {
-        match &context.ns {
+    fn fallback(&self, repository: &Repository, context: &RequestContext) -> ClientFallback {
+        let slow_sources = &self.pull.breakers.slow_sources;
+        match context.ns {
             None => ClientFallback::None,
-            Some(host) if self.pull.breakers.slow_sources.contains(host, Instant::now()) => {
-                ClientFallback::NextHostAtOnce
-            }
+            Some(_) if slow_sources.contains(repository, Instant::now()) => ClientFallback::NextHostAtOnce,
             Some(_) => ClientFallback::NextHost,
         }
     }
@@ -102,7 +101,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = ManifestRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&query.context),
+            fallback: self.fallback(&repository, &query.context),
             reference: query.reference,
             head: query.head,
             cache_index: None,
@@ -124,8 +123,9 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         }
         let request = BlobRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&query.context),
+            fallback: self.fallback(&repository, &query.context),
             digest: query.digest.clone(),
+            is_resumed: false,
         };
         let (partial, digest) = (query.range.is_some(), query.digest.clone());
         let result = self.open(request, &query).await;
@@ -146,7 +146,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = TagsRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&query.context),
+            fallback: self.fallback(&repository, &query.context),
             limit: query.limit,
             last: query.last,
         };
@@ -158,7 +158,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = ReferrersRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&query.context),
+            fallback: self.fallback(&repository, &query.context),
             digest: query.digest,
             artifact_type: query.artifact_type,
             last: query.last,

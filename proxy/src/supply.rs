@@ -125,6 +125,8 @@ pub(crate) struct BlobRequest {
     pub(crate) repository: Repository,
     pub(crate) fallback: ClientFallback,
     pub(crate) digest: Digest,
+    /// Whether the request is for the rest of a body that has broken off.
+    pub(crate) is_resumed: bool,
 }
 
 /// A range of a blob: `start..end`, or from `start` to its end.

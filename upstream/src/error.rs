@@ -33,6 +33,8 @@ struct TargetFields {
     thing: Arc<str>,
     /// The address of the failed request. It differs from the registry's own after a redirect or by configuration.
     origin: Option<Origin>,
+    /// Whether the registry has responded with a redirect before.
+    is_redirected: bool,
 }
 
 /// The phase of a request that timed out.
@@ -161,6 +163,7 @@ impl Target {
             host: host.into(),
             thing: thing.into(),
             origin: None,
+            is_redirected: false,
         }))
     }
 
@@ -168,6 +171,14 @@ impl Target {
     pub(crate) fn at(&self, uri: &Uri) -> Self {
         Self(Arc::new(TargetFields {
             origin: Origin::of(uri),
+            ..TargetFields::clone(&self.0)
+        }))
+    }
+
+    /// Returns the same target after a redirect.
+    pub(crate) fn redirected(&self) -> Self {
+        Self(Arc::new(TargetFields {
+            is_redirected: true,
             ..TargetFields::clone(&self.0)
         }))
     }
@@ -224,9 +235,10 @@ impl UpstreamError {
         }
     }
 
-    /// Returns true if no connection to the server came about, so that every other request would have failed too.
+    /// Returns true if no connection to the registry came about, so that every other request would have failed too.
     pub fn is_connection_failure(&self) -> bool {
         match self {
+            _ if self.target().0.is_redirected => false,
             Self::Timeout { phase, .. } => phase.is_before_request(),
             Self::Unavailable { source, .. } => find_cause::<ConnectError>(&**source).is_some(),
             _ => false,

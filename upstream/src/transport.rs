@@ -157,8 +157,11 @@ impl Transport {
         headers_within: Duration,
     ) -> Result<Answer, UpstreamError> {
         let first_uri = outgoing.uri.clone();
-        for _ in 0..=REDIRECTS_MAX {
-            let response = self.send(&outgoing, target, headers_within).await?;
+        for n_redirects in 0..=REDIRECTS_MAX {
+            let redirected = (n_redirects > 0).then(|| target.redirected());
+            let response = self
+                .send(&outgoing, redirected.as_ref().unwrap_or(target), headers_within)
+                .await?;
             if !matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308) {
                 return Ok(Answer {
                     response,

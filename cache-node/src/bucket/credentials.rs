@@ -130,7 +130,8 @@ pub(super) fn missing(provider: Provider, settings: &Settings) -> Option<&'stati
                 &["client_id", "tenant_id", "client_secret"],
                 &["client_id", "tenant_id", "federated_token_file"],
             ],
-            "AZURE_STORAGE_ACCOUNT_KEY (with Helm: the key accountkey of azureExistingSecret)",
+            "AZURE_STORAGE_ACCOUNT_KEY (with Helm: the key accountkey of azureExistingSecret), or all of AZURE_CLIENT_ID, \
+             AZURE_TENANT_ID and AZURE_CLIENT_SECRET",
         ),
     };
     let are_set = |names: &&[&str]| names.iter().all(|name| settings.contains_key(name));

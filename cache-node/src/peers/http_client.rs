@@ -28,7 +28,7 @@ impl Peers {
             cache_index: request.cache_index,
         };
         let http = match request.urgency {
-            Urgency::Needed => self.http.clone(),
+            Urgency::Needed | Urgency::Resumed => self.http.clone(),
             Urgency::Fresher | Urgency::Background | Urgency::CachedOnly => self.http.with_urgency(request.urgency),
         };
         let manifest = http.manifest(&address.registry, Method::GET, repository, reference, &call);

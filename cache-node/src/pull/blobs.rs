@@ -171,6 +171,7 @@ impl Blobs {
             slots: Arc::clone(&self.range_request_slots),
             repository: repository.clone(),
             digest: digest.clone(),
+            urgency: request.urgency,
         });
         Ok(BlobAnswer {
             digest: digest.clone(),

@@ -54,29 +54,18 @@ impl Referrers {
     /// # Errors
     /// The source's error, if no earlier answer is cached.
     pub(crate) async fn list(&self, request: ReferrersRequest, scope: RequestScope) -> ReferrersResult {
-        let Some(cached) = self.cached(&request)? else {
+        let Some(cached) = cached(&self.lookups, &request)? else {
             scope.check_may_wait()?;
             return self.fetch(request).await;
         };
         let query = Query::Referrers(request.subject.clone());
         if let Some(patience) = patience(self.sources.health(&request.repository, &query))
             && let Ok(Ok(answer)) = timeout(patience, self.fetch(request)).await
+            && (answer.is_some() || cached == LookupAnswer::NotFound)
         {
             return Ok(answer);
         }
         Ok(stale(cached))
-    }
-
-    /// Returns the last answer. The list of all referrers also answers a request for one type: the client filters it.
-    fn cached(&self, request: &ReferrersRequest) -> Result<Option<LookupAnswer>, PullError> {
-        if request.last.is_some() {
-            return Ok(None);
-        }
-        let read = |lookup| self.lookups.last_answer(&request.repository, &request.subject, &lookup);
-        match read(request.lookup())? {
-            None => read(Lookup::Referrers(String::new())),
-            cached => Ok(cached),
-        }
     }
 
     /// Asks the source and records its answer, even if that comes too late for this client.
@@ -93,12 +82,26 @@ impl ReferrersRequest {
     }
 }
 
+/// Returns the last answer. The list of all referrers also answers a request for one type: the client filters it.
+fn cached(lookups: &Lookups, request: &ReferrersRequest) -> Result<Option<LookupAnswer>, PullError> {
+    if request.last.is_some() {
+        return Ok(None);
+    }
+    let read = |lookup| lookups.last_answer(&request.repository, &request.subject, &lookup);
+    match read(request.lookup())? {
+        None => read(Lookup::Referrers(String::new())),
+        cached => Ok(cached),
+    }
+}
+
 async fn fetch_and_record(sources: Arc<Sources>, lookups: Lookups, request: ReferrersRequest) -> ReferrersResult {
     let (artifact_type, last) = (request.artifact_type.as_deref(), request.last.as_ref());
     let page = sources
         .referrers(&request.repository, &request.subject, artifact_type, last)
         .await?;
-    if last.is_none() {
+    // A registry that has lost the image responds with 404, like one that lists no referrers. The last list stays then.
+    let is_lost = page.is_none() && cached(&lookups, &request)?.is_some();
+    if last.is_none() && !is_lost {
         let answer = match &page {
             None => Some(LookupAnswer::NotFound),
             Some(page) => page.more_after.is_none().then(|| LookupAnswer::Referrers {

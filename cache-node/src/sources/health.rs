@@ -17,7 +17,9 @@ const PROBE_AFTER_MAX: Duration = Duration::from_secs(30);
 /// Longest pause between probes that a source can request. One probe a minute is no load, and a source may be healthy
 /// again before the time that it named, with tags that have moved.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// An outage whose probe has been due for this long, or whose last failure is this old, concerns nothing that is in use.
+/// An outage whose probe has been due for this long may have ended long ago, and must not make the next rollout stale.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+/// A host whose last failure is this old is no longer in use.
 const UNUSED_AFTER: Duration = Duration::from_secs(600);
 /// Maximum number of outages. One more is not recorded, which only costs its timeout again.
 const OUTAGES_MAX: usize = 10_000;
@@ -76,9 +78,13 @@ struct Outage {
 impl SourceHealth {
     /// Returns whether to wait for the response to `query`. While a probe is due, one caller is told to send it.
     pub(crate) fn check(&mut self, repository: &Repository, query: &Query, now: Instant) -> Health {
-        let subject = self.outage_of(repository, query);
-        let Some(outage) = subject.and_then(|subject| self.down.get_mut(&subject)) else {
+        let Some(subject) = self.outage_of(repository, query) else {
             return Health::Up;
+        };
+        let is_current = |outage: &&mut Outage| now < outage.next_probe_at + FORGOTTEN_AFTER;
+        let Some(outage) = self.down.get_mut(&subject).filter(is_current) else {
+            self.down.remove(&subject);
+            return self.check(repository, query, now);
         };
         if now < outage.next_probe_at {
             return Health::Down;
@@ -150,9 +156,10 @@ impl SourceHealth {
         if self.down.is_empty() {
             return None;
         }
+        // A query that fails by itself must not take the probes of its registry.
         let subjects = [
-            Subject::Registry(repository.host.clone()),
             Subject::Query(repository.clone(), query.clone()),
+            Subject::Registry(repository.host.clone()),
         ];
         subjects.into_iter().find(|subject| self.down.contains_key(subject))
     }
@@ -161,7 +168,8 @@ impl SourceHealth {
     fn make_room(&mut self, now: Instant) -> bool {
         let is_full = |health: &Self| health.down.len().max(health.failed_at.len()) >= OUTAGES_MAX;
         if is_full(self) {
-            self.down.retain(|_, outage| now < outage.next_probe_at + UNUSED_AFTER);
+            self.down
+                .retain(|_, outage| now < outage.next_probe_at + FORGOTTEN_AFTER);
             self.failed_at.retain(|_, at| now < *at + UNUSED_AFTER);
         }
         !is_full(self)
@@ -295,10 +303,15 @@ mod tests {
         fail(&mut health, &app(), None, now + minute);
         assert_eq!(health.failures(now + 3 * minute), [(app().host, 2 * minute)]);
         assert!(health.failures(now + minute + UNUSED_AFTER).is_empty());
-        assert!(
-            health.is_down(&app(), &tag("1")),
-            "the next request does not wait for it"
-        );
+    }
+
+    #[test]
+    fn an_outage_is_forgotten_if_nobody_asks() {
+        let (mut health, now) = (SourceHealth::default(), Instant::now());
+        fail(&mut health, &app(), None, now);
+        health.record_failure((&app(), None), Extent::Registry, None, now);
+        let later = now + PROBE_AFTER_MIN + FORGOTTEN_AFTER;
+        assert_eq!(health.check(&app(), &tag("1"), later), Health::Up);
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl Sources {
     pub(super) fn client_for(&self, urgency: Urgency) -> RegistryClient {
         let patience = self.client.patience();
         let retry = match urgency {
-            Urgency::Needed => return self.client.clone(),
+            Urgency::Needed | Urgency::Resumed => return self.client.clone(),
             Urgency::Background => patience.retry.without_long_waits(),
             Urgency::Fresher | Urgency::CachedOnly => patience.retry.without_rate_limits(),
         };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use daemon::task::TaskSet;
 use oci::{Digest, ManifestReference, RawManifest, Repository, SourceHost, Tag};
 use tokio::time::{Instant, timeout};
-use upstream::{BlobHead, ManifestHead, ReferrersPage, TagsPage, UpstreamError};
+use upstream::{BlobHead, ManifestHead, Phase, ReferrersPage, TagsPage, UpstreamError};
 
 use super::health::{Extent, Query, SourceHealth};
 use super::{HeadResult, ManifestResult, Sources, lock};
@@ -242,6 +242,7 @@ fn update_health(
             health.record_reachable(&repository.host);
             (Extent::Request, *after)
         }
+        Some(UpstreamError::Timeout { phase, .. }) if *phase == Phase::RateLimit => (Extent::Registry, None),
         Some(UpstreamError::Timeout { .. }) => (Extent::Request, None),
         _ => return health.record_response(repository, query),
     };

@@ -184,6 +184,7 @@ impl<S: Supply> Body<S> {
         let breakers = &self.pull.breakers;
         breakers.failed(self.supplier, self.search.host(), failure, Instant::now());
         self.resumes += 1;
+        self.request.is_resumed = true;
         let has_sent_corrupt = failure == Failure::Invalid && self.progress.has_sent();
         if self.resumes > RESUMES_MAX || has_sent_corrupt {
             tracing::warn!(digest = %self.request.digest, supplier = ?self.supplier, ?failure, "body cut short");

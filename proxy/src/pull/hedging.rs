@@ -42,7 +42,7 @@ impl<S: Supply> Pull<S> {
                 Next::Query(supplier, limit) => (supplier, limit),
                 Next::Answer(refusal) => {
                     if search.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
-                        self.breakers.slow_sources.insert(search.host(), Instant::now());
+                        self.breakers.slow_sources.insert(search.repository(), Instant::now());
                     }
                     return Err(refusal);
                 }

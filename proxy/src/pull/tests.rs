@@ -69,6 +69,7 @@ async fn fetch(
         fallback,
         repository: repository(),
         digest: Digest::sha256(body),
+        is_resumed: false,
     };
     let range = range.map(|range| RangeHeader::parse(range).unwrap());
     let (stat, mut found) = pull.blob(request, range).await?;

@@ -230,3 +230,18 @@ async fn hosts_at_forbidden_addresses_are_blocked_without_configuration() {
         assert!(error.to_string().contains(host), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_dead_backend_behind_a_redirect_does_not_make_the_registry_unreachable() {
+    let dead = format!("127.0.0.1:{}", testkit::free_port());
+    let dead_url = format!("http://{dead}");
+    let registry = registry(format!("{dead_url}/manifest")).await;
+    let mut redirecting = with_password(config(&registry.url()));
+    let rule = upstream::HostRule::at(dead_url.parse().unwrap());
+    redirecting.hosts.insert(dead.parse().unwrap(), rule);
+    for (client, expected) in [(RegistryClient::of(redirecting), false), (client(&dead_url), true)] {
+        let error = client.head_manifest(&repository(), &tag("1")).await.unwrap_err();
+        assert!(matches!(error, UpstreamError::Unavailable { .. }), "{error:?}");
+        assert_eq!(error.is_connection_failure(), expected);
+    }
+}

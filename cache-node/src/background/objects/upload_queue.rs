@@ -8,9 +8,10 @@ use tokio::time::Instant;
 
 /// Limit of blobs in memory. A later sweep finds the others again.
 const BLOBS_MAX: usize = 20_000;
-/// The pause of a blob that the store rejects doubles within these bounds. Each attempt may send gigabytes.
+/// The pause of a blob that the store rejects doubles within these bounds. Each attempt may send gigabytes, but the
+/// cause may also be a mistake that the operator mends.
 const REJECTED_PAUSE_MIN: Duration = Duration::from_secs(60);
-const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
+const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(1800);
 
 /// Each blob is in it once, also while it is being uploaded.
 #[derive(Default)]
@@ -94,10 +95,10 @@ mod tests {
     #[test]
     fn pause_of_a_rejected_blob_doubles_up_to_the_longest() {
         let (mut queue, digest) = (UploadQueue::default(), Digest::sha256(b"blob"));
-        let pauses = [(); 11].map(|()| {
+        let pauses = [(); 7].map(|()| {
             queue.add(&digest, Instant::now());
             queue.note_rejection(&digest).as_secs() / 60
         });
-        assert_eq!(pauses, [1, 2, 4, 8, 16, 32, 64, 128, 256, 360, 360]);
+        assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
     }
 }

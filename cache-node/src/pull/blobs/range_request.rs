@@ -17,12 +17,15 @@ use oci::{ByteRange, Digest, Repository};
 use tokio::sync::Semaphore;
 use upstream::BlobPart;
 
+use crate::request::Urgency;
 use crate::sources::Sources;
 
 /// Limit of concurrent range requests. Each is a connection to a source registry; further clients wait for the fill.
 pub(super) const RANGE_REQUESTS_MAX: usize = 64;
 /// A client waits for a fill that is expected this soon: a separate request takes about as long.
 const FILL_WAIT_MAX: Duration = Duration::from_millis(100);
+/// The same for clients whose cache node has failed. They all need the rest, and should still share one download.
+const RESUMED_FILL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Can request a range of one blob from the source registry.
 pub(super) struct RangeRequest {
@@ -30,13 +33,18 @@ pub(super) struct RangeRequest {
     pub(super) slots: Arc<Semaphore>,
     pub(super) repository: Repository,
     pub(super) digest: Digest,
+    pub(super) urgency: Urgency,
 }
 
 impl RangeRequest {
     /// Returns the range from the source registry or from `fill`, whichever sends its first bytes sooner. `fill` is
     /// expected to reach them after `fill_wait`.
     pub(super) fn race(self, fill: BlobStream, fill_wait: Duration, range: ByteRange) -> BlobStream {
-        if fill_wait <= FILL_WAIT_MAX {
+        let wait_max = match self.urgency {
+            Urgency::Resumed => RESUMED_FILL_WAIT_MAX,
+            _ => FILL_WAIT_MAX,
+        };
+        if fill_wait <= wait_max {
             return fill;
         }
         let Ok(slot) = self.slots.try_acquire_owned() else {

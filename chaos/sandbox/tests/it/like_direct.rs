@@ -91,11 +91,15 @@ fn moved_tag_is_current_while_other_requests_to_its_registry_fail() {
     let fixture = Fixture::start();
     fixture.cache(&fixture.push("team/app", 1000, 0));
     let faults = [
-        (On::everything().repository("team/broken"), "team/broken/manifests/1"),
-        (On::manifest("broken"), "team/app/manifests/broken"),
+        (
+            On::everything().repository("team/broken"),
+            Fault::Status(500),
+            "team/broken/manifests/1",
+        ),
+        (On::manifest("broken"), Fault::Status(500), "team/app/manifests/broken"),
     ];
-    for (seed, (on, path)) in (1..).zip(faults) {
-        fixture.registry.fault(on, Fault::Status(500));
+    for (seed, (on, fault, path)) in (1..).zip(faults) {
+        fixture.registry.fault(on, fault);
         let moved = fixture.push("team/app", 1000, seed);
         std::thread::sleep(CHECK_SHARED_FOR);
         // The proxy asks every cache node, so each of them sees the failure.
@@ -156,6 +160,13 @@ fn mirror_misses_at_once_after_a_timeout_and_still_serves_what_is_cached() {
         assert_eq!(get(path), 504, "{path}");
     }
     assert!(started.elapsed() < Duration::from_secs(3), "a miss took the timeout");
+    assert_eq!(get("team/second/manifests/latest"), 504);
+    let started = Instant::now();
+    assert_eq!(get("team/third/manifests/latest"), 504);
+    assert!(
+        started.elapsed() < Duration::from_secs(3),
+        "the registry is still asked"
+    );
     assert_eq!(get("team/cached/manifests/latest"), 200);
     assert!(blobs(&cached).iter().all(|path| get(path) == 200));
 

@@ -8,6 +8,7 @@ use crate::known_hosts::KnownHosts;
 
 fn blob_request(body: &Bytes) -> BlobRequest {
     BlobRequest {
+        is_resumed: false,
         fallback: ClientFallback::None,
         repository: repository(),
         digest: Digest::sha256(body),

@@ -81,8 +81,10 @@ impl Node {
     }
 
     pub(super) async fn blob(&self, request: &BlobRequest, part: Part) -> Result<OpenBlob, Failure> {
-        let answer = self
-            .client
+        let resuming = request.is_resumed.then(|| self.client.with_urgency(Urgency::Resumed));
+        let answer = resuming
+            .as_ref()
+            .unwrap_or(&self.client)
             .get_blob(&self.url, &request.repository, &request.digest, part, &call())
             .await;
         let answer = match answer {

@@ -56,6 +56,10 @@ fn missing_signature_and_referrers_are_answered_without_the_source() {
     fixture.cache(&image);
     fixture.cache(&without_api);
 
+    let lost = fixture.registry.fault(On::everything(), Fault::Status(404));
+    assert_eq!(statuses(&fixture), [200, 404, 404]);
+    lost.lift();
+
     let failing = fixture.registry.fault(On::everything(), Fault::Status(503));
     std::thread::sleep(CHECK_SHARED_FOR);
     assert_eq!(statuses(&fixture), [200, 404, 404]);
