@@ -219,7 +219,7 @@ registry:
     instanceCredentials: false
     # -- Where a new cache with a store keeps its blobs: `store` (the volumes are a cache in front), `both` or `nodes`. An existing cache changes it with `kubectl kuik blobs move`
     blobHome: store
-    # -- Namespaces whose images stay on the volumes, because the store cannot start or be reached without them. So do those of all DaemonSets, of `kube-system`, and of the store's namespace if its endpoint is a Service
+    # -- Namespaces whose images stay on the volumes, because the store cannot start or be reached without them. So do the cached ones of all DaemonSets, of `controllers.webhook.fallbackNamespaces`, and of the store's namespace if its endpoint is a Service
     bootstrapNamespaces: []
   backup:
     # -- Schedule in cron's format, such as `0 3 * * *`, on which a job saves what the cache nodes have recorded (not the layers) to a volume. Empty: no backups
@@ -495,7 +495,7 @@ controllers:
   replicas: 2
   # -- Number of CachedImage changes handled concurrently
   maxConcurrentCachedImageReconciles: 3
-  # -- Restores the original images of pods that cannot pull through their node's proxy
+  # -- Changes the images of pods that cannot pull: back to the original if the proxy fails, and to the cache if the registry does
   restoreImages: true
   # -- Same keys as `registry.image`
   image: *image
@@ -561,6 +561,8 @@ controllers:
   webhook:
     # -- Namespaces whose pods are not rewritten, in addition to kube-system and kuik's own
     ignoredNamespaces: []
+    # -- Namespaces whose pods use the cache only after a direct pull has failed, such as `[kube-system]` to protect CoreDNS and the CNI. Their images are cached, even if `ignoredNamespaces` names them too. Needs `controllers.restoreImages`
+    fallbackNamespaces: []
     # -- Regular expressions of images that are not rewritten
     ignoredImages: []
     # -- Regular expressions of images to rewrite; no others are rewritten. All images if empty

@@ -52,7 +52,7 @@ pub struct Config {
     pub ignored_namespaces: BTreeSet<String>,
     /// Namespaces whose images may be needed to start or reach the object store. `None` if there is no store.
     pub bootstrap_namespaces: Option<Vec<String>>,
-    /// Whether the original images of pods that cannot pull are restored.
+    /// Whether pods that cannot pull get their original images back, or fall back to the cache.
     pub restore: bool,
     /// Whether to replace the volume of a cache node whose machine has left the cluster.
     pub replace_lost_volumes: bool,

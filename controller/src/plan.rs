@@ -8,6 +8,7 @@ pub(crate) mod action;
 mod condition;
 mod desired;
 mod expiry;
+mod fallback;
 mod grants;
 mod image_status;
 mod node_access;
@@ -41,7 +42,7 @@ pub(crate) struct Policy {
     pub(crate) expiry_delay: Duration,
     pub(crate) ignored_namespaces: BTreeSet<String>,
     pub(crate) architectures: Architectures,
-    /// Whether the original images of pods that cannot pull are restored.
+    /// Whether pods that cannot pull get their original images back, or fall back to the cache.
     pub(crate) restore: bool,
     /// Port of the proxies on every node.
     pub(crate) proxy_port: u16,
@@ -65,6 +66,7 @@ pub(crate) fn plan(state: &State, policy: &Policy, touched: Touched, now: Timest
     let mut actions: Vec<Action> = node_access::plan(&view).into_iter().collect();
     actions.extend(restoring::plan(&view));
     actions.extend(own_image::plan(&view));
+    actions.extend(fallback::plan(&view));
     actions.extend(desired::plan(&view));
     actions.extend(grants::plan(&view));
     actions.extend(objects::plan(&view));

@@ -12,6 +12,10 @@ pub const ANNOTATION_REWRITE_IMAGES: &str = "kuik.enix.io/rewrite-images";
 pub const ANNOTATION_NOT_REWRITTEN: &str = "kuik.enix.io/not-rewritten";
 /// Annotation: a JSON object that maps containers to the reason why their original image was restored.
 pub const ANNOTATION_RESTORED: &str = "kuik.enix.io/restored";
+/// Annotation: a JSON object that maps containers to the reason why they fell back to the cache.
+pub const ANNOTATION_FALLBACK: &str = "kuik.enix.io/fallback";
+/// Label with which the controller asks the webhook whether a pod may fall back to the cache. Only dry runs have it.
+pub const LABEL_FALLBACK_TRIAL: &str = "kuik.enix.io/fallback-trial";
 /// Maximum length of the name part of an annotation key in Kubernetes.
 const KEY_NAME_BYTES_MAX: usize = 63;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use daemon::config_file::{self, Mistake};
 use oci::ImageReference;
-use proto::pod::LABEL_CACHING_POLICY;
+use proto::pod::{ANNOTATION_FALLBACK, LABEL_CACHING_POLICY};
 use regex::{Regex, RegexBuilder};
 use serde::Deserialize;
 
@@ -114,19 +114,13 @@ impl Policy {
         if own || namespace == SYSTEM_NAMESPACE {
             return Some(SkipReason::Namespace);
         }
-        // A kubelet does not start pods with this annotation.
-        if pod.annotation(MIRROR_ANNOTATION).is_some() {
-            return Some(SkipReason::Mirror);
-        }
-        pod.metadata.deletion_timestamp.is_some().then_some(SkipReason::Ending)
+        why_never_started(pod)
     }
 
     /// Returns which images of this pod are checked. Opting out must not open other namespaces' private images, so
     /// images that already name the proxy are still checked.
     pub fn scope(&self, pod: &Pod, namespace: &str) -> Scope {
-        let opted_out = pod.label(LABEL_CACHING_POLICY) == Some("ignore");
-        let is_node = |owner: &OwnerReference| owner.kind == "Node" && owner.group().is_empty();
-        match opted_out || pod.owners().iter().any(is_node) || self.ignored_namespaces.contains(namespace) {
+        match has_opted_out(pod) || self.ignored_namespaces.contains(namespace) {
             true => Scope::BehindProxy,
             false => Scope::Whole,
         }
@@ -168,6 +162,24 @@ impl Policy {
     }
 }
 
+/// Returns whether a pod that cannot pull is considered for a fallback to the cache. The registration selects the namespaces.
+pub(crate) fn may_fall_back(pod: &Pod, namespace: &str, own_namespaces: &[String]) -> bool {
+    own_namespaces.iter().all(|own| own != namespace) && why_never_started(pod).is_none() && !has_opted_out(pod)
+}
+
+/// Returns why no kubelet starts containers from this object, if that is so.
+fn why_never_started(pod: &Pod) -> Option<SkipReason> {
+    if pod.annotation(MIRROR_ANNOTATION).is_some() {
+        return Some(SkipReason::Mirror);
+    }
+    pod.metadata.deletion_timestamp.is_some().then_some(SkipReason::Ending)
+}
+
+fn has_opted_out(pod: &Pod) -> bool {
+    let is_node = |owner: &OwnerReference| owner.kind == "Node" && owner.group().is_empty();
+    pod.label(LABEL_CACHING_POLICY) == Some("ignore") || pod.owners().iter().any(is_node)
+}
+
 /// Returns the platform on which the pod will run, if the proxies' DaemonSet has no pods there.
 fn platform_without_proxy(pod: &Pod) -> Option<&'static str> {
     let os = pod.spec.os.as_ref().map(|os| os.name.as_str());
@@ -181,9 +193,12 @@ fn platform_without_proxy(pod: &Pod) -> Option<&'static str> {
 }
 
 /// Returns whether the pod may provide the network of its node. Until it runs, the proxy there can neither resolve
-/// names nor reach a cache node, while the container runtime pulls by the node's own network.
+/// names nor reach a cache node, while the container runtime pulls by the node's own network. Once that pull has
+/// failed, the proxy is worth a try.
 fn is_node_service(pod: &Pod) -> bool {
-    pod.spec.host_network == Some(true) && pod.spec.priority_class_name.as_deref() == Some(NODE_CRITICAL_CLASS)
+    pod.spec.host_network == Some(true)
+        && pod.spec.priority_class_name.as_deref() == Some(NODE_CRITICAL_CLASS)
+        && pod.annotation(ANNOTATION_FALLBACK).is_none()
 }
 
 /// Returns whether the image is pulled at every start. As in Kubernetes, this is the default for the tag `latest`.

@@ -14,6 +14,7 @@ use crate::image_policies::ImagePolicies;
 use crate::loops::{Loops, OwnedPod};
 use crate::metrics::{Metrics, Outcome};
 use crate::not_rewritten::NotRewritten;
+use crate::policy::may_fall_back;
 use crate::policy_file::CurrentPolicy;
 use crate::proxy_coverage::ProxyCoverage;
 use crate::review::PodRequest;
@@ -75,17 +76,21 @@ impl Reviewer {
         if ImagePolicies::is_trial(&pod, dry_run) {
             return (Outcome::Untouched, Patch::default());
         }
-        if let Some(why) = policy.skip_reason(&pod, &namespace, &self.own_namespaces) {
+        if scope == Scope::Fallback {
+            if !dry_run || !may_fall_back(&pod, &namespace, &self.own_namespaces) {
+                return (Outcome::Untouched, Patch::default());
+            }
+        } else if let Some(why) = policy.skip_reason(&pod, &namespace, &self.own_namespaces) {
             tracing::debug!(namespace, pod = pod.metadata.name, ?why, "pod skipped");
             return (Outcome::Untouched, Patch::default());
         }
         let scope = match scope {
             Scope::Whole => policy.scope(&pod, &namespace),
-            Scope::BehindProxy => scope,
+            Scope::BehindProxy | Scope::Fallback => scope,
         };
         let owned_pod = OwnedPod::of(&pod, &namespace);
         let excluded = match scope {
-            Scope::Whole => policy
+            Scope::Whole | Scope::Fallback => policy
                 .pod_exclusion(&pod)
                 .or_else(|| self.excluded_for_loop(owned_pod.as_ref())),
             Scope::BehindProxy => None,

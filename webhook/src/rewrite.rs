@@ -130,7 +130,7 @@ pub fn rewrite(subject: &Subject, rules: &Rules, admissions: &Admissions) -> Rew
     // The API server accepts no other change together with ephemeral containers.
     if !matches!(subject.operation, Operation::Ephemeral { .. }) {
         match subject.scope {
-            Scope::Whole => annotate(&mut patch, subject, &images, &verdicts),
+            Scope::Whole | Scope::Fallback => annotate(&mut patch, subject, &images, &verdicts),
             Scope::BehindProxy => annotate_restored(&mut patch, &subject.pod, &images, &verdicts),
         }
     }

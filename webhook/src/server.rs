@@ -34,6 +34,8 @@ use crate::scope::Scope;
 const REVIEW_PATH: &str = "/mutate-core-v1-pod";
 /// Path for pods that are not rewritten: only images that already name the proxy are checked.
 const BEHIND_PROXY_PATH: &str = "/behind-proxy-core-v1-pod";
+/// Path for the controller's dry runs, which ask whether a pod may fall back to the cache.
+const FALLBACK_PATH: &str = "/fallback-core-v1-pod";
 /// Maximum size of a body. A review has a pod at most twice, and an API server accepts 3 MiB per object.
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of all bodies in memory. A body is about 10 KiB, so this is enough for thousands.
@@ -71,6 +73,7 @@ pub(crate) fn start(listener: TcpListener, tls: Arc<ServerConfig>, reviewer: Sha
     let router = Router::new()
         .route(REVIEW_PATH, post(review_whole))
         .route(BEHIND_PROXY_PATH, post(review_behind_proxy))
+        .route(FALLBACK_PATH, post(review_fallback))
         .with_state(reviews);
     let (connections, stop, closing) = (tasks.clone(), tasks.stop_token(), CancellationToken::new());
     let port = Port {
@@ -149,6 +152,10 @@ async fn review_whole(State(reviews): State<Reviews>, request: Request) -> Respo
 
 async fn review_behind_proxy(State(reviews): State<Reviews>, request: Request) -> Response {
     review(&reviews, Scope::BehindProxy, request).await
+}
+
+async fn review_fallback(State(reviews): State<Reviews>, request: Request) -> Response {
+    review(&reviews, Scope::Fallback, request).await
 }
 
 async fn review(reviews: &Reviews, scope: Scope, request: Request) -> Response {

@@ -200,10 +200,10 @@ proxy_port = {{ int .Values.proxy.hostPort }}
 expiry_delay_days = {{ int .Values.cachedImagesExpiryDelay }}
 architectures = {{ toJson .Values.architectures }}
 max_concurrent_reconciles = {{ int .Values.controllers.maxConcurrentCachedImageReconciles }}
-ignored_namespaces = {{ include "kuik.ignoredNamespaces" . }}
+ignored_namespaces = {{ include "kuik.uncachedNamespaces" . }}
 restore = { enabled = {{ .Values.controllers.restoreImages }} }
 {{- if include "kuik.storeProvider" . }}
-bootstrap_namespaces = {{ include "kuik.bootstrapNamespaces" . }}
+bootstrap_namespaces = {{ concat (include "kuik.bootstrapNamespaces" . | fromJsonArray) (include "kuik.fallbackNamespaces" . | fromJsonArray) | uniq | toJson }}
 {{- end }}
 {{- with include "kuik.ownImagePort" . }}
 own_image = { image = {{ include "kuik.image" (dict "root" $ "component" "proxy") | toJson }}, node_port = {{ . }} }

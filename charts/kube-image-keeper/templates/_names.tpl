@@ -41,7 +41,20 @@
 
 {{/* Namespaces whose pods are not rewritten. */}}
 {{- define "kuik.ignoredNamespaces" -}}
-{{- concat (include "kuik.systemNamespaces" . | fromJsonArray) (.Values.controllers.webhook.ignoredNamespaces | default list) | uniq | toJson -}}
+{{- $named := concat (.Values.controllers.webhook.ignoredNamespaces | default list) (include "kuik.fallbackNamespaces" . | fromJsonArray) -}}
+{{- concat (include "kuik.systemNamespaces" . | fromJsonArray) $named | uniq | toJson -}}
+{{- end -}}
+
+{{/* Those of them whose images are cached, and whose pods fall back to the cache. Never kuik's own. */}}
+{{- define "kuik.fallbackNamespaces" -}}
+{{- without (.Values.controllers.webhook.fallbackNamespaces | default list) .Release.Namespace (include "kuik.proxyNamespace" .) | toJson -}}
+{{- end -}}
+
+{{/* The others, whose images are not cached. */}}
+{{- define "kuik.uncachedNamespaces" -}}
+{{- $names := include "kuik.ignoredNamespaces" . | fromJsonArray -}}
+{{- range include "kuik.fallbackNamespaces" . | fromJsonArray }}{{ $names = without $names . }}{{ end -}}
+{{- toJson $names -}}
 {{- end -}}
 
 {{- define "kuik.selectorLabels" -}}

@@ -3,6 +3,7 @@ caBundle is set here only with existing certificates. Otherwise the controllers 
 upgrade that does not mention the field leaves it as it is.
 The first webhook handles pods that are created with images behind the proxy, even if the second webhook's selectors exclude them: a
 label must not give access to other namespaces' private images. It is first, so that it sees pods before the second rewrites them.
+The third only gets the dry runs by which the controllers ask whether a pod may fall back to the cache. No other request has its label.
 */}}
 {{- define "kuik.webhookCall" -}}
 admissionReviewVersions: [v1]
@@ -30,6 +31,34 @@ rules:
     operations: [UPDATE]
     resources: [pods/ephemeralcontainers]
     scope: Namespaced
+{{- end -}}
+
+{{- /* Selects the pods that have not opted out. Arguments: root, ignored (namespaces, as JSON), label (that pods must have; optional). */}}
+{{- define "kuik.webhookSelectors" -}}
+namespaceSelector:
+  matchExpressions:
+    - key: kubernetes.io/metadata.name
+      operator: NotIn
+      values: {{ .ignored }}
+    {{- /* AKS requires every webhook to exclude the namespaces that it manages itself. */}}
+    - key: control-plane
+      operator: NotIn
+      values: ["true"]
+    - key: kubernetes.azure.com/managedby
+      operator: NotIn
+      values: [aks]
+objectSelector:
+  matchExpressions:
+    - key: kube-image-keeper.enix.io/image-caching-policy
+      operator: NotIn
+      values: [ignore]
+    {{- with .root.Values.controllers.webhook.objectSelector.matchExpressions }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+    {{- with .label }}
+    - key: {{ . }}
+      operator: Exists
+    {{- end }}
 {{- end -}}
 
 {{- define "kuik.webhookConditions" -}}
@@ -79,27 +108,12 @@ webhooks:
   - name: pods.kuik.enix.io
     {{- include "kuik.webhookCall" (dict "root" . "path" "/mutate-core-v1-pod") | nindent 4 }}
     reinvocationPolicy: IfNeeded
-    namespaceSelector:
-      matchExpressions:
-        - key: kubernetes.io/metadata.name
-          operator: NotIn
-          values: {{ include "kuik.ignoredNamespaces" . }}
-        {{- /* AKS requires every webhook to exclude the namespaces that it manages itself. */}}
-        - key: control-plane
-          operator: NotIn
-          values: ["true"]
-        - key: kubernetes.azure.com/managedby
-          operator: NotIn
-          values: [aks]
-    objectSelector:
-      matchExpressions:
-        - key: kube-image-keeper.enix.io/image-caching-policy
-          operator: NotIn
-          values: [ignore]
-        {{- with .Values.controllers.webhook.objectSelector.matchExpressions }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+    {{- include "kuik.webhookSelectors" (dict "root" . "ignored" (include "kuik.ignoredNamespaces" .)) | nindent 4 }}
     {{- if semverCompare ">=1.30-0" (include "kuik.kubeVersion" .) }}
     matchConditions:
       {{- include "kuik.webhookConditions" . | nindent 6 }}
     {{- end }}
+  - name: fallback.kuik.enix.io
+    {{- include "kuik.webhookCall" (dict "root" . "path" "/fallback-core-v1-pod") | nindent 4 }}
+    reinvocationPolicy: Never
+    {{- include "kuik.webhookSelectors" (dict "root" . "ignored" (include "kuik.uncachedNamespaces" .) "label" "kuik.enix.io/fallback-trial") | nindent 4 }}

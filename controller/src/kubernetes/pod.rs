@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kube::discovery::ApiResource;
 use oci::rewritten::Origin;
-use proto::pod::{ANNOTATION_RESTORED, Place, original_image_key};
+use proto::pod::{ANNOTATION_FALLBACK, ANNOTATION_RESTORED, Place, original_image_key};
 
 use crate::config::Config;
 use crate::crd::FINALIZER_POD_V1;
@@ -74,6 +74,8 @@ pub(crate) struct PodFacts {
     pub(crate) images: Vec<PodImage>,
     /// Why original images were restored before, by container.
     pub(crate) restored: BTreeMap<String, String>,
+    /// Why containers fell back to the cache before, by container.
+    pub(crate) fallbacks: BTreeMap<String, String>,
     /// All finalizers if v1's is among them, otherwise none.
     pub(crate) finalizers: Vec<String>,
 }
@@ -91,11 +93,13 @@ impl PodFacts {
             is_ready_proxy,
             images,
             restored,
+            fallbacks,
             finalizers,
         } = self;
         (uid, node, secret_refs) == (&other.uid, &other.node, &other.secret_refs)
             && (finished, is_ours, is_ready_proxy) == (&other.finished, &other.is_ours, &other.is_ready_proxy)
             && (images, restored, finalizers) == (&other.images, &other.restored, &other.finalizers)
+            && *fallbacks == other.fallbacks
     }
 }
 
@@ -234,7 +238,8 @@ pub(crate) fn reduce(pod: &Pod, proxies: &Proxies) -> Option<(PodKey, PodFacts)>
             && is_ready(status)
             && metadata.deletion_timestamp.is_none(),
         images: images(pod, proxies.port),
-        restored: restored(pod),
+        restored: reasons(pod, ANNOTATION_RESTORED),
+        fallbacks: reasons(pod, ANNOTATION_FALLBACK),
         finalizers: if of_v1 { finalizers } else { Vec::new() },
     };
     Some((key, facts))
@@ -245,10 +250,10 @@ fn is_ready(status: Option<&PodStatus>) -> bool {
     conditions.is_some_and(|all| all.iter().any(|one| one.kind == "Ready" && one.status == "True"))
 }
 
-/// Reads the annotation with the reasons. Returns an empty map if someone else changed it to something invalid.
-fn restored(pod: &Pod) -> BTreeMap<String, String> {
+/// Reads an annotation with reasons by container. Returns an empty map if someone else changed it to something invalid.
+fn reasons(pod: &Pod, key: &str) -> BTreeMap<String, String> {
     let annotations = pod.metadata.annotations.as_ref();
-    let annotation = annotations.and_then(|all| all.get(ANNOTATION_RESTORED));
+    let annotation = annotations.and_then(|all| all.get(key));
     annotation
         .and_then(|annotation| serde_json::from_str(annotation).ok())
         .unwrap_or_default()

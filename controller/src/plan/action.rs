@@ -86,6 +86,8 @@ pub(crate) enum Action {
     Update { name: String, images: Vec<String> },
     /// Restores the original images of a pod.
     Restore(Restoration),
+    /// Lets containers that cannot pull their original images use the cache, if the webhook agrees.
+    FallBack(Fallback),
     /// Changes from where a pod of kuik pulls kuik's own image, because the pod cannot pull it.
     PullOwnImage(OwnImagePull),
     /// Writes an event about a Repository or a CachedImage.
@@ -124,6 +126,21 @@ pub(crate) struct Restoration {
     pub(crate) before: BTreeMap<String, String>,
     /// Why the images are restored, for the annotation and the event.
     pub(crate) reason: String,
+}
+
+/// The containers of a pod that should fall back to the cache.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fallback {
+    pub(crate) pod: PodKey,
+    pub(crate) uid: String,
+    /// The resource version that this decision is based on.
+    pub(crate) version: String,
+    /// Each container with its image behind the proxy, and its original image.
+    pub(crate) images: Vec<(RestoredImage, String)>,
+    /// Why original images were restored before, by container.
+    pub(crate) restored: BTreeMap<String, String>,
+    /// Why containers fell back before, by container.
+    pub(crate) before: BTreeMap<String, String>,
 }
 
 /// A container and its new image.
@@ -173,6 +190,8 @@ pub(crate) enum ActionKey {
     Grant(GrantKey),
     NodeAccess,
     Pod(PodKey),
+    /// Apart from `Pod`, so that the back-off of a declined fallback delays no restoration.
+    Fallback(PodKey),
     Update(String),
     Event(String),
 }
@@ -206,6 +225,7 @@ impl Action {
             Self::Restore(Restoration { pod, .. })
             | Self::ReleasePod { pod, .. }
             | Self::PullOwnImage(OwnImagePull { pod, .. }) => ActionKey::Pod(pod.clone()),
+            Self::FallBack(fallback) => ActionKey::Fallback(fallback.pod.clone()),
         }
     }
     /// Returns the timeout of the action.

@@ -139,7 +139,7 @@ fn clear_image_state(status: &mut CachedImageStatus) {
     status.copies = None;
 }
 
-fn is_cached(state: &ImageState) -> bool {
+pub(super) fn is_cached(state: &ImageState) -> bool {
     matches!(state.phase(), ImagePhase::Complete | ImagePhase::Ready)
 }
 

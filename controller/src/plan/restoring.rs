@@ -106,7 +106,7 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
     })
 }
 
-fn has_lasted(view: &View<'_>, since: Option<Timestamp>, patience: Duration) -> bool {
+pub(super) fn has_lasted(view: &View<'_>, since: Option<Timestamp>, patience: Duration) -> bool {
     since.is_some_and(|since| view.now.duration_since(since).unsigned_abs() >= patience)
 }
 

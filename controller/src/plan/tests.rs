@@ -195,6 +195,7 @@ fn unused_for(days: i64) -> impl FnOnce(&mut CachedImage) {
 
 mod converging;
 mod expiring;
+mod fallback;
 mod granting;
 mod node_access;
 mod objects;

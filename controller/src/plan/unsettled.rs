@@ -52,6 +52,7 @@ fn add(action: &Action, view: &View<'_>, unsettled: &mut Touched) {
         // Every plan includes these pods, and the list of grants touches everything.
         Action::ListGrants { .. }
         | Action::Restore(_)
+        | Action::FallBack(_)
         | Action::ReleasePod { .. }
         | Action::PullOwnImage(_)
         | Action::WriteEvent { .. } => {}

@@ -1,6 +1,7 @@
 //! Executes actions. Nothing else writes objects while the controller runs.
 
 mod credentials;
+mod fallback;
 mod grants;
 mod logged_problems;
 mod objects;
@@ -63,6 +64,8 @@ pub(crate) enum ActionError {
     CacheNodes(#[from] CacheNodesError),
     #[error("timed out")]
     Deadline,
+    #[error("the webhook does not rewrite the pod")]
+    Declined,
 }
 
 /// Executes actions. Clones share the connections.
@@ -169,6 +172,7 @@ impl Executor {
                 Ok(Outcome::Done)
             }
             Action::Restore(restoration) => self.restore(&restoration).await,
+            Action::FallBack(fallback) => self.fall_back(fallback).await,
             Action::PullOwnImage(pull) => self.pull_own_image(&pull).await,
             Action::ReleasePod { pod, version, kept } => self.release_pod(&pod, &version, &kept).await,
         }
@@ -185,6 +189,8 @@ impl ActionError {
             }
             // The first plan may be ready before the client certificate.
             Self::CacheNodes(CacheNodesError::NotConnected) => true,
+            // The pod has opted out, or the webhook or the cache may be back soon.
+            Self::Declined => true,
             _ => false,
         }
     }

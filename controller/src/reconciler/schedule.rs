@@ -173,7 +173,7 @@ fn lane(key: &ActionKey) -> Lane {
         ActionKey::Desired | ActionKey::NodeAccess | ActionKey::GrantList => Lane::Urgent,
         ActionKey::Grant(_) => Lane::Grants,
         ActionKey::Update(_) | ActionKey::ForceUpdate(_) => Lane::Updates,
-        ActionKey::Pod(_) => Lane::Pods,
+        ActionKey::Pod(_) | ActionKey::Fallback(_) => Lane::Pods,
         ActionKey::Image(_) | ActionKey::ImageStatus(_) | ActionKey::Repository(_) | ActionKey::RepositoryStatus(_) => {
             Lane::Objects
         }

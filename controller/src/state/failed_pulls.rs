@@ -1,4 +1,4 @@
-//! Records since when containers fail to pull through the proxy, and on which nodes that always happens.
+//! Records since when containers fail to pull, and on which nodes pulls through the proxy always fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ pub(crate) const THROUGH_A_READY_PROXY: &str = "through its proxy, which is read
 /// Containers that fail to pull, and since when.
 #[derive(Debug, Default)]
 pub(crate) struct FailedPulls {
-    /// Keyed by UID of the pod and name of the container.
-    since: BTreeMap<(String, String), Timestamp>,
+    /// Keyed by UID of the pod, name of the container, and whether it pulls through the proxy.
+    since: BTreeMap<(String, String, bool), Timestamp>,
     /// Nodes whose container runtime seems unable to use a proxy.
     unable: BTreeSet<String>,
 }
@@ -29,8 +29,7 @@ impl FailedPulls {
         let unable = failed_on.into_iter().filter(|node| !is_able(node));
         self.unable = unable.map(str::to_owned).collect();
         let all = notable().flat_map(|pod| pod.images.iter().map(move |image| (pod, image)));
-        let is_ours = |pod: &PodFacts, image: &PodImage| pod.is_ours || image.rewritten;
-        let failed = all.filter(|(pod, image)| is_ours(pod, image) && image.waiting == Waiting::PullFailed);
+        let failed = all.filter(|(_, image)| image.waiting == Waiting::PullFailed);
         let since = failed.map(|(pod, image)| (key(pod, image), self.since(pod, image).unwrap_or(now)));
         self.since = since.collect();
     }
@@ -59,8 +58,8 @@ fn has_failed(pod: &PodFacts) -> bool {
         .any(|reason| reason.contains(THROUGH_A_READY_PROXY))
 }
 
-fn key(pod: &PodFacts, image: &PodImage) -> (String, String) {
-    (pod.uid.clone(), image.name.clone())
+fn key(pod: &PodFacts, image: &PodImage) -> (String, String, bool) {
+    (pod.uid.clone(), image.name.clone(), image.rewritten)
 }
 
 #[cfg(test)]

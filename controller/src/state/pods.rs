@@ -90,8 +90,8 @@ impl Pods {
         self.index.proxies.contains_key(node)
     }
 
-    /// Returns the pods that may need something: those that wait for an image behind the proxy, proxies that wait for
-    /// their own image, and pods with restored images or with v1's finalizer.
+    /// Returns the pods that may need something: those that wait for an image behind the proxy, those that fail
+    /// to pull any image, and pods with restored images or with v1's finalizer.
     pub(crate) fn notable(&self) -> impl Iterator<Item = (&PodKey, &PodFacts)> {
         self.known(self.index.notable.iter())
     }
@@ -176,9 +176,12 @@ impl Index {
 }
 
 fn is_notable(pod: &PodFacts) -> bool {
-    let is_ours = |image: &PodImage| image.rewritten || pod.is_ours;
-    let mut waits = pod.images.iter().filter(|image| image.waiting != Waiting::No);
-    !pod.finalizers.is_empty() || !pod.restored.is_empty() || waits.any(is_ours)
+    let needs_help = |image: &PodImage| match image.waiting {
+        Waiting::No => false,
+        Waiting::Creating => image.rewritten,
+        Waiting::PullFailed => true,
+    };
+    !pod.finalizers.is_empty() || !pod.restored.is_empty() || pod.images.iter().any(needs_help)
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ pub(super) fn asks_for_rewriting(pod: &Pod) -> bool {
 }
 
 /// Returns whether this operation may change the image. A running pod's container restarts when its image changes. So
-/// only images are touched that this very update changes, or that the user asks to rewrite.
+/// only images are touched that this very update changes, or that the user asks to rewrite. A dry run restarts nothing.
 fn is_affected(subject: &Subject, slot: &Slot<'_>, proxy_port: u16) -> bool {
     let old = match &subject.operation {
         Operation::Create => return true,
@@ -87,7 +87,7 @@ fn is_affected(subject: &Subject, slot: &Slot<'_>, proxy_port: u16) -> bool {
     }
     let port = port_of(slot);
     let changed = old.image_of(slot) != Some(slot.image);
-    if changed && port == Some(proxy_port) {
+    if subject.scope == Scope::Fallback || (changed && port == Some(proxy_port)) {
         return true;
     }
     if is_restored(&subject.pod, slot) {

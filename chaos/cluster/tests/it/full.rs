@@ -6,6 +6,7 @@ mod chart;
 mod control_plane;
 mod disks;
 mod drains;
+mod fallback;
 mod figures;
 mod freshness;
 mod installs;

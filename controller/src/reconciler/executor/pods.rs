@@ -17,17 +17,16 @@ use crate::plan::action::{OwnImagePull, Restoration, RestoredImage};
 
 impl Executor {
     pub(super) async fn restore(&self, restoration: &Restoration) -> Result<Outcome, ActionError> {
-        let parameters = PatchParams {
-            field_manager: Some(FIELD_MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
         let patch = Patch::Strategic(restoring_patch(restoration));
         self.pods(&restoration.pod)
-            .patch(&restoration.pod.name, &parameters, &patch)
+            .patch(&restoration.pod.name, &as_controller(), &patch)
             .await?;
         metrics::restored();
         tracing::info!(pod = %restoration.pod, reason = restoration.reason, "original images restored");
-        self.write_pod_event(restoration).await;
+        let text = format!("pulling without the cache: {}", restoration.reason);
+        let notice = Notice::warning("OriginalImageRestored", text);
+        let pod = reference(&restoration.pod, &restoration.uid);
+        self.events.write(&pod, "Restoring", &notice).await;
         Ok(Outcome::Done)
     }
 
@@ -37,12 +36,8 @@ impl Executor {
             "metadata": {"uid": pull.uid, "resourceVersion": pull.version},
             "spec": spec_of(&pull.images),
         });
-        let parameters = PatchParams {
-            field_manager: Some(FIELD_MANAGER.to_owned()),
-            ..PatchParams::default()
-        };
         self.pods(&pull.pod)
-            .patch(&pull.pod.name, &parameters, &Patch::Strategic(patch))
+            .patch(&pull.pod.name, &as_controller(), &Patch::Strategic(patch))
             .await?;
         let image = pull.images.first().map_or("", |image| &image.image);
         tracing::warn!(pod = %pull.pod, node = pull.node, image, "kuik pod cannot pull its image, switching source");
@@ -62,22 +57,27 @@ impl Executor {
         Ok(Outcome::Done)
     }
 
-    async fn write_pod_event(&self, restoration: &Restoration) {
-        let reference = ObjectReference {
-            api_version: Some("v1".to_owned()),
-            kind: Some("Pod".to_owned()),
-            namespace: Some(restoration.pod.namespace.to_string()),
-            name: Some(restoration.pod.name.to_string()),
-            uid: Some(restoration.uid.clone()),
-            ..ObjectReference::default()
-        };
-        let text = format!("pulling without the cache: {}", restoration.reason);
-        let notice = Notice::warning("OriginalImageRestored", text);
-        self.events.write(&reference, "Restoring", &notice).await;
-    }
-
-    fn pods(&self, pod: &PodKey) -> Api<Pod> {
+    pub(super) fn pods(&self, pod: &PodKey) -> Api<Pod> {
         Api::namespaced(self.client.clone(), &pod.namespace)
+    }
+}
+
+pub(super) fn as_controller() -> PatchParams {
+    PatchParams {
+        field_manager: Some(FIELD_MANAGER.to_owned()),
+        ..PatchParams::default()
+    }
+}
+
+/// Returns the reference to a pod for its events.
+pub(super) fn reference(pod: &PodKey, uid: &str) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("Pod".to_owned()),
+        namespace: Some(pod.namespace.to_string()),
+        name: Some(pod.name.to_string()),
+        uid: Some(uid.to_owned()),
+        ..ObjectReference::default()
     }
 }
 
@@ -103,7 +103,7 @@ pub(crate) fn restoring_patch(restoration: &Restoration) -> Value {
 }
 
 /// Returns the part of a pod specification that sets these images.
-fn spec_of(images: &[RestoredImage]) -> Map<String, Value> {
+pub(super) fn spec_of(images: &[RestoredImage]) -> Map<String, Value> {
     let mut spec = Map::new();
     for (field, place) in [
         ("containers", Place::Container),

@@ -246,8 +246,21 @@ impl Webhook {
         is(Behaviour::Answers) && !is(Behaviour::Hangs)
     }
 
+    /// Returns the pod after the controller's question whether it may fall back to the cache.
+    pub async fn try_fallback(&self, namespace: &str, pod: &Value, dry_run: bool) -> Value {
+        let update = json!({"operation": "UPDATE", "oldObject": pod, "dryRun": dry_run});
+        self.review("/fallback-core-v1-pod?timeout=5s", namespace, pod, update)
+            .await
+            .0
+    }
+
     async fn create_once(&self, path: &str, namespace: &str, pod: &Value) -> (Value, Duration) {
-        let review = json!({
+        self.review(path, namespace, pod, json!({})).await
+    }
+
+    /// Sends the review of a new pod, with the fields of `other` instead of the usual ones.
+    async fn review(&self, path: &str, namespace: &str, pod: &Value, other: Value) -> (Value, Duration) {
+        let mut review = json!({
             "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
             "request": {
                 "uid": "0b4c9a6e", "namespace": namespace, "operation": "CREATE",
@@ -257,6 +270,7 @@ impl Webhook {
                 "object": pod, "oldObject": null, "dryRun": false,
             },
         });
+        json_patch::merge(&mut review["request"], &other);
         let began = Instant::now();
         let body = review.to_string();
         let answer = self.request(&format!("POST {path}"), body.as_bytes()).await.unwrap();

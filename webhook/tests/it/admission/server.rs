@@ -71,6 +71,29 @@ async fn pods_that_are_not_rewritten_have_a_path_of_their_own() {
 }
 
 #[tokio::test]
+async fn dry_run_tells_which_pods_may_fall_back_to_the_cache() {
+    let node = FakeControl::start(Behaviour::Answers).await;
+    let webhook = webhook(&[&node]).await;
+    let mut network = pod("nginx");
+    network["spec"]["hostNetwork"] = json!(true);
+    network["spec"]["priorityClassName"] = json!("system-node-critical");
+    network["metadata"]["annotations"] =
+        json!({"kuik.enix.io/fallback": "{}", "kuik.enix.io/restored": r#"{"app":""}"#});
+    let mut opted_out = pod("nginx");
+    opted_out["metadata"]["labels"]["kube-image-keeper.enix.io/image-caching-policy"] = json!("ignore");
+    for (pod, dry_run, expected) in [
+        (pod("nginx"), true, "localhost:7439/nginx"),
+        (network, true, "localhost:7439/nginx"),
+        (pod("nginx"), false, "nginx"),
+        (opted_out, true, "nginx"),
+        (pod("quay.io/private/a"), true, "quay.io/private/a"),
+    ] {
+        let answer = webhook.try_fallback("kube-system", &pod, dry_run).await;
+        assert_eq!(image(&answer), expected, "{pod}");
+    }
+}
+
+#[tokio::test]
 async fn without_proxies_nothing_is_rewritten_or_queried() {
     let node = FakeControl::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;

@@ -5,8 +5,13 @@ use serde_json::{Value, json};
 use super::chart;
 use super::helm::Chart;
 
-/// The first webhook checks pods that already have images of the proxy, the second one rewrites images.
-const WEBHOOKS: [&str; 2] = ["behind-proxy.kuik.enix.io", "pods.kuik.enix.io"];
+/// The first webhook checks pods that already have images of the proxy, the second one rewrites images, and the third
+/// one decides about fallbacks.
+const WEBHOOKS: [&str; 3] = [
+    "behind-proxy.kuik.enix.io",
+    "pods.kuik.enix.io",
+    "fallback.kuik.enix.io",
+];
 
 fn registrations(chart: &Chart) -> [Value; 2] {
     let objects = chart.render();
@@ -87,6 +92,27 @@ fn pods_with_images_of_the_proxy_are_checked_even_if_they_opt_out() {
         4,
         "{expression}"
     );
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn fallback_namespaces_are_cached_but_only_dry_runs_wait_for_the_webhook_there() {
+    let chart = chart().set("controllers.webhook.fallbackNamespaces={kube-system,cni,kuik-system}");
+    let chart = chart.set("controllers.webhook.ignoredNamespaces={batch},registry.persistence.s3.bucket=images");
+    let objects = chart.render();
+    let webhooks = &objects.of("MutatingWebhookConfiguration").next().unwrap()["webhooks"];
+    let ignored = |at: usize| &webhooks[at]["namespaceSelector"]["matchExpressions"][0]["values"];
+    let not_rewritten = json!(["kube-system", "kuik-system", "kuik-system-proxy", "batch", "cni"]);
+    let not_cached = json!(["kuik-system", "kuik-system-proxy", "batch"]);
+    assert_eq!((ignored(1), ignored(2)), (&not_rewritten, &not_cached));
+    let expressions = |at: usize| webhooks[at]["objectSelector"]["matchExpressions"].as_array().unwrap();
+    let trial = json!({"key": "kuik.enix.io/fallback-trial", "operator": "Exists"});
+    assert_eq!(*expressions(2), [&expressions(1)[..], &[trial]].concat());
+    assert_eq!(webhooks[2]["failurePolicy"], "Ignore");
+    let controller = &objects.get("ConfigMap", "kuik-kube-image-keeper-config-2")["data"]["controller.toml"];
+    let controller: Value = toml::from_str(controller.as_str().unwrap()).unwrap();
+    assert_eq!(controller["ignored_namespaces"], not_cached);
+    assert_eq!(controller["bootstrap_namespaces"], json!(["kube-system", "cni"]));
 }
 
 #[test]

@@ -9,13 +9,13 @@ use serde_json::{Value, json};
 use crate::full::backup::{is_complete, lose_all_volumes, wait_complete};
 use crate::full::{CACHED, READY};
 
-const VALUES: &str = "registry.persistence.s3.bucket=images,registry.persistence.s3.regionendpoint=store.default.svc:8333,\
+pub(super) const VALUES: &str = "registry.persistence.s3.bucket=images,registry.persistence.s3.regionendpoint=store.default.svc:8333,\
     registry.persistence.s3.secure=false,registry.persistence.s3.accesskey=tester,registry.persistence.s3.secretkey=canary-77c1,\
     registry.persistence.enabled=true,registry.persistence.quota=256Mi";
 /// The keys of the store, each with its placeholder in the manual.
 pub(crate) const KEYS: [(&str, &str); 2] = [("ACCESS_KEY", "tester"), ("SECRET_KEY", "canary-77c1")];
 /// A new cache waits two minutes for the old one, and again before it writes.
-const CONTINUED: Duration = Duration::from_secs(360);
+pub(super) const CONTINUED: Duration = Duration::from_secs(360);
 
 #[test]
 #[ignore = "long: 800 s, needs the test cluster and an object store"]
@@ -122,7 +122,7 @@ fn lose_objects(fixture: &Fixture, store: &Store, pod: &Pod) -> Result<()> {
     cluster.delete(pod)
 }
 
-fn wait_saved(cluster: &Cluster) -> Result<()> {
+pub(super) fn wait_saved(cluster: &Cluster) -> Result<()> {
     wait_store(cluster, "a save", |store| {
         !store["saved_ms_ago"].is_null() && store["problem"].is_null()
     })

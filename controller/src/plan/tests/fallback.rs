@@ -1,0 +1,108 @@
+use super::*;
+use crate::kubernetes::pod::Waiting;
+use crate::state::THROUGH_A_READY_PROXY;
+
+/// A pod whose container `app` cannot pull, and whose container `side` runs.
+fn failing(rewritten: bool) -> PodFacts {
+    let image = |name, waiting| PodImage {
+        waiting,
+        ..PodImage::new(Place::Container, name, "nginx".to_owned(), rewritten && name == "app")
+    };
+    PodFacts {
+        node: "a".to_owned(),
+        images: vec![image("app", Waiting::PullFailed), image("side", Waiting::No)],
+        ..PodFacts::default()
+    }
+}
+
+fn note(reason: &str) -> BTreeMap<String, String> {
+    [("app".to_owned(), reason.to_owned())].into()
+}
+
+fn set_pod(cluster: &mut Cluster, name: &str, facts: PodFacts) {
+    let key = PodKey::new("n", name);
+    cluster.0.apply(Change::Pod(WatchEvent::Changed(key, facts)));
+}
+
+/// A cluster with this pod, a ready proxy on node `a`, and the image in this phase.
+fn cluster(pod: PodFacts, phase: ImagePhase) -> Cluster {
+    let mut cluster = Cluster::new().with_state(image_state(phase));
+    let proxy = PodFacts {
+        node: "a".to_owned(),
+        is_ready_proxy: true,
+        ..PodFacts::default()
+    };
+    set_pod(&mut cluster, "proxy", proxy);
+    set_pod(&mut cluster, "p", pod);
+    cluster.0.observe_pods(now());
+    cluster
+}
+
+/// Returns the containers that get another image `seconds` after the first look at the cluster, with that image.
+fn changed_after(cluster: &mut Cluster, policy: &Policy, seconds: i64) -> Vec<String> {
+    let later = now() + seconds.seconds();
+    cluster.0.observe_pods(later);
+    let actions = plan_all(&cluster.0, policy, later).actions.into_iter();
+    let images = actions.flat_map(|action| match action {
+        Action::FallBack(fallback) => fallback.images.into_iter().map(|(new, _)| new).collect(),
+        Action::Restore(restoration) => restoration.images,
+        _ => Vec::new(),
+    });
+    images.map(|new| format!("{} {}", new.container, new.image)).collect()
+}
+
+#[test]
+fn container_that_cannot_pull_falls_back_once_its_image_is_completely_cached() {
+    for (phase, seconds, expected) in [
+        (ImagePhase::Ready, 19, &[][..]),
+        (ImagePhase::Ready, 20, &["app localhost:7439/nginx"]),
+        (ImagePhase::Complete, 20, &["app localhost:7439/nginx"]),
+        (ImagePhase::Filling, 600, &[]),
+        (ImagePhase::Lost, 600, &[]),
+    ] {
+        let changed = changed_after(&mut cluster(failing(false), phase), &policy(), seconds);
+        assert_eq!(changed, expected, "{phase:?} after {seconds} s");
+    }
+}
+
+#[test]
+fn no_fallback_in_ignored_namespaces_or_if_it_is_switched_off() {
+    let (mut ignoring, mut off) = (policy(), policy());
+    ignoring.ignored_namespaces.insert("n".to_owned());
+    off.restore = false;
+    for policy in [ignoring, off] {
+        assert!(changed_after(&mut cluster(failing(false), ImagePhase::Ready), &policy, 600).is_empty());
+    }
+}
+
+#[test]
+fn no_fallback_on_a_node_that_has_no_proxy_or_cannot_use_it() {
+    let (mut elsewhere, mut unable) = (failing(false), failing(false));
+    elsewhere.node = "b".to_owned();
+    unable.restored = note(THROUGH_A_READY_PROXY);
+    for pod in [elsewhere, unable] {
+        assert!(changed_after(&mut cluster(pod, ImagePhase::Ready), &policy(), 600).is_empty());
+    }
+}
+
+#[test]
+fn restored_container_falls_back_once_and_then_stays() {
+    let mut pod = failing(false);
+    pod.restored = note("the cache cannot fetch it");
+    let mut cluster = cluster(pod.clone(), ImagePhase::Ready);
+    assert_eq!(
+        changed_after(&mut cluster, &policy(), 300),
+        ["app localhost:7439/nginx"]
+    );
+
+    set_pod(&mut cluster, "p", failing(true));
+    let changed = changed_after(&mut cluster, &policy(), 301);
+    assert!(changed.is_empty(), "the failures of the direct pull do not count");
+    assert_eq!(changed_after(&mut cluster, &policy(), 391), ["app nginx"]);
+
+    pod.fallbacks = note("it cannot pull");
+    set_pod(&mut cluster, "p", pod);
+    for seconds in [392, 3600] {
+        assert!(changed_after(&mut cluster, &policy(), seconds).is_empty());
+    }
+}
