@@ -235,7 +235,7 @@ async fn check_webhook(client: &Client, namespace: &str) -> Result<(), SelfTestE
     }
 }
 
-/// Returns a pod that every namespace admits. Its image does not exist, which does not matter to the webhook.
+/// Returns a pod that every namespace admits. Its image is on the node itself, so that the cache asks no registry for it.
 fn sample() -> Pod {
     let pod = json!({
         "metadata": { "name": "kuik-self-test" },
@@ -243,7 +243,7 @@ fn sample() -> Pod {
             "securityContext": { "runAsNonRoot": true, "seccompProfile": { "type": "RuntimeDefault" } },
             "containers": [{
                 "name": "test",
-                "image": "kuik.invalid/self-test:1",
+                "image": "localhost/kuik-self-test:1",
                 "resources": { "requests": { "cpu": "1m", "memory": "1Mi" }, "limits": { "cpu": "1m", "memory": "1Mi" } },
                 "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
             }],
