@@ -174,7 +174,7 @@ impl Kuik {
             .0
             .kuik_text(&["explain", &format!("{HOST}/{REPOSITORY}:{}", layer.tag())])?;
         ensure!(
-            !String::from_utf8_lossy(&explained).contains(": upstream"),
+            !String::from_utf8_lossy(&explained).contains(" upstream "),
             "the layer came from the source"
         );
         wait::until(UPLOAD_DEADLINE, "the copy", || {

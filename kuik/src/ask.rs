@@ -67,7 +67,7 @@ enum Origin {
     /// The port forwards end when these are dropped.
     Kubernetes {
         _forwards: Vec<Forward>,
-        warning: Option<String>,
+        installation: kubectl::Installation,
     },
 }
 
@@ -121,7 +121,7 @@ impl RunningCluster {
             nodes,
             origin: Origin::Kubernetes {
                 _forwards: forwards,
-                warning: found.warning,
+                installation: found,
             },
         })
     }
@@ -141,6 +141,14 @@ impl RunningCluster {
         }
     }
 
+    /// The cache nodes on Kubernetes; `None` on one machine.
+    pub(crate) fn installation(&self) -> Option<&kubectl::Installation> {
+        match &self.origin {
+            Origin::Machine { .. } => None,
+            Origin::Kubernetes { installation, .. } => Some(installation),
+        }
+    }
+
     /// Returns the addresses of the proxy on this machine; none on Kubernetes.
     pub(crate) fn proxy(&self) -> &[SocketAddr] {
         self.local().map_or(&[], |cluster| &cluster.proxy.listen)
@@ -151,7 +159,7 @@ impl RunningCluster {
     pub(crate) fn warning(&self) -> Option<String> {
         match &self.origin {
             Origin::Machine { data, .. } => std::fs::read_to_string(data.refused_file()).ok(),
-            Origin::Kubernetes { warning, .. } => warning.clone(),
+            Origin::Kubernetes { installation, .. } => installation.warning.clone(),
         }
     }
 

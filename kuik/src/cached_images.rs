@@ -2,6 +2,7 @@
 
 use oci::ImageReference;
 use proto::object_names::{ANNOTATION_FORCE_UPDATE, object_name};
+use proto::report::Image;
 use serde_json::{Value, json};
 
 use crate::args::ClusterArguments;
@@ -18,7 +19,7 @@ pub(crate) struct CachedImages<'cluster> {
 
 /// One object.
 #[derive(Clone, Debug)]
-pub(crate) struct CachedImage(Value);
+pub(crate) struct CachedImage(pub(crate) Value);
 
 impl<'cluster> CachedImages<'cluster> {
     pub(crate) async fn list(cluster: &'cluster ClusterArguments) -> Result<Self, KubectlError> {
@@ -27,6 +28,19 @@ impl<'cluster> CachedImages<'cluster> {
         let items: Vec<Value> = serde_json::from_value(list.remove("items").unwrap_or_default())?;
         let objects = items.into_iter().map(CachedImage).collect();
         Ok(Self { cluster, objects })
+    }
+
+    /// Lists them to describe private images, which the cache nodes do not report. `None` on one machine, where they do, and
+    /// if the caller may not list them.
+    pub(crate) async fn if_readable(cluster: &'cluster ClusterArguments) -> Option<Self> {
+        match cluster.is_on_kubernetes() {
+            true => Self::list(cluster).await.ok(),
+            false => None,
+        }
+    }
+
+    pub(crate) fn all(&self) -> &[CachedImage] {
+        &self.objects
     }
 
     /// Returns the objects of an image. Users may have created several, under any name.
@@ -98,11 +112,38 @@ impl CachedImage {
         self.0["metadata"]["name"].as_str().unwrap_or_default()
     }
 
+    pub(crate) fn image(&self) -> Option<ImageReference> {
+        let written = self.0["spec"]["sourceImage"].as_str()?.parse().ok()?;
+        Some(proxy_name::without_proxy(written, &[]))
+    }
+
     fn is_of(&self, image: &ImageReference) -> bool {
-        let own = self.0["spec"]["sourceImage"]
-            .as_str()
-            .and_then(|text| text.parse().ok());
-        own.is_some_and(|own| proxy_name::without_proxy(own, &[]).canonical() == image.canonical())
+        self.image().is_some_and(|own| own.canonical() == image.canonical())
+    }
+
+    /// Describes the image as a private one, of unknown size. `None` if the cache serves nothing for it.
+    pub(crate) fn as_private(&self) -> Option<Image> {
+        let (image, status) = (self.image()?, &self.0["status"]);
+        Some(Image {
+            repository: image.repository.to_string(),
+            tag: image.manifest().tag().map(ToString::to_string).unwrap_or_default(),
+            digest: match &image.digest {
+                Some(digest) => status["digest"].is_string().then(|| digest.to_string())?,
+                None => format!("sha256:{}", status["digest"].as_str()?),
+            },
+            complete: status["isCached"] == true,
+            size_bytes: 0,
+            platforms: Vec::new(),
+            stale: status["availableUpstream"] == false,
+            desired: true,
+            private: true,
+            removed: false,
+        })
+    }
+
+    /// Returns how many copies there are and should be, such as `2/3`.
+    pub(crate) fn copies(&self) -> Option<&str> {
+        self.0["status"]["copies"].as_str()
     }
 
     pub(crate) fn is_retained(&self) -> bool {

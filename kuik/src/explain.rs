@@ -1,7 +1,8 @@
 //! `kuik explain`: whether an image is cached, on which nodes, where each blob came from, and why.
 //!
 //! The verdict is based on the files that the nodes find on their disks, never on the metadata. An image counts as
-//! cached only if reachable nodes have each of its blobs and the manifests above them.
+//! cached only if reachable nodes have each of its blobs and the manifests above them. Private images on Kubernetes are the
+//! exception: the nodes do not report them, so their CachedImage decides.
 
 mod argument;
 mod digest;
@@ -18,6 +19,7 @@ use serde::Serialize;
 
 use crate::args::{ClusterArguments, ExplainArguments};
 use crate::ask::{self, Environment, QueryError, RunningCluster};
+use crate::cached_images::{CachedImage, CachedImages};
 use crate::images;
 use crate::kubectl;
 use crate::platform::PlatformFilter;
@@ -111,21 +113,32 @@ pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
     let cluster = RunningCluster::find(&arguments.ask.cluster)
         .await
         .map_err(Failure::failed)?;
+    let objects = CachedImages::if_readable(&arguments.ask.cluster).await;
+    let objects = objects.as_ref();
     let mut explained = match arguments.image {
         Argument::Image(image) => {
             let image = proxy_name::without_proxy(image, cluster.proxy());
-            explain(&cluster, image, &platform).await.map_err(Failure::failed)?
+            explain(&cluster, objects, image, &platform)
+                .await
+                .map_err(Failure::failed)?
         }
         Argument::Digest(digest) => {
-            let explained = digest::explain(&cluster, &digest, &platform).await;
+            let explained = digest::explain(&cluster, objects, &digest, &platform).await;
             explained.map_err(Failure::failed)?
         }
         Argument::ShortDigest(prefix) => {
-            let image = digest::find(&cluster, &prefix).await.map_err(Failure::failed)?;
-            explain(&cluster, image, &platform).await.map_err(Failure::failed)?
+            let image = digest::find(&cluster, objects, &prefix)
+                .await
+                .map_err(Failure::failed)?;
+            explain(&cluster, objects, image, &platform)
+                .await
+                .map_err(Failure::failed)?
         }
     };
     explained.environment = cluster.environment();
+    if !explained.is_known() && cluster.installation().is_some() && objects.is_none() {
+        explained.reason += ", or it is private: that shows only with permission to list CachedImages";
+    }
     ask::print(&explained, arguments.ask.output)
 }
 
@@ -142,6 +155,7 @@ async fn platform_of_clients(cluster: &ClusterArguments) -> PlatformFilter {
 
 async fn explain(
     cluster: &RunningCluster,
+    objects: Option<&CachedImages<'_>>,
     image: ImageReference,
     platform: &PlatformFilter,
 ) -> Result<Explanation, QueryError> {
@@ -152,6 +166,15 @@ async fn explain(
     {
         let other = explain_copies(cluster, image, platform).await?;
         explained = if other.is_known() { other } else { explained };
+    }
+    if !explained.is_known()
+        && let Some(objects) = objects
+        && let Some(object) = [&image]
+            .into_iter()
+            .chain(&as_pulled)
+            .find_map(|image| objects.of(image).pop())
+    {
+        explained.describe_by(&object);
     }
     if !explained.is_known() || explained.stale {
         explained.missing_at_ms = missing(cluster, as_pulled.as_ref().unwrap_or(&image)).await?;
@@ -214,6 +237,22 @@ fn path(document: &str, image: &str) -> String {
 }
 
 impl Explanation {
+    /// Describes an image that no node reports by its CachedImage.
+    fn describe_by(&mut self, object: &CachedImage) {
+        self.desired = true;
+        self.source_trouble = object.error().map(str::to_owned);
+        let Some(image) = object.as_private() else { return };
+        let state = match (image.complete, object.copies()) {
+            (true, Some(copies)) => format!("complete, with {copies} copies"),
+            (true, None) => "complete".to_owned(),
+            (false, _) => "incomplete".to_owned(),
+        };
+        self.reason = format!("its CachedImage is {state}; nodes do not list the blobs of private images");
+        self.platform = "the cluster's platforms".to_owned();
+        (self.cached, self.stale, self.private) = (image.complete, image.stale, true);
+        self.digest = Some(image.digest);
+    }
+
     /// Whether any node knows the image.
     fn is_known(&self) -> bool {
         self.digest.is_some()

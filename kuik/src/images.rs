@@ -1,10 +1,11 @@
-//! `kuik images`: the tagged images of a cluster.
+//! `kuik images`: the images of a cluster.
 //!
 //! All nodes replicate the same metadata, so the list comes from the node with the newest. "complete" is the state in
-//! the metadata; `kuik explain` checks whether the nodes have the files.
+//! the metadata; `kuik explain` checks whether the nodes have the files. On Kubernetes the nodes do not report private
+//! images, so those come from the CachedImages.
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Write};
 
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
@@ -12,13 +13,17 @@ use proto::report::{Image, ImagesReport};
 use serde::Serialize;
 
 use crate::args::QueryArguments;
-use crate::ask::{self, Answer, Environment, RunningCluster};
-use crate::text::{Table, list, short_digest, size};
+use crate::ask::{self, Answer, QueryError, RunningCluster};
+use crate::cached_images::{CachedImage, CachedImages};
+use crate::text::{Table, fold, list, short_digest, size};
 
 /// The images and the nodes that did not respond. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Images {
     pub(crate) images: Vec<Image>,
+    /// The images that are used by digest. Their `tag` is empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) by_digest: Vec<Image>,
     /// Whether the list was cut because it is too long.
     pub(crate) truncated: bool,
     /// Pinned images that cannot be fetched, and why.
@@ -26,20 +31,32 @@ pub(crate) struct Images {
     pub(crate) failed: BTreeMap<String, String>,
     /// Names of nodes that did not respond.
     pub(crate) unreachable: Vec<String>,
-    #[serde(skip)]
-    pub(crate) environment: Environment,
+    /// Whether the list lacks the private images.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) without_private: bool,
 }
 
 pub(crate) async fn run(arguments: QueryArguments) -> Result<Ended, Failure> {
     let cluster = RunningCluster::find(&arguments.cluster)
         .await
         .map_err(Failure::failed)?;
-    let answers = cluster.ask("/images").await.map_err(Failure::failed)?;
-    let images = Images {
-        environment: cluster.environment(),
-        ..merge(answers)
-    };
+    let objects = CachedImages::if_readable(&arguments.cluster).await;
+    let images = list_all(&cluster, objects.as_ref()).await.map_err(Failure::failed)?;
     ask::print(&images, arguments.output)
+}
+
+/// Lists the images, with the private ones among `objects`. Those must be read first: otherwise a public image that was
+/// cached just now would look like a private one.
+pub(crate) async fn list_all(
+    cluster: &RunningCluster,
+    objects: Option<&CachedImages<'_>>,
+) -> Result<Images, QueryError> {
+    let mut images = merge(cluster.ask("/images").await?);
+    match objects.filter(|_| !images.truncated) {
+        Some(objects) => images.add_private(objects.all()),
+        None => images.without_private = cluster.installation().is_some(),
+    }
+    Ok(images)
 }
 
 /// Returns the list of the node with the newest metadata. Pure.
@@ -55,40 +72,78 @@ pub(crate) fn merge(answers: Vec<Answer<ImagesReport>>) -> Images {
         .unwrap_or_default();
     Images {
         images: newest.images,
+        by_digest: newest.by_digest,
         truncated: newest.truncated,
         failed,
         unreachable,
-        environment: Environment::default(),
+        without_private: false,
+    }
+}
+
+impl Images {
+    /// Returns the tagged images, and then the others.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Image> {
+        self.images.iter().chain(&self.by_digest)
+    }
+
+    /// Adds the images that only CachedImages know. The nodes report all of a public repository, and nothing of a private one.
+    fn add_private(&mut self, objects: &[CachedImage]) {
+        let public: BTreeSet<String> = self.all().map(|image| image.repository.clone()).collect();
+        let mut seen = BTreeSet::new();
+        for object in objects {
+            let Some(name) = object.image().map(|image| image.canonical()) else {
+                continue;
+            };
+            self.failed
+                .extend(object.error().map(|error| (name.clone(), error.to_owned())));
+            let private = object.as_private().filter(|image| !public.contains(&image.repository));
+            match private.filter(|_| seen.insert(name)) {
+                Some(image) if image.tag.is_empty() => self.by_digest.push(image),
+                Some(image) => self.images.push(image),
+                None => {}
+            }
+        }
     }
 }
 
 impl fmt::Display for Images {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::new(["REPOSITORY", "TAG", "DIGEST", "SIZE", "PLATFORMS", "STATE"]);
-        for image in &self.images {
+        let mut table = Table::folded(["REPOSITORY", "TAG", "DIGEST", "SIZE", "PLATFORMS", "STATE"]);
+        let mut images: Vec<&Image> = self.all().collect();
+        images.sort_by_key(|image| &image.repository);
+        let unknown = || "-".to_owned();
+        for image in images {
             table.row([
                 image.repository.clone(),
-                image.tag.clone(),
+                if image.tag.is_empty() {
+                    unknown()
+                } else {
+                    image.tag.clone()
+                },
                 short_digest(&image.digest).to_owned(),
-                size(image.size_bytes),
+                if image.size_bytes == 0 {
+                    unknown()
+                } else {
+                    size(image.size_bytes)
+                },
                 list(&image.platforms),
                 state(image),
             ]);
         }
-        write!(f, "{table}")?;
+        let mut text = table.to_string();
         if self.truncated {
-            writeln!(f, "the list is cut: there are more images")?;
+            writeln!(text, "the list is cut: there are more images")?;
         }
         for (image, error) in &self.failed {
-            writeln!(f, "{image} is desired, but cannot be fetched: {error}")?;
+            writeln!(text, "{image} is desired, but cannot be fetched: {error}")?;
         }
-        if self.environment == Environment::Kubernetes {
-            writeln!(f, "to list private images: kubectl get cachedimages")?;
+        if self.without_private {
+            writeln!(text, "private images are not listed: see kubectl get cachedimages")?;
         }
-        match self.unreachable.as_slice() {
-            [] => Ok(()),
-            nodes => writeln!(f, "nodes that did not respond: {}", list(nodes)),
+        if !self.unreachable.is_empty() {
+            writeln!(text, "nodes that did not respond: {}", list(&self.unreachable))?;
         }
+        f.write_str(&fold(&text))
     }
 }
 
@@ -183,5 +238,26 @@ mod tests {
             (&json["images"][0]["desired"], &json["images"][0]["private"]),
             (&true.into(), &true.into())
         );
+    }
+
+    #[test]
+    fn cached_images_that_the_nodes_do_not_report_are_listed_as_private() {
+        let digest = "a".repeat(64);
+        let cached = |image: &str| {
+            let status = serde_json::json!({"isCached": true, "digest": digest});
+            CachedImage(serde_json::json!({"spec": {"sourceImage": image}, "status": status}))
+        };
+        let unfetched = CachedImage(serde_json::json!({"spec": {"sourceImage": "corp.test/new:1"}}));
+        let by_digest = cached(&format!("corp.test/app:2@sha256:{digest}"));
+        let twice = cached("corp.test/app:1");
+        let mut images = merge(vec![answer("node-0", Ok(report(5, "sha256:new")))]);
+        images.add_private(&[cached("nginx:1"), twice.clone(), twice, by_digest, unfetched]);
+        let expected = "\
+REPOSITORY               TAG  DIGEST               SIZE     PLATFORMS    STATE
+corp.test/app            1    sha256:aaaaaaaaaaaa  -        -            complete, desired, private
+corp.test/app            -    sha256:aaaaaaaaaaaa  -        -            complete, desired, private
+docker.io/library/nginx  1    sha256:new           1.0 MiB  linux/amd64  complete
+";
+        assert_eq!(images.to_string(), expected);
     }
 }

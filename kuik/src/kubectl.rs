@@ -57,7 +57,7 @@ pub(crate) enum KubectlError {
 /// The cache nodes of one installation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Installation {
-    namespace: String,
+    pub(crate) namespace: String,
     pub(crate) pods: Vec<String>,
     admin_port: u16,
     /// The chart's warning about its storage, if there is one.
@@ -113,6 +113,24 @@ impl Installation {
         let output = timeout(FORWARD_TIMEOUT, command.output()).await.ok()?.ok()?;
         let architecture = String::from_utf8(output.stdout).ok()?.trim().to_owned();
         (output.status.success() && !architecture.is_empty()).then_some(architecture)
+    }
+
+    /// Returns the machine of each cache node that has one, by the name of its pod. `None` if the caller may not get pods.
+    pub(crate) async fn machines(&self, arguments: &ClusterArguments) -> Option<Vec<(String, String)>> {
+        let mut command = kubectl(arguments);
+        command.args(["get", "pods", "--ignore-not-found", "--namespace", &self.namespace]);
+        command.args(&self.pods).stderr(Stdio::null());
+        command.args([
+            "--no-headers",
+            "--output=custom-columns=POD:.metadata.name,NODE:.spec.nodeName",
+        ]);
+        let output = timeout(FORWARD_TIMEOUT, command.output()).await.ok()?.ok()?;
+        let text = String::from_utf8(output.stdout)
+            .ok()
+            .filter(|_| output.status.success())?;
+        let rows = text.lines().filter_map(|line| line.split_once(' '));
+        let machines = rows.map(|(pod, machine)| (pod.to_owned(), machine.trim().to_owned()));
+        Some(machines.filter(|(_, machine)| machine != "<none>").collect())
     }
 
     /// Forwards the admin port of every cache node; the result has the order of `pods`.

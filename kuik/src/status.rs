@@ -11,6 +11,7 @@ use proto::object_store::ObjectStoreStatus;
 use proto::report::{
     CopyCount, FillProgress, LostVolume, NodeStatus, Role, SourceAnswer, SourceTrouble, source_of_reason,
 };
+use proto::shared_machine::SharedMachine;
 use serde::Serialize;
 
 use crate::args::QueryArguments;
@@ -35,8 +36,12 @@ pub(crate) struct ClusterStatus {
     pub(crate) object_store: Option<ObjectStoreStatus>,
     /// Number of images that the controllers keep cached: fetched before the first pull, and again if they are lost.
     pub(crate) desired_images: u64,
-    /// Number of nodes that can still be lost before there is no quorum, or no copy of an image in use.
+    /// Number of nodes that can still be lost before there is no quorum, or no copy of an image in use. It is 0 if
+    /// there is a `shared_machine`.
     pub(crate) failure_tolerance: Option<u32>,
+    /// A Kubernetes node that runs more cache nodes than can be lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shared_machine: Option<SharedMachine>,
     pub(crate) nodes: Vec<MemberStatus>,
     pub(crate) fills: Vec<FillStatus>,
     /// Registries and repositories whose last request from a node failed, and why.
@@ -104,6 +109,14 @@ pub(crate) async fn run(arguments: QueryArguments) -> Result<Ended, Failure> {
     if let Some(cluster) = cluster.local() {
         status.find_processes(cluster);
     }
+    if let Some(installation) = cluster.installation() {
+        match installation.machines(&arguments.cluster).await {
+            Some(machines) => status.check_machines(&machines, &installation.namespace),
+            None => status
+                .warnings
+                .push("cache nodes may share a machine: kubectl get pods failed".to_owned()),
+        }
+    }
     status.warnings.extend(cluster.warning());
     ask::print(&status, arguments.output)
 }
@@ -118,6 +131,16 @@ impl MemberStatus {
 }
 
 impl ClusterStatus {
+    /// Takes into account that cache nodes on the same machine are lost together. `machines` are those of their pods.
+    fn check_machines(&mut self, machines: &[(String, String)], namespace: &str) {
+        let pods = machines.iter().map(|(pod, machine)| (pod.as_str(), machine.as_str()));
+        self.shared_machine = SharedMachine::find(pods, self.failure_tolerance.unwrap_or(0));
+        if let Some(shared) = &self.shared_machine {
+            self.failure_tolerance = Some(0);
+            self.warnings.push(shared.advice(namespace));
+        }
+    }
+
     /// Adds the process ids, which the nodes do not report. Both lists are in the order of ordinals.
     fn find_processes(&mut self, cluster: &Cluster) {
         for (member, node) in self.nodes.iter_mut().zip(&cluster.nodes) {
@@ -137,10 +160,6 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
     let voters = newest.map_or_else(Vec::new, |status| status.voters.clone());
     let last_log_index = statuses.iter().map(|status| status.last_log_index).max().unwrap_or(0);
     let sources = troubles(&answers);
-    // A node may still report a registry as failing that another node has reached since.
-    let is_over = |reason: &str| {
-        source_of_reason(reason).is_some_and(|registry| sources.iter().all(|source| source.registry != registry))
-    };
     let lost_volumes: Vec<LostVolume> = statuses.iter().flat_map(|status| status.lost_volumes.clone()).collect();
     ClusterStatus {
         cluster_id: statuses.iter().find_map(|status| status.cluster_id.clone()),
@@ -153,12 +172,13 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
         object_store: object_store::merge(&statuses),
         desired_images: newest.map_or(0, |status| status.desired_images),
         failure_tolerance: newest.and_then(|status| failure_tolerance(status, &statuses, answers.len())),
+        shared_machine: None,
         fills: fills(&answers),
         warnings: warnings(&statuses),
         environment: Environment::default(),
         nodes: answers
             .into_iter()
-            .map(|answer| member(answer, last_log_index, is_over).with_volume(&lost_volumes))
+            .map(|answer| member(answer, last_log_index).with_volume(&lost_volumes))
             .collect(),
         sources,
     }
@@ -261,7 +281,7 @@ fn warnings(statuses: &[&NodeStatus]) -> Vec<String> {
     all.into_iter().cloned().collect()
 }
 
-fn member(answer: Answer<NodeStatus>, last_log_index: u64, is_over: impl Fn(&str) -> bool) -> MemberStatus {
+fn member(answer: Answer<NodeStatus>, last_log_index: u64) -> MemberStatus {
     let reachable = answer.is_reachable();
     let (status, error) = match answer.result {
         Ok(mut status) => {
@@ -269,7 +289,8 @@ fn member(answer: Answer<NodeStatus>, last_log_index: u64, is_over: impl Fn(&str
             // with the nodes that they belong to.
             status.answered.clear();
             status.lost_volumes.clear();
-            status.degraded.retain(|reason| !is_over(reason));
+            // Nodes of earlier releases count a source registry that is down.
+            status.degraded.retain(|reason| source_of_reason(reason).is_none());
             (Some(status), None)
         }
         Err(error) => (None, Some(error.to_string())),

@@ -10,6 +10,7 @@ pub mod object_store;
 pub mod pod;
 pub mod report;
 pub mod settings;
+pub mod shared_machine;
 pub mod shortage;
 #[cfg(feature = "grpc")]
 pub mod status;

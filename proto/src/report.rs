@@ -133,7 +133,8 @@ pub const NO_QUORUM: &str = "no quorum: cached images are served, but no new one
 /// The start of the reason why a node with a new disk is not ready: it waits for its vote, or copies blobs.
 pub const NEW_DISK: &str = "new disk";
 
-/// Returns the start of all reasons in [`NodeStatus::degraded`] that are about this source registry.
+/// Returns the start of all reasons in [`NodeStatus::degraded`] that are about this source registry. Only nodes of
+/// earlier releases have such reasons.
 pub fn reason_about_source(registry: &str) -> String {
     format!("source {registry} ")
 }
@@ -237,7 +238,7 @@ pub struct DiskSpace {
     pub total_bytes: u64,
 }
 
-/// The tags that a node can serve.
+/// The images that a node can serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImagesReport {
     /// Epoch of the cluster in the node's state, as in [`NodeStatus::epoch`].
@@ -246,8 +247,11 @@ pub struct ImagesReport {
     /// Index of the last log entry that the node has applied. Of several reports, the one with the highest index of the
     /// latest epoch counts.
     pub applied_index: u64,
-    /// The images, in order of repository and tag.
+    /// The tagged images, in order of repository and tag.
     pub images: Vec<Image>,
+    /// The images that were pulled by digest, in no particular order. Their `tag` is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub by_digest: Vec<Image>,
     /// Whether the node has more images than this report lists.
     #[serde(default)]
     pub truncated: bool,

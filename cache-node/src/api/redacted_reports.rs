@@ -74,6 +74,7 @@ impl RedactedReports {
         let mut report = self.reports.images()?;
         if self.read_access.is_enforced() {
             report.images.retain(|image| !image.private);
+            report.by_digest.retain(|image| !image.private);
             // Nobody knows yet whether these are private.
             report.failed.clear();
         }

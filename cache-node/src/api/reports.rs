@@ -95,7 +95,7 @@ impl Reports {
         self.examine().await.0
     }
 
-    /// Returns [`Reports::status`], and the kind of each reason why the node is degraded.
+    /// Returns [`Reports::status`], and the kind of each problem.
     pub(crate) async fn examine(&self) -> (NodeStatus, Vec<Problem>) {
         let raft = self.parts.metadata.status().borrow().clone();
         let inventory = self.parts.inventory.inventory();
@@ -111,7 +111,8 @@ impl Reports {
             source: fill.source,
             started_ms_ago: milliseconds(fill.running_for),
         });
-        let (problems, mut degraded): (_, Vec<_>) = self.degraded(&raft, space).into_iter().unzip();
+        let (mut problems, mut degraded): (Vec<_>, Vec<_>) = self.degraded(&raft, space).into_iter().unzip();
+        problems.extend(std::iter::repeat_n(Problem::Source, self.n_unavailable_sources()));
         // It belongs to the problem that there is no quorum, and is not another one.
         let no_quorum_reason = self.parts.metadata.no_quorum_reason().borrow().clone();
         degraded.extend((!no_quorum_reason.is_empty()).then_some(no_quorum_reason));

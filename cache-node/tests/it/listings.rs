@@ -74,11 +74,9 @@ async fn source_without_referrers_is_distinguished_from_one_that_is_down() {
             answer.starts_with(expected) && answer.contains(code),
             "{status}: {answer}"
         );
-        let is_down = node
-            .report("/status")
-            .await
-            .to_string()
-            .contains("source source.example is unavailable");
+        let report = node.report("/status").await;
+        assert_eq!(report["degraded"], serde_json::json!([]), "the node itself is well");
+        let is_down = report["sources"][0]["registry"] == "source.example";
         assert_eq!(is_down, status == 500, "{status}");
         failing.lift();
     }

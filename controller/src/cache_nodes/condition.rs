@@ -1,5 +1,5 @@
-//! The conditions on the pods of the cache nodes: whether the cache survives the loss of another one, and whether it is
-//! full. `kubectl wait` can wait for them.
+//! The conditions on the pods of the cache nodes: whether the cache survives the loss of another one or of a machine, and
+//! whether it is full. `kubectl wait` can wait for them.
 //!
 //! They are on the pods because the controller of StatefulSets deletes the conditions of others from their status. The
 //! pods themselves are the only record of what was written, so a new leader writes nothing that is already there.
@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
+use proto::shared_machine::SharedMachine;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
@@ -71,6 +72,23 @@ impl Finding {
             reason,
             message,
         }
+    }
+
+    /// Returns the finding for a cache that could lose a cache node, but not each of the machines of these `pods`.
+    fn of_machines(availability: Option<Availability>, pods: &[Pod]) -> Option<Self> {
+        let Availability::Tolerates(tolerance) = availability? else {
+            return None;
+        };
+        let scheduled = pods
+            .iter()
+            .filter_map(|pod| Some((pod.metadata.name.as_deref()?, pod.spec.as_ref()?.node_name.as_deref()?)));
+        let shared = SharedMachine::find(scheduled, tolerance)?;
+        Some(Self {
+            kind: REDUNDANT,
+            status: "False",
+            reason: "SharedMachine",
+            message: shared.advice(&pods.first()?.namespace().unwrap_or_default()),
+        })
     }
 
     fn of_space(is_full: bool) -> Self {
@@ -162,7 +180,8 @@ impl PodConditions {
             .is_some_and(|at| now.saturating_duration_since(at) < RETRY_DENIED_AFTER);
         let replicas = set.size.map_or(0, |size| size.replicas);
         let redundancy = self.is_settled(availability, now);
-        let redundancy = redundancy.then(|| Finding::of(availability, replicas));
+        let redundancy = redundancy
+            .then(|| Finding::of_machines(availability, pods).unwrap_or_else(|| Finding::of(availability, replicas)));
         let findings: Vec<Finding> = redundancy.into_iter().chain(is_full.map(Finding::of_space)).collect();
         if is_denied {
             return;

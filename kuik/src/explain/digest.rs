@@ -5,6 +5,7 @@ use proto::report::Image;
 
 use super::{Explanation, explain_copies};
 use crate::ask::{QueryError, RunningCluster};
+use crate::cached_images::CachedImages;
 use crate::images;
 use crate::platform::PlatformFilter;
 
@@ -22,17 +23,18 @@ pub(super) enum FindError {
     Several { prefix: String, digests: Vec<String> },
 }
 
-/// Explains `digest` as the image of a tag that points to it, else by itself.
+/// Explains `digest` as the image in `kuik images` that has it, else by itself.
 pub(super) async fn explain(
     cluster: &RunningCluster,
+    objects: Option<&CachedImages<'_>>,
     digest: &Digest,
     platform: &PlatformFilter,
 ) -> Result<Explanation, QueryError> {
-    let images = images::merge(cluster.ask("/images").await?).images;
-    if let Some(image) = images.iter().find(|image| image.digest == digest.as_str())
+    let images = images::list_all(cluster, objects).await?;
+    if let Some(image) = images.all().find(|image| image.digest == digest.as_str())
         && let Some(image) = reference(image)
     {
-        return super::explain(cluster, image, platform).await;
+        return super::explain(cluster, objects, image, platform).await;
     }
     let repository: Repository = ANY_REPOSITORY.parse().expect("a constant that a test parses");
     let image = ImageReference {
@@ -51,9 +53,13 @@ pub(super) async fn explain(
 }
 
 /// Returns the image in `kuik images` whose digest starts with `prefix`.
-pub(super) async fn find(cluster: &RunningCluster, prefix: &str) -> Result<ImageReference, FindError> {
-    let images = images::merge(cluster.ask("/images").await?).images;
-    choose(&images, prefix)
+pub(super) async fn find(
+    cluster: &RunningCluster,
+    objects: Option<&CachedImages<'_>>,
+    prefix: &str,
+) -> Result<ImageReference, FindError> {
+    let images = images::list_all(cluster, objects).await?;
+    choose(&images.all().cloned().collect::<Vec<_>>(), prefix)
 }
 
 fn choose(images: &[Image], prefix: &str) -> Result<ImageReference, FindError> {
@@ -73,10 +79,15 @@ fn choose(images: &[Image], prefix: &str) -> Result<ImageReference, FindError> {
 
 /// Returns the name of an image in the nodes' list.
 fn reference(image: &Image) -> Option<ImageReference> {
+    let tag = image.tag.parse().ok();
     Some(ImageReference {
         repository: image.repository.parse().ok()?,
-        tag: Some(image.tag.parse().ok()?),
-        digest: None,
+        digest: if tag.is_none() {
+            Some(image.digest.parse().ok()?)
+        } else {
+            None
+        },
+        tag,
     })
 }
 

@@ -140,7 +140,7 @@ fn explain_manifest(manifest: &ManifestHeld, asked: bool, reports: &[Report<'_>]
 }
 
 /// The name of the object store among those of the nodes.
-const STORE: &str = "store";
+pub(super) const STORE: &str = "store";
 
 fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld)]) -> BlobExplained {
     let on_node = |(node, manifest): &(&str, &ManifestHeld)| {

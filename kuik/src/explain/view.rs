@@ -3,14 +3,27 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::merge::STORE;
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
-use crate::ask::Environment;
-use crate::text::{Table, advice, age, failure, list, short_digest, size};
+use crate::text::{Table, advice, age, failure, fold, list, short_digest, size};
 
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text)?;
+        f.write_str(&fold(&text))
+    }
+}
+
+impl Explanation {
+    fn write(&self, f: &mut impl fmt::Write) -> fmt::Result {
+        let image = match self.image.split_once('@').filter(|_| self.is_known()) {
+            // A later line has all of it.
+            Some((name, digest)) => format!("{name}@{}", short_digest(digest)),
+            None => self.image.clone(),
+        };
         let verdict = if self.cached { "is cached" } else { "is NOT cached" };
-        writeln!(f, "{} {verdict} for {}: {}", self.image, self.platform, self.reason)?;
+        writeln!(f, "{image} {verdict} for {}: {}", self.platform, self.reason)?;
         if let Some(trouble) = &self.source_trouble {
             writeln!(f, "source   {}", failure(trouble, self.source_failed_ms_ago))?;
             for advice in advice(&[trouble], self.environment) {
@@ -26,9 +39,6 @@ impl fmt::Display for Explanation {
         }
         if !self.did_you_mean.is_empty() {
             writeln!(f, "did you mean {}?", self.did_you_mean.join(" or "))?;
-        }
-        if self.digest.is_none() && self.environment == Environment::Kubernetes {
-            writeln!(f, "         for private images, see kubectl get cachedimages")?;
         }
         if let Some(digest) = &self.digest {
             writeln!(f, "digest   {digest}")?;
@@ -64,7 +74,7 @@ impl fmt::Display for Explanation {
         }
         match self.unreachable.as_slice() {
             [] => Ok(()),
-            nodes => writeln!(f, "\nnodes that did not respond: {}", list(nodes)),
+            nodes => writeln!(f, "\nnodes that did not respond: {}", node_list(nodes)),
         }
     }
 }
@@ -77,44 +87,57 @@ impl fmt::Display for ManifestExplained {
             (None, false) => "image",
         };
         let state = if self.cached { "cached" } else { "not cached" };
-        let (digest, held_by) = (short_digest(&self.digest), list(&self.held_by));
+        let (digest, held_by) = (short_digest(&self.digest), node_list(&self.held_by));
         writeln!(f, "\n{kind}  {digest}  {state}, manifest on {held_by}")?;
         if self.blobs.is_empty() {
             return Ok(());
         }
-        let mut table = Table::new(["  BLOB", "SIZE", "CACHED ON", "FROM", "WHY"]);
+        let mut table = Table::folded(["  BLOB", "SIZE", "ON", "CACHED", "FROM", "WHY"]);
         self.blobs.iter().for_each(|blob| blob.add_to(&mut table));
         write!(f, "{table}")
     }
 }
 
 impl BlobExplained {
+    /// Adds a row for each node, and one for the object store if it has the blob.
     fn add_to(&self, table: &mut Table) {
-        table.row([
-            format!("  {}", short_digest(&self.digest)),
-            size(self.size_bytes),
-            list(&self.held_by),
-            self.of_each_node(BlobOnNode::origin),
-            self.of_each_node(|blob| blob.reason.as_ref().map(|reason| format!("{}: {reason}", blob.node))),
-        ]);
-    }
-
-    fn of_each_node(&self, of: impl Fn(&BlobOnNode) -> Option<String>) -> String {
-        let texts: Vec<_> = self.nodes.iter().filter_map(of).collect();
-        if texts.is_empty() {
-            "-".to_owned()
-        } else {
-            texts.join("; ")
+        let in_store = self.held_by.iter().any(|holder| holder == STORE);
+        let store = in_store.then(|| [STORE, "yes", "-", "-"].map(str::to_owned));
+        let mut blob = [format!("  {}", short_digest(&self.digest)), size(self.size_bytes)];
+        for [on, cached, from, why] in self.nodes.iter().map(BlobOnNode::cells).chain(store) {
+            let [digest, size] = std::mem::take(&mut blob);
+            table.row([digest, size, on, cached, from, why]);
         }
     }
 }
 
 impl BlobOnNode {
+    fn cells(&self) -> [String; 4] {
+        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        let cached = if self.here { "yes" } else { "no" };
+        [
+            node_name(&self.node),
+            cached.to_owned(),
+            or_dash(self.origin()),
+            or_dash(self.reason.clone()),
+        ]
+    }
+
     fn origin(&self) -> Option<String> {
         let source = self.source.as_ref().filter(|_source| self.here)?;
         let fetched = self.fetched_at_ms.map(|at| format!(" {} ago", since(at)));
-        Some(format!("{}: {source}{}", self.node, fetched.unwrap_or_default()))
+        Some(format!("{source}{}", fetched.unwrap_or_default()))
     }
+}
+
+/// Returns the name by which the nodes know each other: `node-1` for the pod `kuik-registry-1`.
+fn node_name(name: &str) -> String {
+    name.rsplit_once('-')
+        .map_or_else(|| name.to_owned(), |(_, ordinal)| format!("node-{ordinal}"))
+}
+
+fn node_list(names: &[String]) -> String {
+    list(&names.iter().map(|name| node_name(name)).collect::<Vec<_>>())
 }
 
 fn since(ms_since_1970: u64) -> String {

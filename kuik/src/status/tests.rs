@@ -165,7 +165,7 @@ fn failure_is_limited_to_one_repository_if_others_are_served() {
 }
 
 #[test]
-fn node_is_not_degraded_by_a_registry_that_answers_other_nodes() {
+fn node_is_not_degraded_by_a_registry_that_is_down() {
     let reasons = |registry: &str| vec![proto::report::reason_about_source(registry) + "cannot be used"];
     let node = |registry: &str, sources: &[&str]| NodeStatus {
         degraded: reasons(registry),
@@ -183,7 +183,28 @@ fn node_is_not_degraded_by_a_registry_that_answers_other_nodes() {
     };
     let state = |node: NodeStatus| merge(vec![answer(node)]).nodes[0].state;
     assert_eq!(state(node("reg.test", &[])), MemberState::Ok);
-    assert_eq!(state(node("reg.test", &["reg.test"])), MemberState::Degraded);
+    assert_eq!(state(node("reg.test", &["reg.test"])), MemberState::Ok);
+}
+
+#[test]
+fn cluster_with_a_majority_on_one_machine_cannot_lose_it() {
+    let status = |machines: [&str; 3]| {
+        let mut status = merge(healthy(0..3));
+        let pods = (0..)
+            .zip(machines)
+            .map(|(at, machine)| (format!("r-{at}"), machine.to_owned()));
+        status.check_machines(&pods.collect::<Vec<_>>(), "kuik");
+        status
+    };
+    assert_eq!(status(["a", "b", "c"]), merge(healthy(0..3)));
+    let shared = status(["a", "b", "a"]);
+    assert_eq!(shared.failure_tolerance, Some(0));
+    let text = shared.to_string();
+    assert!(
+        text.contains("; cannot lose machine a\n") && !text.contains("can lose 1"),
+        "{text}"
+    );
+    assert!(text.ends_with("kubectl --namespace kuik delete pod r-2\n"), "{text}");
 }
 
 #[test]

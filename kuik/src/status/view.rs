@@ -101,6 +101,9 @@ impl ClusterStatus {
 
     /// Returns how many nodes can still be lost. That of a single node, or without a quorum, is no news.
     fn losses_text(&self) -> String {
+        if let Some(shared) = &self.shared_machine {
+            return format!("; cannot lose machine {}", shared.machine);
+        }
         let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
         let has_one_copy = statuses.any(|status| status.copies_per_blob == Some(1));
         match self.failure_tolerance {

@@ -1,20 +1,13 @@
 //! The reasons why a node is degraded, as `kuik status` prints them.
 
-use std::time::Duration;
-
 use meta::view;
-use oci::SourceHost;
-use proto::report::{NO_QUORUM, reason_about_source};
+use proto::report::NO_QUORUM;
 use raft::RaftStatus;
 
 use super::Reports;
 use crate::pull::tags::LAG_ENTRIES_MAX;
 use crate::store::Space;
 use crate::store::disk::Fullness;
-
-/// An unavailable source is retried at least this often while clients request its images. If its last failure is older,
-/// it may work again.
-const RETRIED_EVERY: Duration = Duration::from_secs(60);
 
 /// The kind of a reason why a node is degraded. Metrics count the reasons by kind, because all nodes often report the
 /// same failure.
@@ -30,7 +23,7 @@ pub(crate) enum Problem {
     Quorum,
     /// The disk has free space, but too little for some blobs.
     Room,
-    /// A source registry is unavailable.
+    /// A source registry is unavailable. Only metrics count it: the node works as it should, and is not degraded.
     Source,
     /// The node's replicated state differs from that of the other nodes.
     State,
@@ -77,32 +70,22 @@ impl Reports {
             reasons.push((Problem::Lag, reason));
         }
         let peers = &self.parts.peers.view();
-        let down = peers.others().filter(|peer| !peers.is_up(peer.ordinal));
+        let down = peers
+            .others()
+            .filter(|peer| !peers.is_up(peer.ordinal) && !peers.is_leaving(peer.ordinal));
         reasons.extend(down.map(|peer| (Problem::Peer, format!("node-{} is unreachable", peer.ordinal))));
         reasons.extend(self.store_problem().map(|reason| (Problem::Store, reason)));
-        let sources = self.unavailable_sources();
-        reasons.extend(sources.iter().map(|(host, ago)| (Problem::Source, outage(host, *ago))));
         reasons
     }
 
-    /// Returns the sources that failed, and how long ago. Leaves out those of which nothing is stored: a misspelt host
-    /// fails, too, and no image is missing for it. If the state is unreadable, returns all that failed.
-    fn unavailable_sources(&self) -> Vec<(SourceHost, Duration)> {
+    /// Counts the sources that failed. Leaves out those of which nothing is stored: a misspelt host
+    /// fails, too, and no image is missing for it. If the state is unreadable, counts all that failed.
+    pub(super) fn n_unavailable_sources(&self) -> usize {
         let state = self.parts.metadata.local();
         let mut failed = self.parts.sources.failures();
         failed.retain(|(host, _)| view::has_repositories(&state, host).unwrap_or(true));
-        failed
+        failed.len()
     }
-}
-
-/// Describes a source that last failed that long `ago`.
-fn outage(host: &SourceHost, ago: Duration) -> String {
-    let source = reason_about_source(host.as_str());
-    if ago <= RETRIED_EVERY {
-        return format!("{source}is unavailable");
-    }
-    let minutes = ago.as_secs() / 60;
-    format!("{source}failed {minutes} min ago, not retried since")
 }
 
 /// Describes a disk that had too little space for a blob, or a quota that is used up.
@@ -120,13 +103,6 @@ fn lack_of_space(space: Space) -> Option<String> {
 mod tests {
     use super::super::explain::lack_of_space_for_blob;
     use super::*;
-
-    #[test]
-    fn source_is_unavailable_only_while_it_is_retried() {
-        let reason = |seconds| outage(&SourceHost::docker_hub(), Duration::from_secs(seconds));
-        assert_eq!(reason(30), "source docker.io is unavailable");
-        assert_eq!(reason(150), "source docker.io failed 2 min ago, not retried since");
-    }
 
     #[test]
     fn refused_blob_is_reported_though_the_disk_has_free_space() {

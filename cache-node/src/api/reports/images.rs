@@ -1,21 +1,21 @@
-//! `/images`: every cached tag that this node can serve.
+//! `/images`: every cached image that this node can serve.
 
 use daemon::admin::AdminError;
 use meta::view::{ImageCursor, completeness};
 use meta::{ManifestRecord, Read, view};
-use oci::ImageReference;
+use oci::{Digest, ImageReference};
 use proto::report::{Image, ImagesReport};
 use proto::v1::ImagePhase;
 
 use super::{Reports, is_private, platform, unreadable};
 
-/// Maximum number of tags in one report.
+/// Maximum number of tags in one report, and of images without one.
 const IMAGES_MAX: usize = 10_000;
-/// Tags read at once while listing.
+/// Records read at once while listing.
 const PAGE: usize = 500;
 
 impl Reports {
-    /// Lists the tags in this node's state.
+    /// Lists the images in this node's state.
     ///
     /// # Errors
     /// [`AdminError::Unavailable`] if the state cannot be read.
@@ -36,31 +36,73 @@ impl Reports {
             }),
             ..ImagesReport::default()
         };
-        let mut cursor: Option<ImageCursor> = None;
-        loop {
-            let page = view::list_images(&state, cursor.as_ref(), PAGE).map_err(unreadable)?;
-            for image in &page {
-                report.images.extend(image_report(&state, image).map_err(unreadable)?);
-            }
-            let is_last = page.len() < PAGE;
-            cursor = page.last().map(|image| image.cursor.clone());
-            report.truncated = !is_last && report.images.len() >= IMAGES_MAX;
-            if is_last || report.truncated {
-                return Ok(report);
-            }
+        add_tags(&state, &mut report).map_err(unreadable)?;
+        add_digests(&state, &mut report).map_err(unreadable)?;
+        Ok(report)
+    }
+}
+
+fn add_tags(state: &impl Read, report: &mut ImagesReport) -> Result<(), meta::ReadError> {
+    let mut cursor: Option<ImageCursor> = None;
+    loop {
+        let page = view::list_images(state, cursor.as_ref(), PAGE)?;
+        for image in &page {
+            report.images.extend(describe_tag(state, image)?);
+        }
+        let is_last = page.len() < PAGE;
+        cursor = page.last().map(|image| image.cursor.clone());
+        report.truncated = !is_last && report.images.len() >= IMAGES_MAX;
+        if is_last || report.truncated {
+            return Ok(());
         }
     }
 }
 
-/// Describes a tag; `None` if there is no image to serve for it.
-fn image_report(state: &impl Read, image: &view::Image) -> Result<Option<Image>, meta::ReadError> {
+/// Adds the images that are kept because of their digest alone.
+fn add_digests(state: &impl Read, report: &mut ImagesReport) -> Result<(), meta::ReadError> {
+    let mut cursor = None;
+    while !report.truncated {
+        let page = view::list_digest_images(state, cursor.as_ref(), PAGE)?;
+        for (reference, usage) in &page.images {
+            let Some(digest) = &reference.digest else { continue };
+            // Anyone can name a digest.
+            if view::Links::of(state, &reference.repository)?.may_serve(digest)? {
+                report.by_digest.push(Image {
+                    removed: usage.released_at_s.is_some(),
+                    ..describe(state, reference, digest)?
+                });
+            }
+        }
+        let Some(next) = page.next else { break };
+        cursor = Some(next);
+        report.truncated = report.by_digest.len() >= IMAGES_MAX;
+    }
+    Ok(())
+}
+
+/// Returns `None` if there is no image to serve for the tag.
+fn describe_tag(state: &impl Read, image: &view::Image) -> Result<Option<Image>, meta::ReadError> {
     let Some(digest) = completeness::image_to_serve(state, &image.repository, &image.record)? else {
         return Ok(None);
     };
-    let links = view::Links::of(state, &image.repository)?;
-    let record = view::manifest(state, &digest)?;
+    let reference = ImageReference {
+        repository: image.repository.clone(),
+        tag: Some(image.tag.clone()),
+        digest: None,
+    };
+    Ok(Some(Image {
+        stale: image.record.stale_since_ms.is_some(),
+        removed: image.record.usage.is_some_and(|usage| usage.released_at_s.is_some()),
+        ..describe(state, &reference, &digest)?
+    }))
+}
+
+/// Describes the image `digest`, which is served for `reference`.
+fn describe(state: &impl Read, reference: &ImageReference, digest: &Digest) -> Result<Image, meta::ReadError> {
+    let repository = &reference.repository;
+    let links = view::Links::of(state, repository)?;
     let (mut size_bytes, mut platforms) = (0, Vec::new());
-    if let Some(record) = &record {
+    if let Some(record) = &view::manifest(state, digest)? {
         size_bytes += blob_bytes(record);
         for child in &record.references.children {
             if let Some(child_record) = links.manifest(&child.digest)? {
@@ -69,27 +111,18 @@ fn image_report(state: &impl Read, image: &view::Image) -> Result<Option<Image>,
             }
         }
     }
-    Ok(Some(Image {
-        repository: image.repository.to_string(),
-        tag: image.tag.to_string(),
-        complete: completeness::is_complete_in(state, &image.repository, &digest)?,
+    Ok(Image {
+        repository: repository.to_string(),
+        tag: reference.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
+        complete: completeness::is_complete_in(state, repository, digest)?,
         digest: digest.to_string(),
         size_bytes,
         platforms,
-        stale: image.record.stale_since_ms.is_some(),
-        desired: view::desired(state, &reference(image))?.is_some(),
-        private: is_private(state, &image.repository)?,
-        removed: image.record.usage.is_some_and(|usage| usage.released_at_s.is_some()),
-    }))
-}
-
-/// Returns the tag in the form in which desired images are stored.
-fn reference(image: &view::Image) -> ImageReference {
-    ImageReference {
-        repository: image.repository.clone(),
-        tag: Some(image.tag.clone()),
-        digest: None,
-    }
+        stale: false,
+        desired: view::desired(state, reference)?.is_some(),
+        private: is_private(state, repository)?,
+        removed: false,
+    })
 }
 
 fn blob_bytes(record: &ManifestRecord) -> u64 {

@@ -31,7 +31,8 @@ fn three_cache_nodes_are_ready_after_helm_install() {
         "app.kubernetes.io/component=registry",
     ]));
     assert_eq!(nodes.iter().filter(|pod| is_ready(pod)).count(), 3);
-    let redundant = "--for=condition=kuik.enix.io/Redundant";
+    let has_machines = fixture.must(fixture.cluster().nodes()).len() >= 3;
+    let redundant = &format!("--for=condition=kuik.enix.io/Redundant={has_machines}");
     let selector = "--selector=app.kubernetes.io/component=registry";
     let wait = [
         "wait",
@@ -54,6 +55,11 @@ fn helm_test_passes_and_shows_its_logs() {
     let output = fixture.must(fixture.cluster().helm(&test));
     assert!(output.contains("all cache nodes are ready"), "{output}");
     assert!(output.contains("cache nodes that can still fail: 1"), "{output}");
+    let status = fixture.must(fixture.cluster().kubectl_kuik(&["status"]));
+    assert!(
+        !status.contains("kuik.invalid") && !status.contains("localhost"),
+        "{status}"
+    );
 }
 
 #[test]

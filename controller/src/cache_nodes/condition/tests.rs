@@ -201,6 +201,26 @@ async fn missing_permission_causes_few_requests_and_works_once_it_is_granted() {
 }
 
 #[test]
+fn cache_with_a_majority_on_one_machine_is_not_redundant() {
+    let finding = |machines: [&str; 3]| {
+        let pod = |(ordinal, machine)| {
+            let metadata = json!({"name": format!("r-{ordinal}"), "namespace": "kuik"});
+            serde_json::from_value(json!({"metadata": metadata, "spec": {"nodeName": machine, "containers": []}}))
+                .unwrap()
+        };
+        let pods: Vec<Pod> = machines.into_iter().enumerate().map(pod).collect();
+        Finding::of_machines(Some(Availability::Tolerates(1)), &pods)
+    };
+    assert_eq!(finding(["a", "b", "c"]), None);
+    let shared = finding(["b", "b", "c"]).unwrap();
+    assert_eq!((shared.status, shared.reason), ("False", "SharedMachine"));
+    assert!(
+        shared.message.ends_with("--namespace kuik delete pod r-1"),
+        "{shared:?}"
+    );
+}
+
+#[test]
 fn transition_time_changes_only_with_the_status() {
     let at = |second| Timestamp::from_second(second).unwrap();
     let mut pod = Pod::default();

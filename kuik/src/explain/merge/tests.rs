@@ -255,3 +255,17 @@ fn problem_of_the_repository_comes_before_that_of_its_registry() {
         assert_eq!(cause(repository).as_deref(), expected, "{repository}");
     }
 }
+
+#[test]
+fn text_has_one_name_for_a_node_and_fits_a_terminal() {
+    let pods = [0, 1, 2, 3, 4].map(|ordinal| {
+        let mut pod = node(&format!("kube-image-keeper-registry-{ordinal}"), true, ordinal > 0);
+        let report = report_of(&mut pod);
+        report.image = format!("registry.corp.test/a/long/name/of/a/team/app@sha256:{}", "a".repeat(64));
+        report.manifests[1].blobs[1].reason = Some("disk too small, ".repeat(9));
+        pod
+    });
+    let text = explain(&pods, "linux/amd64").to_string();
+    assert!(text.contains("node-4") && !text.contains("registry-4"), "{text}");
+    assert!(text.lines().all(|line| line.len() <= 120), "{text}");
+}

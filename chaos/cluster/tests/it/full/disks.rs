@@ -112,7 +112,7 @@ fn volume_on_a_lost_machine_is_replaced_with_the_command_of_kuik_status() {
 }
 
 /// Waits until the condition on the pods of all cache nodes has this status.
-fn wait_redundant(cluster: &Cluster, status: &str) -> Result<()> {
+pub(super) fn wait_redundant(cluster: &Cluster, status: &str) -> Result<()> {
     let condition = format!("--for=condition=kuik.enix.io/Redundant={status}");
     let selector = "--selector=app.kubernetes.io/component=registry";
     let wait = [

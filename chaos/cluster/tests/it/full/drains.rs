@@ -1,9 +1,10 @@
 //! Tests that drain every Kubernetes node in turn, as an upgrade of Kubernetes does.
 
 use anyhow::{Context, Result, ensure};
+use cluster::pods::node_of;
 use cluster::{Fixture, Installer, NAMESPACE, wait};
 
-use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, traffic};
+use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, pods_of, traffic};
 
 #[test]
 #[ignore = "long: 200 s, needs the test cluster"]
@@ -23,6 +24,53 @@ fn all_nodes_are_drained_in_turn_with_kuik_from_plain_yaml() {
     for values in [VOLUMES, NO_VOLUMES] {
         drain_installed(Installer::PlainYaml, &values);
     }
+}
+
+#[test]
+#[ignore = "long: 120 s, needs the test cluster"]
+fn cache_is_not_redundant_while_a_drain_has_left_two_cache_nodes_on_one_machine() {
+    let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
+    let cluster = fixture.cluster();
+    let status = || fixture.must(cluster.kubectl_kuik(&["status"]));
+    fixture.must(disks::wait_redundant(cluster, "true"));
+    let pods = fixture.must(pods_of(cluster, "registry"));
+    let node = fixture.must(node_of(&pods[0]));
+    let drain = [
+        "drain",
+        node,
+        "--ignore-daemonsets",
+        "--delete-emptydir-data",
+        "--force",
+    ];
+    fixture.must(cluster.kubectl(&drain));
+    fixture.must(disks::wait_whole(&fixture, 3, READY));
+    fixture.must(cluster.kubectl(&["uncordon", node]));
+
+    let shared = r#"--for=jsonpath={.status.conditions[?(@.type=="kuik.enix.io/Redundant")].reason}=SharedMachine"#;
+    let selector = "--selector=app.kubernetes.io/component=registry";
+    fixture.must(cluster.kubectl(&[
+        "wait",
+        "pods",
+        selector,
+        "--namespace",
+        NAMESPACE,
+        shared,
+        "--timeout=60s",
+    ]));
+    fixture.must(disks::wait_redundant(cluster, "false"));
+    let text = status();
+    println!("{text}");
+    assert!(text.contains("; cannot lose machine n"), "{text}");
+
+    let command = text
+        .lines()
+        .find_map(|line| line.split_once(": kubectl "))
+        .expect("a command");
+    fixture.must(cluster.kubectl(&command.1.split(' ').collect::<Vec<_>>()));
+    fixture.must(disks::wait_whole(&fixture, 3, READY));
+    fixture.must(disks::wait_redundant(cluster, "true"));
+    assert!(status().contains("; can lose 1 more node"), "{}", status());
+    fixture.forget_kuik();
 }
 
 /// Installs kuik, drains all nodes, and checks that nothing was lost.

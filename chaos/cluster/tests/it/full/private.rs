@@ -14,6 +14,9 @@ const WRONG: &str = "canary-wrong-77d1";
 /// How long to watch a pod that must not start: several pull attempts of the kubelet.
 const OBSERVED: Duration = Duration::from_secs(20);
 
+/// Time for a proxy to learn which private repositories its node may pull. It asks every five seconds.
+const PROXY_LEARNS: Duration = Duration::from_secs(15);
+
 #[test]
 #[ignore = "long: 170 s, needs the test cluster"]
 fn private_image_is_served_only_to_namespaces_with_its_secret() {
@@ -131,6 +134,94 @@ fn public_manifest_that_names_private_layers_starts_no_pod() {
     }
 }
 
+#[test]
+#[ignore = "long: 90 s, needs the test cluster"]
+fn node_whose_pod_is_gone_gets_no_private_image_while_the_cache_nodes_are_down() {
+    let fixture = Fixture::own_with_kuik();
+    let (cluster, infra) = (fixture.cluster(), fixture.infra());
+    let nodes = fixture.must(cluster.nodes());
+    let (image, first) = cached_private_image(&fixture, "team/left:1");
+    let [leaving, staying] = [1, 2].map(|at| {
+        let pod = Pod::new(&format!("left-{at}"), &image).namespace("team");
+        let pod = pod.pull_secret("pull").on(&nodes[at]);
+        fixture.must(cluster.start(&pod, RUNNING));
+        pod
+    });
+    let url = "http://localhost:7439/v2/private.kuik.test/team/left/manifests/1";
+    let accept = "Accept: application/vnd.oci.image.manifest.v1+json";
+    let curl = ["curl", "-s", "-o", "/dev/null", "-w", "%{http_code}", "-H", accept, url];
+    let status_on = |node: &str| fixture.must(infra.exec(node, &curl));
+    assert_eq!(status_on(&nodes[1]), "200");
+
+    fixture.must(cluster.delete(&leaving));
+    // A request would tell the proxy that the pod is gone. It has to find that out by itself.
+    std::thread::sleep(PROXY_LEARNS);
+    fixture.must(scale(cluster, 0));
+    assert_ne!(status_on(&nodes[1]), "200");
+    assert_eq!(status_on(&nodes[2]), "200", "its pod still runs");
+
+    fixture.must(scale(cluster, 3));
+    for pod in [first, staying] {
+        fixture.must(cluster.delete(&pod));
+    }
+}
+
+#[test]
+#[ignore = "long: 50 s, needs the test cluster"]
+fn plugin_lists_and_explains_private_images_and_those_without_a_tag() {
+    let fixture = Fixture::own_with_kuik();
+    let (cluster, infra) = (fixture.cluster(), fixture.infra());
+    let (private, first) = cached_private_image(&fixture, "team/listed:1");
+    let tagged = fixture.must(infra.publish(Source::Public, "team/by-digest:1"));
+    let inspect = [
+        "skopeo",
+        "inspect",
+        "--tls-verify=false",
+        "--format={{.Digest}}",
+        &format!("docker://{tagged}"),
+    ];
+    let digest = fixture.must(infra.exec(&fixture.must(cluster.nodes())[0], &inspect));
+    let by_digest = tagged.replace(":1", &format!("@{}", digest.trim()));
+    let second = Pod::new("by-digest", &by_digest);
+    fixture.must(cluster.start(&second, RUNNING));
+    fixture.must(cluster.wait_cached(&by_digest, CACHED));
+
+    let kuik = |words: &[&str]| {
+        let text = fixture.must(cluster.kubectl_kuik(words));
+        println!("{text}");
+        assert!(text.lines().all(|line| line.len() <= 120), "{text}");
+        text
+    };
+    let images = kuik(&["images"]);
+    let row = |name: &str| images.lines().find(|line| line.contains(name)).unwrap_or_default();
+    assert!(row("team/listed").ends_with("complete, desired, private"), "{images}");
+    assert!(row("team/by-digest").ends_with("complete, desired"), "{images}");
+    for image in [&private, &by_digest, digest.trim(), &digest[..19]] {
+        let text = kuik(&["explain", image]);
+        assert!(
+            text.contains(" is cached for ") && !text.contains("registry-"),
+            "{text}"
+        );
+    }
+    assert!(kuik(&["explain", "private.kuik.test/team/listed:2"]).contains(" is NOT cached"));
+    for pod in [first, second] {
+        fixture.must(cluster.delete(&pod));
+    }
+}
+
+/// Publishes a private image, runs it on the first node in the namespace `team`, and waits until it is cached.
+fn cached_private_image(fixture: &Fixture, name: &str) -> (String, Pod) {
+    let cluster = fixture.cluster();
+    fixture.must(cluster.make_namespace("team"));
+    fixture.must(cluster.apply(&pull_secret("pull", "team")));
+    let image = fixture.must(fixture.infra().publish(Source::Private, name));
+    let pod = Pod::new("first", &image).namespace("team").pull_secret("pull");
+    let pod = pod.on(&fixture.must(cluster.nodes())[0]);
+    fixture.must(cluster.start(&pod, RUNNING));
+    fixture.must(cluster.wait_cached(&image, CACHED));
+    (image, pod)
+}
+
 /// Scales the cache nodes and waits until exactly `replicas` are ready.
 fn scale(cluster: &Cluster, replicas: u32) -> Result<()> {
     let set = "statefulset/kuik-kube-image-keeper-registry";
@@ -140,7 +231,13 @@ fn scale(cluster: &Cluster, replicas: u32) -> Result<()> {
     wait::until(CACHED, &format!("{replicas} cache nodes"), || {
         let counts = "--output=jsonpath={.status.replicas} {.status.readyReplicas}";
         let counts = cluster.kubectl(&["--namespace", "kuik-system", "get", set, counts])?;
-        Ok((counts.trim() == format!("{replicas} {replicas}")).then_some(()))
+        // Kubernetes omits a count of 0 ready pods.
+        let expected = if replicas == "0" {
+            replicas.clone()
+        } else {
+            format!("{replicas} {replicas}")
+        };
+        Ok((counts.trim() == expected).then_some(()))
     })?;
     Ok(())
 }
