@@ -94,7 +94,7 @@ fn pods_of_a_fallback_namespace_start_without_their_registry_and_without_dns() {
 }
 
 #[test]
-#[ignore = "long: 280 s, needs the test cluster and an object store"]
+#[ignore = "long: 300 s, needs the test cluster and an object store"]
 fn pods_that_are_created_while_the_cache_returns_from_its_bucket_start_by_themselves() {
     let mut fixture = Fixture::own_with_values(&["--set", VALUES]);
     let (cluster, infra) = (fixture.cluster(), fixture.infra());

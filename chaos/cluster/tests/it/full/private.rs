@@ -167,7 +167,7 @@ fn node_whose_pod_is_gone_gets_no_private_image_while_the_cache_nodes_are_down()
 }
 
 #[test]
-#[ignore = "long: 50 s, needs the test cluster"]
+#[ignore = "long: 30 s, needs the test cluster"]
 fn plugin_lists_and_explains_private_images_and_those_without_a_tag() {
     let fixture = Fixture::own_with_kuik();
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
