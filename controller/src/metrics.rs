@@ -19,7 +19,6 @@ const PUT_IN_CACHE: &str = "kube_image_keeper_controller_image_put_in_cache_tota
 const REMOVED_FROM_CACHE: &str = "kube_image_keeper_controller_image_removed_from_cache_total";
 const EVENTS_LEFT_OUT: &str = "kube_image_keeper_controller_events_left_out_total";
 const RESTORED: &str = "kube_image_keeper_controller_pods_restored_total";
-const FELL_BACK: &str = "kube_image_keeper_controller_pods_fallen_back_total";
 const IS_LEADER: &str = "kube_image_keeper_controller_is_leader";
 const WITHOUT_VOLUMES: &str = "kube_image_keeper_controller_cache_without_volumes";
 const VOLUME_LOST: &str = "kube_image_keeper_controller_cache_volume_lost";
@@ -35,7 +34,6 @@ pub(crate) fn started() {
     counter!(PUT_IN_CACHE).absolute(0);
     counter!(REMOVED_FROM_CACHE).absolute(0);
     counter!(RESTORED).absolute(0);
-    counter!(FELL_BACK).absolute(0);
     counter!(ACTIONS_FAILED).absolute(0);
     counter!(EVENTS_LEFT_OUT).absolute(0);
 }
@@ -101,11 +99,6 @@ pub(crate) fn removed() {
 /// Counts a pod whose original images were restored.
 pub(crate) fn restored() {
     counter!(RESTORED).increment(1);
-}
-
-/// Counts a pod that fell back to the cache.
-pub(crate) fn fell_back() {
-    counter!(FELL_BACK).increment(1);
 }
 
 /// All phases that have a gauge. A phase without objects reports 0.

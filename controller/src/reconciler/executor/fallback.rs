@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::pods::{as_controller, reference, spec_of};
 use super::{ActionError, Executor, Outcome};
 use crate::kubernetes::events::Notice;
-use crate::metrics;
 use crate::plan::action::{Fallback, RestoredImage};
 
 impl Executor {
@@ -25,7 +24,6 @@ impl Executor {
         let patched = pods.patch(&name, &as_controller(), &patch).await?;
         // The webhook may have changed its mind.
         keep_rewritten(&mut fallback, &patched)?;
-        metrics::fell_back();
         for (_, original) in &fallback.images {
             tracing::info!(pod = %fallback.pod, image = original, "pod falls back to the cache");
             let text = format!("pulling from the cache: {}", reason(original));
