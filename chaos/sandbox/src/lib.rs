@@ -21,7 +21,7 @@ pub use cluster::{Cluster, ClusterBuilder, NodeStatus, is_store_mode};
 pub use observe::stored_blobs;
 pub use process::{Process, cpu_seconds, program, resident_bytes, with_children};
 pub use relay::{ConnectionLimit, Fault, Relay};
-pub use release::{FIRST_RELEASE, Programs, current_programs, released};
+pub use release::{FIRST_RELEASE, Programs, SECOND_RELEASE, current_programs, released};
 pub use small_disk::SmallDisk;
 pub use source::SourceRegistry;
 pub use store_server::StoreServer;

@@ -10,6 +10,8 @@ use crate::process::{built_by, program};
 
 /// The first version with which later ones are compatible: in the same cluster, and with its data.
 pub const FIRST_RELEASE: &str = "0cdc728";
+/// The first version with backups and object stores. It wrote data version 2.
+pub const SECOND_RELEASE: &str = "8a36b19e";
 
 /// Returns the directory of a commit's programs. Builds them the first time, which takes about ten minutes.
 ///

@@ -9,4 +9,4 @@ mod providers;
 mod storing;
 mod tls;
 mod trouble;
-mod world;
+pub(crate) mod world;

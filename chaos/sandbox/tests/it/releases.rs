@@ -2,28 +2,31 @@
 //! programs in the same cluster.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use anyhow::Result;
-use sandbox::{Cluster, ClusterBuilder, FIRST_RELEASE, Programs, current_programs, image, released};
+use sandbox::{Cluster, ClusterBuilder, FIRST_RELEASE, Programs, SECOND_RELEASE, current_programs, image, released};
 use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
+
+use crate::object_store::world::{PREFIX, Store, until};
 
 const HOST: &str = "registry.test";
 /// The images that are cached in each archive.
 const CACHED: [&str; 2] = ["registry.test/library/app:1", "registry.test/library/app:2"];
 
-/// Archives with the data of clusters of the first release: with one, three and five nodes, and with three nodes of
-/// which one had lost its disk.
-fn archives() -> Vec<PathBuf> {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/data")
-        .join(FIRST_RELEASE);
-    ["one", "three", "five", "replaced"]
-        .map(|name| directory.join(format!("{name}.tar.gz")))
-        .into()
+/// Returns the directory with the data that a release has written.
+fn data_of(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(release)
+}
+
+/// Archives with the data of clusters of a release: with one, three and five nodes, and with three nodes of which one had
+/// lost its disk.
+fn archives(release: &str) -> [PathBuf; 4] {
+    ["one", "three", "five", "replaced"].map(|name| data_of(release).join(format!("{name}.tar.gz")))
 }
 
 /// Returns a builder for a cluster with this data. Its source is unreachable.
@@ -49,7 +52,46 @@ fn assert_served(cluster: &Cluster) {
 
 #[test]
 fn this_version_starts_with_the_data_of_the_first_release() {
-    for archive in archives() {
+    assert_data_opens(FIRST_RELEASE);
+}
+
+#[test]
+fn this_version_starts_with_the_data_of_the_second_release() {
+    assert_data_opens(SECOND_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 40 s, needs an object store"]
+fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release() {
+    let (store, objects) = (Store::start(), tempfile::tempdir().unwrap());
+    let mut tar = Command::new("tar");
+    tar.args(["--extract", "--verbose", "--file"]);
+    tar.arg(data_of(SECOND_RELEASE).join("bucket.tar.gz"));
+    let names = String::from_utf8(tar.current_dir(&objects).output().unwrap().stdout).unwrap();
+    for name in names.lines().filter(|name| !name.ends_with('/')) {
+        let content = std::fs::read(objects.path().join(name)).unwrap();
+        store.server.put(name.trim_start_matches("./"), content).unwrap();
+    }
+    let cluster = Cluster::builder()
+        .nodes(1)
+        .restart(true)
+        .settings(&store.settings(PREFIX));
+    let cluster = cluster.upstream(HOST, "http://127.0.0.1:1").start().unwrap();
+    let n_images = || cluster.images().map(|images| images.len()).ok();
+    until("the saved state", || n_images() == Some(2));
+    until("the store", || image::digests(cluster.proxy_url(), CACHED[0]).is_ok());
+    assert_served(&cluster);
+
+    // A restore writes the replaced state beside the backup.
+    let backup = objects.path().join("kuik.backup");
+    std::fs::copy(data_of(SECOND_RELEASE).join("kuik.backup"), &backup).unwrap();
+    cluster.kuik_text(&["restore", backup.to_str().unwrap()]).unwrap();
+    until("the backup", || n_images() == Some(1));
+    until("its image", || image::digests(cluster.proxy_url(), CACHED[0]).is_ok());
+}
+
+fn assert_data_opens(release: &str) {
+    for archive in archives(release) {
         let mut cluster = on(&archive).start().unwrap();
         assert_served(&cluster);
         cluster.stop().unwrap();
@@ -61,7 +103,7 @@ fn this_version_starts_with_the_data_of_the_first_release() {
 #[ignore = "long: 100 s, needs the first release"]
 fn first_release_starts_with_the_data_of_this_version() {
     let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
-    for archive in archives() {
+    for archive in archives(FIRST_RELEASE) {
         let programs = Programs::of(&new).unwrap();
         let mut cluster = on(&archive).programs(programs.path()).start().unwrap();
         assert_served(&cluster);
@@ -103,7 +145,18 @@ fn pull_until(ended: &AtomicBool, url: &str) -> Result<u64> {
 #[test]
 #[ignore = "long: 40 s, needs the first release"]
 fn no_pull_fails_while_nodes_are_upgraded_one_by_one_and_taken_back() {
-    let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
+    upgrade_and_roll_back(FIRST_RELEASE);
+}
+
+/// The time includes the build of that release.
+#[test]
+#[ignore = "long: 600 s, needs the first release"]
+fn no_pull_fails_while_nodes_of_the_second_release_are_upgraded_and_taken_back() {
+    upgrade_and_roll_back(SECOND_RELEASE);
+}
+
+fn upgrade_and_roll_back(release: &str) {
+    let (old, new) = (released(release).unwrap(), current_programs().unwrap());
     for proxy in [&old, &new] {
         let (source, _runtime) = source();
         let programs = Programs::of(&old).unwrap();
