@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
-use meta::snapshot::{self, SnapshotError};
+use meta::snapshot::{self, SnapshotError, Summary};
 use proto::report::NodeStatus;
 
 use crate::args::{BackupArguments, ClusterArguments};
@@ -60,14 +60,28 @@ async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64
     let output = create(&unfinished).map_err(Failure::failed)?;
     let written = node_program::run(cluster, node, ("backup", &[]), (Stdio::null(), output.into())).await;
     let verified = written.and_then(|()| verify(&unfinished).map_err(Failure::failed));
-    let published = verified.and_then(|n_records| {
+    let published = verified.and_then(|summary| {
+        keep_if_of_another_cluster(file, &summary)?;
         let renamed = fs::rename(&unfinished, file).map_err(|source| failed("write", file, source));
-        renamed.map(|()| n_records).map_err(Failure::failed)
+        renamed.map(|()| summary.n_records).map_err(Failure::failed)
     });
     published.inspect_err(|_| {
         // An incomplete backup is useless.
         fs::remove_file(&unfinished).ok();
     })
+}
+
+/// Moves the backup of another cluster out of the way of the `new` one. After the loss of all disks it has the only state.
+fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure> {
+    let id = |summary: &Summary| summary.cluster.as_ref().map(|cluster| cluster.cluster_id);
+    let old = File::open(file).map(|file| snapshot::summarize(&mut BufReader::new(file)));
+    if !matches!(old, Ok(Ok(old)) if id(&old) != id(new)) {
+        return Ok(());
+    }
+    let kept = unused_name(file);
+    fs::rename(file, &kept).map_err(|source| Failure::failed(failed("write", &kept, source)))?;
+    let text = format!("{}: the earlier backup, which is of another cluster\n", kept.display());
+    console::print(&text).map_err(Failure::failed)
 }
 
 /// Restores a backup on one node, which the others follow. First saves the present state, in case this is the wrong
@@ -150,11 +164,11 @@ fn create(path: &Path) -> Result<File, BackupError> {
     created.map_err(|source| failed("create", path, source))
 }
 
-/// Checks that a backup is complete and durable, and returns the number of its records.
-fn verify(path: &Path) -> Result<u64, BackupError> {
+/// Checks that a backup is complete and durable.
+fn verify(path: &Path) -> Result<Summary, BackupError> {
     let file = File::open(path).map_err(|source| failed("read", path, source))?;
     file.sync_all().map_err(|source| failed("write", path, source))?;
-    Ok(snapshot::summarize(&mut BufReader::new(file))?.n_records)
+    Ok(snapshot::summarize(&mut BufReader::new(file))?)
 }
 
 fn failed(action: &'static str, path: &Path, source: io::Error) -> BackupError {
@@ -216,7 +230,7 @@ mod tests {
         let mut bytes = Vec::new();
         snapshot::write(&meta::MemoryState::new(), &mut bytes).unwrap();
         fs::write(file.path(), &bytes).unwrap();
-        assert_eq!(verify(file.path()).unwrap(), 0);
+        assert_eq!(verify(file.path()).unwrap().n_records, 0);
         fs::write(file.path(), &bytes[..bytes.len() - 1]).unwrap();
         assert!(matches!(verify(file.path()), Err(BackupError::Incomplete(_))));
     }

@@ -120,7 +120,7 @@ impl Domain {
         let read_access = ReadAccess::new(base.metadata.clone(), Arc::clone(&provisional_access), &config.access);
         let completion = start_completion(config, base, &blobs);
         let manifests = manifests(base, &blobs, &completion);
-        let usage = UsageLog::default();
+        let usage = UsageLog::new(config.retention.unused);
         usage_log::start(
             usage.clone(),
             base.metadata.clone(),

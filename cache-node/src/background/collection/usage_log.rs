@@ -21,7 +21,9 @@ use crate::store::{BlobStore, Space};
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// A use is recorded if the last recorded one is older than this.
 const RECORDED_EVERY_S: u64 = 3600;
-/// The same while the disk is nearly full. New images may displace all others within minutes then, and those that are pulled
+/// An image that is pulled all the time is recorded at least so often before it would expire.
+const RECORDS_PER_EXPIRY: u64 = 4;
+/// [`RECORDED_EVERY_S`] while the disk is nearly full. New images may displace all others within minutes then, and those that are pulled
 /// all the time must not look unused.
 const RECORDED_EVERY_IF_FULL_S: u64 = 30;
 /// A disk is nearly full in this sense with less free space than so many reserves: more than is ever freed at a time.
@@ -32,6 +34,8 @@ const PULLED_MAX: usize = 5000;
 /// The images that were pulled since the last record. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct UsageLog {
+    /// How long an unused image stays; `None` as long as there is room.
+    expiry: Option<Duration>,
     pulled: Arc<Mutex<HashMap<ImageReference, Pulled>>>,
 }
 
@@ -46,6 +50,11 @@ struct Pulled {
 }
 
 impl UsageLog {
+    pub(crate) fn new(expiry: Option<Duration>) -> Self {
+        let pulled = Arc::default();
+        Self { expiry, pulled }
+    }
+
     /// Notes that a client got the manifest of this `digest`.
     ///
     /// # Errors
@@ -123,6 +132,10 @@ pub(crate) fn start(
                 continue;
             }
             let every_s = store.space().await.map_or(RECORDED_EVERY_S, recorded_every_s);
+            let every_s = every_s.min(
+                log.expiry
+                    .map_or(u64::MAX, |expiry| expiry.as_secs() / RECORDS_PER_EXPIRY),
+            );
             match news(&metadata.local(), pulled, every_s) {
                 Ok(News { used, removed }) => {
                     for used in used.chunks(USAGE_AT_ONCE_MAX) {

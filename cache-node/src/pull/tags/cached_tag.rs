@@ -122,20 +122,29 @@ fn read_tag_and_manifest(state: &impl Read, repository: &Repository, tag: &Tag) 
 }
 
 fn read_tag(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<TagState, ReadError> {
-    let epoch = view::cluster(state)?.map_or(0, |cluster| cluster.epoch);
+    let cluster = view::cluster(state)?;
+    let (epoch, n_changes) = cluster.map_or((0, 0), |cluster| (cluster.epoch, cluster.serving_changes));
     let record = match view::repository_id(state, repository)? {
         Some(id) => view::tag(state, id, tag)?,
         None => None,
     };
     let index = record.as_ref().map_or(0, |record| record.serving_index);
     let cache_index = CacheIndex { epoch, index };
+    // A tag that serves nothing may have been removed. This node then knows all that a client may have seen of it before.
+    let known = match index {
+        0 => CacheIndex {
+            epoch,
+            index: n_changes,
+        },
+        _ => cache_index,
+    };
     let Some(record) = record else {
-        return Ok((cache_index, None));
+        return Ok((known, None));
     };
     let cached = completeness::image_to_serve(state, repository, &record)?.map(|image| CachedTag {
         record,
         image,
         cache_index,
     });
-    Ok((cache_index, cached))
+    Ok((known, cached))
 }

@@ -167,3 +167,22 @@ fn scheduled_job_keeps_the_newest_backups_and_restores_them() {
     assert!(second.len() == 1 && second != first, "{first:?}, then {second:?}");
     assert_eq!(job.files("replaced-").len(), 1, "the replaced state is not saved");
 }
+
+#[test]
+fn backup_of_an_empty_cluster_keeps_the_backup_of_the_lost_one() {
+    let (directory, cluster) = (
+        tempfile::tempdir().unwrap(),
+        Cluster::builder().nodes(1).start().unwrap(),
+    );
+    let lost = include_bytes!("../data/8a36b19e/kuik.backup");
+    std::fs::write(directory.path().join("kuik.backup"), lost).unwrap();
+    for _ in 0..2 {
+        back_up(&cluster, &directory);
+    }
+    assert!(std::fs::read(directory.path().join("kuik.backup.replaced-1")).unwrap() == lost);
+    assert_eq!(
+        directory.path().read_dir().unwrap().count(),
+        2,
+        "its own backup is replaced"
+    );
+}

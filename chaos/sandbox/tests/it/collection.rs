@@ -231,3 +231,45 @@ fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
     // With an object store, the disk drops copies instead of images.
     assert_eq!(n_images, if is_store_mode() { 8 } else { 6 });
 }
+
+#[test]
+fn removed_tag_can_be_pulled_again_by_a_client_that_has_seen_it() {
+    let world = World::start(Cluster::builder().nodes(1).short_timers());
+    let image = world.pull_new(make("team/app").random_layer(1000, 1).build());
+    world.cluster.wait_complete(&name(&image)).unwrap();
+    let url = format!("{}/v2/{HOST}/team/app/manifests/latest", world.cluster.nodes()[0].url);
+    let seen = http::get(&url).unwrap().header("x-cache-index").unwrap().to_owned();
+    world.change("remove", &[&image]);
+    world.change("gc", &[]);
+    wait::until(DELETED_WITHIN, "the removal", || {
+        Ok(world.listed().is_empty().then_some(()))
+    })
+    .unwrap();
+    let again = http::request("GET", &url, &[("X-Cache-Index", &seen)]).unwrap();
+    assert_eq!(again.status, 200);
+}
+
+#[test]
+#[ignore = "long: 70 s"]
+fn image_that_is_pulled_all_the_time_outlives_a_short_expiry() {
+    let cluster = Cluster::builder()
+        .nodes(1)
+        .settings("[storage]\nunused_expiry_seconds = 20\n");
+    let mut world = World::start(cluster);
+    // The first collection starts the clock of expiries.
+    world.change("gc", &[]);
+    let [used, unused] = [1, 2].map(|seed| make("team/app").tag(&seed.to_string()).random_layer(1000, seed).build());
+    for image in [&used, &unused] {
+        world
+            .cluster
+            .wait_complete(&name(&world.pull_new(image.clone())))
+            .unwrap();
+    }
+    world.runtime.block_on(world.source.stop());
+    wait::until(REPORTED_WITHIN, "the unused image to expire", || {
+        world.pull(&used);
+        Ok((!world.listed().contains(&name(&unused))).then_some(()))
+    })
+    .unwrap();
+    assert_eq!(world.listed(), [name(&used)].into());
+}
