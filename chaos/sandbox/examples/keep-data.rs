@@ -13,9 +13,11 @@ use anyhow::{Context, Result, ensure};
 use sandbox::{Cluster, FIRST_RELEASE, StoreServer, image, released, wait};
 use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
+use tokio::time::Instant;
 
 const HOST: &str = "registry.test";
 const PREFIX: &str = "team/cache";
+const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Files that are recreated at each start or not needed: configurations, certificates, logs, reserved disk space.
 const LEFT_OUT: [&str; 8] = [
@@ -73,10 +75,17 @@ fn record_bucket(programs: &Path, directory: &Path) -> Result<()> {
     let mut cluster = cluster.settings(&settings).start()?;
     for (tag, seed) in [("1", 1), ("2", 2)] {
         cache(&cluster, &source, tag, seed)?;
-        wait::until(Duration::from_secs(120), "the uploads and a save after them", || {
+        wait::until(DEADLINE, "the uploads", || {
             let status = cluster.kuik(&["status"])?;
-            let is_idle = status["object_store"]["saved_ms_ago"].as_u64() > Some(15_000);
-            Ok((is_idle && store.objects(&format!("{PREFIX}/v1/blobs"))?.len() as u64 >= 2 * seed).then_some(()))
+            Ok((status["object_store"]["objects"]["count"] == 2 * seed).then_some(()))
+        })?;
+        // The pin changes the state, so a save follows that has the uploads too.
+        let uploaded_at = Instant::now();
+        cluster.kuik_text(&["pin", &format!("{HOST}/library/app:{tag}")])?;
+        wait::until(DEADLINE, "a save", || {
+            let elapsed_ms = uploaded_at.elapsed().as_millis();
+            let age_ms = cluster.kuik(&["status"])?["object_store"]["saved_ms_ago"].as_u64();
+            Ok(age_ms.filter(|age_ms| u128::from(*age_ms) < elapsed_ms))
         })?;
         if tag == "1" {
             cluster.kuik_text(&["backup", &directory.join("kuik.backup").to_string_lossy()])?;
