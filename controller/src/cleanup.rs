@@ -91,7 +91,9 @@ impl CleanupReport {
 pub async fn clean_up(client: &Client, config: &Config) -> Result<CleanupReport, CleanupError> {
     let install = &config.install;
     let webhooks: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
-    in_time(CALL_DEADLINE, delete(&webhooks, &install.name("mutating-webhook"))).await?;
+    for name in install.webhook_configurations() {
+        in_time(CALL_DEADLINE, delete(&webhooks, &name)).await?;
+    }
     let mut result = CleanupReport::default();
     let controllers = install.name("controllers");
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), &install.namespace);

@@ -77,6 +77,11 @@ pub struct Install {
 }
 
 impl Install {
+    /// Returns the names of the MutatingWebhookConfigurations.
+    pub(crate) fn webhook_configurations(&self) -> [String; 2] {
+        ["mutating-webhook", "mutating-webhook-fallback"].map(|suffix| self.name(suffix))
+    }
+
     /// Returns the name of a component's object: `fullname-suffix`.
     pub fn name(&self, suffix: &str) -> String {
         format!("{}-{suffix}", self.fullname)

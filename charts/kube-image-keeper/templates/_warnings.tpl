@@ -48,6 +48,9 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 - {{ $component }}.image: not used: {{ $image.repository | default "tag" }}{{ with $image.tag }} {{ . }}{{ end }} is an image of v1
 {{- end -}}
 {{- end -}}
+{{- if and .Values.controllers.webhook.fallbackNamespaces (not .Values.controllers.restoreImages) }}
+- controllers.webhook.fallbackNamespaces: their pods never use the cache, because controllers.restoreImages is false
+{{- end -}}
 {{- if eq (toString .Values.proxy.hostNetwork) "false" }}
 - proxy.hostNetwork: not used: the proxies always use the host network; their metrics are on port {{ include "kuik.metricsPort" . }}
 {{- end -}}

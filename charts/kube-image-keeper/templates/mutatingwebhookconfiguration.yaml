@@ -3,7 +3,7 @@ caBundle is set here only with existing certificates. Otherwise the controllers 
 upgrade that does not mention the field leaves it as it is.
 The first webhook handles pods that are created with images behind the proxy, even if the second webhook's selectors exclude them: a
 label must not give access to other namespaces' private images. It is first, so that it sees pods before the second rewrites them.
-The third only gets the dry runs by which the controllers ask whether a pod may fall back to the cache. No other request has its label.
+Add no webhook here: after a rollback with server-side apply, its caBundle would remain as an invalid entry.
 */}}
 {{- define "kuik.webhookCall" -}}
 admissionReviewVersions: [v1]
@@ -76,19 +76,23 @@ objectSelector:
 {{ end -}}
 (has(object.spec.volumes) && object.spec.volumes.exists(v, has(v.image) && has(v.image.reference) && v.image.reference.{{ $proxy }}))
 {{- end -}}
-{{- $it := dict "root" . "component" "webhook" }}
+
+{{- /* Arguments: root, name (after the full name). */}}
+{{- define "kuik.webhookConfiguration" -}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
-  name: {{ include "kuik.fullname" . }}-mutating-webhook
+  name: {{ include "kuik.fullname" .root }}-{{ .name }}
   labels:
-    {{- include "kuik.labels" $it | nindent 4 }}
+    {{- include "kuik.labels" (dict "root" .root "component" "webhook") | nindent 4 }}
   annotations:
     {{- /* Stops AKS from adding its own namespaces to the selectors, which would conflict with the next server-side apply. */}}
     admissions.enforcer/disabled: "true"
-    {{- if eq .Values.certificates.mode "certManager" }}
-    cert-manager.io/inject-ca-from: {{ .Release.Namespace }}/{{ include "kuik.fullname" . }}-webhook
+    {{- if eq .root.Values.certificates.mode "certManager" }}
+    cert-manager.io/inject-ca-from: {{ .root.Release.Namespace }}/{{ include "kuik.fullname" .root }}-webhook
     {{- end }}
+{{- end }}
+{{ include "kuik.webhookConfiguration" (dict "root" . "name" "mutating-webhook") }}
 webhooks:
   - name: behind-proxy.kuik.enix.io
     {{- include "kuik.webhookCall" (dict "root" . "path" "/behind-proxy-core-v1-pod") | nindent 4 }}
@@ -113,7 +117,3 @@ webhooks:
     matchConditions:
       {{- include "kuik.webhookConditions" . | nindent 6 }}
     {{- end }}
-  - name: fallback.kuik.enix.io
-    {{- include "kuik.webhookCall" (dict "root" . "path" "/fallback-core-v1-pod") | nindent 4 }}
-    reinvocationPolicy: Never
-    {{- include "kuik.webhookSelectors" (dict "root" . "ignored" (include "kuik.uncachedNamespaces" .) "label" "kuik.enix.io/fallback-trial") | nindent 4 }}

@@ -52,10 +52,10 @@ rules:
   - apiGroups: [kuik.enix.io]
     resources: [cachedimages/status, repositories/status]
     verbs: [patch]
-  {{- /* To write the CA into it, and to delete it first in an uninstall. */}}
+  {{- /* To write the CA into them, and to delete them first in an uninstall. */}}
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
-    resourceNames: [{{ $fullname }}-mutating-webhook]
+    resourceNames: [{{ $fullname }}-mutating-webhook, {{ $fullname }}-mutating-webhook-fallback]
     verbs: [{{ if $ownCertificates }}get, patch, {{ end }}delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

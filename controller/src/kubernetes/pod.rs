@@ -119,6 +119,8 @@ pub(crate) struct PodImage {
     pub(crate) named: Arc<NamedImage>,
     /// Whether the container waits for this image.
     pub(crate) waiting: Waiting,
+    /// Whether the container runtime has refused the image because of its signature.
+    pub(crate) has_bad_signature: bool,
 }
 
 /// An image as a pod names it.
@@ -157,6 +159,7 @@ impl PodImage {
         Self {
             named: Arc::new(named),
             waiting: Waiting::No,
+            has_bad_signature: false,
         }
     }
 }
@@ -271,7 +274,12 @@ fn images(pod: &Pod, proxy_port: u16) -> Vec<PodImage> {
     let container = |place, container: &Container, statuses| {
         let image = image(place, &container.name, container.image.as_deref()?);
         let waiting = waiting_for(pod, &container.name, statuses);
-        Some(PodImage { waiting, ..image })
+        let has_bad_signature = has_bad_signature(&container.name, statuses);
+        Some(PodImage {
+            waiting,
+            has_bad_signature,
+            ..image
+        })
     };
     let init = spec.init_containers.iter().flatten();
     let mut images: Vec<PodImage> = Vec::new();
@@ -319,6 +327,17 @@ fn waiting_for(pod: &Pod, container: &str, statuses: &[ContainerStatus]) -> Wait
         None if nothing_began(pod) => Waiting::Creating,
         status => waiting(state, status.is_some_and(|status| status.image_id.is_empty())),
     }
+}
+
+/// Between two attempts the reason is `ImagePullBackOff`, and newer kubelets quote the last failure in the message.
+fn has_bad_signature(container: &str, statuses: &[ContainerStatus]) -> bool {
+    let status = statuses.iter().find(|status| status.name == container);
+    let waiting = status.and_then(|status| status.state.as_ref()?.waiting.as_ref());
+    let mut texts = waiting
+        .into_iter()
+        .flat_map(|waiting| [&waiting.reason, &waiting.message])
+        .flatten();
+    texts.any(|text| text.contains("SignatureValidationFailed"))
 }
 
 fn waiting(state: Option<&ContainerState>, never_ran: bool) -> Waiting {

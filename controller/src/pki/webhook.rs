@@ -1,4 +1,4 @@
-//! Writes the CA bundle into the webhook configuration, so that the API server trusts the webhook.
+//! Writes the CA bundle into the webhook configurations, so that the API server trusts the webhook.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
@@ -13,9 +13,16 @@ const FIELD_MANAGER: &str = "kuik-controller-ca-bundle";
 
 /// Writes `bundle` into every webhook that calls our Service, unless it is already there. Returns whether it wrote.
 pub(crate) async fn write_bundle(client: &Client, install: &Install, bundle: &str) -> Result<bool, kube::Error> {
+    let mut has_written = false;
+    for name in install.webhook_configurations() {
+        has_written |= write_into(&name, client, install, bundle).await?;
+    }
+    Ok(has_written)
+}
+
+async fn write_into(name: &str, client: &Client, install: &Install, bundle: &str) -> Result<bool, kube::Error> {
     let api: Api<MutatingWebhookConfiguration> = Api::all(client.clone());
-    let name = install.name("mutating-webhook");
-    let Some(found) = api.get_opt(&name).await? else {
+    let Some(found) = api.get_opt(name).await? else {
         return Ok(false);
     };
     let own = outdated(&found, install, bundle);
@@ -34,7 +41,7 @@ pub(crate) async fn write_bundle(client: &Client, install: &Install, bundle: &st
         "metadata": {"name": name},
         "webhooks": webhooks,
     });
-    api.patch(&name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(patch))
+    api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(patch))
         .await?;
     Ok(true)
 }

@@ -60,6 +60,8 @@ fn is_due(view: &View<'_>, pod: &PodFacts, image: &PodImage) -> bool {
     !image.rewritten
         && image.waiting == Waiting::PullFailed
         && !was_undone
+        // The node's signature policy for the registry would not apply to the image behind the proxy.
+        && !view.state.failed_pulls.has_bad_signature(pod, image)
         && has_lasted(view, view.state.failed_pulls.since(pod, image), PULL_FAILS)
         && state().is_some_and(is_cached)
 }

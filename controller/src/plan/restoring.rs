@@ -97,11 +97,23 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
             pod.node, image.original
         ));
     }
-    is_stuck(view, pod, image).then(|| {
+    let (node, original, failed_pulls) = (&pod.node, &image.original, &view.state.failed_pulls);
+    let has_failed_for = |patience| has_lasted(view, failed_pulls.since(pod, image), patience);
+    // A failure in an outage says nothing about the node, whose pods must be able to fall back afterwards.
+    if may_be_outage(view, image) {
+        let reason = || format!("node {node} cannot pull {original} from the cache, which may be unavailable");
+        return has_failed_for(PULL_FAILS_IN_OUTAGE).then(reason);
+    }
+    // While the source is available, a direct pull cannot be worse.
+    let patience = match failed_pulls.is_usual_on(node) {
+        true => PULL_FAILS_AGAIN,
+        false => PULL_FAILS,
+    };
+    has_failed_for(patience).then(|| {
         format!(
-            "node {} cannot pull {} {THROUGH_A_READY_PROXY}: the pod's events have the runtime's message (CRI-O \
-             needs `insecure = true` for `localhost:{}` in registries.conf)",
-            pod.node, image.original, view.policy.proxy_port
+            "node {node} cannot pull {original} {THROUGH_A_READY_PROXY}: the pod's events have the runtime's message \
+             (CRI-O needs `insecure = true` for `localhost:{}` in registries.conf)",
+            view.policy.proxy_port
         )
     })
 }
@@ -127,23 +139,11 @@ fn is_refused(view: &View<'_>, key: &PodKey, image: &PodImage) -> bool {
     private && is_denied
 }
 
-/// Whether the pull has failed for long, whatever the cause. While the source is available, a direct pull cannot be
-/// worse.
-fn is_stuck(view: &View<'_>, pod: &PodFacts, image: &PodImage) -> bool {
-    let state = image
-        .image
-        .as_ref()
-        .and_then(|image| view.state.image_states.get(image));
-    let failed_pulls = &view.state.failed_pulls;
-    let patience = match state {
-        Some(state) if view.state.image_states.is_synced() && !state.stale => match failed_pulls.is_usual_on(&pod.node)
-        {
-            true => PULL_FAILS_AGAIN,
-            false => PULL_FAILS,
-        },
-        _ => PULL_FAILS_IN_OUTAGE,
-    };
-    has_lasted(view, failed_pulls.since(pod, image), patience)
+/// Whether the source of the image is unavailable, or the cache nodes do not say.
+fn may_be_outage(view: &View<'_>, image: &PodImage) -> bool {
+    let states = &view.state.image_states;
+    let state = image.image.as_ref().and_then(|image| states.get(image));
+    !states.is_synced() || state.is_none_or(|state| state.stale)
 }
 
 /// Whether the node is denied an image that its namespace may use, because the cache nodes do not accept node access.

@@ -16,6 +16,8 @@ pub(crate) const THROUGH_A_READY_PROXY: &str = "through its proxy, which is read
 pub(crate) struct FailedPulls {
     /// Keyed by UID of the pod, name of the container, and whether it pulls through the proxy.
     since: BTreeMap<(String, String, bool), Timestamp>,
+    /// Containers of which one of these failures was due to a signature. Older kubelets report that only for a moment.
+    bad_signatures: BTreeSet<(String, String, bool)>,
     /// Nodes whose container runtime seems unable to use a proxy.
     unable: BTreeSet<String>,
 }
@@ -29,14 +31,25 @@ impl FailedPulls {
         let unable = failed_on.into_iter().filter(|node| !is_able(node));
         self.unable = unable.map(str::to_owned).collect();
         let all = notable().flat_map(|pod| pod.images.iter().map(move |image| (pod, image)));
-        let failed = all.filter(|(_, image)| image.waiting == Waiting::PullFailed);
-        let since = failed.map(|(pod, image)| (key(pod, image), self.since(pod, image).unwrap_or(now)));
+        let failed: Vec<_> = all.filter(|(_, image)| image.waiting == Waiting::PullFailed).collect();
+        let refused = failed
+            .iter()
+            .filter(|(pod, image)| image.has_bad_signature || self.has_bad_signature(pod, image));
+        self.bad_signatures = refused.map(|(pod, image)| key(pod, image)).collect();
+        let since = failed
+            .into_iter()
+            .map(|(pod, image)| (key(pod, image), self.since(pod, image).unwrap_or(now)));
         self.since = since.collect();
     }
 
     /// Returns since when the container of `image` fails to pull.
     pub(crate) fn since(&self, pod: &PodFacts, image: &PodImage) -> Option<Timestamp> {
         self.since.get(&key(pod, image)).copied()
+    }
+
+    /// Whether the container runtime has refused the image because of its signature since the pull began to fail.
+    pub(crate) fn has_bad_signature(&self, pod: &PodFacts, image: &PodImage) -> bool {
+        self.bad_signatures.contains(&key(pod, image))
     }
 
     /// Whether a pod on `node` had its original image restored although a proxy was ready, and no pod has pulled

@@ -21,11 +21,11 @@ use crate::store::{BlobStore, Space};
 const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// A use is recorded if the last recorded one is older than this.
 const RECORDED_EVERY_S: u64 = 3600;
-/// An image that is pulled all the time is recorded at least so often before it would expire.
-const RECORDS_PER_EXPIRY: u64 = 4;
-/// [`RECORDED_EVERY_S`] while the disk is nearly full. New images may displace all others within minutes then, and those that are pulled
+/// The same while the disk is nearly full. New images may displace all others within minutes then, and those that are pulled
 /// all the time must not look unused.
 const RECORDED_EVERY_IF_FULL_S: u64 = 30;
+/// A use is also recorded after this fraction of the expiry delay, so that an image in use never expires.
+const RECORDS_PER_EXPIRY: u64 = 4;
 /// A disk is nearly full in this sense with less free space than so many reserves: more than is ever freed at a time.
 const FULL_BELOW_RESERVES: u64 = 5;
 /// Limit of pulled images in memory between two records.

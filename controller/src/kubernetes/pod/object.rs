@@ -73,4 +73,5 @@ pub(super) struct ContainerState {
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct ContainerWaiting {
     pub(super) reason: Option<String>,
+    pub(super) message: Option<String>,
 }

@@ -106,3 +106,33 @@ fn restored_container_falls_back_once_and_then_stays() {
         assert!(changed_after(&mut cluster, &policy(), seconds).is_empty());
     }
 }
+
+#[test]
+fn image_that_the_node_refuses_for_its_signature_does_not_fall_back() {
+    let mut refused = failing(false);
+    refused.images[0].has_bad_signature = true;
+    let mut cluster = cluster(refused, ImagePhase::Ready);
+    // The kubelet now only reports that it waits for the next attempt.
+    set_pod(&mut cluster, "p", failing(false));
+    assert!(changed_after(&mut cluster, &policy(), 600).is_empty());
+}
+
+#[test]
+fn container_that_was_restored_in_a_long_outage_falls_back_afterwards() {
+    let mut state = image_state(ImagePhase::Ready);
+    state.stale = true;
+    let mut cluster = cluster(failing(true), ImagePhase::Ready).with_state(state);
+    let actions = plan_all(&cluster.0, &policy(), now() + 600.seconds()).actions;
+    let reason = actions.into_iter().find_map(|action| match action {
+        Action::Restore(restoration) => Some(restoration.reason),
+        _ => None,
+    });
+    let mut restored = failing(false);
+    restored.restored = note(&reason.unwrap());
+    set_pod(&mut cluster, "p", restored);
+    assert!(changed_after(&mut cluster, &policy(), 601).is_empty());
+    assert_eq!(
+        changed_after(&mut cluster, &policy(), 621),
+        ["app localhost:7439/nginx"]
+    );
+}

@@ -171,7 +171,7 @@ fn controllers_have_only_the_permissions_they_need() {
         "* kuik.enix.io/cachedimages : delete",
         "* kuik.enix.io/cachedimages/status : patch",
         "* kuik.enix.io/repositories/status : patch",
-        "* admissionregistration.k8s.io/mutatingwebhookconfigurations F-mutating-webhook: get,patch,delete",
+        "* admissionregistration.k8s.io/mutatingwebhookconfigurations F-mutating-webhook,F-mutating-webhook-fallback: get,patch,delete",
         "kuik-system coordination.k8s.io/leases : create",
         "kuik-system coordination.k8s.io/leases F-controllers: get,update,delete",
         "kuik-system apps/deployments F-controllers: get,delete",

@@ -5,13 +5,9 @@ use serde_json::{Value, json};
 use super::chart;
 use super::helm::Chart;
 
-/// The first webhook checks pods that already have images of the proxy, the second one rewrites images, and the third
-/// one decides about fallbacks.
-const WEBHOOKS: [&str; 3] = [
-    "behind-proxy.kuik.enix.io",
-    "pods.kuik.enix.io",
-    "fallback.kuik.enix.io",
-];
+/// The first webhook checks pods that already have images of the proxy, the second one rewrites images. A further one would
+/// break a rollback with server-side apply, because the controllers own its `caBundle`.
+const WEBHOOKS: [&str; 2] = ["behind-proxy.kuik.enix.io", "pods.kuik.enix.io"];
 
 fn registrations(chart: &Chart) -> [Value; 2] {
     let objects = chart.render();
@@ -100,7 +96,11 @@ fn fallback_namespaces_are_cached_but_only_dry_runs_wait_for_the_webhook_there()
     let chart = chart().set("controllers.webhook.fallbackNamespaces={kube-system,cni,kuik-system}");
     let chart = chart.set("controllers.webhook.ignoredNamespaces={batch},registry.persistence.s3.bucket=images");
     let objects = chart.render();
-    let webhooks = &objects.of("MutatingWebhookConfiguration").next().unwrap()["webhooks"];
+    let configurations = objects.of("MutatingWebhookConfiguration");
+    let webhooks: Vec<_> = configurations
+        .flat_map(|one| one["webhooks"].as_array().unwrap())
+        .collect();
+    assert_eq!(webhooks[2]["name"], "fallback.kuik.enix.io");
     let ignored = |at: usize| &webhooks[at]["namespaceSelector"]["matchExpressions"][0]["values"];
     let not_rewritten = json!(["kube-system", "kuik-system", "kuik-system-proxy", "batch", "cni"]);
     let not_cached = json!(["kuik-system", "kuik-system-proxy", "batch"]);
@@ -113,6 +113,9 @@ fn fallback_namespaces_are_cached_but_only_dry_runs_wait_for_the_webhook_there()
     let controller: Value = toml::from_str(controller.as_str().unwrap()).unwrap();
     assert_eq!(controller["ignored_namespaces"], not_cached);
     assert_eq!(controller["bootstrap_namespaces"], json!(["kube-system", "cni"]));
+    let note = "their pods never use the cache";
+    assert!(!chart.notes().contains(note));
+    assert!(chart.set("controllers.restoreImages=false").notes().contains(note));
 }
 
 #[test]
