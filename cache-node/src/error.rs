@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use distribution::RegistryError;
+use distribution::{RegistryError, Urgency};
 use oci::{NameError, SourceHost};
 use proto::node_http::NodeFailure;
 use upstream::UpstreamError;
@@ -83,6 +83,17 @@ impl PullError {
         Self::RateLimited {
             why: format!("the rest of the rate limit of {host} is reserved for pulls"),
             after: None,
+        }
+    }
+
+    /// Must be called before a request waits for a source with nothing cached to fall back on.
+    ///
+    /// # Errors
+    /// [`PullError::Timeout`] if the client does not want to wait, so that its proxy queries no other node.
+    pub(crate) fn if_cached_only(urgency: Urgency) -> Result<(), Self> {
+        match urgency == Urgency::CachedOnly {
+            true => Err(Self::Timeout("not cached, try the next host".into())),
+            false => Ok(()),
         }
     }
 

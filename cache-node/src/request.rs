@@ -5,8 +5,6 @@ use std::time::Duration;
 use distribution::{CacheIndex, Client, RequestContext};
 pub(crate) use distribution::{Hops, Urgency};
 
-use crate::error::PullError;
-
 /// The timeout for a client that can try the next host of its mirror list. containerd itself has none.
 pub(crate) const NEXT_HOST_PATIENCE: Duration = Duration::from_secs(3);
 
@@ -64,17 +62,6 @@ impl RequestScope {
     /// Whether this node may send a request to the source.
     pub(crate) fn may_ask_source(&self) -> bool {
         self.hops < Hops::LocalOnly
-    }
-
-    /// Must be called before a request waits for a source with nothing cached to fall back on.
-    ///
-    /// # Errors
-    /// [`PullError::Timeout`] if the client does not want to wait, so that its proxy queries no other node.
-    pub(crate) fn check_may_wait(&self) -> Result<(), PullError> {
-        match self.urgency {
-            Urgency::CachedOnly => Err(PullError::Timeout("not cached, try the next host".into())),
-            Urgency::Needed | Urgency::Fresher | Urgency::Background | Urgency::Resumed => Ok(()),
-        }
     }
 
     /// Returns the scope for a request that claims to come from a cache node but does not: it has at most the rights of

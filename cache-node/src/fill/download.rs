@@ -24,7 +24,7 @@ pub(super) struct Download<'a> {
     wait: Option<SharedWait>,
 }
 
-/// What a source has sent.
+/// The next part of a response.
 pub(super) enum Received {
     /// The headers, with the length of the complete blob if the source reports it.
     Headers(Option<u64>),

@@ -104,7 +104,7 @@ impl Blobs {
         request: RequestScope,
     ) -> Result<BlobAnswer, PullError> {
         if request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
-            request.check_may_wait()?;
+            PullError::if_cached_only(request.urgency)?;
             let fill = self.fetch_exclusively(repository, digest, None, request)?;
             return self
                 .answer_from(fill, (repository, digest), Source::Upstream, request)
@@ -140,7 +140,7 @@ impl Blobs {
         let source = if self.is_cached(digest)? {
             Source::Peer
         } else {
-            request.check_may_wait()?;
+            PullError::if_cached_only(request.urgency)?;
             Source::Upstream
         };
         let fill = self.fetch(repository, digest, None, request)?;
@@ -204,7 +204,7 @@ impl Blobs {
             }
             None if !request.may_ask_source() => return Err(PullError::NotFound),
             None => {
-                request.check_may_wait()?;
+                PullError::if_cached_only(request.urgency)?;
                 let sources = &self.parts.sources;
                 let head = sources
                     .head_blob(repository, digest, sources.response_timeout())

@@ -135,7 +135,7 @@ impl Manifests {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<FoundManifest, PullError> {
-        request.check_may_wait()?;
+        PullError::if_cached_only(request.urgency)?;
         if !self.sources.allows_manifest(repository, request.urgency) {
             return Err(PullError::reserved_for_pulls(&repository.host));
         }

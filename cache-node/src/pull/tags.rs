@@ -118,7 +118,7 @@ impl Tags {
 
     /// Waits for the source of a tag that is not cached, as a direct pull would.
     async fn ask(&self, tag_request: TagRequest<'_>) -> Result<TagAnswer, PullError> {
-        tag_request.request.check_may_wait()?;
+        PullError::if_cached_only(tag_request.request.urgency)?;
         let deadline = Instant::now() + self.parts.sources.response_timeout();
         self.check(tag_request, None, deadline).await
     }

@@ -1,7 +1,7 @@
 //! Which requests to source registries fail, so that an outage costs one timeout and not one per pull.
 //!
 //! A registry may have many backends, so the failure of a request says nothing about other requests. A registry is down
-//! for all requests only if it accepts no connection, or limits the rate. What has failed is down until a probe
+//! for all requests only if it accepts no connection, or limits the rate. An outage lasts until a probe
 //! succeeds. Only requests trigger probes, so an idle cache causes no traffic. Time is passed as an argument.
 
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! What a pull asks for besides the image is answered while the source is down.
+//! Lookups of signatures and referrers are answered while the source is down.
 
 use std::process::Command;
 
