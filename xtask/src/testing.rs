@@ -130,7 +130,7 @@ impl Part {
                 Ok((first - 1..shares.len()).step_by(step).collect())
             }
             Self::ForThisCommit => {
-                let is_built = need::is_first_release_built();
+                let is_built = need::are_releases_built();
                 let chosen = share::choose(shares, &changes::paths(), changes::n_commits()?, is_built);
                 Ok(chosen.into_iter().collect())
             }

@@ -74,7 +74,12 @@ impl Kuik {
     ///
     /// # Errors
     /// If its programs do not build, or something is not ready within [`READY_DEADLINE`].
-    pub fn install_released(cluster: &Cluster, image: &str, commit: &str, values: &[&str]) -> Result<Self> {
+    pub fn install_released(
+        cluster: &Cluster,
+        image: &str,
+        (commit, installer): (&str, Installer),
+        values: &[&str],
+    ) -> Result<Self> {
         let infra = cluster.infra().context("a cluster that images can be pushed to")?;
         let mut build = Command::new(checkout().join("tools/build-release"));
         build.arg(commit);
@@ -94,7 +99,7 @@ impl Kuik {
         unpack.arg(source.path().join("chart.tar"));
         shell::output(unpack, None, PACK_DEADLINE)?;
         let started = wait::now();
-        Installer::Helm3.install_chart(cluster, &source.path().join(CHART), &old_image, values)?;
+        installer.install_chart(cluster, &source.path().join(CHART), &old_image, values)?;
         wait_ready(cluster, READY_DEADLINE)?;
         Ok(Self {
             image: image.to_owned(),

@@ -12,7 +12,7 @@ use crate::metadata::workspace_root;
 
 /// Names an existing cluster for the tests on Kubernetes.
 const KUBECONFIG_VARIABLE: &str = "KUIK_E2E_KUBECONFIG";
-const FIRST_RELEASE: &str = "0cdc728";
+const RELEASES: [&str; 2] = ["0cdc728", "8a36b19e"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {
@@ -30,8 +30,8 @@ pub(super) enum Need {
     Kubernetes,
     /// A cluster of `hack/cluster`, whose nodes and registries a test can stop.
     TestCluster,
-    /// The commit of the first release, to build its programs.
-    FirstRelease,
+    /// The commits of earlier releases, to build their programs.
+    Releases,
 }
 
 /// The words for each requirement in a label.
@@ -45,7 +45,7 @@ const NAMES: [(&str, Need); 10] = [
     ("an object store", Need::ObjectStore),
     ("Kubernetes", Need::Kubernetes),
     ("the test cluster", Need::TestCluster),
-    ("the first release", Need::FirstRelease),
+    ("earlier releases", Need::Releases),
 ];
 
 impl Need {
@@ -79,9 +79,11 @@ impl Need {
                 Some(format!("needs the test cluster: unset {KUBECONFIG_VARIABLE}"))
             }
             Self::Kubernetes | Self::TestCluster => Self::Namespaces.obstacle().or_else(|| Self::ApiServer.obstacle()),
-            Self::FirstRelease => unless(
-                succeeds("git", &["cat-file", "-e", FIRST_RELEASE]),
-                "needs the commit of the first release: run git fetch --unshallow",
+            Self::Releases => unless(
+                RELEASES
+                    .iter()
+                    .all(|commit| succeeds("git", &["cat-file", "-e", commit])),
+                "needs the commits of earlier releases: run git fetch --unshallow",
             ),
         }
     }
@@ -96,10 +98,13 @@ impl FromStr for Need {
     }
 }
 
-/// Whether `tools/build-release` has left the programs of the first release in the cache.
-pub(super) fn is_first_release_built() -> bool {
-    let cache = std::env::var_os("KUIK_CACHE");
-    cache.is_some_and(|cache| Path::new(&cache).join(format!("release-{FIRST_RELEASE}")).exists())
+/// Whether `tools/build-release` has left the programs of all earlier releases in the cache.
+pub(super) fn are_releases_built() -> bool {
+    let Some(cache) = std::env::var_os("KUIK_CACHE") else {
+        return false;
+    };
+    let is_built = |commit: &&str| Path::new(&cache).join(format!("release-{commit}")).exists();
+    RELEASES.iter().all(is_built)
 }
 
 fn is_root() -> bool {

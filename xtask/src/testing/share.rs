@@ -89,8 +89,8 @@ impl Share<'_> {
     }
 
     /// Whether CI has time for this share. It has none to build the first release.
-    fn fits_into_ci(&self, is_first_release_built: bool) -> bool {
-        self.seconds <= SHARE_SECONDS && (is_first_release_built || !self.needs_release())
+    fn fits_into_ci(&self, are_releases_built: bool) -> bool {
+        self.seconds <= SHARE_SECONDS && (are_releases_built || !self.needs_release())
     }
 
     fn needs_release(&self) -> bool {
@@ -99,7 +99,7 @@ impl Share<'_> {
 }
 
 fn needs_release(test: &Test) -> bool {
-    test.label.needs.contains(&Need::FirstRelease)
+    test.label.needs.contains(&Need::Releases)
 }
 
 impl fmt::Display for Share<'_> {
@@ -142,7 +142,7 @@ pub(super) fn choose(
     shares: &[Share<'_>],
     changed: &[String],
     n_commits: usize,
-    is_first_release_built: bool,
+    are_releases_built: bool,
 ) -> Option<usize> {
     let n_changed = |area: &Area| changed.iter().filter(|path| Area::of_path(path) == Some(*area)).count();
     let area = Area::ALL
@@ -151,7 +151,7 @@ pub(super) fn choose(
         .max_by_key(n_changed);
     let takes_turns = |index: &usize| {
         let share = &shares[*index];
-        share.fits_into_ci(is_first_release_built) && area.is_none_or(|area| share.area == area)
+        share.fits_into_ci(are_releases_built) && area.is_none_or(|area| share.area == area)
     };
     let candidates: Vec<usize> = (0..shares.len()).filter(takes_turns).collect();
     candidates.get(n_commits.checked_rem(candidates.len())?).copied()
@@ -223,18 +223,18 @@ mod tests {
     }
 
     #[test]
-    fn share_that_needs_the_first_release_takes_its_turn_only_once_that_is_built() {
+    fn share_that_needs_a_release_takes_its_turn_only_once_that_is_built() {
         let mut tests = catalogue();
-        tests[1].label.needs.push(Need::FirstRelease);
+        tests[1].label.needs.push(Need::Releases);
         let (shares, changed) = (divide(&tests), ["charts/a".to_owned()]);
         let chosen = |is_built| [0, 1].map(|commit| choose(&shares, &changed, commit, is_built).unwrap());
         assert_eq!((chosen(true), chosen(false)), ([4, 5], [4, 4]));
     }
 
     #[test]
-    fn test_that_needs_the_first_release_is_not_packed_with_others() {
+    fn test_that_needs_a_release_is_not_packed_with_others() {
         let mut tests = catalogue();
-        tests[0].label.needs.push(Need::FirstRelease);
+        tests[0].label.needs.push(Need::Releases);
         let shares: Vec<String> = divide(&tests).iter().skip(4).map(names).collect();
         assert_eq!(shares, ["full::a", "full::b full::c"]);
     }

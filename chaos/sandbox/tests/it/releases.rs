@@ -100,7 +100,7 @@ fn assert_data_opens(release: &str) {
 }
 
 #[test]
-#[ignore = "long: 100 s, needs the first release"]
+#[ignore = "long: 100 s, needs earlier releases"]
 fn first_release_starts_with_the_data_of_this_version() {
     let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
     for archive in archives(FIRST_RELEASE) {
@@ -143,14 +143,14 @@ fn pull_until(ended: &AtomicBool, url: &str) -> Result<u64> {
 }
 
 #[test]
-#[ignore = "long: 40 s, needs the first release"]
+#[ignore = "long: 40 s, needs earlier releases"]
 fn no_pull_fails_while_nodes_are_upgraded_one_by_one_and_taken_back() {
     upgrade_and_roll_back(FIRST_RELEASE);
 }
 
 /// The time includes the build of that release.
 #[test]
-#[ignore = "long: 600 s, needs the first release"]
+#[ignore = "long: 600 s, needs earlier releases"]
 fn no_pull_fails_while_nodes_of_the_second_release_are_upgraded_and_taken_back() {
     upgrade_and_roll_back(SECOND_RELEASE);
 }

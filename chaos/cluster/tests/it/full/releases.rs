@@ -2,13 +2,14 @@
 
 use anyhow::{Context, Result};
 use cluster::pods::name_of;
-use cluster::{Cluster, Fixture, Kuik, NAMESPACE, RELEASE, wait};
+use cluster::{Cluster, Fixture, Installer, Kuik, NAMESPACE, RELEASE, wait};
 
 use crate::full::disks::RECOVERED;
 use crate::full::nodes::status_of;
-use crate::full::{NO_VOLUMES, READY, cached_image, disks, pods_of, traffic};
+use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, pods_of, traffic};
 
-const FIRST_RELEASE: &str = "0cdc728";
+const FIRST_RELEASE: (&str, Installer) = ("0cdc728", Installer::Helm3);
+const SECOND_RELEASE: (&str, Installer) = ("8a36b19e", Installer::Helm4);
 
 /// Settings with which an upgrade only replaces cache nodes whose pods are deleted by hand.
 const BY_HAND: [&str; 4] = [
@@ -19,7 +20,7 @@ const BY_HAND: [&str; 4] = [
 ];
 
 #[test]
-#[ignore = "long: 570 s, needs the test cluster and the first release"]
+#[ignore = "long: 570 s, needs the test cluster and earlier releases"]
 fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
@@ -38,10 +39,35 @@ fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
     fixture.remove_kuik();
 }
 
+/// Helm 4 applies on the server, so fields that the controller has set can conflict with those of the other chart.
+#[test]
+#[ignore = "long: 300 s, needs the test cluster and earlier releases"]
+fn helm_4_upgrades_the_second_release_and_rolls_it_back() {
+    let mut fixture = Fixture::bare_own();
+    fixture.remove_kuik();
+    let cluster = fixture.cluster();
+    fixture.must(Kuik::install_released(
+        cluster,
+        fixture.image(),
+        SECOND_RELEASE,
+        &VOLUMES,
+    ));
+    let images = [cached_image(&fixture, "second")];
+    let tally = fixture.must(traffic::during(&fixture, "second-release", || {
+        Installer::Helm4.install(cluster, fixture.image(), &VOLUMES)?;
+        cluster::wait_ready(cluster, READY)?;
+        cluster.helm4(&["rollback", RELEASE, "--namespace", NAMESPACE])?;
+        cluster::wait_ready(cluster, READY)
+    }));
+    fixture.must(tally.check());
+    fixture.must(disks::start_from_the_cache(&fixture, &images));
+    fixture.remove_kuik();
+}
+
 /// No leader of the first release gives a vote to a new disk. So the quorum is lost with the second pod, and a new node
 /// continues the cluster five minutes later.
 #[test]
-#[ignore = "long: 800 s, needs the test cluster and the first release"]
+#[ignore = "long: 800 s, needs the test cluster and earlier releases"]
 fn cache_nodes_without_volumes_are_upgraded_from_the_first_release() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
@@ -64,7 +90,7 @@ fn cache_nodes_without_volumes_are_upgraded_from_the_first_release() {
 }
 
 #[test]
-#[ignore = "long: 250 s, needs the test cluster and the first release"]
+#[ignore = "long: 250 s, needs the test cluster and earlier releases"]
 fn cache_nodes_that_have_lost_a_vote_get_the_new_image_in_place_first() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
