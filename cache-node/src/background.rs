@@ -7,6 +7,7 @@ pub(crate) mod desired;
 pub(crate) mod extra_copies;
 pub(crate) mod feature_level;
 pub(crate) mod layout;
+pub(crate) mod merge;
 pub(crate) mod objects;
 pub(crate) mod own_slot;
 pub(crate) mod replication;

@@ -1,16 +1,15 @@
 //! The commands `backup` and `restore`, on the machine of a node.
 
 use std::error::Error;
-use std::fs;
 use std::io::{self, BufReader, BufWriter};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use cache_node::Config;
+use cache_node::{Config, Restored};
 use clap::Subcommand;
 use daemon::runtime::one_line;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use raft::{DataDir, DataDirError};
 
 const FAILED: u8 = 1;
 
@@ -31,10 +30,10 @@ pub(crate) enum Command {
         #[arg(long, value_name = "N", requires = "to", default_value = "7")]
         keep: NonZeroUsize,
     },
-    /// Continue the cluster with the state of a backup, which is read from standard input
+    /// Add the images of a backup, which is read from standard input, to the cluster
     ///
-    /// Restarts this node, which the other nodes then follow. Everything that was recorded after the backup is forgotten.
-    /// Blobs stay on the disks.
+    /// Without a quorum, the backup replaces the state instead, unless it lacks images. This node then restarts, and the other
+    /// nodes follow it. Blobs stay on the disks.
     Restore {
         /// Configuration file (TOML)
         #[arg(long, value_name = "FILE")]
@@ -44,6 +43,9 @@ pub(crate) enum Command {
         /// The present state is saved beside it first.
         #[arg(long, value_name = "PATH")]
         from: Option<PathBuf>,
+        /// Replace the state by the backup, and forget the images that the backup lacks
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -54,9 +56,9 @@ pub(crate) fn run(command: &Command) -> ExitCode {
             Some(directory) => save(config, directory, *keep),
             None => backup(config),
         },
-        Command::Restore { config, from } => match from {
-            Some(path) => send(config, path),
-            None => restore(config),
+        Command::Restore { config, from, force } => match from {
+            Some(path) => send(config, path, *force),
+            None => restore(config, *force),
         },
     };
     match result {
@@ -88,62 +90,30 @@ fn save(config: &Path, directory: &Path, keep: NonZeroUsize) -> Result<String, B
     ))
 }
 
-fn send(config: &Path, from: &Path) -> Result<String, Box<dyn Error>> {
+fn send(config: &Path, from: &Path, force: bool) -> Result<String, Box<dyn Error>> {
     let config = Config::load(config)?;
-    let (backup, replaced) = runtime()?.block_on(cache_node::restore_backup(&config, from))?;
-    Ok(format!(
-        "{}: restored; the cache nodes continue with it within a minute. To undo this, restore {}",
-        backup.display(),
-        replaced.path.display()
-    ))
+    let (backup, restored, before) = runtime()?.block_on(cache_node::restore_backup(&config, from, force))?;
+    let (backup, result, before) = (backup.display(), result(restored), before.path.display());
+    Ok(format!("{backup}: {result}. The state before is in {before}"))
+}
+
+fn result(restored: Restored) -> String {
+    match restored {
+        Restored::Added(n_images) => format!("restored; images that were new to the cache: {n_images}"),
+        Restored::Replacing => "restored; a node restarts with it, and the others follow within a minute".to_owned(),
+    }
 }
 
 fn runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-fn restore(config: &Path) -> Result<String, Box<dyn Error>> {
+fn restore(config: &Path, force: bool) -> Result<String, Box<dyn Error>> {
     let config = Config::load(config)?;
-    // A node that cannot be restarted now would continue with the backup at any later restart.
-    if let Some(pid) = process_on(&config.data_dir) {
-        test_kill_process(pid)
-            .map_err(|error| format!("cannot restart this node (process {}): {error}", pid.as_raw_pid()))?;
+    if matches!(DataDir::open(&config.data_dir), Err(DataDirError::InUse { .. })) {
+        let restoring = cache_node::restore_on_node(&config, tokio::io::stdin(), force);
+        return Ok(result(runtime()?.block_on(restoring)?));
     }
-    cache_node::restore(&config, &mut BufReader::new(io::stdin().lock()))?;
-    // A process that no longer gets the signal has ended by itself.
-    let restarting = process_on(&config.data_dir).filter(|pid| kill_process(*pid, Signal::TERM).is_ok());
-    let Some(pid) = restarting else {
-        return Ok("the cluster continues with the backup when this node starts".to_owned());
-    };
-    let pid = pid.as_raw_pid();
-    Ok(format!(
-        "restarting this node (process {pid}): the others continue with its backup within a minute"
-    ))
-}
-
-/// Returns the process that has locked the data directory.
-fn process_on(data: &Path) -> Option<Pid> {
-    let lock = data.join("lock").canonicalize().ok()?;
-    let is_open = |file: fs::DirEntry| fs::read_link(file.path()).is_ok_and(|path| path == lock);
-    let mut processes = fs::read_dir("/proc").ok()?.flatten();
-    processes.find_map(|process| {
-        let pid = process.file_name().to_str()?.parse().ok()?;
-        let mut files = fs::read_dir(process.path().join("fd")).ok()?.flatten();
-        files.any(is_open).then(|| Pid::from_raw(pid))?
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn process_of_a_running_node_is_found() {
-        let data = tempfile::tempdir().unwrap();
-        assert_eq!(process_on(data.path()), None);
-        let node = raft::DataDir::open(data.path()).unwrap();
-        assert_eq!(process_on(data.path()), Some(rustix::process::getpid()));
-        drop(node);
-        assert_eq!(process_on(data.path()), None);
-    }
+    cache_node::restore_on_disk(&config, &mut BufReader::new(io::stdin().lock()), force)?;
+    Ok("the cluster continues with the backup if this node starts within two minutes".to_owned())
 }

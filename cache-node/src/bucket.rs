@@ -181,6 +181,14 @@ impl Bucket {
         found(client.call(|api| api.delete(path)).await).map(drop)
     }
 
+    /// Returns the latest epoch that has a saved state.
+    pub(crate) async fn latest_saved_epoch(&self) -> Result<Option<u64>, BucketError> {
+        let later = |latest: Option<u64>, (path, _): (Path, u64)| async move {
+            Ok(latest.max(path.filename().and_then(|name| name.parse().ok())))
+        };
+        self.list(&self.layout.states()).try_fold(None, later).await
+    }
+
     /// Lists the objects below a path with their lengths, in any order.
     pub(crate) fn list(&self, directory: &Path) -> BoxStream<'static, Result<(Path, u64), BucketError>> {
         match self.client() {

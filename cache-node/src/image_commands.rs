@@ -78,7 +78,7 @@ fn report(change: ImageChange, images: &[ImageReference], unchanged: &UnchangedI
             ImageChange::Pin => "is pinned, and fetched in the background if it exists; kuik warm waits for that",
             ImageChange::Unpin => "is not pinned any more",
             ImageChange::Remove => {
-                "is removed after the grace (an hour by default), unless it is pulled before; kuik gc removes it now"
+                "is removed after the grace (an hour by default), unless this name is pulled before; kuik gc removes it now"
             }
         };
         format!("{name} {result}\n")

@@ -32,7 +32,7 @@ mod store;
 pub use bucket::{BucketError, try_store};
 pub use config::Config;
 pub use node::{
-    BackupJobError, ImageChange, LeaderRequestError, RecoverError, Recovery, SavedBackup, StartError, UnchangedImages,
-    change_images, collect_garbage, move_blobs, recover, restore, restore_backup, save_backup, settle, start,
-    take_over_store,
+    BackupJobError, ImageChange, LeaderRequestError, RecoverError, Recovery, Restored, SavedBackup, StartError,
+    UnchangedImages, change_images, collect_garbage, move_blobs, recover, restore_backup, restore_on_disk,
+    restore_on_node, save_backup, settle, start, take_over_store,
 };

@@ -45,11 +45,11 @@ use crate::pull::blobs::Blobs;
 use crate::store::StoreError;
 use crate::store::disk::{self, DiskState, Usage};
 
-pub use backup_job::{BackupJobError, SavedBackup, restore_backup, save_backup};
+pub use backup_job::{BackupJobError, Restored, SavedBackup, restore_backup, save_backup};
 pub use image_changes::{ImageChange, UnchangedImages, change_images, collect_garbage};
 pub use leader_request::LeaderRequestError;
 pub use recover::{RecoverError, Recovery, recover};
-pub use restore::restore;
+pub use restore::{restore_on_disk, restore_on_node};
 pub use settle::settle;
 pub use store_changes::{move_blobs, take_over_store};
 

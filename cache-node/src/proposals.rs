@@ -264,7 +264,7 @@ fn without_outdated(
                 let is_newest = tag(&key.0, &key.1).is_none_or(|record| {
                     let newest = record.candidate.as_ref().or(record.serving.as_ref());
                     let is_replayed = newest.is_some() && replayed.get(&key) == newest;
-                    is_replayed || record.checked_at_ms <= proposal.queued_at_ms
+                    is_replayed || record.checked_before(now_ms()) <= proposal.queued_at_ms
                 });
                 if is_newest {
                     replayed.insert(key, put.digest.clone());

@@ -29,12 +29,18 @@ pub(crate) enum Command {
         /// Where blobs should be: store, nodes or both
         #[arg(long, value_name = "HOME")]
         to: Home,
+        /// Move although the disks are too small, and images will be removed for room
+        #[arg(long)]
+        force: bool,
     },
     /// Make this cluster the owner of its object store, instead of one that is gone for good
     TakeOverStore {
         /// Configuration file (TOML)
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        /// Replace an owner that may still run
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -49,18 +55,21 @@ struct FailedStep {
 pub(crate) async fn run(command: Command) -> Result<Ended, Failure> {
     let text = match command {
         Command::CheckStore { config, url } => check(config.as_deref(), url.as_deref()).await?,
-        Command::MoveBlobs { config, to } => {
-            move_blobs(&load(&config)?, to).await.map_err(Failure::failed)?;
+        Command::MoveBlobs { config, to, force } => {
+            let is_changed = move_blobs(&load(&config)?, to, force).await.map_err(Failure::failed)?;
             let place = match to {
                 Home::Nodes => "back to the nodes",
                 Home::Store => "to the object store",
                 Home::Both => "to both the object store and the nodes",
             };
-            format!("the blobs move {place} in the background; kuik status shows the progress")
+            match is_changed {
+                true => format!("the blobs move {place} in the background; kuik status shows the progress"),
+                false => format!("nothing changed: the home of the blobs is {} already", to.name()),
+            }
         }
-        Command::TakeOverStore { config } => {
-            take_over_store(&load(&config)?).await.map_err(Failure::failed)?;
-            "this cluster takes over the object store; kuik status shows the result".to_owned()
+        Command::TakeOverStore { config, force } => {
+            take_over_store(&load(&config)?, force).await.map_err(Failure::failed)?;
+            "this cluster takes over the object store, and adds its images; kuik status shows the result".to_owned()
         }
     };
     writeln!(std::io::stdout(), "{text}").map_err(Failure::failed)?;

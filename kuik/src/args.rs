@@ -61,8 +61,14 @@ pub(crate) enum Command {
     Blobs(BlobsCommand),
     /// Write manifests, tags, desired images, grants and encrypted credentials of a running cluster to a file
     Backup(BackupArguments),
-    /// Continue a running cluster with a backup; blobs stay, and what was recorded after the backup is forgotten
-    Restore(BackupArguments),
+    /// Add the images of a backup to a running cluster
+    Restore {
+        #[command(flatten)]
+        backup: BackupArguments,
+        /// Replace the cluster's images by those of the backup, and forget all others
+        #[arg(long)]
+        force: bool,
+    },
     /// Serve the sample images of `kuik up --demo`
     #[command(hide = true)]
     DemoSource(DemoSourceArguments),
@@ -83,11 +89,20 @@ pub(crate) enum BlobsCommand {
         /// Where blobs should be: store (the disks are a cache), nodes, or both
         #[arg(long, value_name = "HOME")]
         to: Home,
+        /// Move although the disks are too small, and images will be removed for room
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         cluster: ClusterArguments,
     },
-    /// Make a running cluster the owner of its object store, instead of one that is gone for good
-    TakeOver(ClusterArguments),
+    /// Make a running cluster the owner of its object store, instead of one that is gone for good, and add that one's images
+    TakeOver {
+        /// Replace an owner that may still run
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        cluster: ClusterArguments,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -122,6 +137,9 @@ pub(crate) struct UpArguments {
     /// Add a small source registry with two sample images
     #[arg(long)]
     pub(crate) demo: bool,
+    /// Remove nodes although the disks of the others are too small, and images will be removed for room
+    #[arg(long)]
+    pub(crate) force: bool,
     /// Do not restart processes that end
     #[arg(long)]
     pub(crate) no_restart: bool,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use meta::snapshot::{self, SnapshotError, Summary};
-use proto::report::NodeStatus;
+use proto::report::{NO_QUORUM, NodeStatus};
 
 use crate::args::{BackupArguments, ClusterArguments};
 use crate::ask::{self, Answer, RunningCluster};
@@ -38,10 +38,10 @@ enum BackupError {
     NoNode,
     #[error("nothing restored, because the present state cannot be saved first")]
     NotSaved(#[source] Failure),
-    #[error("the backup is restored, but its node has not started within {RESTART_TIMEOUT:?}: check with kuik status")]
+    #[error(
+        "the node with the backup has not started within {RESTART_TIMEOUT:?}, so the restore has expired: check with kuik status"
+    )]
     NotRestarted,
-    #[error("restore not confirmed: if the connection was lost, it may still go on, so check with kuik status")]
-    Unconfirmed(#[source] Failure),
 }
 
 /// Writes the state of the node that has the latest one to a file. The file appears once it is complete.
@@ -84,24 +84,27 @@ fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure>
     console::print(&text).map_err(Failure::failed)
 }
 
-/// Restores a backup on one node, which the others follow. First saves the present state, in case this is the wrong
-/// backup or the wrong cluster.
-pub(crate) async fn restore(arguments: BackupArguments) -> Result<Ended, Failure> {
+/// Restores a backup through one node. First saves the present state, in case this is the wrong backup or the wrong cluster.
+pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<Ended, Failure> {
     let BackupArguments { file, cluster } = arguments;
     verify(&file).map_err(Failure::failed)?;
     let input = File::open(&file).map_err(|source| Failure::failed(failed("read", &file, source)))?;
-    let (epoch, node) = latest_node(&cluster).await?;
+    let (status, node) = latest_node(&cluster).await?;
     let present = unused_name(&file);
     let saved = save(&cluster, &node, &present).await;
     let n_records = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
     let text = format!(
-        "{}: {n_records} records of {node}, to undo this restore\n",
+        "{}: {n_records} records of {node}, to undo this with kuik restore --force\n",
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;
-    let restored = node_program::run(&cluster, &node, ("restore", &[]), (input.into(), Stdio::inherit())).await;
-    restored.map_err(|error| Failure::failed(BackupError::Unconfirmed(error)))?;
-    wait_for_epoch_after(&cluster, epoch).await?;
+    let command = ("restore", node_program::forced(force));
+    node_program::run(&cluster, &node, command, (input.into(), Stdio::inherit())).await?;
+    // Only then does the backup replace the state. The node may have stopped for that already.
+    let has_quorum = |status: &NodeStatus| !status.degraded.iter().any(|reason| reason == NO_QUORUM);
+    if force || !(has_quorum(&status) || latest_node(&cluster).await.is_ok_and(|(now, _)| has_quorum(&now))) {
+        wait_for_epoch_after(&cluster, status.epoch).await?;
+    }
     Ok(ask::done())
 }
 
@@ -109,7 +112,7 @@ pub(crate) async fn restore(arguments: BackupArguments) -> Result<Ended, Failure
 async fn wait_for_epoch_after(cluster: &ClusterArguments, epoch: Option<u64>) -> Result<(), Failure> {
     let restarted = async {
         // Until then, the node restarts, and may not respond.
-        while !latest_node(cluster).await.is_ok_and(|(latest, _)| latest > epoch) {
+        while !latest_node(cluster).await.is_ok_and(|(latest, _)| latest.epoch > epoch) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -117,24 +120,20 @@ async fn wait_for_epoch_after(cluster: &ClusterArguments, epoch: Option<u64>) ->
     waited.map_err(|_elapsed| Failure::failed(BackupError::NotRestarted))
 }
 
-/// Returns the node with the latest state, and its epoch.
-async fn latest_node(arguments: &ClusterArguments) -> Result<(Option<u64>, String), Failure> {
+/// Returns the node with the latest state, and its status.
+async fn latest_node(arguments: &ClusterArguments) -> Result<(NodeStatus, String), Failure> {
     let cluster = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
     let answers = cluster.ask("/status").await.map_err(Failure::failed)?;
     latest(&answers).ok_or_else(|| Failure::failed(BackupError::NoNode))
 }
 
 /// Returns the member that has applied the most log entries of the latest epoch, the first among equals.
-fn latest(answers: &[Answer<NodeStatus>]) -> Option<(Option<u64>, String)> {
-    let members = answers.iter().rev().filter_map(|answer| {
-        let status = answer.result.as_ref().ok()?;
-        status
-            .node_id
-            .map(|_| ((status.epoch, status.applied_index), &answer.node))
-    });
-    members
-        .max_by_key(|(applied, _)| *applied)
-        .map(|((epoch, _), node)| (epoch, node.clone()))
+fn latest(answers: &[Answer<NodeStatus>]) -> Option<(NodeStatus, String)> {
+    let answers = answers.iter().rev();
+    let statuses = answers.filter_map(|answer| Some((answer.result.as_ref().ok()?, &answer.node)));
+    let members = statuses.filter(|(status, _)| status.node_id.is_some());
+    let latest = members.max_by_key(|(status, _)| (status.epoch, status.applied_index));
+    latest.map(|(status, node)| (status.clone(), node.clone()))
 }
 
 /// Returns a free name beside `backup` for the state that it replaces. Earlier ones are kept, since one of them may be
@@ -194,6 +193,7 @@ mod tests {
                 ..node_status(ordinal)
             }),
         };
+        let latest = |answers: &[_]| latest(answers).map(|(status, node)| (status.epoch, node));
         let silent = Answer {
             node: "node-3".to_owned(),
             result: Err(RequestError::NotFound),

@@ -23,10 +23,13 @@ pub(crate) async fn run(command: BlobsCommand) -> Result<Ended, Failure> {
             let url = url.map(|url| url.to_string());
             node_program::run_on_any_node(&cluster, "check-store", url.as_deref().as_slice()).await?;
         }
-        BlobsCommand::Move { to, cluster } => {
-            node_program::run_on_any_node(&cluster, "move-blobs", &["--to", to.name()]).await?;
+        BlobsCommand::Move { to, force, cluster } => {
+            let options = [&["--to", to.name()], node_program::forced(force)].concat();
+            node_program::run_on_any_node(&cluster, "move-blobs", &options).await?;
         }
-        BlobsCommand::TakeOver(cluster) => node_program::run_on_any_node(&cluster, "take-over-store", &[]).await?,
+        BlobsCommand::TakeOver { force, cluster } => {
+            node_program::run_on_any_node(&cluster, "take-over-store", node_program::forced(force)).await?;
+        }
     }
     Ok(ask::done())
 }

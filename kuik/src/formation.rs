@@ -22,8 +22,8 @@ const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(480);
 /// How long to wait for all nodes. After this the proxy and a quorum are enough, since pulls work with them.
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same before nodes are removed: opening a large store after a crash takes minutes.
-const REMOVAL_NODES_TIMEOUT: Duration = Duration::from_secs(300);
+/// The same before nodes are removed: opening a large store after a crash takes minutes, and a recovery more than five.
+const REMOVAL_NODES_TIMEOUT: Duration = Duration::from_secs(420);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this a note says what is missing, also without a terminal.
 const HINT_AFTER: Duration = Duration::from_secs(15);
@@ -76,6 +76,8 @@ pub(crate) struct FormedCluster {
     pub(crate) members: Members,
     /// Parts that are not ready, with the reason; pulls work without them.
     pub(crate) missing: Vec<String>,
+    /// Whether the cluster has blobs in an object store that its nodes are not configured with.
+    pub(crate) lacks_store: bool,
 }
 
 /// Waits until the proxy and every node are ready, except nodes that ended and are not restarted. After half a minute
@@ -263,7 +265,9 @@ impl Observation {
             .find_map(|status| status.cluster_id.clone())?;
         let id = |node: &Result<NodeStatus, String>| node.as_ref().ok().and_then(|status| status.node_id);
         let node_ids = self.nodes.iter().map(id).collect();
+        let mut stores = self.nodes.iter().flatten().flat_map(|status| &status.object_store);
         Some(FormedCluster {
+            lacks_store: stores.any(|store| store.url.is_none()),
             members: Members { cluster_id, node_ids },
             missing: self.missing(),
         })

@@ -39,7 +39,8 @@ pub(crate) async fn collect(cluster: ClusterArguments) -> Result<Ended, Failure>
     run(&cluster, "gc", Vec::new()).await
 }
 
-/// Changes the CachedImages. Returns the images to remove that have none: the cache nodes may have them all the same.
+/// Changes the CachedImages. Returns the images for which that does nothing: the cache nodes may have them, or a pin that
+/// came from a backup, all the same.
 async fn change_objects(
     cluster: &ClusterArguments,
     change: Change,
@@ -51,12 +52,12 @@ async fn change_objects(
         let objects = all.of(&image);
         let result = match change {
             Change::Pin => pin(&mut all, &image, objects.first()).await,
-            Change::Unpin => unpin(&all, &objects).await,
-            Change::Remove if objects.is_empty() => {
+            Change::Unpin if objects.iter().any(CachedImage::is_retained) => unpin(&all, &objects).await,
+            Change::Remove if !objects.is_empty() => remove(&all, &objects).await,
+            Change::Unpin | Change::Remove => {
                 left.push(image);
                 continue;
             }
-            Change::Remove => remove(&all, &objects).await,
         };
         let line = format!("{} {}\n", image.canonical(), result.map_err(Failure::failed)?);
         console::print(&line).map_err(Failure::failed)?;
@@ -77,12 +78,10 @@ async fn pin(
 }
 
 async fn unpin(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<String, KubectlError> {
-    let mut result = "was not pinned";
     for object in objects.iter().filter(|object| object.is_retained()) {
         all.set_retain(object, false).await?;
-        result = "is not pinned any more";
     }
-    Ok(result.to_owned())
+    Ok("is not pinned any more".to_owned())
 }
 
 async fn remove(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<String, KubectlError> {
@@ -99,7 +98,7 @@ async fn remove(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<Strin
         all.delete(object).await?;
     }
     Ok(
-        "is removed after the grace (an hour by default), unless it is pulled before; kubectl kuik gc removes it now"
+        "is removed after the grace (an hour by default), unless this name is pulled before; kubectl kuik gc removes it now"
             .to_owned(),
     )
 }

@@ -82,7 +82,7 @@ pub fn main() -> ExitCode {
             Command::Blobs(command) => blobs::run(command).await,
             Command::Recover(arguments) => recover::run(arguments).await,
             Command::Backup(arguments) => backup::backup(arguments).await,
-            Command::Restore(arguments) => backup::restore(arguments).await,
+            Command::Restore { backup, force } => backup::restore(backup, force).await,
             Command::DemoSource(arguments) => demo::serve(arguments).await,
         }
     })

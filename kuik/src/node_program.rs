@@ -28,6 +28,11 @@ enum ProgramError {
     Failed { node: String },
 }
 
+/// Returns the options for `--force`. Without it there are none, as cache nodes of earlier versions expect.
+pub(crate) fn forced(force: bool) -> &'static [&'static str] {
+    if force { &["--force"] } else { &[] }
+}
+
 /// Runs `command` with these options, as `node` of the cluster.
 ///
 /// # Errors

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
+use proto::object_store::Home;
 use proto::report::{NO_QUORUM, NodeStatus};
 use tokio::time::Instant;
 
@@ -25,6 +26,9 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) const LEAVE_SECONDS: u32 = 2 * 3600;
 /// A node that was down catches up within seconds, and one that had left is a member again after half a minute.
 const CURRENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node has images removed when less than this part of its disk is free for blobs, or less than so many bytes.
+const KEPT_FREE_SHARE: u64 = 20;
+const KEPT_FREE_BYTES_MAX: u64 = 1 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval of the notes about progress, which are also printed without a terminal.
 const NOTE_INTERVAL: Duration = Duration::from_secs(30);
@@ -34,6 +38,13 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) enum RemovalError {
     #[error("nodes can be removed once the others are ready: {missing}; start kuik up without --nodes until they are")]
     NotReady { missing: String },
+    #[error(
+        "the blobs need {} on each remaining node, and there is room for {}, so images would be removed. Start kuik up \
+         without --nodes, and remove images or raise the quota; or add --force",
+        text::size(*needed),
+        text::size(*room)
+    )]
+    NoRoom { needed: u64, room: u64 },
     #[error(transparent)]
     Size(#[from] SizeError),
     #[error(
@@ -58,6 +69,8 @@ pub(crate) struct Removal<'run> {
     pub(crate) cluster: &'run Cluster,
     pub(crate) children: &'run Children,
     pub(crate) n_staying: usize,
+    /// Whether to go on although images would be removed for room.
+    pub(crate) force: bool,
     pub(crate) console: &'run Console,
 }
 
@@ -67,6 +80,9 @@ impl Removal<'_> {
         if formed.members.node_ids.iter().take(self.n_staying).any(Option::is_none) {
             let missing = formed.missing.join("; ");
             return Err(RemovalError::NotReady { missing });
+        }
+        if !self.force {
+            check_room(&self.counted().await, self.n_staying)?;
         }
         let (names, n_staying) = (self.names(), self.n_staying);
         self.console.note(&format!(
@@ -81,6 +97,19 @@ impl Removal<'_> {
         let leaving: Vec<_> = surplus.iter().filter(|child| child.pid().is_some()).collect();
         surplus.iter().for_each(Supervised::leave);
         self.wait(&leaving).await
+    }
+
+    /// Returns the status of the nodes that respond, once they have counted their copies.
+    async fn counted(&self) -> Vec<NodeStatus> {
+        let began_at = Instant::now();
+        loop {
+            let statuses = join_all(self.cluster.nodes.iter().map(|node| ask(node.listen.admin, "/status"))).await;
+            let statuses: Vec<NodeStatus> = statuses.into_iter().flatten().collect();
+            if statuses.iter().all(|status| status.extra_copies.is_some()) || began_at.elapsed() >= CURRENT_TIMEOUT {
+                return statuses;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Waits until the nodes that are removed follow the others. One that does not know the new number would stop without
@@ -152,6 +181,30 @@ impl Removal<'_> {
     }
 }
 
+/// Checks that the copies of all `nodes` fit on the first `n_staying`, besides the space that a node wants to keep free.
+fn check_room(nodes: &[NodeStatus], n_staying: usize) -> Result<(), RemovalError> {
+    let own_bytes = |node: &NodeStatus| {
+        let is_only_a_cache = node
+            .object_store
+            .as_ref()
+            .is_some_and(|store| store.home == Home::Store);
+        let extra_bytes = node.extra_copies.map_or(node.blobs.bytes, |extra| extra.bytes);
+        (node.blobs.bytes + node.copies.missing_bytes).saturating_sub(extra_bytes) * u64::from(!is_only_a_cache)
+    };
+    let needed = nodes.iter().map(own_bytes).sum::<u64>() / n_staying as u64;
+    let staying = nodes.iter().filter(|node| (node.ordinal as usize) < n_staying);
+    let kept_free = |node: &NodeStatus| (node.disk.total_bytes / KEPT_FREE_SHARE).min(KEPT_FREE_BYTES_MAX);
+    let room = |node: &NodeStatus| {
+        (node.blobs.bytes + node.disk.free_bytes)
+            .saturating_sub(kept_free(node))
+            .max(own_bytes(node))
+    };
+    match staying.map(room).min() {
+        Some(room) if room < needed => Err(RemovalError::NoRoom { needed, room }),
+        _ => Ok(()),
+    }
+}
+
 fn ended_early(child: &Supervised) -> Option<RemovalError> {
     let ChildState::Ended { reason } = child.state() else {
         return None;
@@ -201,6 +254,28 @@ mod tests {
             with_voters(2, &[1, 2, 3, 4, 5]),
         ];
         assert!(!have_all_votes(&behind));
+    }
+
+    #[test]
+    fn nodes_are_not_removed_if_their_copies_do_not_fit_on_the_others() {
+        let node = |ordinal| {
+            let mut node = node_status(ordinal);
+            (
+                node.blobs.bytes,
+                node.copies.missing_bytes,
+                node.disk.free_bytes,
+                node.disk.total_bytes,
+            ) = (150, 0, 30, 200);
+            node.extra_copies = Some(proto::report::BlobCount { count: 1, bytes: 70 });
+            node
+        };
+        let nodes = [0, 1, 2].map(node);
+        assert!(check_room(&nodes, 2).is_ok());
+        let refused = check_room(&nodes, 1);
+        assert!(
+            matches!(refused, Err(RemovalError::NoRoom { needed: 240, room: 170 })),
+            "{refused:?}"
+        );
     }
 
     #[test]

@@ -81,7 +81,7 @@ pub(crate) async fn run(arguments: UpArguments) -> Result<Ended, Failure> {
     let mut prepared = prepare(&arguments, data).await.map_err(Failure::bad_start)?;
     let console = Console::new();
     let mut children = start(&prepared, &arguments, &shutdown, &console);
-    let forming = form(&mut prepared, &mut children, &shutdown, &console);
+    let forming = form(&mut prepared, &mut children, arguments.force, &shutdown, &console);
     let formed = shutdown.begun_token().run_until_cancelled_owned(forming).await;
     console.settled();
     let served = match formed {
@@ -100,11 +100,12 @@ pub(crate) async fn run(arguments: UpArguments) -> Result<Ended, Failure> {
 async fn form(
     prepared: &mut Prepared,
     children: &mut Children,
+    force: bool,
     shutdown: &Shutdown,
     console: &Console,
 ) -> Result<FormedCluster, Failure> {
     if prepared.n_staying < prepared.cluster.nodes.len() {
-        remove_surplus(prepared, children, console).await?;
+        remove_surplus(prepared, children, force, console).await?;
     } else if prepared.cluster.cluster_id.is_some() {
         // An earlier run may have recorded another number.
         prepared
@@ -119,7 +120,12 @@ async fn form(
     formed.map_err(Failure::failed)
 }
 
-async fn remove_surplus(prepared: &mut Prepared, children: &mut Children, console: &Console) -> Result<(), Failure> {
+async fn remove_surplus(
+    prepared: &mut Prepared,
+    children: &mut Children,
+    force: bool,
+    console: &Console,
+) -> Result<(), Failure> {
     let (data, n_nodes) = (&prepared.data, prepared.cluster.nodes.len());
     let formed = formation::wait_for_removal(&prepared.cluster, data, children, console).await;
     let formed = formed.map_err(Failure::failed)?;
@@ -127,6 +133,7 @@ async fn remove_surplus(prepared: &mut Prepared, children: &mut Children, consol
         cluster: &prepared.cluster,
         children,
         n_staying: prepared.n_staying,
+        force,
         console,
     };
     let size = prepared.size().map_err(Failure::failed)?;
@@ -312,6 +319,9 @@ async fn serve(
         }
     };
     console::print(&text).map_err(Failure::failed)?;
+    if formed.lacks_store {
+        console.note("warning: this cluster keeps blobs in an object store, and cannot serve them without --blobs URL");
+    }
     if let Some(url) = arguments.blobs.as_ref().filter(|_| arguments.output == Output::Text) {
         console.note(&format!(
             "pulls do not wait for {}: kuik status shows whether it works",

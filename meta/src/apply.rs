@@ -10,6 +10,7 @@ mod links;
 mod lookups;
 mod loss;
 mod manifests;
+mod merge;
 mod nodes;
 mod objects;
 mod references;
@@ -28,6 +29,7 @@ use crate::read::{Read, ReadError};
 use crate::record::LinkKind;
 
 pub use collection::simulate_removal;
+pub(crate) use completion::NESTING_MAX;
 pub use completion::{CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX};
 pub use requests::REQUESTS_REMEMBERED_MAX;
 
@@ -115,6 +117,8 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::ReleaseObjects(command) => objects::release(tx, command),
         Command::ForgetObjects(command) => objects::forget(tx, command),
         Command::ChangeBootstrapSet(command) => objects::change_bootstrap_set(tx, command),
+        Command::Merge(command) => merge::merge(tx, command),
+        Command::NoteSaves(command) => merge::note_saves(tx, command),
         Command::Newer(newer) => Err(too_old(newer.feature_level)),
     }
 }

@@ -7,6 +7,7 @@ mod collection;
 mod desired;
 mod lookups;
 mod manifests;
+mod merge;
 mod nodes;
 mod objects;
 mod tags;
@@ -28,6 +29,7 @@ pub use lookups::{LOOKUPS_MAX, PutLookup};
 pub use manifests::{
     Candidate, CompleteManifest, Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, REFERENCES_MAX,
 };
+pub use merge::{Merge, MergeStep, MergedLink, MergedObject, NoteSaves, SAVES_MAX};
 pub use nodes::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize};
 pub use objects::{
     BOOTSTRAP_BLOBS_MAX, BeginUpload, ChangeBootstrapSet, EndUpload, ForgetObjects, OBJECT_SUMS_MAX,
@@ -147,6 +149,12 @@ pub enum Command {
     /// Records the last answer about a signature or the referrers of a manifest.
     #[n(34)]
     PutLookup(#[n(0)] PutLookup),
+    /// Adds a part of another state.
+    #[n(35)]
+    Merge(#[n(0)] Merge),
+    /// Records which saved states this one contains.
+    #[n(36)]
+    NoteSaves(#[n(0)] NoteSaves),
     /// A command that this version is too old to decode. It is never written as such: its own bytes are.
     #[n(65535)]
     Newer(#[n(0)] NewerCommand),
@@ -190,6 +198,7 @@ impl Command {
             | Self::ChangeBootstrapSet(_) => FeatureLevel::OBJECT_STORE,
             Self::ProveLink(_) => FeatureLevel::PROOFS,
             Self::PutLookup(_) => FeatureLevel::LOOKUPS,
+            Self::Merge(_) | Self::NoteSaves(_) => FeatureLevel::KEEPING,
             _ => FeatureLevel::FIRST,
         }
     }
@@ -198,7 +207,7 @@ impl Command {
     pub fn makes_room(&self) -> bool {
         matches!(
             self,
-            Self::CollectGarbage(_) | Self::NoteUsage(_) | Self::ChangeDesired(_)
+            Self::CollectGarbage(_) | Self::NoteUsage(_) | Self::ChangeDesired(_) | Self::NoteSaves(_)
         )
     }
 
@@ -221,6 +230,8 @@ impl Command {
             Self::Link(_) => "link",
             Self::ProveLink(_) => "prove_link",
             Self::PutLookup(_) => "put_lookup",
+            Self::Merge(_) => "merge",
+            Self::NoteSaves(_) => "note_saves",
             Self::ChangeDesired(_) => "change_desired",
             Self::NoteDesired(_) => "note_desired",
             Self::SetVisibility(_) => "set_visibility",

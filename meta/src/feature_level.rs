@@ -32,8 +32,10 @@ impl FeatureLevel {
     pub const PROOFS: Self = Self(8);
     /// The state keeps the last answers about the signatures and referrers of a manifest.
     pub const LOOKUPS: Self = Self(9);
+    /// Reasons to keep an image add up, and the images of another state can be merged into this one.
+    pub const KEEPING: Self = Self(10);
     /// The highest level that this version supports.
-    pub const SUPPORTED: Self = Self::LOOKUPS;
+    pub const SUPPORTED: Self = Self::KEEPING;
 
     /// Returns the level with that number.
     pub const fn new(level: u32) -> Self {

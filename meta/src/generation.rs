@@ -22,6 +22,16 @@ pub struct Gen {
     pub counter: u64,
 }
 
+impl Gen {
+    /// The generation of a blob of which no copy is known. No node has this id, so it is never that of a copy.
+    pub const NO_COPY: Self = Self {
+        epoch: 0,
+        node: NodeId::new(0),
+        boot_count: 0,
+        counter: 0,
+    };
+}
+
 /// The text is not a [`Gen`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid generation {0:?}: not epoch-node-boot-counter")]

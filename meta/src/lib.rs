@@ -21,6 +21,7 @@ mod generation;
 mod id;
 pub mod invariant;
 mod memory;
+pub mod merge;
 mod mutation;
 mod outcome;
 mod overlay;
@@ -46,6 +47,7 @@ pub use command::{
     ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess,
     SetObjectStore, SetSize, SetVisibility, TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage,
 };
+pub use command::{Merge, MergeStep, MergedLink, MergedObject, NoteSaves, SAVES_MAX};
 pub use envelope::Envelope;
 pub use family::Family;
 pub use feature_level::FeatureLevel;

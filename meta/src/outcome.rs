@@ -129,6 +129,9 @@ pub enum Outcome {
     /// The answer to the lookup is recorded, or dropped.
     #[n(29)]
     LookupRecorded,
+    /// A part of another state was added.
+    #[n(30)]
+    Merged,
 }
 
 /// Why a command changed nothing.

@@ -44,6 +44,7 @@ pub(crate) use node::nonce_key;
 pub(crate) use reference::{Held, ReferenceKey};
 pub(crate) use repository::{repository_name_key, repository_name_prefix};
 pub(crate) use request::{RequestRecord, request_key, ring_key};
+pub(crate) use tag::CLOCK_SKEW_MAX_MS;
 pub(crate) use usage::{ManifestUse, RemovableFrom, Unneeded};
 
 /// A value of one family.

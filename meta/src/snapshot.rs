@@ -25,17 +25,17 @@ const VALUE_BYTES_MAX: usize = 8 << 20;
 /// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The stream failed, or ended too early.
+    /// The stream failed.
     #[error("transfer snapshot")]
     Io(#[source] io::Error),
     /// The state to be written could not be read.
     #[error("read state for snapshot")]
     Read(#[from] ReadError),
     /// The stream is no snapshot, or of a version that this program does not support.
-    #[error("not a snapshot of a known format")]
+    #[error("it is no backup of kuik, or one of a newer version")]
     UnknownFormat,
     /// The bytes are not those that were written.
-    #[error("snapshot is corrupt: {reason}")]
+    #[error("it is corrupt: {reason}")]
     Corrupt {
         /// The check that failed.
         reason: &'static str,
@@ -81,10 +81,7 @@ pub fn read(
     from: &mut impl io::Read,
     mut store: impl FnMut(Mutation) -> io::Result<()>,
 ) -> Result<StateHash, SnapshotError> {
-    let header: [u8; 9] = array(from)?;
-    if header[..8] != *MAGIC || header[8] != FORMAT_VERSION {
-        return Err(SnapshotError::UnknownFormat);
-    }
+    check_header(from)?;
     let mut hash = StateHash::EMPTY;
     let mut count = 0_u64;
     while let Some(record) = record(from)? {
@@ -127,6 +124,25 @@ pub fn summarize(from: &mut impl io::Read) -> Result<Summary, SnapshotError> {
     Ok(Summary { n_records, cluster })
 }
 
+/// Returns the cluster of a snapshot, which is its first record; `None` if it is empty. The rest is neither read nor checked.
+///
+/// # Errors
+/// Those of [`read()`].
+pub fn cluster(from: &mut impl io::Read) -> Result<Option<ClusterRecord>, SnapshotError> {
+    check_header(from)?;
+    let mut first = MemoryState::new();
+    first.apply_mutations(record(from)?);
+    Ok(view::cluster(&first)?)
+}
+
+fn check_header(from: &mut impl io::Read) -> Result<(), SnapshotError> {
+    match array::<9>(from) {
+        Ok(header) if header[..8] == *MAGIC && header[8] == FORMAT_VERSION => Ok(()),
+        Ok(_) | Err(SnapshotError::Corrupt { .. }) => Err(SnapshotError::UnknownFormat),
+        Err(error) => Err(error),
+    }
+}
+
 fn record(from: &mut impl io::Read) -> Result<Option<Mutation>, SnapshotError> {
     let [number] = array(from)?;
     if number == END {
@@ -154,14 +170,21 @@ fn length(bytes: &[u8], max: usize) -> Result<[u8; 4], SnapshotError> {
 
 fn array<const N: usize>(from: &mut impl io::Read) -> Result<[u8; N], SnapshotError> {
     let mut array = [0; N];
-    from.read_exact(&mut array).map_err(SnapshotError::Io)?;
+    fill(from, &mut array)?;
     Ok(array)
 }
 
 fn bytes(from: &mut impl io::Read, length: usize) -> Result<Vec<u8>, SnapshotError> {
     let mut bytes = vec![0; length];
-    from.read_exact(&mut bytes).map_err(SnapshotError::Io)?;
+    fill(from, &mut bytes)?;
     Ok(bytes)
+}
+
+fn fill(from: &mut impl io::Read, bytes: &mut [u8]) -> Result<(), SnapshotError> {
+    match from.read_exact(bytes) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => corrupt("the end is missing"),
+        other => other.map_err(SnapshotError::Io),
+    }
 }
 
 fn corrupt<T>(reason: &'static str) -> Result<T, SnapshotError> {

@@ -351,9 +351,12 @@ pub struct BlobHeld {
     pub size_bytes: u64,
     /// Whether the file is on this node's disk. The node checks that for each report.
     pub here: bool,
-    /// Whether the object store has it.
+    /// Whether the object store has it. Always false on a node that is not configured with the store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_store: bool,
+    /// Whether this node has found its object missing or corrupt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_object_bad: bool,
     /// The source from which this node downloaded the blob: `upstream`, `store` or `node-N`.
     pub source: Option<String>,
     /// When this node downloaded the blob, in milliseconds since 1970.

@@ -46,7 +46,7 @@ pub use log::store::{Driver, SyncDelay};
 pub use network::connect::{BadAddress, Connect, PlainConnect, endpoint};
 pub use open::{Opened, Storage, open};
 #[cfg(feature = "rocksdb")]
-pub use open::{RestoreError, open_on_disk, open_or_rejoin, restore};
+pub use open::{RestoreError, Unpacked, open_on_disk, open_or_rejoin, restore};
 pub use snapshot::{Manifest, Snapshot, SnapshotWriter};
 #[cfg(feature = "rocksdb")]
 pub use state::backup::{BackupError, backup};

@@ -31,7 +31,7 @@ use crate::state::store::StateStore;
 #[cfg(feature = "rocksdb")]
 pub use on_disk::{open_on_disk, open_or_rejoin};
 #[cfg(feature = "rocksdb")]
-pub use restore::{RestoreError, restore};
+pub use restore::{RestoreError, Unpacked, restore};
 
 /// The storage of a node: everything that must survive a restart.
 pub struct Storage<IO, S> {
@@ -140,6 +140,7 @@ mod tests {
             requests_remembered: 0,
             object_store: None,
             proofs_since_ms: None,
+            saves: None,
         };
         let mut state = MemoryState::new();
         state.apply_mutations([Mutation {

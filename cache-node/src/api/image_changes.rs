@@ -17,6 +17,9 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
     if !metadata.status().borrow().is_leader() {
         return Err(Status::unavailable("not the leader"));
     }
+    if let Some(reason) = parts.reports.exhausted_disk() {
+        return Err(Status::failed_precondition(reason));
+    }
     let unreadable = |error: ReadError| Status::internal(error.to_string());
     if view::feature_level(&metadata.local()).map_err(unreadable)? < FeatureLevel::COLLECTION {
         return Err(Status::failed_precondition(
@@ -24,17 +27,18 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         ));
     }
     let has_controller = view::wanted(&metadata.local()).map_err(unreadable)?.list > 0;
-    if has_controller && !(request.pin.is_empty() && request.unpin.is_empty()) {
+    let (pin, mut unpin) = (parse_references(&request.pin)?, parse_references(&request.unpin)?);
+    if has_controller && !pin.is_empty() {
         return Err(Status::failed_precondition(
             "the controllers decide which images are pinned: set spec.retain of the CachedImage",
         ));
     }
-    let (pin, mut unpin) = (parse_references(&request.pin)?, parse_references(&request.unpin)?);
     let mut remove = parse_references(&request.remove)?;
     let mut reply = ChangeImagesReply::default();
     let is_desired = |image: &ImageReference| view::desired(&metadata.local(), image).map_err(unreadable);
     for image in &unpin {
-        if is_desired(image)?.is_none() {
+        // The controllers end all other pins.
+        if is_desired(image)?.is_none_or(|record| has_controller && !record.is_inherited) {
             reply.unknown.push(image.to_string());
         }
     }

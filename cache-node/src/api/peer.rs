@@ -179,8 +179,7 @@ impl Peer for PeerApi {
         request: Request<ChangeObjectStoreRequest>,
     ) -> Result<Response<ChangeObjectStoreReply>, Status> {
         let parts = self.control.get().ok_or_else(no_member)?;
-        store_changes::change(parts, request.get_ref()).await?;
-        Ok(Response::new(ChangeObjectStoreReply {}))
+        store_changes::change(parts, request.get_ref()).await.map(Response::new)
     }
 
     async fn get_boot(&self, _: Request<GetBootRequest>) -> Result<Response<GetBootReply>, Status> {

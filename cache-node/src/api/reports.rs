@@ -35,7 +35,7 @@ use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::sources::Sources;
 use crate::store::BlobStore;
-use crate::store::disk::DiskState;
+use crate::store::disk::{DiskState, Fullness};
 use crate::store::provenance::Provenance;
 use lost_volumes::LostVolumes;
 
@@ -173,6 +173,17 @@ impl Reports {
                     .is_some_and(|info| peers.is_up_at(&info.address))
         };
         failure_tolerance::compute(raft, is_up, self.parts.status_log.fewest_copies())
+    }
+
+    /// Returns why this node records nothing, if its disk is that full.
+    pub(crate) fn exhausted_disk(&self) -> Option<String> {
+        let disk = self.parts.disk.borrow();
+        disk.reasons().last().filter(|_| disk.fullness == Fullness::Exhausted)
+    }
+
+    /// Returns the tasks of the object store. `None` if this node has none.
+    pub(crate) fn objects(&self) -> Option<&Objects> {
+        self.parts.objects.as_deref()
     }
 
     /// Returns the status of the object store. `None` if there is none.

@@ -17,35 +17,36 @@ mod search;
 mod upkeep;
 mod upload_queue;
 mod uploader;
+mod writers;
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use meta::{BlobHome, Command, ReadError, Rejected, StoreClaim, view};
 use proto::object_store::{Home, ObjectStoreStatus, StoreProblem};
 use proto::report::BlobCount;
 use raft::MetaHandle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::affected::AffectedImages;
+use self::ownership::Tenure;
 use crate::background::extra_copies::{ExtraCopies, OwnCopies};
+use crate::background::merge::MergeError;
 use crate::bucket::{Activity, Bucket, BucketError, ErrorKind};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
+use crate::store::disk::Thresholds;
 use crate::store::generations::Generations;
 use crate::store::provenance::Provenance;
 use crate::store::read_times::ReadTimes;
 use crate::store::{BlobStore, StoreError};
 pub(crate) use ownership::claim_if_new;
-
-/// Restores the backup that arrives in pieces, and restarts this node. Blocks.
-pub(crate) type Restore = dyn Fn(mpsc::Receiver<io::Result<Bytes>>) -> Result<(), String> + Send + Sync;
 
 /// Dependencies of the tasks.
 pub(crate) struct ObjectParts {
@@ -61,7 +62,8 @@ pub(crate) struct ObjectParts {
     pub generations: Arc<Generations>,
     pub own_copies: Arc<OwnCopies>,
     pub extra_copies: Arc<ExtraCopies>,
-    pub restore: Arc<Restore>,
+    /// A saved state is unpacked there for its merge.
+    pub data_dir: PathBuf,
 }
 
 /// The tasks' dependencies, and what they tell each other.
@@ -71,8 +73,7 @@ pub(crate) struct Objects {
     n_waiting: AtomicU64,
     /// The time of the state that this node saved last.
     saved_at: watch::Sender<Option<Instant>>,
-    /// The uptime from which on objects of other epochs may be deleted, according to the owner file.
-    inherited_until_s: AtomicU64,
+    tenure: watch::Sender<Tenure>,
     affected: AffectedImages,
 }
 
@@ -95,6 +96,8 @@ enum ObjectError {
     Copy(#[from] crate::store::ReadError),
     #[error("write the state")]
     Save(#[source] io::Error),
+    #[error("merge the saved state")]
+    Merge(#[from] MergeError),
     #[error("no longer the leader")]
     Deposed,
 }
@@ -105,7 +108,7 @@ pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
         parts,
         n_waiting: AtomicU64::new(0),
         saved_at: watch::Sender::new(None),
-        inherited_until_s: AtomicU64::new(u64::MAX),
+        tenure: watch::Sender::default(),
         affected: AffectedImages::default(),
     });
     spawn("store ownership", ownership::run(Arc::clone(&objects)), tasks);
@@ -129,6 +132,32 @@ impl Objects {
     /// Returns some of the images with a blob whose object this node has lately found missing or corrupt.
     pub(crate) fn images_with_bad_objects(&self) -> Vec<String> {
         self.affected.list()
+    }
+
+    pub(crate) fn bucket(&self) -> &Bucket {
+        &self.parts.bucket
+    }
+
+    /// Returns the other owner of the store and its timeout in seconds, unless it is known to have ended.
+    pub(crate) fn running_owner(&self) -> Option<(String, u64)> {
+        self.tenure.borrow().rival.clone()
+    }
+
+    /// Returns the bytes of copies that the objects would put on each disk, and how many this disk has room for.
+    pub(crate) async fn bytes_per_disk(&self, object_bytes: u64) -> Result<(u64, u64), StoreError> {
+        let (peers, store) = (self.parts.peers.view(), &self.parts.store);
+        let (n_nodes, space) = (peers.others().count() as u64 + 1, store.space().await?);
+        let needed = object_bytes.saturating_mul(n_nodes.min(peers.copies_max().get().into())) / n_nodes;
+        let reserve = Thresholds::of(space.total_bytes).low_bytes;
+        Ok((
+            needed,
+            (store.total().bytes + space.free_bytes).saturating_sub(reserve / 2),
+        ))
+    }
+
+    /// Whether this node has been the only writer of the owner file for a while. A clone of the cluster would be another.
+    fn may_delete(&self) -> bool {
+        self.parts.bucket.health.is_owned() && self.tenure.borrow().is_sole_writer
     }
 
     /// Whether this node leads a cluster that has a quorum.
@@ -161,7 +190,9 @@ impl Objects {
     fn note<T>(&self, activity: Activity, result: &Result<T, ObjectError>) {
         match result {
             Ok(_) => self.parts.bucket.health.note(activity, None),
-            Err(ObjectError::Bucket(problem)) => self.parts.bucket.health.note(activity, Some(problem)),
+            Err(ObjectError::Bucket(problem) | ObjectError::Merge(MergeError::Bucket(problem))) => {
+                self.parts.bucket.health.note(activity, Some(problem))
+            }
             Err(error @ ObjectError::Save(_)) => {
                 let problem = BucketError::new(ErrorKind::Failing, one_line(error));
                 self.parts.bucket.health.note(activity, Some(&problem));

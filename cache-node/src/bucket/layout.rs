@@ -35,6 +35,10 @@ impl Layout {
         self.path(&format!("state/{epoch}"))
     }
 
+    pub(super) fn states(&self) -> Path {
+        self.path("state")
+    }
+
     pub(super) fn trials(&self) -> Path {
         self.path("trial")
     }

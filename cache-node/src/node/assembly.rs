@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 pub(super) use self::base::Base;
 pub(super) use self::disk::Disk;
-use super::backup_service::restore_and_restart;
 use crate::access::admission::{AdmissionParts, Admissions};
 use crate::access::controller_heartbeat::ControllerHeartbeat;
 use crate::access::grant_list::GrantList;
@@ -86,8 +85,6 @@ impl Domain {
         let extra_copies = Arc::new(ExtraCopies::default());
         let copies = start_deletions(base, &store, &extra_copies, &unneeded_copies);
         let objects = bucket.map(|(bucket, read_times)| {
-            let own = config.clone();
-            let restore = move |pieces| restore_and_restart(&own, pieces).map_err(|status| status.message().to_owned());
             let parts = ObjectParts {
                 bucket,
                 owner_timeout: config.owner_timeout(),
@@ -100,7 +97,7 @@ impl Domain {
                 generations,
                 own_copies: Arc::clone(&copies),
                 extra_copies: Arc::clone(&extra_copies),
-                restore: Arc::new(restore),
+                data_dir: config.data_dir.clone(),
             };
             objects::start(parts, &base.tasks)
         });

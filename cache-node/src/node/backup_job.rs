@@ -16,7 +16,7 @@ use proto::v1::backup_client::BackupClient;
 use proto::v1::{BackupPart, DescribeRequest, SaveRequest};
 use raft::{BadAddress, Connect};
 use tokio::fs::{self, File, OpenOptions};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -106,6 +106,15 @@ pub struct SavedBackup {
     cluster: String,
 }
 
+/// How a backup was restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restored {
+    /// The running cluster has added its images, so many of which were new to it.
+    Added(u64),
+    /// It replaces the state: a node restarts with it, and the other nodes follow.
+    Replacing,
+}
+
 /// Writes a backup of the cluster of `config` to a new file in `directory`, and deletes all but the newest `keep` of that
 /// cluster.
 ///
@@ -119,12 +128,16 @@ pub async fn save_backup(config: &Config, directory: &Path, keep: NonZeroUsize) 
     Ok(saved)
 }
 
-/// Restores the backup in the file `from`, or the newest one in that directory, on a node of the cluster of `config`,
-/// which the other nodes follow. First saves the present state beside it. Returns the paths of both.
+/// Restores the backup in the file `from`, or the newest one in that directory, in the cluster of `config`. With `force`, it
+/// replaces the state. First saves the present state beside it. Returns the paths of both.
 ///
 /// # Errors
 /// [`BackupJobError`]. Nothing has changed then, except after [`BackupJobError::Unconfirmed`].
-pub async fn restore_backup(config: &Config, from: &Path) -> Result<(PathBuf, SavedBackup), BackupJobError> {
+pub async fn restore_backup(
+    config: &Config,
+    from: &Path,
+    force: bool,
+) -> Result<(PathBuf, Restored, SavedBackup), BackupJobError> {
     let metadata = fs::metadata(from).await.map_err(failed("read", from))?;
     let (directory, backup) = if metadata.is_dir() {
         let newest = newest(list(from, PREFIX, SUFFIX).await?)?;
@@ -134,10 +147,11 @@ pub async fn restore_backup(config: &Config, from: &Path) -> Result<(PathBuf, Sa
     };
     summarize(&backup).await?;
     let replaced = save(config, directory, REPLACED_PREFIX).await?;
-    send(config, &replaced.node, &backup).await?;
+    let file = File::open(&backup).await.map_err(failed("read", &backup))?;
+    let restored = send(config, &replaced.node, file, force).await?;
     // One of them may have been restored, and is needed until now.
     delete_old(&list(directory, REPLACED_PREFIX, SUFFIX).await?, REPLACED_MAX).await?;
-    Ok((backup, replaced))
+    Ok((backup, restored, replaced))
 }
 
 /// Returns the newest of the backups, which are in the order of their age.
@@ -269,13 +283,18 @@ async fn most_recent(config: &Config) -> Result<(String, BackupClient<Channel>),
     Ok((address, client))
 }
 
-/// Sends `file` to a node that has just responded. Never to two nodes, as each would continue the cluster.
-async fn send(config: &Config, node: &str, file: &Path) -> Result<(), BackupJobError> {
+/// Sends `backup` to one node. Never to two nodes, as each might continue the cluster.
+pub(super) async fn send(
+    config: &Config,
+    node: &str,
+    backup: impl AsyncRead + Send + Unpin + 'static,
+    force: bool,
+) -> Result<Restored, BackupJobError> {
     let mut client = BackupClient::new(PeerConnect::load(config.tls.clone())?.channel(node)?);
-    let backup = File::open(file).await.map_err(failed("read", file))?;
-    let sent = timeout(TIMEOUT, client.restore(parts(backup))).await;
+    let sent = timeout(TIMEOUT, client.restore(parts(backup, force))).await;
     let sent = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
-    sent.map(|_| ()).map_err(|status| {
+    let restored = sent.map(|reply| reply.get_ref().n_added.map_or(Restored::Replacing, Restored::Added));
+    restored.map_err(|status| {
         let message = format!("{node}: {}", status.message());
         match status.code() {
             Code::FailedPrecondition => BackupJobError::Refused(message),
@@ -285,12 +304,15 @@ async fn send(config: &Config, node: &str, file: &Path) -> Result<(), BackupJobE
 }
 
 /// Splits a file into messages. They end early if it cannot be read, and the node then refuses the backup as incomplete.
-fn parts(file: File) -> impl Stream<Item = BackupPart> + Send + 'static {
-    stream::unfold(file, |mut file| async {
+fn parts(
+    file: impl AsyncRead + Send + Unpin + 'static,
+    force: bool,
+) -> impl Stream<Item = BackupPart> + Send + 'static {
+    stream::unfold(file, move |mut file| async move {
         let mut data = BytesMut::with_capacity(PART_BYTES);
         let length = file.read_buf(&mut data).await.ok()?;
         let data = data.freeze();
-        (length > 0).then_some((BackupPart { data }, file))
+        (length > 0).then_some((BackupPart { data, force }, file))
     })
 }
 

@@ -4,22 +4,23 @@ use std::io::{self, BufWriter};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use daemon::runtime::one_line;
-use futures::StreamExt;
-use meta::view;
+use futures::{StreamExt, TryStreamExt, stream};
+use meta::{FeatureLevel, view};
 use proto::v1::backup_server::Backup;
 use proto::v1::{BackupPart, DescribeReply, DescribeRequest, RestoreReply, SaveRequest};
-use raft::MetaHandle;
+use raft::{MetaHandle, RestoreError, Unpacked};
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Member, restore};
+use super::{Member, consensus};
+use crate::background::merge::{Origin, merge, unpack};
+use crate::background::objects::Objects;
 use crate::config::Config;
-use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeReader, PipeWriter};
+use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeWriter};
 
 /// Serves jobs that have the certificate of a cache node.
 pub(super) struct BackupService {
@@ -79,29 +80,46 @@ impl Backup for BackupService {
     }
 
     async fn restore(&self, request: Request<Streaming<BackupPart>>) -> Result<Response<RestoreReply>, Status> {
-        self.metadata()?;
-        let mut stream = request.into_inner();
-        let (parts, receiver) = mpsc::channel(PIECES_MAX);
-        let config = Arc::clone(&self.config);
-        let restoring = spawn_blocking(move || restore_and_restart(&config, receiver));
-        while let Some(part) = stream.next().await {
-            let part = part.map(|part| part.data).map_err(io::Error::other);
-            // Nobody receives the rest of an invalid backup.
-            if parts.send(part).await.is_err() {
-                break;
-            }
+        let mut parts = request.into_inner();
+        let first = parts.message().await?.unwrap_or_default();
+        let force = first.force;
+        let pieces = stream::iter([Ok(first)]).chain(parts).map_ok(|part| part.data);
+        let backup = unpack(&self.config.data_dir, pieces.map_err(io::Error::other)).await;
+        let backup = backup.map_err(refused)?;
+        let metadata = match self.metadata() {
+            Ok(metadata) if metadata.linearizable().await.is_ok() => Some(metadata),
+            _ => None,
+        };
+        let level = metadata.and_then(|metadata| view::feature_level(&metadata.local()).ok());
+        if level.is_some_and(|level| level < FeatureLevel::KEEPING) {
+            return Err(refused(RestoreError::NotSettled));
         }
-        drop(parts);
-        restoring.await.map_err(|error| Status::internal(error.to_string()))??;
-        Ok(Response::new(RestoreReply {}))
+        let Some(metadata) = metadata.filter(|_| !force) else {
+            let config = Arc::clone(&self.config);
+            let replacing = spawn_blocking(move || replace_and_restart(&config, backup, force));
+            replacing.await.map_err(|error| Status::internal(error.to_string()))??;
+            return Ok(Response::new(RestoreReply { n_added: None }));
+        };
+        let objects = self.member.control.get().and_then(|parts| parts.reports.objects());
+        match merge(metadata, &backup, Origin::Backup(objects.map(Objects::bucket))).await {
+            Ok(n_added) => Ok(Response::new(RestoreReply { n_added: Some(n_added) })),
+            Err(error) => Err(Status::failed_precondition(format!(
+                "the restore has stopped halfway ({}); nothing is lost, so repeat it",
+                one_line(&error)
+            ))),
+        }
     }
 }
 
-/// Restores the backup that arrives in `parts`, and restarts this process. It does both even if the client has gone in the
-/// meantime: otherwise the cluster would return to the backup at any later restart of this node.
-pub(super) fn restore_and_restart(config: &Config, parts: mpsc::Receiver<io::Result<Bytes>>) -> Result<(), Status> {
-    let restored = restore(config, &mut PipeReader::new(parts));
-    restored.map_err(|error| Status::failed_precondition(one_line(&error)))?;
+#[expect(clippy::needless_pass_by_value, reason = "an argument of map_err")]
+fn refused(error: RestoreError) -> Status {
+    Status::failed_precondition(one_line(&error))
+}
+
+/// Replaces the state by the backup, and restarts this process. It does both even if the client has gone in the meantime.
+fn replace_and_restart(config: &Config, backup: Unpacked, force: bool) -> Result<(), Status> {
+    let replaced = backup.replace_state(&consensus::settings(config), force);
+    replaced.map_err(refused)?;
     tracing::info!("restarting with a restored backup");
     kill_process(getpid(), Signal::TERM).map_err(|error| Status::internal(error.to_string()))
 }
@@ -110,7 +128,7 @@ pub(super) fn restore_and_restart(config: &Config, parts: mpsc::Receiver<io::Res
 fn save(data_dir: &Path, parts: mpsc::Sender<Result<BackupPart, Status>>) {
     let mut writer = BufWriter::with_capacity(
         PIECE_BYTES,
-        PipeWriter::new(parts.clone(), |data| Ok(BackupPart { data })),
+        PipeWriter::new(parts.clone(), |data| Ok(BackupPart { data, force: false })),
     );
     if let Err(error) = raft::backup(data_dir, &mut writer) {
         parts.blocking_send(Err(Status::unavailable(one_line(&error)))).ok();

@@ -231,6 +231,7 @@ impl fmt::Display for Plan {
         for node in &self.nodes {
             let vote = if node.votes { "voter" } else { "no vote" };
             let disk = match node.disk() {
+                DiskState::Present if node.last_log.is_none() => "has an empty disk",
                 DiskState::Present => "has its disk",
                 DiskState::Replaced => "lost its disk, has another one",
                 DiskState::Unknown | DiskState::Unspecified => "does not respond",

@@ -33,13 +33,17 @@ pub(crate) struct DiskState {
     pub fullness: Fullness,
     /// The operation that hangs, such as "sync the log"; `None` while the disk responds.
     pub hung_operation: Option<&'static str>,
+    pub quota_bytes: Option<u64>,
 }
 
 impl DiskState {
     /// Describes each problem in a sentence; empty while the disk is healthy.
     pub(crate) fn reasons(&self) -> impl Iterator<Item = String> {
         let hung = self.hung_operation.map(|what| format!("disk hangs: cannot {what}"));
-        let full = self.fullness.reason().map(str::to_owned);
+        let full = self.fullness.reason().map(|reason| match self.quota_bytes {
+            Some(bytes) => format!("{reason}; its quota (storage.quota_bytes) is {} MiB", bytes >> 20),
+            None => reason.to_owned(),
+        });
         hung.into_iter().chain(full)
     }
 }
@@ -121,12 +125,14 @@ impl DiskMonitor {
         let Ok(fullness) = measured else {
             return DiskState {
                 fullness: previous.fullness,
+                quota_bytes: self.usage.quota_bytes(),
                 hung_operation: hung_operation.or(Some("measure the volume")),
             };
         };
         self.measurement = None;
         DiskState {
             fullness: fullness.unwrap_or(previous.fullness),
+            quota_bytes: self.usage.quota_bytes(),
             hung_operation,
         }
     }

@@ -154,10 +154,14 @@ fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld
         })
     };
     let nodes: Vec<BlobOnNode> = manifests.iter().filter_map(on_node).collect();
-    let mut reported = manifests.iter().flat_map(|(_, manifest)| &manifest.blobs);
-    let store = reported
-        .any(|blob| blob.digest == digest && blob.in_store)
-        .then_some(STORE);
+    let reported = || {
+        manifests
+            .iter()
+            .flat_map(|(_, manifest)| &manifest.blobs)
+            .filter(|blob| blob.digest == digest)
+    };
+    let is_stored = reported().any(|blob| blob.in_store) && !reported().any(|blob| blob.is_object_bad);
+    let store = is_stored.then_some(STORE);
     let holders = nodes.iter().filter(|blob| blob.here).map(|blob| blob.node.as_str());
     BlobExplained {
         digest: digest.to_owned(),

@@ -131,7 +131,7 @@ impl ClusterStatus {
         let missing = if n_missing == 0 {
             String::new()
         } else {
-            format!(" on the nodes that respond, {n_missing} did not respond")
+            format!(", not counting {n_missing} of the nodes")
         };
         format!("{made} of {} made{left}{missing}", copies.expected)
     }

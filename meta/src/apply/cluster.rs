@@ -39,6 +39,7 @@ pub(super) fn init<R: Read>(tx: &mut Transaction<R>, command: &InitCluster) -> R
         requests_remembered: 0,
         object_store: None,
         proofs_since_ms: None,
+        saves: None,
     });
     Ok(Outcome::Initialized)
 }

@@ -18,7 +18,7 @@ pub const MISSING_BLOBS_LISTED_MAX: usize = 64;
 /// Most children of an index one entry completes; bounds its reads. Indexes list some 20.
 pub const CHILDREN_COMPLETED_AT_ONCE_MAX: usize = 64;
 /// How deep indexes may be nested; bounds the search upwards when a blob is lost.
-const NESTING_MAX: u32 = 4;
+pub(crate) const NESTING_MAX: u32 = 4;
 
 pub(super) fn complete<R: Read>(tx: &mut Transaction<R>, command: &CompleteManifest) -> Result<Outcome, Refusal> {
     let digest = &command.digest;

@@ -36,7 +36,9 @@ pub(super) fn change<R: Read>(tx: &mut Transaction<R>, command: &ChangeDesired) 
         put(tx, &mut wanted, image)?;
     }
     for reference in &command.drop {
-        drop_one(tx, &mut wanted, reference)?;
+        if command.keep_dropped || !view::desired(tx, reference)?.is_some_and(|record| record.is_inherited) {
+            drop_one(tx, &mut wanted, reference)?;
+        }
         if command.keep_dropped {
             usage::note_use(tx, reference)?;
         }
@@ -87,8 +89,10 @@ fn put<R: Read>(tx: &mut Transaction<R>, wanted: &mut WantedRecord, image: &Desi
         }
         wanted.n_desired += 1;
     }
+    let is_inherited = !image.retain && before.as_ref().is_some_and(|before| before.is_inherited);
     let record = DesiredRecord {
-        retain: image.retain,
+        retain: image.retain || is_inherited,
+        is_inherited,
         since_ms: before.as_ref().map_or(tx.now_ms(), |before| before.since_ms),
         list: wanted.list,
         completed_at_ms: before.as_ref().and_then(|before| before.completed_at_ms),
@@ -100,6 +104,25 @@ fn put<R: Read>(tx: &mut Transaction<R>, wanted: &mut WantedRecord, image: &Desi
     }
     if tx.cluster()?.feature_level < FeatureLevel::HOSTS {
         access::know_host(tx, &image.reference.repository.host)?;
+    }
+    Ok(())
+}
+
+/// Pins an image because another state had pinned it, unless it is pinned here.
+pub(super) fn inherit<R: Read>(tx: &mut Transaction<R>, reference: &ImageReference) -> Result<(), Refusal> {
+    if !usage::is_canonical(reference) || view::desired(tx, reference)?.is_some_and(|record| record.retain) {
+        return Ok(());
+    }
+    let (mut wanted, reference) = (view::wanted(tx)?, reference.clone());
+    let image = DesiredImage {
+        reference,
+        retain: true,
+    };
+    put(tx, &mut wanted, &image)?;
+    tx.put(WantedRecord::KEY, &wanted);
+    if let Some(mut record) = view::desired(tx, &image.reference)? {
+        record.is_inherited = true;
+        tx.put(&DesiredRecord::key(&image.reference), &record);
     }
     Ok(())
 }
@@ -128,7 +151,10 @@ fn drop_unlisted<R: Read>(tx: &mut Transaction<R>, wanted: &mut WantedRecord) ->
         };
         after = Some(last.clone());
         let list = wanted.list;
-        for (reference, _) in page.iter().filter(|(_, record)| record.list != list) {
+        for (reference, _) in page
+            .iter()
+            .filter(|(_, record)| record.list != list && !record.is_inherited)
+        {
             if dropped == DESIRED_AT_ONCE_MAX {
                 return Ok(true);
             }

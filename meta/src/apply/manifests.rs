@@ -36,7 +36,7 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Re
 }
 
 /// Stores a manifest for the first time.
-fn store<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Result<ManifestRecord, Rejected> {
+pub(super) fn store<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Result<ManifestRecord, Rejected> {
     let manifest = match &command.content {
         ManifestContent::Inline { bytes } => {
             let manifest = read_inline(command, bytes)?;

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use super::Refusal;
 use super::transaction::Transaction;
 use crate::command::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize};
+use crate::feature_level::FeatureLevel;
 use crate::id::NodeId;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::Read;
-use crate::record::{Addresses, LayoutRecord, NodeRecord, nonce_key};
+use crate::record::{Addresses, CLOCK_SKEW_MAX_MS, LayoutRecord, NodeRecord, nonce_key};
 use crate::view;
 
 /// Longest address or zone: a DNS name of 253 bytes, a port, and some reserve.
@@ -101,7 +102,15 @@ pub(super) fn set_size<R: Read>(tx: &mut Transaction<R>, command: &SetSize) -> R
     if command.size.nodes == 0 {
         return Err(Rejected::LayoutInvalid.into());
     }
-    if layout.size.is_some_and(|size| !command.size.is_newer_than(&size)) {
+    // A size from the future was set with a wrong clock, and would outrank all others until then.
+    let latest_s = match tx.cluster()?.feature_level >= FeatureLevel::KEEPING {
+        true => tx.now_ms().saturating_add(CLOCK_SKEW_MAX_MS) / 1000,
+        false => u64::MAX,
+    };
+    if layout
+        .size
+        .is_some_and(|size| size.created_at <= latest_s && !command.size.is_newer_than(&size))
+    {
         let version = layout.version;
         return Ok(Outcome::LayoutSet { version });
     }

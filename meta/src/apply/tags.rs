@@ -92,7 +92,7 @@ pub(super) fn checked<R: Read>(tx: &mut Transaction<R>, command: &TagChecked) ->
             return Err(Rejected::ServingChanged { serving }.into());
         }
         // A report that arrives after a more recent one is out of date.
-        _ if at_ms < record.checked_at_ms => return Ok(Outcome::TagChecked),
+        _ if at_ms < record.checked_before(tx.now_ms()) => return Ok(Outcome::TagChecked),
         TagCheck::Confirmed { upstream_etag, .. } => {
             record.candidate = None;
             record.upstream_etag = upstream_etag.as_deref().and_then(storable_etag);

@@ -3,6 +3,7 @@
 use oci::Repository;
 
 use crate::family::Family;
+use crate::feature_level::FeatureLevel;
 use crate::id::RepositoryId;
 use crate::mutation::Mutation;
 use crate::outcome::Rejected;
@@ -20,11 +21,14 @@ pub(super) struct Transaction<R> {
 }
 
 impl<R: Read> Transaction<R> {
-    /// Starts from `base`, with the logical clock set to `stamped_ms`, unless it is already ahead.
+    /// Starts from `base`, with the logical clock set to `stamped_ms`. It can go back, or one wrong clock would stop it.
     pub(super) fn begin(base: R, stamped_ms: u64) -> Result<Self, ReadError> {
         let mut cluster = view::cluster(&base)?;
         if let Some(cluster) = &mut cluster {
-            cluster.logical_now_ms = cluster.logical_now_ms.max(stamped_ms);
+            cluster.logical_now_ms = match cluster.feature_level >= FeatureLevel::KEEPING {
+                true => stamped_ms,
+                false => cluster.logical_now_ms.max(stamped_ms),
+            };
         }
         Ok(Self {
             overlay: Overlay::new(base),

@@ -6,6 +6,7 @@ use oci::Digest;
 
 use super::{Violation, ensure};
 use crate::family::Family;
+use crate::generation::Gen;
 use crate::read::{Read, for_each_entry};
 use crate::record::{
     BlobRecord, Lookup, ManifestRecord, Record, ReferenceKey, split_link_key, split_referrer_key, text_of_key,
@@ -99,7 +100,7 @@ pub fn inline_bytes_match_their_digest(state: &impl Read) -> Result<(), Violatio
 }
 
 /// I2 and I3, as far as the state tells: the generation of a Present blob was written by a registered node, in this
-/// epoch or an earlier one.
+/// epoch or an earlier one, unless the blob came from another state.
 ///
 /// # Errors
 /// [`Violation`].
@@ -110,7 +111,7 @@ pub fn present_generations_could_exist(state: &impl Read) -> Result<(), Violatio
         let digest: Digest = text_of_key(Family::Blobs, key)?;
         if let Some(generation) = BlobRecord::from_value(value)?.present() {
             let writer = view::node(state, generation.node)?;
-            let possible = writer.is_some() && generation.epoch <= epoch;
+            let possible = generation == Gen::NO_COPY || (writer.is_some() && generation.epoch <= epoch);
             ensure(possible, NAME, format_args!("{digest} of {generation}"))?;
         }
         Ok(())

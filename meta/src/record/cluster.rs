@@ -24,7 +24,8 @@ pub struct ClusterRecord {
     /// The level that every node is known to support.
     #[n(3)]
     pub feature_level: FeatureLevel,
-    /// The latest time of a leader, in milliseconds since the Unix epoch. Never goes back.
+    /// The time of the last entry's leader, in milliseconds since the Unix epoch. Below [`FeatureLevel::KEEPING`] it never
+    /// goes back.
     #[n(4)]
     pub logical_now_ms: u64,
     /// Id of the next node to register.
@@ -47,10 +48,26 @@ pub struct ClusterRecord {
     /// cluster has both [`FeatureLevel::PROOFS`] and a private repository.
     #[n(10)]
     pub proofs_since_ms: Option<u64>,
+    /// The ids of the saved states in the object store that this state contains. The last id is that of its own latest save.
+    #[n(11)]
+    pub saves: Option<Vec<u64>>,
 }
 
 impl ClusterRecord {
     pub(crate) const KEY: &[u8] = b"";
+
+    /// Returns the id of the saved state that has this record. Saves of older versions have none, so theirs is derived.
+    pub fn save_id(&self) -> u64 {
+        let own = self.saves.iter().flatten().next_back();
+        own.copied()
+            .unwrap_or(self.epoch.rotate_left(24) ^ self.requests_remembered)
+    }
+
+    /// Whether this state descends from the `saved` one, or has merged it.
+    pub fn contains(&self, saved: &Self) -> bool {
+        let is_own_past = self.cluster_id == saved.cluster_id && self.requests_remembered >= saved.requests_remembered;
+        self.saves.iter().flatten().any(|id| *id == saved.save_id()) || (saved.saves.is_none() && is_own_past)
+    }
 }
 
 impl Record for ClusterRecord {

@@ -5,7 +5,7 @@
 use minicbor::{Decode, Encode};
 use oci::{Digest, Tag};
 
-use super::{Record, text_of_key};
+use super::{Record, bad_key, text_of_key};
 use crate::family::Family;
 use crate::id::RepositoryId;
 use crate::read::ReadError;
@@ -69,6 +69,21 @@ impl Lookup {
             text.as_bytes(),
         ]
         .concat()
+    }
+
+    /// Splits a key into the manifest, the repository and the lookup.
+    pub(crate) fn split_key(key: &[u8]) -> Result<(Digest, RepositoryId, Self), ReadError> {
+        const FAMILY: Family = Family::Lookups;
+        let manifest = Self::manifest_of_key(key)?;
+        let rest = key.get(Self::prefix(&manifest).len()..).unwrap_or_default();
+        let (id, rest) = rest.split_first_chunk::<8>().ok_or_else(|| bad_key(FAMILY))?;
+        let lookup = match rest.split_first() {
+            Some((b't', tag)) => Self::Tag(text_of_key(FAMILY, tag)?),
+            Some((b'r', artifact_type)) => Self::Referrers(text_of_key(FAMILY, artifact_type)?),
+            _ => return Err(bad_key(FAMILY)),
+        };
+        let repository = RepositoryId::from_key(id).ok_or_else(|| bad_key(FAMILY))?;
+        Ok((manifest, repository, lookup))
     }
 
     pub(crate) fn manifest_of_key(key: &[u8]) -> Result<Digest, ReadError> {

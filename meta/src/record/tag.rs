@@ -14,6 +14,8 @@ use crate::read::ReadError;
 
 /// How many earlier digests a tag remembers: enough to roll back over a bad week of releases.
 pub const TAG_HISTORY_MAX: usize = 16;
+/// Synchronized clocks differ by less than this.
+pub(crate) const CLOCK_SKEW_MAX_MS: u64 = 5000;
 
 /// The digests that a tag of a repository has and had.
 ///
@@ -65,6 +67,14 @@ fn is_false(value: &bool) -> bool {
 }
 
 impl TagRecord {
+    /// Returns the time of the last check; 0 if that is in the future, since one of the two clocks is wrong then.
+    pub fn checked_before(&self, now_ms: u64) -> u64 {
+        match self.checked_at_ms <= now_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
+            true => self.checked_at_ms,
+            false => 0,
+        }
+    }
+
     /// Returns the manifests that stay stored because of this tag.
     pub fn kept_digests(&self) -> BTreeSet<&Digest> {
         let history = self.history.iter().filter(|entry| !entry.released);

@@ -10,10 +10,10 @@ use meta::{
     AbandonGens, BeginUpload, BlobHome, BootNode, Candidate, ChangeBootstrapSet, ChangeDesired, ClusterSize,
     CollectGarbage, Command, CommitBlob, CredentialId, DesiredImage, EndUpload, Envelope, Family, FeatureLevel,
     ForgetObjects, KnowHosts, Link, LogPosition, Lookup, LookupAnswer, ManifestContent, MarkGrants, MarkLost,
-    NodeAccess, NodeId, NoteDesired, NoteUsage, ObjectName, Outcome, Platform, PromoteTag, PutGrant, PutLookup,
-    PutManifest, RegisterNode, Rejected, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants,
-    SetCandidate, SetFeatureLevel, SetNodeAccess, SetObjectStore, SetSize, SetVisibility, StoreClaim, TagCheck,
-    TagChecked, UnusedImage, Usage,
+    MergeStep, NodeAccess, NodeId, NoteDesired, NoteUsage, ObjectName, Outcome, Platform, PromoteTag, PutGrant,
+    PutLookup, PutManifest, RegisterNode, Rejected, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential,
+    RevokeGrants, SetCandidate, SetFeatureLevel, SetNodeAccess, SetObjectStore, SetSize, SetVisibility, StoreClaim,
+    TagCheck, TagChecked, UnusedImage, Usage,
 };
 
 use oci::ImageReference;
@@ -36,6 +36,7 @@ const RECORDS_OF_LEVEL_7: &str = include_str!("fixtures/records-level-7.txt");
 /// The cluster, links, and public digests.
 const RECORDS_OF_LEVEL_8: &str = include_str!("fixtures/records-level-8.txt");
 /// Lookups.
+const RECORDS_OF_MERGE: &str = include_str!("fixtures/records-merge.txt");
 const RECORDS_OF_LEVEL_9: &str = include_str!("fixtures/records-level-9.txt");
 
 /// A script that proposes every command at least once.
@@ -224,7 +225,7 @@ fn outcomes() -> Vec<Outcome> {
     first
         .chain(second)
         .chain(since_level_6)
-        .chain([Outcome::ObjectsChanged, Outcome::LookupRecorded])
+        .chain([Outcome::ObjectsChanged, Outcome::LookupRecorded, Outcome::Merged])
         .collect()
 }
 
@@ -491,6 +492,51 @@ fn script_of_level_9() -> Vec<Command> {
     script
 }
 
+/// A script that continues after [`script_of_level_9`], with each step of a merge.
+fn script_of_merge() -> Vec<Command> {
+    let sample = image(&[7]);
+    let link = |digest: &oci::Digest| meta::MergedLink {
+        repository: repository(0),
+        digest: digest.clone(),
+        may_serve: true,
+    };
+    let object = meta::MergedObject {
+        digest: blob(7).digest,
+        generation: generation(1, 1, 7),
+        size: blob(7).size,
+        sums: Some(vec![7]),
+        replaces: None,
+    };
+    let by_digest: oci::ImageReference = format!("{}@{}", repository(0), sample.digest).parse().unwrap();
+    let (digest, children) = (sample.digest.clone(), Vec::new());
+    let record = meta::TagRecord {
+        serving: Some(digest.clone()),
+        ..meta::TagRecord::default()
+    };
+    let of_earlier_scripts = [script_of_level_2(), script_of_level_9()].concat().into_iter();
+    let mut steps = vec![
+        MergeStep::RequireProofs,
+        MergeStep::Visibility(repository(1), meta::Visibility::Public { since_ms: 1 }),
+        MergeStep::Host("merged.test:5000".parse().unwrap()),
+        MergeStep::Manifest(link(&digest), sample.media_type.clone(), sample.content.clone()),
+        MergeStep::Blob(link(&object.digest), object.size),
+        MergeStep::Object(object),
+        MergeStep::Completed(meta::CompleteManifest { digest, children }),
+        MergeStep::Tag(repository(0), tag(7), record),
+        MergeStep::DigestImage(by_digest.clone(), true),
+        MergeStep::Pin(by_digest),
+    ];
+    steps.extend(of_earlier_scripts.filter_map(|command| match command {
+        Command::PutGrant(grant) => Some(MergeStep::Grant(grant)),
+        Command::PutLookup(lookup) => Some(MergeStep::Lookup(lookup)),
+        _ => None,
+    }));
+    let mut script = raising_to(FeatureLevel::KEEPING);
+    script.push(Command::Merge(meta::Merge { steps }));
+    script.push(Command::NoteSaves(meta::NoteSaves { ids: vec![1, 2] }));
+    script
+}
+
 fn commit_of_unnamed_blob() -> Command {
     let Command::CommitBlob(commit) = commit(&repository(0), &blob(6), generation(1, 5, 1)) else {
         unreachable!("a commit");
@@ -510,6 +556,7 @@ fn envelopes() -> Vec<Envelope> {
         script_of_level_7(),
         script_of_level_8(),
         script_of_level_9(),
+        script_of_merge(),
     ];
     let numbered = (1..).zip(commands.into_iter().flatten());
     numbered
@@ -521,7 +568,7 @@ fn envelopes() -> Vec<Envelope> {
 fn envelopes_keep_their_bytes() {
     let envelopes = envelopes();
     let names: BTreeSet<_> = envelopes.iter().map(|envelope| envelope.command.name()).collect();
-    assert_eq!(names.len(), 35, "a command without a fixture: {names:?}");
+    assert_eq!(names.len(), 37, "a command without a fixture: {names:?}");
     assert!(envelopes.iter().any(|envelope| matches!(
         &envelope.command,
         Command::PutManifest(PutManifest {
@@ -559,7 +606,8 @@ fn records_keep_their_keys_and_bytes() {
     let (fifth, later) = later.split_at(script_of_level_5().len());
     let (sixth, later) = later.split_at(script_of_level_6().len());
     let (seventh, later) = later.split_at(script_of_level_7().len());
-    let (eighth, ninth) = later.split_at(script_of_level_8().len());
+    let (eighth, later) = later.split_at(script_of_level_8().len());
+    let (ninth, tenth) = later.split_at(script_of_level_9().len());
     apply_all(&mut replica, first);
     let lines = record_lines(&replica, |_| true);
     assert_same(&lines, RECORDS);
@@ -591,6 +639,9 @@ fn records_keep_their_keys_and_bytes() {
     apply_all(&mut replica, ninth);
     let lines = record_lines(&replica, |family| family == Family::Lookups);
     assert_same(&lines, RECORDS_OF_LEVEL_9);
+    apply_all(&mut replica, tenth);
+    let lines = record_lines(&replica, |family| [Family::Cluster, Family::Desired].contains(&family));
+    assert_same(&lines, RECORDS_OF_MERGE);
     let families: BTreeSet<_> = replica.state.records().map(|(family, _, _)| family).collect();
     assert_eq!(families.len(), meta::Family::ALL.len(), "a family without a fixture");
 }

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod fixtures;
+mod merges;
 mod model;
 mod model_access;
 mod properties;

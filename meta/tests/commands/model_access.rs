@@ -82,6 +82,7 @@ impl AccessModel {
         }
         for image in &command.put {
             let fresh = DesiredRecord {
+                is_inherited: false,
                 retain: false,
                 since_ms: now_ms,
                 list: 0,

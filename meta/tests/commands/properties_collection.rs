@@ -20,7 +20,7 @@ const COLLECTIONS: usize = 12;
 
 /// A command, or what others do around it.
 #[derive(Clone, Debug)]
-enum Step {
+pub(crate) enum Step {
     Command(Command),
     /// The leader removes the images that `chosen` has a bit for.
     Collect {
@@ -41,7 +41,7 @@ fn an_image() -> impl Strategy<Value = ImageReference> {
     })
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         8 => about_content().prop_map(Step::Command),
         6 => about_tags().prop_map(Step::Command),
@@ -74,7 +74,7 @@ fn images(replica: &Replica) -> Vec<UnusedImage> {
     tags.chain(by_digest).collect()
 }
 
-fn command(replica: &Replica, step: Step) -> Command {
+pub(crate) fn command(replica: &Replica, step: Step) -> Command {
     let desired = |reference| DesiredImage {
         reference,
         retain: false,

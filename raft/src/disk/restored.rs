@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use daemon::kill_point;
 
@@ -13,11 +14,13 @@ use super::sync_dir;
 pub(crate) const RESTORED: &str = "restored";
 /// Its name until then. The process that restores a backup has locked it.
 pub(crate) const UNFINISHED: &str = "restored.tmp";
+/// A restore expires if its node has not started after this time. The cluster has gone on, and would forget that too.
+const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 
 impl DataDir {
     /// Takes over the restored files, if there are any. After a crash halfway, the next call takes over the rest.
     ///
-    /// Removes the files of a restore that was killed.
+    /// Removes the files of a restore that was killed or has expired.
     pub(crate) fn adopt_restored(&self) -> io::Result<()> {
         let unfinished = self.join(UNFINISHED);
         if let Ok(_abandoned) = DataDir::open_existing(&unfinished) {
@@ -26,6 +29,12 @@ impl DataDir {
         let restored = self.join(RESTORED);
         if !restored.exists() {
             return Ok(());
+        }
+        // The identity is written last, and moved first. A disk without a cluster has nothing to forget.
+        if is_expired(&restored.join(IDENTITY)) && DataDir::is_member(&self.join(""))? {
+            tracing::warn!("ignoring a restore that was prepared more than two minutes ago");
+            fs::rename(&restored, &unfinished)?;
+            return fs::remove_dir_all(&unfinished);
         }
         // First the identity: until the log follows, this node has no majority in any cluster.
         for name in [IDENTITY, "log", "state", "snap"] {
@@ -44,6 +53,12 @@ impl DataDir {
         tracing::warn!("continuing the cluster with the state of a backup");
         fs::remove_dir_all(&restored)
     }
+}
+
+/// Whether a file exists, and was written long ago or in the future.
+fn is_expired(path: &Path) -> bool {
+    let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
+    modified.is_ok_and(|at| at.elapsed().unwrap_or_else(|ahead| ahead.duration()) > EXPIRES_AFTER)
 }
 
 fn remove(path: &Path) -> io::Result<()> {

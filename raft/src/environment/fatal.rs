@@ -8,6 +8,9 @@ use meta::ClusterId;
 const LOST_DISK: &str = "this disk counts as lost: when the node restarts, it joins again as a new one \
                                     (docs/operations/disks.md)";
 
+/// `EX_TEMPFAIL`: whoever runs the node should start it again.
+const EXIT_RESTART: i32 = 75;
+
 /// Ends the node after a failure that leaves the content of its disk unknown.
 ///
 /// After a failed fsync the kernel may have dropped the pages, so a retry proves nothing. The only safe way is to start
@@ -19,10 +22,17 @@ pub trait OnFatal: Send + Sync + 'static {
     /// Called instead if the disk lacks what this node has acknowledged, or contains something corrupt, or belongs to an
     /// epoch that is over. Then `successor` is the cluster that continues it.
     fn lost_disk(&self, reason: &str, successor: Option<ClusterId>) {
-        self.fatal(&match successor {
-            Some(_) => format!("{reason}: this node joins it when it restarts, and keeps its blobs"),
-            None => format!("{reason}: {LOST_DISK}"),
-        });
+        match successor {
+            Some(_) => self.restart(&format!(
+                "{reason}: this node joins it when it restarts, and keeps its blobs"
+            )),
+            None => self.fatal(&format!("{reason}: {LOST_DISK}")),
+        }
+    }
+
+    /// Called instead if nothing has failed, but the next epoch needs a new process.
+    fn restart(&self, reason: &str) {
+        self.fatal(reason);
     }
 }
 
@@ -34,6 +44,11 @@ impl OnFatal for Abort {
     fn fatal(&self, reason: &str) {
         tracing::error!(reason, "fatal error, aborting");
         std::process::abort();
+    }
+
+    fn restart(&self, reason: &str) {
+        tracing::error!(reason, "exiting for a planned restart");
+        std::process::exit(EXIT_RESTART);
     }
 }
 

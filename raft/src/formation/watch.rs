@@ -260,9 +260,9 @@ impl ClusterWatch {
 
     /// Ends the process, which then begins the planned epoch.
     pub(super) fn restart(&self) {
-        self.dependencies
-            .on_fatal
-            .fatal("most voters have lost their disks: restarting to continue the cluster with the state of this node");
+        self.dependencies.on_fatal.restart(
+            "most voters have lost their disks: restarting to continue the cluster with the state of this node",
+        );
     }
 
     fn leave(&self, cluster: ClusterId) {

@@ -96,6 +96,10 @@ impl OnFatal for MarkLost {
         self.on_fatal.fatal(reason);
     }
 
+    fn restart(&self, reason: &str) {
+        self.on_fatal.restart(reason);
+    }
+
     fn lost_disk(&self, reason: &str, successor: Option<ClusterId>) {
         if let Err(error) = self.directory.mark_lost(reason, successor) {
             tracing::error!(%error, "loss of the disk not recorded on it");

@@ -1,18 +1,22 @@
-//! Restores a backup on the disk of one node. The node then continues its cluster alone, in a new epoch, and the other
-//! nodes join it, as after a lost quorum (ADR 22, ADR 23).
+//! Unpacks a backup on the disk of one node. It can then be read for a merge (ADR 32), or replace the node's state. In that
+//! case the node continues its cluster alone, in a new epoch, and the other nodes join it, as after a lost quorum (ADR 22,
+//! ADR 23).
 //!
 //! Only blobs in the object store count as stored afterwards, since a backup cannot know which ones are still on disks. The
 //! nodes record again those that they have.
+
+mod surroundings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use meta::merge::Missing;
 use meta::snapshot::{self, SnapshotError};
 use meta::{
-    BlobRecord, BlobState, ClusterId, ClusterRecord, Command, Envelope, Family, FeatureLevel, Gen, JoinNonce, MarkLost,
-    Mutation, NodeId, Outcome, Overlay, RequestId, StateHash, StoreClaim, view,
+    ClusterId, Command, Envelope, FeatureLevel, Gen, JoinNonce, MarkLost, Mutation, Outcome, Overlay, RequestId,
+    StateHash, view,
 };
 use prost::Message;
 
@@ -28,19 +32,12 @@ use crate::log::only_voter::become_only_voter;
 use crate::log::rocks::RocksLog;
 use crate::snapshot::Manifest;
 use crate::state::machine::AppliedState;
-use crate::state::rocks::RocksState;
-use crate::state::store::StateStore;
+use crate::state::rocks::{LatestReader, RocksState};
+use crate::state::store::{LocalView, StateStore};
 use crate::types::{CommittedLeaderId, LogId, Membership, NodeInfo, StoredMembership};
 
 /// Most records that are written at once.
 const BATCH_LEN: usize = 1000;
-/// The generation of blobs of which no copy is known. No node has this id, so it is never that of a copy.
-const NO_COPY: Gen = Gen {
-    epoch: 0,
-    node: NodeId::new(0),
-    boot_count: 0,
-    counter: 0,
-};
 
 /// Why a backup could not be restored. The data of the node is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +66,14 @@ pub enum RestoreError {
     /// Nodes of the previous version would not follow.
     #[error("the last upgrade can still be rolled back: end that with kuik settle, then restore the backup")]
     NotSettled,
+    /// The present state has images that the backup lacks.
+    #[error(
+        "nothing restored: without a quorum, the backup replaces the present state, and the cache would forget {} of its \
+         images, such as {}. Start the cache nodes or use kuik recover, and then restore; or add --force",
+        .0.count,
+        .0.examples.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    WouldForget(Missing),
     /// It is unknown which cluster the backup would continue.
     #[error(
         "read the present state in {}: try again, or restore the backup on another node or an empty disk",
@@ -85,68 +90,108 @@ pub enum RestoreError {
     Disk(#[from] io::Error),
 }
 
-/// Restores `backup` in the data directory `path`, which the node of `config` may use meanwhile. The node takes over
-/// the restored state when it starts next. Blocks.
+/// Replaces the state in the data directory `path` by `backup`, whatever that lacks. See [`Unpacked::replace_state`].
 ///
 /// # Errors
 /// [`RestoreError`].
 pub fn restore(config: &Config, path: &Path, backup: &mut impl io::Read) -> Result<(), RestoreError> {
-    let current = current_cluster(path).map_err(|source| RestoreError::Current {
-        path: path.to_owned(),
-        source,
-    })?;
-    if let Some(current) = &current
-        && current.feature_level < FeatureLevel::RECOVERY
-    {
-        return Err(RestoreError::NotSettled);
-    }
-    let unfinished = path.join(UNFINISHED);
-    let directory = DataDir::open(&unfinished)?;
-    let published = prepare(config, &directory, backup, current.as_ref()).and_then(|()| {
-        let restored = path.join(RESTORED);
-        remove_dir(&restored)?;
-        fs::rename(&unfinished, restored)?;
-        Ok(sync_dir(path)?)
-    });
-    published.inspect_err(|_| {
-        // If this fails, the next attempt removes it.
-        remove_dir(&unfinished).ok();
-    })
+    Unpacked::read(path, backup)?.replace_state(config, true)
 }
 
-/// Returns the cluster of the node; `None` if it has not joined one.
-fn current_cluster(path: &Path) -> io::Result<Option<ClusterRecord>> {
+/// A complete backup in a database of its own. Its files are removed when it is dropped.
+pub struct Unpacked {
+    state: RocksState,
+    scratch: Scratch,
+}
+
+/// The directory of an unpacked backup. Its lock allows one at a time.
+struct Scratch {
+    /// The data directory of the node.
+    parent: PathBuf,
+    directory: DataDir,
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // If this fails, the next attempt removes it.
+        remove_dir(&self.parent.join(UNFINISHED)).ok();
+    }
+}
+
+impl Unpacked {
+    /// Unpacks `backup` in the data directory `path`, which a node may use meanwhile. Blocks.
+    ///
+    /// # Errors
+    /// [`RestoreError`].
+    pub fn read(path: &Path, backup: &mut impl io::Read) -> Result<Self, RestoreError> {
+        let (parent, directory) = (path.to_owned(), DataDir::open(&path.join(UNFINISHED))?);
+        let scratch = Scratch { parent, directory };
+        for name in ["log", "state", "snap"] {
+            remove_dir(&scratch.directory.join(name))?;
+        }
+        let state = RocksState::open(scratch.directory.join("state"), scratch.directory.join("snap"))?;
+        load(&state, backup)?;
+        let cluster = view::cluster(&state.latest()).map_err(other)?;
+        match cluster.ok_or(RestoreError::Empty)?.feature_level {
+            level if level > FeatureLevel::SUPPORTED => Err(RestoreError::TooNew { level }),
+            _ => Ok(Self { state, scratch }),
+        }
+    }
+
+    /// Returns the records of the backup.
+    pub fn state(&self) -> LocalView {
+        self.state.view()
+    }
+
+    /// Lets the node of `config` take over the backup's images instead of its own, if it starts within two minutes. Blocks.
+    ///
+    /// # Errors
+    /// [`RestoreError`]; [`RestoreError::WouldForget`] only without `force`.
+    pub fn replace_state(self, config: &Config, force: bool) -> Result<(), RestoreError> {
+        let Self { state, scratch } = self;
+        let path = &scratch.parent;
+        let present = present_state(path).map_err(|source| RestoreError::Current {
+            path: path.clone(),
+            source,
+        })?;
+        if let Some(present) = &present {
+            if view::feature_level(present).map_err(other)? < FeatureLevel::RECOVERY {
+                return Err(RestoreError::NotSettled);
+            }
+            let forgotten = Missing::of(present, &state.latest()).map_err(other)?;
+            if forgotten.count > 0 && !force {
+                return Err(RestoreError::WouldForget(forgotten));
+            }
+        }
+        surroundings::keep(&state, present.as_ref())?;
+        prepare(config, &scratch.directory, &state)?;
+        drop(state);
+        let restored = path.join(RESTORED);
+        remove_dir(&restored)?;
+        fs::rename(path.join(UNFINISHED), restored)?;
+        Ok(sync_dir(path)?)
+    }
+}
+
+/// Returns the state of the node; `None` if it has not joined a cluster.
+fn present_state(path: &Path) -> io::Result<Option<LatestReader>> {
     if !DataDir::is_member(path)? {
         return Ok(None);
     }
     let read = || {
         let (state, _) = RocksState::read_only(path.join("state"))?;
         let cluster = view::cluster(&state).map_err(other)?;
-        cluster.ok_or_else(|| other("it has no cluster yet"))
+        cluster.map(|_| state).ok_or_else(|| other("it has no cluster yet"))
     };
     // The running node may replace the files at any moment.
     read().or_else(|_| read()).or_else(|_| read()).map(Some)
 }
 
-/// Creates the state, the log and the identity of a node that continues the `current` cluster with the `backup`.
-fn prepare(
-    config: &Config,
-    directory: &DataDir,
-    backup: &mut impl io::Read,
-    current: Option<&ClusterRecord>,
-) -> Result<(), RestoreError> {
-    for name in ["log", "state", "snap"] {
-        remove_dir(&directory.join(name))?;
-    }
-    let state = RocksState::open(directory.join("state"), directory.join("snap"))?;
-    load(&state, backup, current)?;
+/// Creates the log and the identity of a node that continues its cluster with `state`.
+fn prepare(config: &Config, directory: &DataDir, state: &RocksState) -> Result<(), RestoreError> {
     let cluster = view::cluster(&state.latest()).map_err(other)?;
     let cluster = cluster.ok_or(RestoreError::Empty)?;
-    if cluster.feature_level > FeatureLevel::SUPPORTED {
-        let level = cluster.feature_level;
-        return Err(RestoreError::TooNew { level });
-    }
-    forget_copies(&state, cluster.logical_now_ms)?;
+    forget_copies(state, cluster.logical_now_ms)?;
     let founder = Member {
         cluster: ClusterId::new(System.draw()),
         node: cluster.next_node_id,
@@ -156,7 +201,7 @@ fn prepare(
         address: config.addresses.grpc.clone(),
         zone: config.zone.clone(),
     };
-    begin_log(&state, directory, founder.node.get(), info)?;
+    begin_log(state, directory, founder.node.get(), info)?;
     let identity = Identity {
         nonce: JoinNonce::new(System.draw()),
         boot_count: 0,
@@ -166,62 +211,24 @@ fn prepare(
 }
 
 /// Writes the records of the backup to `state`.
-fn load(state: &RocksState, backup: &mut impl io::Read, current: Option<&ClusterRecord>) -> Result<(), RestoreError> {
-    let commit = |batch: Vec<Mutation>| state.commit(batch, AppliedState::default().encode());
+fn load(state: &RocksState, backup: &mut impl io::Read) -> Result<(), RestoreError> {
     let mut batch = Vec::new();
     snapshot::read(backup, |record| {
-        batch.extend(converted(record, current).map_err(other)?);
+        batch.push(record);
         match batch.len() < BATCH_LEN {
             true => Ok(()),
-            false => commit(std::mem::take(&mut batch)),
+            false => commit(state, std::mem::take(&mut batch)),
         }
     })?;
-    commit(batch)?;
+    commit(state, batch)?;
     match backup.read(&mut [0])? {
         0 => Ok(()),
         _ => Err(RestoreError::TooLong),
     }
 }
 
-/// Returns the restored form of a record; `None` for the layout, because the nodes claim their slots again.
-fn converted(record: Mutation, current: Option<&ClusterRecord>) -> Result<Option<Mutation>, minicbor::decode::Error> {
-    let bytes = record.value.as_deref().unwrap_or_default();
-    let value = match (record.family, current) {
-        (Family::Layout, _) => return Ok(None),
-        (Family::Cluster, current) => {
-            let mut backup: ClusterRecord = minicbor::decode(bytes)?;
-            // The right to replace another owner of the store was for the time of the backup.
-            if let Some(store) = &mut backup.object_store
-                && matches!(store.claim, StoreClaim::Founded | StoreClaim::TakeOver)
-            {
-                store.claim = StoreClaim::Wanted;
-            }
-            // The other nodes only follow an epoch of their own cluster.
-            let current = current.unwrap_or(&backup);
-            encoded(&ClusterRecord {
-                storage_id: current.storage_id,
-                epoch: backup.epoch.max(current.epoch),
-                next_node_id: backup.next_node_id.max(current.next_node_id),
-                ..backup
-            })
-        }
-        (Family::Blobs, _) => {
-            let blob: BlobRecord = minicbor::decode(bytes)?;
-            let generation = NO_COPY;
-            let state = match blob.state {
-                BlobState::Present { .. } => BlobState::Present { generation },
-                BlobState::Lost { .. } => BlobState::Lost { generation },
-            };
-            encoded(&BlobRecord { state, ..blob })
-        }
-        _ => return Ok(Some(record)),
-    };
-    let value = Some(value);
-    Ok(Some(Mutation { value, ..record }))
-}
-
-fn encoded(record: &impl minicbor::Encode<()>) -> Vec<u8> {
-    minicbor::to_vec(record).expect("writing to memory never fails")
+fn commit(state: &RocksState, mutations: Vec<Mutation>) -> io::Result<()> {
+    state.commit(mutations, AppliedState::default().encode())
 }
 
 /// Marks all blobs that are not in the object store as lost, which demotes the images that rely on them.
@@ -242,7 +249,7 @@ fn forget_copies(state: &RocksState, now_ms: u64) -> io::Result<()> {
             .into_iter()
             .filter(|(_, blob)| blob.present().is_some() && blob.object.is_none())
         {
-            let generation = NO_COPY;
+            let generation = Gen::NO_COPY;
             let command = Command::MarkLost(MarkLost { digest, generation });
             // One command demotes a limited number of images.
             let mut outcome = Outcome::LossPending;
@@ -262,7 +269,7 @@ fn forget_copies(state: &RocksState, now_ms: u64) -> io::Result<()> {
                 return Err(other(format!("{command:?}: {outcome:?}")));
             }
         }
-        state.commit(changes.into_mutations(), AppliedState::default().encode())?;
+        commit(state, changes.into_mutations())?;
     }
 }
 

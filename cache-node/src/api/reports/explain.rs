@@ -121,10 +121,16 @@ impl Reports {
         let here = self.parts.blobs.is_readable(digest).await;
         let origin = self.parts.provenance.of(digest).filter(|_| here);
         let state = self.parts.metadata.local();
-        let in_store = view::blob(&state, digest)
-            .ok()
-            .flatten()
-            .is_some_and(|blob| blob.object.is_some());
+        let generation = view::blob(&state, digest).ok().flatten().and_then(|blob| blob.object);
+        let object = generation.map(|generation| meta::ObjectName {
+            digest: digest.clone(),
+            generation,
+        });
+        let object = self.objects().zip(object);
+        let is_object_bad = object
+            .as_ref()
+            .is_some_and(|(objects, object)| objects.bucket().health.is_bad(object));
+        let in_store = object.is_some() && !is_object_bad;
         let reason = match in_store && !view::needs_copies(&state, digest).unwrap_or(true) {
             true => here.then(|| "cached until the disk is nearly full".to_owned()),
             false => Some(self.reason(digest, here, space.filter(|space| space.free_bytes < size_bytes))),
@@ -134,6 +140,7 @@ impl Reports {
             size_bytes,
             here,
             in_store,
+            is_object_bad,
             source: origin.as_ref().map(|origin| origin.source.clone()),
             fetched_at_ms: origin.map(|origin| origin.fetched_at_ms),
             reason,

@@ -142,6 +142,7 @@ mod tests {
 
     fn record() -> DesiredRecord {
         DesiredRecord {
+            is_inherited: false,
             retain: false,
             since_ms: 1,
             list: 0,

@@ -107,6 +107,7 @@ mod tests {
     use crate::background::desired::images::Look;
 
     const RECORD: DesiredRecord = DesiredRecord {
+        is_inherited: false,
         retain: false,
         since_ms: 1,
         list: 0,

@@ -3,8 +3,6 @@
 //! The state lists its garbage. Only orphans need a listing of the store: objects that a restored state never knew, and those
 //! whose upload ended after it was given up.
 
-use std::sync::atomic::Ordering;
-
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::{Command, ForgetObjects, OBJECTS_AT_ONCE_MAX, ObjectName, Read, ReadError, view};
 use metrics::counter;
@@ -22,16 +20,16 @@ const DELETIONS_AT_ONCE: usize = 8;
 pub(super) type Garbage = (ObjectName, Option<String>);
 
 /// Whether this cluster may delete an object that it does not need. An earlier owner of the store may still need its own.
-fn may_delete(state: &impl Read, object: &ObjectName, inherited_until_s: u64) -> Result<bool, ReadError> {
+fn is_ours_to_delete(state: &impl Read, object: &ObjectName, inherited_until_s: u64) -> Result<bool, ReadError> {
     let is_own = view::cluster(state)?.is_some_and(|cluster| cluster.epoch == object.generation.epoch);
     Ok(is_own || view::collection(state)?.uptime_s >= inherited_until_s)
 }
 
-/// Returns the garbage in the state. It stays garbage, so a state that lags will do.
+/// Returns the garbage in the state. A state that lags will do: only a merge takes an object back.
 pub(super) async fn find(objects: &Objects) -> Result<Vec<Garbage>, ReadError> {
     let (state, inherited_until_s) = (
         objects.parts.metadata.local(),
-        objects.inherited_until_s.load(Ordering::Relaxed),
+        objects.tenure.borrow().inherited_until_s,
     );
     let (mut garbage, mut after) = (Vec::new(), None);
     while garbage.len() < FOUND_MAX {
@@ -39,7 +37,8 @@ pub(super) async fn find(objects: &Objects) -> Result<Vec<Garbage>, ReadError> {
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         for (object, record) in page {
-            if may_delete(&state, &object, inherited_until_s)? && !view::is_uploading(&state, &object, &record)? {
+            if is_ours_to_delete(&state, &object, inherited_until_s)? && !view::is_uploading(&state, &object, &record)?
+            {
                 garbage.push((object, record.upload_id));
             }
         }
@@ -53,7 +52,10 @@ pub(super) async fn delete(objects: &Objects, garbage: Vec<Garbage>) -> Result<(
     let (bucket, mut failure) = (&objects.parts.bucket, None);
     for some in garbage.chunks(OBJECTS_AT_ONCE_MAX) {
         let deletions = stream::iter(some.to_vec()).map(|(object, upload_id)| async move {
-            if !bucket.health.is_owned() {
+            let blob = view::blob(&objects.parts.metadata.local(), &object.digest);
+            if !objects.may_delete()
+                || !blob.is_ok_and(|blob| blob.is_none_or(|blob| blob.object != Some(object.generation)))
+            {
                 return Ok(None);
             }
             bucket.delete(&bucket.layout.blob(&object), upload_id.as_ref()).await?;
@@ -79,10 +81,10 @@ pub(super) async fn delete_orphans(objects: &Objects, shard: u8) -> Result<(), O
     while let Some(page) = pages.try_next().await.map_err(|error| error.1)? {
         // Each upload is recorded before it begins, so a state from after the listing knows it.
         metadata.linearizable().await?;
-        let (state, inherited_until_s) = (metadata.local(), objects.inherited_until_s.load(Ordering::Relaxed));
+        let (state, inherited_until_s) = (metadata.local(), objects.tenure.borrow().inherited_until_s);
         let mut orphans = Vec::new();
         for object in page.iter().filter_map(|(path, _)| bucket.layout.blob_at(path)) {
-            if !view::is_object_known(&state, &object)? && may_delete(&state, &object, inherited_until_s)? {
+            if !view::is_object_known(&state, &object)? && is_ours_to_delete(&state, &object, inherited_until_s)? {
                 orphans.push((object, None));
             }
         }

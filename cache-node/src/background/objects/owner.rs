@@ -3,8 +3,6 @@
 use meta::StoreClaim;
 use serde::{Deserialize, Serialize};
 
-/// A cluster counts as new for so many seconds of uptime. Later, it would lose too much with the state of another.
-const NEW_FOR_S: u64 = 3600;
 /// A new owner deletes no objects of earlier ones for a week of uptime: these may only have been switched off.
 const INHERITED_FOR_S: u64 = 7 * 24 * 3600;
 
@@ -50,10 +48,6 @@ pub(super) enum Step {
     Keep,
     /// The leader makes it this cluster's.
     Take,
-    /// The first node makes it this cluster's, and continues with the state of this epoch.
-    Continue { saved_epoch: u64 },
-    /// That has failed for too long. The state and the objects stay until an administrator decides.
-    Abandon { saved_epoch: u64 },
     /// It is not known yet whether the owner has ended.
     Watch,
     /// Another cluster keeps it, unless an administrator decides otherwise.
@@ -74,20 +68,13 @@ impl Claimant {
                 StoreClaim::Founded | StoreClaim::Wanted | StoreClaim::TakeOver => Step::Take,
             };
         };
-        let is_new = self.claim == StoreClaim::Founded && self.uptime_s < NEW_FOR_S;
-        let is_earlier_epoch = owner.cluster == self.cluster && owner.epoch < self.epoch;
-        let to_continue = owner.saved_epoch.filter(|_| is_new);
-        let to_continue = to_continue.map(|saved_epoch| Step::Continue { saved_epoch });
-        let unrestored = owner.saved_epoch.filter(|_| self.claim == StoreClaim::Founded);
-        let unrestored = unrestored.map(|saved_epoch| Step::Abandon { saved_epoch });
+        let may_follow = self.claim == StoreClaim::Founded || owner.cluster == self.cluster;
         match liveness {
-            // A node may have failed after it wrote the file, and before it restored the state.
-            _ if self.is(owner) => to_continue.or(unrestored).unwrap_or(Step::Keep),
+            _ if self.is(owner) => Step::Keep,
             _ if self.claim == StoreClaim::TakeOver => Step::Take,
-            _ if !is_earlier_epoch && (!is_new || owner.cluster == self.cluster) => Step::Yield,
-            Liveness::Unknown => Step::Watch,
-            Liveness::Alive => Step::Yield,
-            Liveness::Ended => to_continue.unwrap_or(Step::Take),
+            Liveness::Unknown if may_follow => Step::Watch,
+            Liveness::Ended if may_follow => Step::Take,
+            _ => Step::Yield,
         }
     }
 
@@ -111,8 +98,6 @@ mod tests {
 
     use super::Liveness::{Alive, Ended, Unknown};
     use super::*;
-
-    const CONTINUE: Step = Step::Continue { saved_epoch: 3 };
 
     fn claimant(claim: StoreClaim) -> Claimant {
         Claimant {
@@ -142,27 +127,20 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_cluster_continues_with_the_state_of_one_that_has_ended() {
-        let other = owner("other", 3);
-        let step = |claim, liveness| claimant(claim).next_step(Some(&other), liveness);
-        assert_eq!((step(Founded, Unknown), step(Founded, Ended)), (Step::Watch, CONTINUE));
+    fn only_a_new_cluster_follows_another_one_that_has_ended() {
+        let step = |claim, liveness| claimant(claim).next_step(Some(&owner("other", 3)), liveness);
+        assert_eq!(
+            (step(Founded, Unknown), step(Founded, Ended)),
+            (Step::Watch, Step::Take)
+        );
         assert_eq!((step(Wanted, Ended), step(Held, Ended)), (Step::Yield, Step::Yield));
-        let old = Claimant {
-            uptime_s: NEW_FOR_S,
-            ..claimant(Founded)
-        };
-        assert_eq!(old.next_step(Some(&other), Ended), Step::Yield);
-        let interrupted = claimant(Founded).next_step(Some(&owner("ours", 5)), Unknown);
-        assert_eq!(interrupted, CONTINUE);
-        let failed = old.next_step(Some(&owner("ours", 5)), Unknown);
-        assert_eq!(failed, Step::Abandon { saved_epoch: 3 });
     }
 
     #[test]
-    fn later_epoch_follows_an_earlier_one_that_has_ended() {
+    fn epoch_follows_any_other_one_of_its_cluster_that_has_ended() {
         let step = |epoch, liveness| claimant(Held).next_step(Some(&owner("ours", epoch)), liveness);
         assert_eq!([step(3, Unknown), step(3, Ended)], [Step::Watch, Step::Take]);
-        assert_eq!([step(5, Unknown), step(7, Ended)], [Step::Keep, Step::Yield]);
+        assert_eq!([step(5, Unknown), step(7, Ended)], [Step::Keep, Step::Take]);
     }
 
     #[test]

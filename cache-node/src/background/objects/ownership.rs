@@ -1,7 +1,6 @@
 //! Reads the owner file of the store again and again, which also shows whether the store works. The leader renews it.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
@@ -9,10 +8,11 @@ use futures::TryStreamExt;
 use meta::{BlobHome, Command, FeatureLevel, NodeId, RepositoryId, SetObjectStore, StoreClaim, view};
 use raft::MetaHandle;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::owner::{Claimant, Liveness, Owner, Step};
-use super::{ObjectError, Objects, saved_state};
+use super::writers::Writers;
+use super::{ObjectError, Objects};
 use crate::bucket::{Activity, BucketError, ErrorKind};
 
 /// The file is read and renewed so many times within its timeout.
@@ -24,6 +24,19 @@ const FILE_BYTES_MAX: u64 = 4096;
 
 const CLAIM_ATTEMPTS: u32 = 3;
 const TAKE_OVER: &str = "kuik blobs take-over";
+
+/// The rights of this cluster, according to the last reading of the owner file.
+#[derive(Debug, Default)]
+pub(super) struct Tenure {
+    /// The uptime from which on objects of other epochs may be deleted.
+    pub(super) inherited_until_s: u64,
+    /// The epoch whose state was saved last.
+    pub(super) saved_epoch: Option<u64>,
+    /// Whether this node leads, and nobody else has written the file lately.
+    pub(super) is_sole_writer: bool,
+    /// Another owner that may still run, and its timeout in seconds.
+    pub(super) rival: Option<(String, u64)>,
+}
 
 /// Records that a new cluster uses its store. Without that, as after an upgrade, the store is left alone until somebody
 /// moves the blobs. The founder calls this before it serves pulls.
@@ -52,7 +65,11 @@ pub(crate) async fn claim_if_new(metadata: &MetaHandle, home: BlobHome) {
 /// Never returns.
 pub(super) async fn run(objects: Arc<Objects>) {
     let mut saves = objects.saved_at.subscribe();
-    let mut watcher = Watcher { objects, seen: None };
+    let mut watcher = Watcher {
+        objects,
+        seen: None,
+        writers: Writers::default(),
+    };
     loop {
         let checked = watcher.check().await;
         watcher.objects.note(Activity::Own, &checked);
@@ -75,6 +92,7 @@ enum Pace {
 struct Watcher {
     objects: Arc<Objects>,
     seen: Option<Seen>,
+    writers: Writers,
 }
 
 /// The owner file as it was last read.
@@ -114,6 +132,10 @@ impl Watcher {
         health.note(Activity::Read, read.as_ref().err());
         // The owner may not have reached the store either, so its silence counts only while the store responds.
         let before = self.seen.take();
+        objects
+            .tenure
+            .send_modify(|tenure| tenure.is_sole_writer &= read.is_ok());
+        let earlier_heartbeat = before.as_ref().map(|before| before.owner.heartbeat);
         let owner = match read? {
             Some(Ok(owner)) => Some(owner),
             Some(Err(problem)) if claimant.claim != StoreClaim::TakeOver => return Err(problem.into()),
@@ -123,24 +145,32 @@ impl Watcher {
         let liveness = self.seen.as_ref().map_or(Liveness::Unknown, Seen::liveness);
         let step = claimant.next_step(owner.as_ref(), liveness);
         let own = owner.as_ref().filter(|_| step == Step::Keep);
-        if let Some(own) = own {
-            let until_s = own.inherited_until_seconds;
-            objects.inherited_until_s.store(until_s, Ordering::Relaxed);
-        }
+        let heartbeats = own
+            .filter(|_| objects.leads())
+            .map(|own| (earlier_heartbeat, own.heartbeat));
+        self.writers.note_read(heartbeats, read_at, self.interval());
+        let rival = owner.as_ref().filter(|_| own.is_none() && liveness != Liveness::Ended);
+        objects.tenure.send_replace(Tenure {
+            inherited_until_s: own.map_or(u64::MAX, |own| own.inherited_until_seconds),
+            saved_epoch: owner.as_ref().and_then(|owner| owner.saved_epoch),
+            is_sole_writer: self.writers.is_sole(),
+            rival: rival.map(|rival| (rival.cluster.clone(), rival.timeout_seconds)),
+        });
         health.set_owned_until(own.map(|_| read_at + objects.parts.owner_timeout / 2));
         match step {
             Step::Keep | Step::Take if objects.leads() => {
                 self.write(&claimant, owner.as_ref()).await?;
                 self.set_claim(&claimant, StoreClaim::Held).await?;
             }
-            Step::Keep | Step::Take => {}
-            Step::Continue { saved_epoch } if objects.parts.peers.view().own() == 0 => {
-                self.continue_with(saved_epoch, owner.as_ref()).await?;
-            }
             Step::Yield if objects.leads() && claimant.claim == StoreClaim::Founded => {
                 self.set_claim(&claimant, StoreClaim::Wanted).await?;
             }
-            Step::Continue { .. } | Step::Abandon { .. } | Step::Watch | Step::Yield | Step::Miss => {}
+            Step::Keep | Step::Take | Step::Watch | Step::Yield | Step::Miss => {}
+        }
+        if self.writers.has_clone() {
+            let detail = "a clone of this cluster writes to it too, so neither deletes anything; stop one of them, or give \
+                          it another prefix";
+            return Err(BucketError::new(ErrorKind::Foreign, detail).into());
         }
         match problem(step, &claimant, owner.as_ref()) {
             Some(problem) => Err(problem.into()),
@@ -180,9 +210,10 @@ impl Watcher {
         })))
     }
 
-    async fn write(&self, claimant: &Claimant, before: Option<&Owner>) -> Result<(), BucketError> {
+    async fn write(&mut self, claimant: &Claimant, before: Option<&Owner>) -> Result<(), BucketError> {
         let (bucket, timeout) = (&self.objects.parts.bucket, self.objects.parts.owner_timeout);
         let mut file = claimant.file(before, timeout.as_secs(), fastrand::u32(..).into());
+        self.writers.note_write(file.heartbeat);
         if self.objects.saved_at.borrow().is_some() {
             file.saved_epoch = Some(claimant.epoch);
         }
@@ -207,27 +238,6 @@ impl Watcher {
         let command = Command::SetObjectStore(SetObjectStore { home, claim });
         self.objects.write(command).await
     }
-
-    /// Replaces the state of this new cluster by a saved one. Returns only if that fails, since the node restarts.
-    async fn continue_with(&self, saved_epoch: u64, before: Option<&Owner>) -> Result<(), ObjectError> {
-        self.objects.parts.metadata.linearizable().await?;
-        let claimant = self
-            .claimant()?
-            .filter(|claimant| claimant.claim == StoreClaim::Founded);
-        let Some(claimant) = claimant else { return Ok(()) };
-        self.write(&claimant, before).await?;
-        tracing::warn!(
-            saved_epoch,
-            "the previous cluster has ended, continuing with its state from the object store"
-        );
-        let Err(problem) = saved_state::restore(&self.objects, saved_epoch).await else {
-            return std::future::pending().await;
-        };
-        // Each attempt downloads the whole state.
-        self.objects.parts.bucket.health.note(Activity::Own, Some(&problem));
-        sleep(self.interval()).await;
-        Err(problem.into())
-    }
 }
 
 fn seen(before: Option<Seen>, owner: Owner) -> Seen {
@@ -246,32 +256,19 @@ fn problem(step: Step, claimant: &Claimant, owner: Option<&Owner>) -> Option<Buc
     let (other, timeout_s) = owner.map_or(("", 0), |owner| (&owner.cluster, owner.timeout_seconds));
     let (kind, detail) = match step {
         Step::Keep | Step::Take => return None,
-        Step::Continue { .. } => (
-            ErrorKind::Foreign,
-            "its owner has ended, and node 0 is restoring the saved state".to_owned(),
-        ),
-        Step::Abandon { saved_epoch } => (
-            ErrorKind::Foreign,
-            format!(
-                "the state of its previous owner could not be restored; give v1/state/{saved_epoch} to kuik restore, or \
-                 begin without it; then use {TAKE_OVER}"
-            ),
-        ),
         Step::Watch if other == claimant.cluster => (
             ErrorKind::Foreign,
             format!("this cluster was restored or recovered; uploads resume by themselves within {timeout_s} s"),
         ),
         Step::Watch => (
             ErrorKind::Foreign,
-            format!(
-                "if its owner, cluster {other}, stays silent for {timeout_s} s, this cluster continues with its images"
-            ),
+            format!("if its owner, cluster {other}, stays silent for {timeout_s} s, this cluster adds its images"),
         ),
         Step::Yield => (
             ErrorKind::Foreign,
             format!(
                 "it belongs to cluster {other}, so new blobs stay on the nodes; use another prefix, or {TAKE_OVER} if that \
-                 cluster is gone for good"
+                 cluster is gone for good, which adds its images to this one"
             ),
         ),
         Step::Miss => (

@@ -1,17 +1,101 @@
-//! Saves the replicated state to the store, in the format of a backup, and restores it from there.
+//! Saves the replicated state to the store, in the format of a backup, and merges the states that it finds there (ADR 32).
 
 use std::io::{self, BufWriter, Write};
-use std::sync::Arc;
 
+use daemon::runtime::one_line;
 use futures::{StreamExt, TryStreamExt};
-use meta::view;
+use meta::{ClusterRecord, Command, FeatureLevel, NoteSaves, view};
+use object_store::path::Path;
+use raft::RestoreError;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{ObjectError, Objects};
-use crate::bucket::{BucketError, ErrorKind};
+use crate::background::merge::{Origin, merge, unpack};
+use crate::bucket::{Bucket, BucketError, ErrorKind};
 use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeWriter};
+
+/// The first record of a state, that of the cluster, ends before this offset.
+const BEGINNING_BYTES: usize = 4096;
+
+/// Makes sure that the replicated state contains the last saved state, and the one that the next save replaces. Then gives
+/// that save a new id. Nothing may be saved or deleted unless this has just succeeded.
+pub(super) async fn catch_up(objects: &Objects) -> Result<(), ObjectError> {
+    let (bucket, metadata) = (&objects.parts.bucket, &objects.parts.metadata);
+    let Some(ours) = view::cluster(&metadata.local())? else {
+        return Ok(());
+    };
+    let can_merge = ours.feature_level >= FeatureLevel::KEEPING;
+    let saved_epoch = objects.tenure.borrow().saved_epoch;
+    let last = match saved_epoch {
+        Some(epoch) => Some(epoch),
+        None => bucket.latest_saved_epoch().await?,
+    };
+    let mut ids = Vec::new();
+    for epoch in last.filter(|last| *last != ours.epoch).into_iter().chain([ours.epoch]) {
+        let path = bucket.layout.state(epoch);
+        let Some(theirs) = cluster_of(bucket, &path).await? else {
+            continue;
+        };
+        ids.push(theirs.save_id());
+        match ours.contains(&theirs) {
+            true => {}
+            false if can_merge => merge_saved(objects, &path).await?,
+            false => {
+                let detail = format!("the images of {path} are added once the upgrade has ended: run kuik settle");
+                return Err(BucketError::new(ErrorKind::Foreign, detail).into());
+            }
+        }
+    }
+    ids.push(fastrand::u64(..));
+    match can_merge {
+        true => objects.write(Command::NoteSaves(NoteSaves { ids })).await,
+        false => Ok(()),
+    }
+}
+
+/// Reads only the beginning of a saved state. Returns `None` if there is none.
+async fn cluster_of(bucket: &Bucket, path: &Path) -> Result<Option<ClusterRecord>, BucketError> {
+    let Some((_, mut content)) = bucket.open(path, 0).await? else {
+        return Ok(None);
+    };
+    let mut beginning = Vec::new();
+    while beginning.len() < BEGINNING_BYTES
+        && let Some(piece) = content.try_next().await?
+    {
+        beginning.extend(piece);
+    }
+    meta::snapshot::cluster(&mut beginning.as_slice()).map_err(|error| unusable(path, &error))
+}
+
+async fn merge_saved(objects: &Objects, path: &Path) -> Result<(), ObjectError> {
+    let parts = &objects.parts;
+    let Some((_, content)) = parts.bucket.open(path, 0).await? else {
+        return Ok(());
+    };
+    let mut failed_download = None;
+    let pieces = content.map_err(|problem| io::Error::other(failed_download.insert(problem).to_string()));
+    let saved = match unpack(&parts.data_dir, pieces).await {
+        Ok(saved) => saved,
+        Err(error @ (RestoreError::DataDir(_) | RestoreError::Disk(_))) => {
+            return Err(ObjectError::Save(io::Error::other(error)));
+        }
+        Err(error) => return Err(failed_download.unwrap_or_else(|| unusable(path, &error)).into()),
+    };
+    let n_images = merge(&parts.metadata, &saved, Origin::Store(&parts.bucket)).await?;
+    tracing::warn!(%path, n_images, "added the images of a saved state that this cluster does not descend from");
+    Ok(())
+}
+
+fn unusable(path: &Path, error: &(dyn std::error::Error + 'static)) -> BucketError {
+    let detail = format!(
+        "the saved state {path} cannot be used ({}), so nothing is saved or deleted; to go on without its images, move that \
+         object away",
+        one_line(error)
+    );
+    BucketError::new(ErrorKind::Corrupt, detail)
+}
 
 /// Replaces the saved state of this epoch, completely or not at all. Returns its length.
 pub(super) async fn save(objects: &Objects) -> Result<u64, ObjectError> {
@@ -43,28 +127,4 @@ pub(super) async fn save(objects: &Objects) -> Result<u64, ObjectError> {
         upload.abort().await;
     }
     sent
-}
-
-/// Restores the saved state of an epoch on this node, which then restarts.
-pub(super) async fn restore(objects: &Objects, epoch: u64) -> Result<(), BucketError> {
-    let bucket = &objects.parts.bucket;
-    let path = bucket.layout.state(epoch);
-    let unusable = |why: &str| {
-        let detail =
-            format!("the saved state {path} cannot be restored ({why}); kuik blobs take-over begins without it");
-        BucketError::new(ErrorKind::Corrupt, detail)
-    };
-    let (_, mut content) = bucket.open(&path, 0).await?.ok_or_else(|| unusable("it is missing"))?;
-    let (sender, pieces) = mpsc::channel(PIECES_MAX);
-    let restore = Arc::clone(&objects.parts.restore);
-    let restoring = spawn_blocking(move || restore(pieces));
-    // After an error the backup ends too early, and is not restored. Nobody receives the rest of an invalid one.
-    while let Some(piece) = content.try_next().await? {
-        if sender.send(Ok(piece)).await.is_err() {
-            break;
-        }
-    }
-    drop(sender);
-    let restored = restoring.await.map_err(|error| error.to_string()).flatten();
-    restored.map_err(|why| unusable(&why))
 }

@@ -1,4 +1,5 @@
-//! The leader's chores for the store: saves the state, and then deletes the garbage that the saved state no longer needs.
+//! The leader's chores for the store: merges a saved state that the cluster lacks, saves its own, and then deletes the
+//! garbage that the saved state no longer needs.
 //!
 //! A full store takes no state, so there the garbage is deleted without a save. The current state needs none of it.
 
@@ -79,7 +80,13 @@ impl Upkeep {
         let home = Some(view::blob_home(&objects.parts.metadata.local())?);
         let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
         let saved = match self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() {
-            true => saved_state::save(objects).await,
+            true => {
+                let caught_up = saved_state::catch_up(objects).await;
+                // Each attempt may download a whole state.
+                self.paused_at = Instant::now() + began_at.elapsed();
+                caught_up?;
+                saved_state::save(objects).await
+            }
             false => return until_next_save(self.delete_orphans()).await,
         };
         self.paused_at = Instant::now();
@@ -116,7 +123,7 @@ impl Upkeep {
     /// Cleans one of the store's 256 shards per hour.
     async fn delete_orphans(&mut self) -> Result<(), ObjectError> {
         let hour = self.objects.hour_of_uptime()?;
-        if self.cleaned_hour != Some(hour) {
+        if self.cleaned_hour != Some(hour) && self.objects.may_delete() {
             garbage::delete_orphans(&self.objects, hour.to_le_bytes()[0]).await?;
             self.cleaned_hour = Some(hour);
         }

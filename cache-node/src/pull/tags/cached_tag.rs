@@ -42,7 +42,8 @@ impl CachedTag {
 
     /// Time since the last check at the source.
     pub(super) fn checked_ago(&self) -> Duration {
-        Duration::from_millis(now_ms().saturating_sub(self.record.checked_at_ms))
+        let now_ms = now_ms();
+        Duration::from_millis(now_ms.saturating_sub(self.record.checked_before(now_ms)))
     }
 }
 

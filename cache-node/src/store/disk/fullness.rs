@@ -120,7 +120,7 @@ impl Fullness {
             Self::Ample => None,
             Self::Low => Some("disk full: new blobs are streamed but not stored on this node"),
             Self::Critical => Some("disk full: this node stores no new blobs and proposes no changes"),
-            Self::Exhausted => Some("disk full: this node stores and records nothing new, free space on the volume"),
+            Self::Exhausted => Some("disk full: this node stores and records nothing new until it has more space"),
         }
     }
 }

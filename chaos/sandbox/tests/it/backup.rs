@@ -36,18 +36,20 @@ fn back_up(cluster: &Cluster, directory: &TempDir) -> PathBuf {
     file
 }
 
-fn restore(cluster: &Cluster, backup: &Path) {
-    cluster.kuik_text(&["restore", backup.to_str().unwrap()]).unwrap();
+fn restore(cluster: &Cluster, backup: &Path, options: &[&str]) {
+    cluster
+        .kuik_text(&[&["restore", backup.to_str().unwrap()], options].concat())
+        .unwrap();
 }
 
-/// Waits until all nodes have joined the restored cluster and vote, and exactly these images are complete.
-fn wait_restored(cluster: &Cluster, images: &[&str]) {
+/// Waits until all nodes vote, and exactly these images are complete. If the state `is_replaced`, all nodes are new.
+fn wait_restored(cluster: &Cluster, images: &[&str], is_replaced: bool) {
     wait::until(RESTORE_DEADLINE, "the backup to be restored", || {
         let Ok(status) = cluster.kuik(&["status"]) else {
             return Ok(None);
         };
         let members = status["nodes"].as_array().unwrap();
-        let is_new = |id: Option<u64>| id.is_some_and(|id| id > 3);
+        let is_new = |id: Option<u64>| id.is_some_and(|id| (id > 3) == is_replaced);
         let have_followed = members
             .iter()
             .all(|member| is_new(member["status"]["node_id"].as_u64()));
@@ -63,7 +65,7 @@ fn wait_restored(cluster: &Cluster, images: &[&str]) {
 }
 
 #[test]
-fn cluster_returns_to_its_backup_and_uses_the_blobs_on_its_disks() {
+fn forced_restore_returns_to_the_backup_and_uses_the_blobs_on_its_disks() {
     let mut source = SourceRegistry::start().unwrap();
     let cluster = start(&source);
     let id = cluster.id().to_owned();
@@ -75,7 +77,7 @@ fn cluster_returns_to_its_backup_and_uses_the_blobs_on_its_disks() {
     cluster.wait_copies_made().unwrap();
     source.stop();
 
-    restore(&cluster, &backup);
+    restore(&cluster, &backup, &["--force"]);
 
     // The restored state can be saved at once. It lacks the second image.
     let replaced = directory.path().join("kuik.backup.replaced-1");
@@ -84,9 +86,14 @@ fn cluster_returns_to_its_backup_and_uses_the_blobs_on_its_disks() {
     assert!(size(&restored) < size(&replaced), "the replaced state was saved again");
     // Pulls go on meanwhile.
     assert_served(&cluster, &IMAGES[..1]);
-    wait_restored(&cluster, &IMAGES[..1]);
+    wait_restored(&cluster, &IMAGES[..1], true);
     assert_served(&cluster, &IMAGES[..1]);
     assert_eq!(cluster.kuik(&["status"]).unwrap()["cluster_id"], *id);
+
+    restore(&cluster, &replaced, &[]);
+
+    wait_restored(&cluster, &IMAGES, true);
+    assert_served(&cluster, &IMAGES);
 }
 
 #[test]
@@ -102,10 +109,10 @@ fn new_cluster_gets_the_images_of_a_lost_one() {
     drop(lost);
     let cluster = start(&source);
 
-    restore(&cluster, &backup);
+    restore(&cluster, &backup, &[]);
 
     // Nobody pulls them, but the cache fetches what its tags need.
-    wait_restored(&cluster, &IMAGES);
+    wait_restored(&cluster, &IMAGES, false);
     // With an object store, images count as complete until its objects have been found missing.
     let are_fetched = || Ok((blobs_on_disks(&cluster) == blobs).then_some(()));
     wait::until(RESTORE_DEADLINE, "the blobs to be fetched", are_fetched).unwrap();
@@ -160,8 +167,10 @@ fn scheduled_job_keeps_the_newest_backups_and_restores_them() {
 
     job.run("restore", &["--from"]);
 
-    wait_restored(&cluster, &IMAGES[..1]);
-    assert_served(&cluster, &IMAGES[..1]);
+    wait_restored(&cluster, &IMAGES, false);
+    assert_served(&cluster, &IMAGES);
+    // The names of backups differ by their second.
+    std::thread::sleep(Duration::from_secs(1));
     job.run("backup", &["--keep", "1", "--to"]);
     let second = job.files("kuik-");
     assert!(second.len() == 1 && second != first, "{first:?}, then {second:?}");
@@ -185,4 +194,42 @@ fn backup_of_an_empty_cluster_keeps_the_backup_of_the_lost_one() {
         2,
         "its own backup is replaced"
     );
+}
+
+#[test]
+#[ignore = "long: 40 s"]
+fn restore_without_a_quorum_forgets_no_image_and_expires_if_its_node_stays_down() {
+    let source = SourceRegistry::start().unwrap();
+    let mut cluster = Cluster::builder()
+        .nodes(1)
+        .upstream(HOST, &source.url())
+        .start()
+        .unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = back_up(&cluster, &directory);
+    assert_served(&cluster, &IMAGES);
+    for image in IMAGES {
+        cluster.wait_complete(image).unwrap();
+    }
+    let job = Job::new(&cluster);
+    cluster.stop().unwrap();
+    let restore = |options: &[&str]| {
+        let mut command = Command::new(&job.program);
+        command.arg("restore").arg("--config").arg(&job.config).args(options);
+        command.stdin(std::fs::File::open(&backup).unwrap()).output().unwrap()
+    };
+
+    let refusal = String::from_utf8(restore(&[]).stderr).unwrap();
+    assert!(
+        refusal.contains("forget 2 of its images, such as registry.test/library/app:1"),
+        "{refusal}"
+    );
+    assert!(restore(&["--force"]).status.success());
+    let prepared = std::fs::File::open(cluster.nodes()[0].data.join("restored/identity.json")).unwrap();
+    prepared
+        .set_modified(std::time::SystemTime::now() - Duration::from_secs(121))
+        .unwrap();
+    cluster.restart().unwrap();
+
+    assert_eq!(cluster.images().unwrap().len(), 2);
 }

@@ -175,7 +175,9 @@ fn backup_is_restored_although_the_node_dies_halfway() {
     cluster.kuik_text(&["backup", backup.to_str().unwrap()]).unwrap();
     for point in RESTORING {
         points.set(point);
-        cluster.kuik_text(&["restore", backup.to_str().unwrap()]).unwrap();
+        cluster
+            .kuik_text(&["restore", "--force", backup.to_str().unwrap()])
+            .unwrap();
         assert_whole(&cluster, 3, point);
         points.assert_reached(point);
     }

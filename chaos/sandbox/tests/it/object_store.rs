@@ -4,6 +4,7 @@ mod check;
 mod identity;
 mod imitation;
 mod large;
+mod operator;
 mod ownership;
 mod providers;
 mod storing;

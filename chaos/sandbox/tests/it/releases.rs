@@ -86,6 +86,10 @@ fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release()
     let backup = objects.path().join("kuik.backup");
     std::fs::copy(data_of(SECOND_RELEASE).join("kuik.backup"), &backup).unwrap();
     cluster.kuik_text(&["restore", backup.to_str().unwrap()]).unwrap();
+    assert_served(&cluster);
+    cluster
+        .kuik_text(&["restore", "--force", backup.to_str().unwrap()])
+        .unwrap();
     until("the backup", || n_images() == Some(1));
     until("its image", || image::digests(cluster.proxy_url(), CACHED[0]).is_ok());
 }

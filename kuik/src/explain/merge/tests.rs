@@ -12,6 +12,7 @@ const ARM64: &str = "sha256:arm64";
 
 fn blob(digest: &str, here: bool) -> BlobHeld {
     BlobHeld {
+        is_object_bad: false,
         digest: digest.to_owned(),
         size_bytes: 10,
         here,

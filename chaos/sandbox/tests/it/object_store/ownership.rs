@@ -12,13 +12,7 @@ use crate::object_store::world::{HOST, MIB, PREFIX, World, name, until};
 fn images_outlive_all_disks() {
     let mut world = World::start();
     let images = [world.cache(1, 6 * MIB), world.cache(2, 1000)];
-    world.wait_stored(&images.each_ref());
-    let stored_at = tokio::time::Instant::now();
-    world.kuik(&["pin", &name(&images[0])]);
-    world.wait_store("a save", |store| {
-        let age_ms = store["saved_ms_ago"].as_u64().map(u128::from);
-        age_ms.is_some_and(|age_ms| age_ms > 1000 && age_ms + 1000 < stored_at.elapsed().as_millis())
-    });
+    world.wait_saved(&images.each_ref());
     world.stop_source();
     world.cluster.stop().unwrap();
     std::fs::remove_dir_all(world.cluster.data()).unwrap();

@@ -151,6 +151,19 @@ impl World {
         });
     }
 
+    /// As [`World::wait_stored`], and until the state has been saved after that.
+    pub(crate) fn wait_saved(&self, images: &[&Image]) {
+        self.wait_stored(images);
+        let stored_at = tokio::time::Instant::now();
+        // A change makes sure that there is another save.
+        self.kuik(&["pin", &format!("{HOST}/no/image:1")]);
+        self.kuik(&["unpin", &format!("{HOST}/no/image:1")]);
+        self.wait_store("a save", |store| {
+            let age_ms = store["saved_ms_ago"].as_u64().map(u128::from);
+            age_ms.is_some_and(|age_ms| age_ms > 1000 && age_ms + 1000 < stored_at.elapsed().as_millis())
+        });
+    }
+
     /// Waits until the store has one of these problems, and returns its message.
     pub(crate) fn wait_problem(&self, kinds: &[&str]) -> String {
         let store = self.wait_store(kinds[0], |store| {

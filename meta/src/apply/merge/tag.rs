@@ -1,0 +1,99 @@
+//! Combines the records that two states have of one tag.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use oci::{Digest, Repository, Tag};
+
+use super::merged_usage;
+use crate::apply::transaction::Transaction;
+use crate::apply::{Refusal, usage};
+use crate::id::RepositoryId;
+use crate::outcome::Rejected;
+use crate::read::{Read, ReadError};
+use crate::record::{Completeness, TAG_HISTORY_MAX, TagHistoryEntry, TagRecord};
+use crate::view;
+
+pub(super) fn add<R: Read>(
+    tx: &mut Transaction<R>,
+    (repository, tag): (&Repository, &Tag),
+    theirs: &TagRecord,
+) -> Result<(), Refusal> {
+    let id = view::repository_id(tx, repository)?.ok_or(Rejected::NotLinked)?;
+    let theirs = stored_part(tx, id, theirs)?.ok_or(Rejected::NotLinked)?;
+    let (ours, now_ms) = (view::tag(tx, id, tag)?, tx.now_ms());
+    let is_later = |ours: &TagRecord| theirs.checked_before(now_ms) > ours.checked_before(now_ms);
+    let takes_theirs = ours.as_ref().is_none_or(is_later);
+    let ours = ours.unwrap_or_default();
+    let (later, earlier) = if takes_theirs {
+        (&theirs, &ours)
+    } else {
+        (&ours, &theirs)
+    };
+
+    // As ever, a tag does not move from an image that can be pulled to one that cannot. That one is its candidate.
+    let served = || later.serving.iter().chain(&earlier.serving);
+    let mut serving = served().next();
+    for digest in served().rev() {
+        if view::manifest(tx, digest)?.is_some_and(|manifest| manifest.is_complete()) {
+            serving = Some(digest);
+        }
+    }
+    let newest = later.candidate.as_ref().or(later.serving.as_ref());
+    let is_removed = theirs.usage.is_some_and(|usage| usage.released_at_s.is_some());
+    let mut merged = TagRecord {
+        serving: serving.cloned(),
+        candidate: newest.filter(|_| newest != serving).cloned(),
+        serving_index: ours.serving_index,
+        history: history([&ours, &theirs], serving, now_ms),
+        usage: Some(merged_usage(tx, ours.usage, is_removed)?),
+        ..later.clone()
+    };
+    if merged.serving != ours.serving {
+        let cluster = tx.cluster_mut()?;
+        cluster.serving_changes += 1;
+        merged.serving_index = cluster.serving_changes;
+    }
+    Ok(usage::put_tag(tx, (id, tag), &ours, merged)?)
+}
+
+/// Returns the record without the digests that the repository does not have here; `None` if no current one is left.
+fn stored_part<R: Read>(
+    tx: &Transaction<R>,
+    id: RepositoryId,
+    tag: &TagRecord,
+) -> Result<Option<TagRecord>, ReadError> {
+    let (mut stored, mut completed) = (BTreeSet::new(), BTreeSet::new());
+    for digest in tag.kept_digests() {
+        if view::is_linked(tx, id, digest)?
+            && let Some(manifest) = view::manifest(tx, digest)?
+        {
+            stored.insert(digest);
+            completed.extend((manifest.completeness != Completeness::Known).then_some(digest));
+        }
+    }
+    let mut part = tag.clone();
+    part.serving.take_if(|digest| !completed.contains(&*digest));
+    part.candidate.take_if(|digest| !stored.contains(&*digest));
+    part.history
+        .retain(|entry| !entry.released && completed.contains(&entry.digest));
+    Ok((part.serving.is_some() || part.candidate.is_some()).then_some(part))
+}
+
+/// Returns each digest that one of the records serves or has served, once, except for the one that is `serving` now.
+fn history(records: [&TagRecord; 2], serving: Option<&Digest>, now_ms: u64) -> Vec<TagHistoryEntry> {
+    let replaced = records.iter().filter_map(|record| record.serving.clone());
+    let replaced = replaced.map(|digest| TagHistoryEntry {
+        digest,
+        replaced_at_ms: now_ms,
+        released: false,
+    });
+    let earlier = records.iter().flat_map(|record| record.history.clone());
+    let mut history: Vec<_> = earlier.chain(replaced).collect();
+    history.sort_by_key(|entry| entry.released);
+    let mut seen: BTreeSet<Digest> = serving.cloned().into_iter().collect();
+    history.retain(|entry| seen.insert(entry.digest.clone()));
+    history.sort_by_key(|entry| (entry.released, Reverse(entry.replaced_at_ms)));
+    history.truncate(TAG_HISTORY_MAX);
+    history
+}

@@ -1,0 +1,304 @@
+//! Plans how the images of another state are added to this one (ADR 32). Pure.
+//!
+//! The plan reads the other state family by family, so its memory does not depend on the number of images. Each step needs
+//! only earlier ones, and can be repeated: an interrupted merge leaves a valid state, and is begun again.
+
+use oci::{Digest, ImageReference, Repository};
+
+use crate::apply::NESTING_MAX;
+use crate::codec;
+use crate::command::{
+    CompleteManifest, ManifestContent, Merge, MergeStep, MergedLink, MergedObject, PutGrant, PutLookup,
+};
+use crate::family::Family;
+use crate::id::RepositoryId;
+use crate::read::{Entry, Read, ReadError, for_each_entry};
+use crate::record::{
+    BlobRecord, Completeness, DesiredRecord, GrantRecord, Lookup, LookupAnswer, ManifestRecord, ManifestUse, Record,
+    TagRecord, Usage, Visibility, bad_key, split_grant_key, split_link_key, text_of_key,
+};
+use crate::view::{self, Links, links};
+
+/// Records of the other state per command.
+const PAGE: usize = 200;
+/// A command ends with the step that takes it beyond this size.
+const BYTES_MAX: usize = 256 << 10;
+/// Images that [`Missing`] names.
+const EXAMPLES_MAX: usize = 3;
+
+/// One reading of a family.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    Proofs,
+    Grants,
+    Visibilities,
+    Hosts,
+    Manifests,
+    Blobs,
+    Objects,
+    /// The manifests with so many levels of indexes below them.
+    Completed(u32),
+    Tags,
+    DigestImages,
+    Lookups,
+    Pins,
+}
+
+/// The rest of a merge.
+#[derive(Debug)]
+pub struct Plan {
+    /// The last one is under way.
+    passes: Vec<Pass>,
+    after: Option<Vec<u8>>,
+}
+
+impl Plan {
+    /// Begins a merge into the state `ours`. Grants are merged only if that has never had one, so that it has revoked none.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub fn new(ours: &impl Read) -> Result<Self, ReadError> {
+        let mut passes = vec![Pass::Proofs, Pass::Visibilities, Pass::Hosts];
+        if !links::requires_proofs(ours)? {
+            passes.insert(0, Pass::Grants);
+        }
+        passes.extend([Pass::Manifests, Pass::Blobs, Pass::Objects]);
+        passes.extend((0..=NESTING_MAX).map(Pass::Completed));
+        passes.extend([Pass::Tags, Pass::DigestImages, Pass::Lookups, Pass::Pins]);
+        passes.reverse();
+        Ok(Self { passes, after: None })
+    }
+
+    /// Returns the next command, which may have no steps; `None` after the last one. `ours` must include the earlier ones.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub fn next(&mut self, theirs: &impl Read, ours: &impl Read) -> Result<Option<Merge>, ReadError> {
+        let Some(&pass) = self.passes.last() else {
+            return Ok(None);
+        };
+        let page = theirs.scan(pass.family(), b"", self.after.take().as_deref(), PAGE)?;
+        if page.is_empty() {
+            self.passes.pop();
+        }
+        let (mut steps, mut size_bytes) = (Vec::new(), 0);
+        for entry in page {
+            if let Some(step) = pass.step(&entry, theirs, ours)? {
+                size_bytes += codec::to_vec(&step).len();
+                steps.push(step);
+            }
+            self.after = Some(entry.0);
+            if size_bytes > BYTES_MAX {
+                break;
+            }
+        }
+        Ok(Some(Merge { steps }))
+    }
+}
+
+impl Pass {
+    fn family(self) -> Family {
+        match self {
+            Self::Proofs => Family::Cluster,
+            Self::Grants => Family::Grants,
+            Self::Visibilities => Family::Visibilities,
+            Self::Hosts => Family::KnownHosts,
+            Self::Manifests | Self::Blobs => Family::Links,
+            Self::Objects => Family::Blobs,
+            Self::Completed(_) => Family::Manifests,
+            Self::Tags => Family::Tags,
+            Self::DigestImages => Family::ManifestUses,
+            Self::Lookups => Family::Lookups,
+            Self::Pins => Family::Desired,
+        }
+    }
+
+    /// Returns the step for one record of the other state, if it needs one.
+    fn step(self, (key, value): &Entry, theirs: &impl Read, ours: &impl Read) -> Result<Option<MergeStep>, ReadError> {
+        let family = self.family();
+        Ok(match self {
+            Self::Proofs => links::requires_proofs(theirs)?.then_some(MergeStep::RequireProofs),
+            Self::Grants => grant(split_grant_key(key)?, &GrantRecord::from_value(value)?, theirs)?,
+            Self::Visibilities => Some(MergeStep::Visibility(
+                text_of_key(family, key)?,
+                Visibility::from_value(value)?,
+            )),
+            Self::Hosts => Some(MergeStep::Host(text_of_key(family, key)?)),
+            Self::Manifests => manifest(link(key, theirs)?, theirs, ours)?,
+            Self::Blobs => blob(link(key, theirs)?, theirs, ours)?,
+            Self::Objects => object(text_of_key(family, key)?, BlobRecord::from_value(value)?, ours)?,
+            Self::Completed(nesting) => {
+                let (digest, record) = (text_of_key(family, key)?, ManifestRecord::from_value(value)?);
+                let is_due = record.nesting == nesting && record.completeness != Completeness::Known;
+                let children = record.held_children().to_vec();
+                is_due.then_some(MergeStep::Completed(CompleteManifest { digest, children }))
+            }
+            Self::Tags => {
+                let (id, tag) = TagRecord::split_key(key)?;
+                Some(MergeStep::Tag(
+                    repository(theirs, id)?,
+                    tag,
+                    TagRecord::from_value(value)?,
+                ))
+            }
+            Self::DigestImages => match digest_image(key, theirs)? {
+                Some(image) => Some(MergeStep::DigestImage(
+                    image,
+                    Usage::from_value(value)?.released_at_s.is_some(),
+                )),
+                None => None,
+            },
+            Self::Lookups => lookup(key, LookupAnswer::from_value(value)?, theirs, ours)?,
+            Self::Pins => match DesiredRecord::from_value(value)?.retain {
+                true => Some(MergeStep::Pin(text_of_key(family, key)?)),
+                false => None,
+            },
+        })
+    }
+}
+
+fn repository(state: &impl Read, id: RepositoryId) -> Result<Repository, ReadError> {
+    view::repository(state, id)?.ok_or_else(|| bad_key(Family::Repositories))
+}
+
+fn grant(
+    (repository, namespace): (Repository, String),
+    record: &GrantRecord,
+    theirs: &impl Read,
+) -> Result<Option<MergeStep>, ReadError> {
+    let accepted = view::credential(theirs, record.credential)?.filter(|_| record.refused_since_ms.is_none());
+    Ok(accepted.map(|credential| {
+        MergeStep::Grant(PutGrant {
+            namespace,
+            repository,
+            credential: record.credential,
+            sealed: credential.sealed,
+            key_id: credential.key_id,
+            origin: credential.origin,
+        })
+    }))
+}
+
+fn link(key: &[u8], theirs: &impl Read) -> Result<MergedLink, ReadError> {
+    let (id, digest) = split_link_key(key)?;
+    let repository = repository(theirs, id)?;
+    Ok(MergedLink {
+        may_serve: Links::of(theirs, &repository)?.may_serve(&digest)?,
+        repository,
+        digest,
+    })
+}
+
+fn is_proven(link: &MergedLink, ours: &impl Read) -> Result<bool, ReadError> {
+    Links::of(ours, &link.repository)?.is_proven(&link.digest)
+}
+
+fn manifest(link: MergedLink, theirs: &impl Read, ours: &impl Read) -> Result<Option<MergeStep>, ReadError> {
+    let Some(record) = view::manifest(theirs, &link.digest)? else {
+        return Ok(None);
+    };
+    if view::manifest(ours, &link.digest)?.is_some() && is_proven(&link, ours)? {
+        return Ok(None);
+    }
+    let (size, references) = (record.size, record.references);
+    let content = match view::manifest_bytes(theirs, &link.digest)? {
+        Some(bytes) => ManifestContent::Inline { bytes },
+        None => ManifestContent::Blob { size, references },
+    };
+    Ok(Some(MergeStep::Manifest(link, record.media_type, content)))
+}
+
+fn blob(link: MergedLink, theirs: &impl Read, ours: &impl Read) -> Result<Option<MergeStep>, ReadError> {
+    let is_known = view::blob(ours, &link.digest)?.is_some() && is_proven(&link, ours)?;
+    let record = view::blob(theirs, &link.digest)?.filter(|_| !is_known);
+    Ok(record.map(|record| MergeStep::Blob(link, record.size)))
+}
+
+fn object(digest: Digest, theirs: BlobRecord, ours: &impl Read) -> Result<Option<MergeStep>, ReadError> {
+    let replaces = view::blob(ours, &digest)?.and_then(|blob| blob.object);
+    Ok(theirs.object.filter(|_| theirs.object != replaces).map(|generation| {
+        MergeStep::Object(MergedObject {
+            digest,
+            generation,
+            size: theirs.size,
+            sums: theirs.object_sums,
+            replaces,
+        })
+    }))
+}
+
+fn digest_image(key: &[u8], state: &impl Read) -> Result<Option<ImageReference>, ReadError> {
+    let manifest_use = ManifestUse::decode(key)?;
+    if manifest_use.tag.is_some() {
+        return Ok(None);
+    }
+    Ok(Some(ImageReference {
+        repository: repository(state, manifest_use.repository)?,
+        tag: None,
+        digest: Some(manifest_use.manifest),
+    }))
+}
+
+fn lookup(
+    key: &[u8],
+    answer: LookupAnswer,
+    theirs: &impl Read,
+    ours: &impl Read,
+) -> Result<Option<MergeStep>, ReadError> {
+    let (manifest, id, lookup) = Lookup::split_key(key)?;
+    let repository = repository(theirs, id)?;
+    let is_new = view::lookup(ours, &repository, &manifest, &lookup)?.is_none();
+    Ok(is_new.then_some(MergeStep::Lookup(PutLookup {
+        repository,
+        manifest,
+        lookup,
+        answer: Some(answer),
+    })))
+}
+
+/// The images that one state has and another one lacks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Missing {
+    /// Their number.
+    pub count: u64,
+    /// The first few.
+    pub examples: Vec<ImageReference>,
+}
+
+impl Missing {
+    /// Finds the images of `state` that `other` lacks. A tag counts too if `other` lacks its present manifest.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub fn of(state: &impl Read, other: &impl Read) -> Result<Self, ReadError> {
+        let mut missing = Self::default();
+        for_each_entry(state, Family::Tags, |key, value| {
+            let ((id, tag), record) = (TagRecord::split_key(key)?, TagRecord::from_value(value)?);
+            let image = ImageReference {
+                repository: repository(state, id)?,
+                tag: Some(tag),
+                digest: None,
+            };
+            missing.check(image, record.serving.or(record.candidate), other)
+        })?;
+        for_each_entry(state, Family::ManifestUses, |key, _| match digest_image(key, state)? {
+            Some(image) => missing.check(image.clone(), image.digest, other),
+            None => Ok(()),
+        })?;
+        Ok(missing)
+    }
+
+    fn check(&mut self, image: ImageReference, manifest: Option<Digest>, other: &impl Read) -> Result<(), ReadError> {
+        let has_name = match (view::repository_id(other, &image.repository)?, &image.tag) {
+            (Some(id), Some(tag)) => view::tag(other, id, tag)?.is_some(),
+            (id, _) => id.is_some(),
+        };
+        let manifest = manifest.map(|digest| view::manifest(other, &digest)).transpose()?;
+        if !has_name || manifest.flatten().is_none() {
+            self.count += 1;
+            self.examples
+                .extend((self.examples.len() < EXAMPLES_MAX).then_some(image));
+        }
+        Ok(())
+    }
+}
