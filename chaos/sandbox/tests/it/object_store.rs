@@ -2,7 +2,6 @@
 
 mod check;
 mod identity;
-mod imitation;
 mod large;
 mod operator;
 mod ownership;

@@ -7,12 +7,12 @@ use axum::Router;
 use axum::response::IntoResponse;
 use http::{HeaderMap, StatusCode, Uri};
 use sandbox::StoreServer;
+use sandbox::imitation::Imitation;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::runtime::Runtime;
 
 use crate::object_store::check::check;
-use crate::object_store::imitation::Imitation;
 use crate::object_store::world::Store;
 
 const POD_TOKEN: &str = "canary-of-the-pod";

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use http::Method;
+use sandbox::imitation::{Imitation, error};
 use sandbox::{Cluster, image};
 use serde_json::{Value, json};
 use testkit::{FakeRegistry, Image};
@@ -13,7 +14,6 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 use crate::object_store::check::check;
-use crate::object_store::imitation::{Imitation, error};
 use crate::object_store::world::{HOST, MIB, name, small_image, until};
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "canary")];
