@@ -13,6 +13,8 @@
 //! | `checks`, `gaps` | judge the history, and find the times without a commit; pure |
 //! | `report` | text and JSON |
 //!
+//! With `--operator`, the faults are an operator's actions instead; [`operator`] has the parts of such a run.
+//!
 //! | to add | extend |
 //! |---|---|
 //! | a kind of fault | `fault::Kind` and `injection` |
@@ -33,6 +35,7 @@ mod injection;
 mod isolation;
 mod network;
 mod observer;
+pub mod operator;
 mod plan;
 mod prober;
 mod processes;

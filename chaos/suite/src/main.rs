@@ -1,11 +1,14 @@
 //! `chaos`: runs the chaos suite and prints its report. Exits with 1 if the product broke a promise.
 
-use std::path::PathBuf;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use serde::Serialize;
+use suite::operator::{self, Action, Length};
 use suite::{Kind, Options};
 
 /// Inject random faults into a real cluster while clients pull from it.
@@ -29,6 +32,18 @@ struct Arguments {
     /// Inject only faults of these kinds.
     #[arg(long, value_delimiter = ',', conflicts_with = "upgrade")]
     faults: Vec<Kind>,
+    /// Draw an operator's actions instead of faults, in stories of some minutes with consecutive seeds.
+    #[arg(long, conflicts_with_all = ["nodes", "lose_quorum", "upgrade", "faults"])]
+    operator: bool,
+    /// Draw only these actions, and those that prepare them.
+    #[arg(long, value_delimiter = ',', requires = "operator")]
+    actions: Vec<Action>,
+    /// Number of stories [default: as many as begin within the duration].
+    #[arg(long, requires = "operator", conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
+    stories: Option<u64>,
+    /// Number of stories that run at once.
+    #[arg(long, default_value_t = 4, requires = "operator", value_parser = clap::value_parser!(u8).range(1..100))]
+    parallel: u8,
     /// JSON file for the report.
     #[arg(long, default_value = "chaos.json")]
     report: PathBuf,
@@ -56,25 +71,37 @@ fn main() -> Result<ExitCode> {
 }
 
 fn run(arguments: Arguments) -> Result<ExitCode> {
-    let options = Options {
-        seed: arguments.seed.unwrap_or_else(|| fastrand::u64(..1_000_000)),
+    let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..1_000_000));
+    println!("seed {seed}");
+    if arguments.operator {
+        let report = operator::run(&operator::Options {
+            seed,
+            length: arguments
+                .stories
+                .map_or(Length::Time(arguments.duration), Length::Stories),
+            parallel: arguments.parallel,
+            actions: arguments.actions,
+            logs: arguments.logs,
+        })?;
+        return publish(&report, report.is_ok(), &arguments.report);
+    }
+    let report = suite::run(&Options {
+        seed,
         duration: arguments.duration,
         nodes: arguments.nodes.into(),
         lose_quorum: arguments.lose_quorum,
         upgrade: arguments.upgrade,
         faults: arguments.faults,
         logs: arguments.logs,
-    };
-    println!("seed {}", options.seed);
-    let report = suite::run(&options)?;
-    let json = serde_json::to_vec_pretty(&report).context("write the report as JSON")?;
-    std::fs::write(&arguments.report, json).with_context(|| format!("write {}", arguments.report.display()))?;
+    })?;
+    publish(&report, report.is_ok(), &arguments.report)
+}
+
+fn publish(report: &(impl Serialize + Display), is_ok: bool, file: &Path) -> Result<ExitCode> {
+    let json = serde_json::to_vec_pretty(report).context("write the report as JSON")?;
+    std::fs::write(file, json).with_context(|| format!("write {}", file.display()))?;
     println!("{report}");
-    Ok(if report.is_ok() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {

@@ -1,0 +1,153 @@
+//! Runs in which the faults are an operator's actions, and a reference model says which images must still be served.
+//!
+//! A run consists of stories, one per seed. Each has its own source registry, object store and installs of `kuik up`.
+//! A story mostly waits for the cache's timers, so several run at once.
+//!
+//! | part | task |
+//! |---|---|
+//! | `action`, `step`, `item`, `plan` | draw a story from its seed; pure |
+//! | `model` | says which items must be served without their source; pure |
+//! | `status` | reads the status and its advice; pure |
+//! | `story` | takes the steps, tells the model about them, and audits the cache |
+//! | `install`, `services`, `clock`, `client` | kuik, the source and the store, the wall clock, and pulls |
+//! | `journal`, `report` | the record of a story, and the results |
+//!
+//! | to add | extend |
+//! |---|---|
+//! | an action | [`Action`] and `plan::actions`; `step` and `story` if it needs a new kind of step |
+//! | a way to pull | [`Part`] or [`Shape`], `services` and `plan::clients` |
+//! | a reason for which an image may go | `model` |
+
+mod action;
+mod client;
+mod clock;
+mod install;
+mod item;
+mod journal;
+mod model;
+mod plan;
+mod report;
+mod services;
+mod status;
+mod step;
+mod story;
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+use tokio::time::Instant;
+
+pub use action::Action;
+pub use item::{Image, Item, Part, Shape};
+pub use report::{Report, Rule, StoryReport, Violation};
+
+use crate::isolation;
+use crate::network::{self, Host};
+use plan::Plan;
+use story::Story;
+
+/// The options of a run.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The seed of the first story. The others count up from it.
+    pub seed: u64,
+    pub length: Length,
+    /// Number of stories that run at once.
+    pub parallel: u8,
+    /// The only actions, besides those that prepare them; empty for all.
+    pub actions: Vec<Action>,
+    /// The directory for the logs of failed stories.
+    pub logs: PathBuf,
+}
+
+/// The length of a run.
+#[derive(Clone, Copy, Debug)]
+pub enum Length {
+    Stories(u64),
+    /// Stories begin for so long, and each runs to its end.
+    Time(Duration),
+}
+
+/// The hosts on which one story after the other runs. Each install has its own, because a clone has the ports of its original.
+struct Stage {
+    services: Host,
+    machines: [Host; 2],
+    programs: PathBuf,
+}
+
+/// Runs stories in the namespaces of this process.
+///
+/// # Errors
+/// If programs are missing, or the hosts or files of a story cannot be created. Everything else is in the report.
+pub fn run(options: &Options) -> Result<Report> {
+    clock::library()?;
+    let directory = isolation::mount_directory()?;
+    network::create_bridge()?;
+    let stages = (0..options.parallel).map(|number| Stage::create(number, directory));
+    let stages = stages.collect::<Result<Vec<_>>>()?;
+    let (began, n_begun) = (Instant::now(), AtomicU64::new(0));
+    let next_seed = || {
+        let number = n_begun.fetch_add(1, Ordering::Relaxed);
+        let is_due = match options.length {
+            Length::Stories(n_stories) => number < n_stories,
+            Length::Time(time) => number == 0 || began.elapsed() < time,
+        };
+        is_due.then(|| options.seed.wrapping_add(number))
+    };
+    let work = |stage: &Stage| -> Result<Vec<StoryReport>> {
+        let seeds = std::iter::from_fn(&next_seed);
+        seeds.map(|seed| stage.tell(seed, options, directory)).collect()
+    };
+    let stories = thread::scope(|scope| {
+        let workers: Vec<_> = stages.iter().map(|stage| scope.spawn(|| work(stage))).collect();
+        let results = workers
+            .into_iter()
+            .map(|worker| worker.join().expect("a story does not panic"));
+        results.collect::<Result<Vec<_>>>()
+    })?;
+    let mut stories: Vec<StoryReport> = stories.into_iter().flatten().collect();
+    stories.sort_by_key(|story| story.seed);
+    Ok(Report {
+        stories,
+        actions: options.actions.clone(),
+    })
+}
+
+impl Stage {
+    fn create(number: u8, directory: &Path) -> Result<Self> {
+        let host = |name: &str, last: u8| {
+            Host::create(
+                &format!("{name}-{number}"),
+                Ipv4Addr::new(10, 91, number, last),
+                directory,
+            )
+        };
+        Ok(Self {
+            services: host("services", 2)?,
+            machines: [host("left", 10)?, host("right", 11)?],
+            programs: std::path::absolute(sandbox::current_programs()?).context("find the programs")?,
+        })
+    }
+
+    /// Runs the story of a seed, and keeps its logs if it fails.
+    fn tell(&self, seed: u64, options: &Options, root: &Path) -> Result<StoryReport> {
+        let plan = match options.actions.as_slice() {
+            [] => Plan::new(seed, Action::value_variants()),
+            chosen => Plan::new(seed, chosen),
+        };
+        let name = format!("seed-{seed}");
+        let directory = root.join(&name);
+        let report = Story::new(seed, &plan, self, &directory)?.run(&plan)?;
+        if !report.violations.is_empty() {
+            std::fs::create_dir_all(&options.logs).with_context(|| format!("create {}", options.logs.display()))?;
+            install::copy(&directory.join(story::LOGS), &options.logs.join(name))?;
+        }
+        install::remove(&directory)?;
+        Ok(report)
+    }
+}

@@ -1,0 +1,73 @@
+//! Shows that the stories of an operator find defects: those that the second release is known to have.
+
+#![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use sandbox::{SECOND_RELEASE, released};
+use suite::operator::{Action, Item, Part, Report, Rule, Shape, Violation};
+
+const N_FOUND_MIN: usize = 7;
+
+#[test]
+#[ignore = "long: 1500 s, needs namespaces and earlier releases"]
+fn stories_find_the_known_defects_of_the_second_release() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("report.json");
+    let output = Command::new(env!("CARGO_BIN_EXE_chaos"))
+        .env("KUIK_BIN_DIR", released(SECOND_RELEASE).unwrap())
+        .args(["--operator", "--seed", "1", "--stories", "12", "--parallel", "6"])
+        .args(["--report".as_ref(), file.as_os_str()])
+        .args(["--logs".as_ref(), directory.path().join("logs").as_os_str()])
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    println!("{text}");
+    assert!(!output.status.success());
+    let report: Report = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    let violations = report.stories.iter().flat_map(|story| &story.violations);
+    let found: BTreeSet<&str> = violations.filter_map(known_defect).collect();
+    println!("found: {found:#?}");
+    assert!(found.len() >= N_FOUND_MIN);
+}
+
+/// Returns the defect of which a violation is the symptom. An action only counts as the cause if a plain tag is lost,
+/// since the other kinds of items have defects of their own.
+fn known_defect(violation: &Violation) -> Option<&'static str> {
+    let is_plain = |item: &Item| item.part == Part::Tag && matches!(item.image.shape, Shape::Small | Shape::Large);
+    let items = &violation.items;
+    match (violation.rule, violation.action?) {
+        (Rule::Stale, _) => Some("a clock that was ahead freezes tags"),
+        (Rule::FalseClaim, Action::ForgetStore) => Some("without the store, missing images are called cached"),
+        (Rule::NotServed, action) if items.iter().any(is_plain) => defect_of_action(action),
+        (Rule::NotServed, action) => items.iter().find_map(|item| defect_of_item(*item, action)),
+        _ => None,
+    }
+}
+
+fn defect_of_action(action: Action) -> Option<&'static str> {
+    Some(match action {
+        Action::MoveBlobs => "a move of the blobs deletes images",
+        Action::RestoreVolumes => "restored volumes supersede the bucket",
+        Action::LoseMajority => "a stale survivor supersedes the bucket",
+        Action::Overlap => "the advice to take over discards the bucket",
+        Action::RemoveMost => "the day of grace ends early",
+        Action::Expiry => "an image that is pulled all the time expires",
+        Action::Fill => "a full cache misses the newest images",
+        _ => return None,
+    })
+}
+
+fn defect_of_item(item: Item, action: Action) -> Option<&'static str> {
+    Some(match (item.image.shape, item.part, action) {
+        (Shape::Index, Part::Tag | Part::ArmTag, Action::MoveTag | Action::ClockJump) => {
+            "a tag that moves loses a platform"
+        }
+        (Shape::Index, Part::Digest | Part::Copy, Action::Remove) => "a digest in use goes with a tag",
+        (Shape::ManyLayers, _, Action::ManyLayers) => "a manifest with many layers is not cached",
+        (_, Part::Signature, Action::Expiry) => "the signature of a pinned image expires",
+        (_, Part::Layer, _) => "a blob without its manifest is deleted",
+        _ => return None,
+    })
+}
