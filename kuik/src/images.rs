@@ -126,7 +126,11 @@ impl fmt::Display for Images {
                 } else {
                     size(image.size_bytes)
                 },
-                list(&image.platforms),
+                match image.complete && image.platforms.is_empty() {
+                    // Only an index names platforms.
+                    true => "single".to_owned(),
+                    false => list(&image.platforms),
+                },
                 state(image),
             ]);
         }

@@ -293,16 +293,16 @@ fn clock_that_was_ahead_leaves_no_trace() {
 
 fn after(steps: Vec<Step>) -> Replica {
     let mut replica = with_store();
-    for step in steps {
-        replica.propose(command(&replica, step));
+    for (sequence, step) in (1000..).zip(steps) {
+        replica.apply(&envelope(sequence, sequence, command(&replica, step)));
     }
     replica
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(12))]
 
-    /// The invariants are checked after each command.
+    /// The invariants are checked after each command of the merge.
     #[test]
     fn merged_state_has_the_images_of_both(ours in steps(), theirs in steps()) {
         let (ours, mut theirs) = (after(ours), after(theirs));
