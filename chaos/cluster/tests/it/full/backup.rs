@@ -10,7 +10,7 @@ use crate::full::READY;
 
 /// Timeout for a job, with the pull of its image on a busy machine.
 const JOB: &str = "--timeout=180s";
-/// Timeout for an image to be completely cached, also after a restore, for which cache nodes restart.
+/// Timeout for an image to be completely cached.
 const CACHED: Duration = Duration::from_secs(180);
 
 #[test]

@@ -8,16 +8,13 @@ use cluster::{Cluster, Fixture, Pod, Source, pull_secret, wait, wait_ready};
 use serde_json::{Value, json};
 
 use crate::full::backup::lose_all_volumes;
-use crate::full::object_store::{CONTINUED, Store, VALUES, wait_saved, wait_store};
+use crate::full::object_store::{CONTINUED, SAVED, Store, VALUES, wait_saved, wait_store};
 use crate::full::{CACHED, READY, RUNNING};
 
 const SYSTEM: &str = "kube-system";
 
 /// Timeout for a pod to fall back and start. The controller waits for 20 s, and retries after a minute at most.
 const FALLEN_BACK: Duration = Duration::from_secs(120);
-
-/// Time for the leader to save its state after a change.
-const SAVED: Duration = Duration::from_secs(15);
 
 #[test]
 #[ignore = "long: 120 s, needs the test cluster"]

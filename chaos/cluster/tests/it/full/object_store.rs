@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cluster::{Cluster, Fixture, Pod, Source, wait, wait_ready};
+use cluster::{Cluster, Fixture, Kuik, NAMESPACE, Pod, Source, wait, wait_ready};
 use serde_json::{Value, json};
 
 use crate::full::backup::{is_complete, lose_all_volumes, wait_complete};
@@ -14,7 +14,9 @@ pub(super) const VALUES: &str = "registry.persistence.s3.bucket=images,registry.
     registry.persistence.enabled=true,registry.persistence.quota=256Mi";
 /// The keys of the store, each with its placeholder in the manual.
 pub(crate) const KEYS: [(&str, &str); 2] = [("ACCESS_KEY", "tester"), ("SECRET_KEY", "canary-77c1")];
-/// A new cache waits two minutes for the old one, and again before it writes.
+/// Time for the leader to save its state after a change.
+pub(super) const SAVED: Duration = Duration::from_secs(15);
+/// A new cache waits two minutes for the old one.
 pub(super) const CONTINUED: Duration = Duration::from_secs(360);
 
 #[test]
@@ -53,6 +55,52 @@ fn store_inside_the_cluster_starts_without_sources_and_outlives_all_volumes() {
 
     println!("{}", fixture.must(cluster.kubectl_kuik(&["status"])));
     fixture.must(lose_objects(&fixture, &store, &Pod::new("lost", &lost).on(&nodes[1])));
+    fixture.must(Store::remove(cluster));
+    fixture.remove_kuik();
+}
+
+#[test]
+#[ignore = "long: 400 s, needs the test cluster and an object store"]
+fn new_installation_on_the_old_bucket_keeps_its_images_and_their_pins() {
+    const CRDS: [&str; 2] = ["cachedimages.kuik.enix.io", "repositories.kuik.enix.io"];
+    let values = ["--set", VALUES, "--set", "registry.unusedGrace=1m"];
+    let mut fixture = Fixture::own_with_values(&values);
+    fixture.must(fixture.must(Store::new(&fixture)).install(&fixture));
+    let publish = |name| fixture.must(fixture.infra().publish_sized(Source::Public, name, 5));
+    let images = ["infra/pinned:1", "infra/unused:1"].map(publish);
+    for (command, image) in ["pin", "warm"].into_iter().zip(&images) {
+        fixture.must(fixture.cluster().kubectl_kuik(&[command, image]));
+        fixture.must(wait_complete(fixture.cluster(), image));
+    }
+    // These two images, and that of the store.
+    fixture.must(wait_store(fixture.cluster(), "the uploads", |store| {
+        store["objects"]["bytes"].as_u64() > Some(15 << 20)
+    }));
+    std::thread::sleep(SAVED);
+    fixture.must(fixture.infra().stop_source(Source::Public.host()));
+    fixture.remove_kuik();
+    let cluster = fixture.cluster();
+    fixture.must(cluster.kubectl(&[&["delete", "crd"], &CRDS[..]].concat()));
+
+    fixture.must(Kuik::install(cluster, fixture.image(), &values));
+
+    let is_back = || Ok(is_complete(cluster, &images[0]).unwrap_or(false).then_some(()));
+    fixture.must(wait::until(CONTINUED, "the saved state", is_back));
+    // New controllers send their full list, and a collection would remove what that lacks.
+    let controllers = "--selector=app.kubernetes.io/component=controllers";
+    fixture.must(cluster.kubectl(&["delete", "pods", "--namespace", NAMESPACE, controllers]));
+    fixture.must(wait_ready(cluster, READY));
+    std::thread::sleep(Duration::from_secs(30));
+    fixture.must(cluster.kubectl_kuik(&["gc"]));
+    std::thread::sleep(SAVED);
+    fixture.must(pull_all(&fixture, &fixture.must(cluster.nodes())[1], &images));
+    let unpinned = images
+        .each_ref()
+        .map(|image| fixture.must(cluster.kubectl_kuik(&["unpin", image])));
+    assert!(
+        unpinned[0].contains("not pinned any more") && unpinned[1].contains("was not pinned"),
+        "{unpinned:?}"
+    );
     fixture.must(Store::remove(cluster));
     fixture.remove_kuik();
 }

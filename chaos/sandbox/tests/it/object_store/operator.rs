@@ -71,33 +71,39 @@ fn volumes_of_a_snapshot_get_the_images_that_the_store_has_gained_since() {
 
 #[test]
 #[ignore = "long: 80 s, needs an object store"]
-fn clone_and_original_delete_nothing_while_both_run() {
-    let (mut world, directory) = (one_node(), tempfile::tempdir().unwrap());
-    let (image, archive) = (world.cache(1, 1000), directory.path().join("data.tar.gz"));
+fn nothing_is_deleted_while_a_clone_writes_its_heartbeats() {
+    let world = World::start_with(|cluster, store| cluster.nodes(1).short_timers().settings(&store.settings(PREFIX)));
+    let (image, path) = (world.cache(1, 1000), format!("{PREFIX}/v1/owner"));
     world.wait_saved(&[&image]);
-    world.cluster.stop().unwrap();
-    let mut tar = Command::new("tar");
-    tar.arg("-czf")
-        .arg(&archive)
-        .arg("-C")
-        .arg(world.cluster.data())
-        .arg(".");
-    assert!(tar.status().unwrap().success());
-    world.cluster.restart().unwrap();
-    let (objects, mut clone) = (
-        world.store.blobs(),
-        neighbour(&world.store).data(&archive).start().unwrap(),
+    let (server, objects) = (&world.store.server, world.store.blobs());
+    // Two clusters of one machine cannot have the same addresses, so the test writes in place of the clone.
+    let beat = || {
+        let mut owner: serde_json::Value = serde_json::from_slice(&server.get(&path).unwrap()).unwrap();
+        owner["heartbeat"] = (owner["heartbeat"].as_u64().unwrap() + 1).into();
+        server.put(&path, owner.to_string().into_bytes()).unwrap();
+    };
+    let beat_until = |what, is_done: &dyn Fn(&serde_json::Value) -> bool| {
+        world.wait_store(what, |store| {
+            beat();
+            is_done(store)
+        })
+    };
+    beat_until("the warning", &|store| {
+        store["problem"].to_string().contains("a clone of this cluster")
+    });
+
+    let began_at = tokio::time::Instant::now();
+    std::thread::scope(|scope| {
+        scope.spawn(|| beat_until("several saves", &|_| began_at.elapsed().as_secs() > 40));
+        world.kuik(&["remove", &name(&image)]);
+        world.kuik(&["gc"]);
+    });
+
+    assert_eq!(
+        (world.cluster.images().unwrap().len(), world.store.blobs()),
+        (0, objects)
     );
-    assert!(world.wait_problem(&["foreign"]).contains("a clone of this cluster"));
-
-    world.kuik(&["remove", &name(&image)]);
-    world.kuik(&["gc"]);
-    // Several saves, after each of which garbage would be deleted.
-    std::thread::sleep(std::time::Duration::from_secs(30));
-
-    assert_eq!(world.store.blobs(), objects);
-    clone.stop().unwrap();
-    world.wait_store("the end of the warning", |store| store["problem"].is_null());
+    until("the deletions without the clone", || world.store.blobs().is_empty());
 }
 
 #[test]

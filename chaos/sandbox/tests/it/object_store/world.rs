@@ -155,7 +155,8 @@ impl World {
     pub(crate) fn wait_saved(&self, images: &[&Image]) {
         self.wait_stored(images);
         let stored_at = tokio::time::Instant::now();
-        // A change makes sure that there is another save.
+        // A change makes sure that there is another save, clearly later than the uploads.
+        std::thread::sleep(Duration::from_secs(2));
         self.kuik(&["pin", &format!("{HOST}/no/image:1")]);
         self.kuik(&["unpin", &format!("{HOST}/no/image:1")]);
         self.wait_store("a save", |store| {
