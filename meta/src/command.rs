@@ -187,6 +187,7 @@ impl Command {
             | Self::SetNodeAccess(_)
             | Self::KnowHosts(_) => FeatureLevel::ACCESS,
             Self::SetSize(_) | Self::RemoveNodes(_) => FeatureLevel::REMOVAL,
+            Self::CollectGarbage(collect) if collect.needs_keeping() => FeatureLevel::KEEPING,
             Self::NoteUsage(_) | Self::CollectGarbage(_) => FeatureLevel::COLLECTION,
             Self::CommitBlob(commit) if commit.collection.is_some() => FeatureLevel::COLLECTION,
             Self::PromoteTag(promote) if promote.versions_kept.is_some() => FeatureLevel::COLLECTION,

@@ -47,6 +47,10 @@ pub(crate) use request::{RequestRecord, request_key, ring_key};
 pub(crate) use tag::CLOCK_SKEW_MAX_MS;
 pub(crate) use usage::{ManifestUse, RemovableFrom, Unneeded};
 
+fn is_false(value: &bool) -> bool {
+    !value
+}
+
 /// A value of one family.
 pub(crate) trait Record: Encode<()> + for<'b> Decode<'b, ()> {
     const FAMILY: Family;

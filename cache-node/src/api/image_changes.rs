@@ -74,9 +74,10 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         write(metadata, Command::NoteUsage(usage)).await?;
     }
     // A digest stays as long as a tag or an index has it.
-    for image in remove.iter().filter(|image| image.digest.is_some()) {
-        let usage = view::usage(&metadata.local(), image).map_err(unreadable)?;
-        if usage.is_some_and(|usage| usage.released_at_s.is_none()) {
+    for image in &remove {
+        let Some(digest) = &image.digest else { continue };
+        let keepers = view::keepers(&metadata.local(), digest, Some(&image.repository)).map_err(unreadable)?;
+        if keepers.iter().any(|keeper| !remove.contains(&keeper.image)) {
             reply.kept.push(image.to_string());
         }
     }

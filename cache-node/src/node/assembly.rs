@@ -123,7 +123,6 @@ impl Domain {
             base.metadata.clone(),
             Arc::clone(&manifests),
             base.proposals.clone(),
-            Arc::clone(&store),
             &base.tasks,
         );
         let lookups = Lookups::new(base.metadata.clone(), base.proposals.clone(), base.tasks.clone());

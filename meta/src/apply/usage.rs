@@ -1,7 +1,10 @@
 //! Keeps track of what each manifest is kept for, and when images were last used.
 //!
-//! A manifest is kept by the tags that have it, by the indexes that name it, or as an image that was pulled by its
-//! digest. One that loses its last reason goes with a later collection.
+//! A manifest is kept by the tags that have it, by the indexes that name it, and as an image of its digest. One that loses
+//! its last reason goes with a later collection.
+//!
+//! A manifest may arrive before its tag or index. It is an image of its digest until then, and beyond that only if somebody
+//! has asked for that image ([`Usage::by_digest`]).
 
 use oci::{Digest, ImageReference, Repository, Tag};
 
@@ -18,10 +21,19 @@ use crate::record::{
 };
 use crate::view;
 
+/// Most indexes of one manifest that are looked at. Beyond them it may be kept for one reason too many.
+const PARENTS_MAX: usize = 64;
+
 /// Whether every node of the cluster knows the records in this file.
 pub(super) fn is_tracked<R: Read>(tx: &Transaction<R>) -> bool {
     tx.cluster()
         .is_ok_and(|cluster| cluster.feature_level >= FeatureLevel::COLLECTION)
+}
+
+/// Whether every node of the cluster lets the reasons to keep an image add up.
+pub(super) fn reasons_add_up<R: Read>(tx: &Transaction<R>) -> bool {
+    tx.cluster()
+        .is_ok_and(|cluster| cluster.feature_level >= FeatureLevel::KEEPING)
 }
 
 pub(super) fn note<R: Read>(tx: &mut Transaction<R>, command: &NoteUsage) -> Result<Outcome, Refusal> {
@@ -59,8 +71,15 @@ pub(super) fn note_use<R: Read>(tx: &mut Transaction<R>, image: &ImageReference)
     let Some(digest) = &image.digest else {
         return Ok(());
     };
-    keep_by_digest(tx, (repository, &image.repository), digest)?;
     let now = used_now(tx)?;
+    if reasons_add_up(tx) {
+        if view::manifest(tx, digest)?.is_some() {
+            let by_digest = true;
+            tx.put(&digest_image(repository, digest).encode(), &Usage { by_digest, ..now });
+        }
+        return Ok(());
+    }
+    keep_by_digest(tx, (repository, &image.repository), digest)?;
     // An image that was removed stays so: the pull may be of another one with the same manifest.
     let used = |usage: Usage| Usage {
         released_at_s: usage.released_at_s,
@@ -128,7 +147,7 @@ fn put_tag_usage<R: Read>(
 pub(super) fn used_now<R: Read>(tx: &Transaction<R>) -> Result<Usage, ReadError> {
     Ok(Usage {
         used_at_s: view::collection(tx)?.uptime_at(tx.now_ms()),
-        released_at_s: None,
+        ..Usage::default()
     })
 }
 
@@ -179,7 +198,7 @@ pub(super) fn digest_image(repository: RepositoryId, digest: &Digest) -> Manifes
     }
 }
 
-/// Keeps a stored manifest as an image of its digest if that is desired, or if nothing else keeps it.
+/// Keeps a stored manifest as an image of its digest if that is desired, or if nothing else in the repository keeps it.
 pub(super) fn keep_by_digest<R: Read>(
     tx: &mut Transaction<R>,
     (id, repository): (RepositoryId, &Repository),
@@ -189,7 +208,7 @@ pub(super) fn keep_by_digest<R: Read>(
         return Ok(());
     }
     let uses = tx.scan(Family::ManifestUses, &ManifestUse::prefix_in(digest, id), None, 1)?;
-    let is_kept = !uses.is_empty() || has_parent(tx, digest)?;
+    let is_kept = !uses.is_empty() || has_parent_in(tx, id, digest)?;
     let key = digest_image(id, digest).encode();
     if is_kept && (!is_desired_by_digest(tx, repository, digest)? || tx.get(Family::ManifestUses, &key)?.is_some()) {
         return Ok(());
@@ -199,14 +218,14 @@ pub(super) fn keep_by_digest<R: Read>(
     Ok(())
 }
 
-/// Notes that an index or a tag keeps a manifest, so that it need not be kept as an image of its digest.
+/// Notes that an index or a tag keeps a manifest. It stays an image of its digest only if somebody has asked for that.
 pub(super) fn drop_digest_image<R: Read>(
     tx: &mut Transaction<R>,
     repository: RepositoryId,
     digest: &Digest,
 ) -> Result<(), ReadError> {
     let key = digest_image(repository, digest).encode();
-    if tx.get(Family::ManifestUses, &key)?.is_none() {
+    if record::get::<Usage>(tx, &key)?.is_none_or(|usage| usage.by_digest) {
         return Ok(());
     }
     let name = view::repository(tx, repository)?.ok_or_else(|| bad_key(Family::ManifestUses))?;
@@ -247,6 +266,15 @@ pub(super) fn is_kept<R: Read>(tx: &Transaction<R>, digest: &Digest) -> Result<b
 fn has_parent<R: Read>(tx: &Transaction<R>, digest: &Digest) -> Result<bool, ReadError> {
     let parents = tx.scan(Family::ManifestParents, &ReferenceKey::prefix(digest), None, 1)?;
     Ok(!parents.is_empty())
+}
+
+fn has_parent_in<R: Read>(tx: &Transaction<R>, repository: RepositoryId, digest: &Digest) -> Result<bool, ReadError> {
+    for parent in view::list_parents(tx, digest, PARENTS_MAX)? {
+        if !reasons_add_up(tx) || view::is_linked(tx, repository, &parent)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Lets the collection after next look whether something is still needed: what needs it may just be arriving.

@@ -46,3 +46,10 @@ pub struct UnusedImage {
     #[n(1)]
     pub usage: Usage,
 }
+
+impl CollectGarbage {
+    /// Whether it has a field that came with [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
+    pub(super) fn needs_keeping(&self) -> bool {
+        self.images.iter().any(|image| image.usage.by_digest)
+    }
+}

@@ -58,12 +58,8 @@ pub struct TagHistoryEntry {
     #[n(1)]
     pub replaced_at_ms: u64,
     /// Whether the tag does not keep the manifest any more.
-    #[cbor(n(2), skip_if = "is_false")]
+    #[cbor(n(2), skip_if = "super::is_false")]
     pub released: bool,
-}
-
-fn is_false(value: &bool) -> bool {
-    !value
 }
 
 impl TagRecord {

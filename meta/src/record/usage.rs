@@ -20,6 +20,10 @@ pub struct Usage {
     /// Since when it need not be kept, because somebody removed it; `None` if nobody did, or if it was used since.
     #[n(1)]
     pub released_at_s: Option<u64>,
+    /// Whether somebody asked for the image by its digest, so that a tag or an index with the same manifest does not replace
+    /// it. Never below [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
+    #[cbor(n(2), skip_if = "super::is_false")]
+    pub by_digest: bool,
 }
 
 /// How far unused images were removed.

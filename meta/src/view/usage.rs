@@ -29,6 +29,15 @@ pub struct DigestImages {
     pub next: Option<DigestImageCursor>,
 }
 
+/// An image that keeps a manifest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keeper {
+    /// The image, by tag or by digest.
+    pub image: ImageReference,
+    /// The manifest itself, or the index above it that the image has.
+    pub root: Digest,
+}
+
 /// Returns how far unused images were removed.
 ///
 /// # Errors
@@ -76,7 +85,7 @@ pub fn usage(state: &impl Read, image: &ImageReference) -> Result<Option<Usage>,
                 // Whether the other image was removed does not matter.
                 latest = Some(Usage {
                     used_at_s,
-                    released_at_s: None,
+                    ..Usage::default()
                 });
             }
             Ok(latest)
@@ -125,20 +134,10 @@ pub fn list_digest_images(
     let next = page.last().map(|(key, _)| DigestImageCursor(key.clone()));
     let mut images = Vec::new();
     for (key, value) in page {
-        let ManifestUse {
-            manifest,
-            repository,
-            tag: None,
-        } = ManifestUse::decode(&key)?
-        else {
-            continue;
-        };
-        let reference = ImageReference {
-            repository: view::repository(state, repository)?.ok_or_else(|| bad_key(Family::ManifestUses))?,
-            tag: None,
-            digest: Some(manifest),
-        };
-        images.push((reference, Usage::from_value(&value)?));
+        let manifest_use = ManifestUse::decode(&key)?;
+        if manifest_use.tag.is_none() {
+            images.push((image_of_use(state, manifest_use)?, Usage::from_value(&value)?));
+        }
     }
     Ok(DigestImages { images, next })
 }
@@ -166,24 +165,43 @@ pub fn repositories_of_blob(state: &impl Read, digest: &Digest) -> Result<BTreeS
 /// # Errors
 /// [`ReadError`].
 pub fn images_of_blob(state: &impl Read, digest: &Digest) -> Result<Vec<ImageReference>, ReadError> {
-    let (mut manifests, mut images) = (Vec::new(), Vec::new());
+    let mut images = Vec::new();
     for (key, _) in state.scan(Family::BlobReferences, &ReferenceKey::prefix(digest), None, USES_MAX)? {
-        manifests.push(ReferenceKey::decode(Family::BlobReferences, &key)?.from);
-    }
-    for _ in 0..=INDEXES_ABOVE_MAX {
-        for manifest in std::mem::take(&mut manifests).iter().take(USES_MAX) {
-            for (key, _) in state.scan(Family::ManifestUses, &ManifestUse::prefix(manifest), None, USES_MAX)? {
-                let ManifestUse { repository, tag, .. } = ManifestUse::decode(&key)?;
-                let digest = tag.is_none().then(|| manifest.clone());
-                let repository = view::repository(state, repository)?;
-                images.extend(repository.map(|repository| ImageReference {
-                    repository,
-                    tag,
-                    digest,
-                }));
-            }
-            manifests.extend(view::list_parents(state, manifest, USES_MAX)?);
-        }
+        let manifest = ReferenceKey::decode(Family::BlobReferences, &key)?.from;
+        images.extend(keepers(state, &manifest, None)?.into_iter().map(|keeper| keeper.image));
     }
     Ok(images)
+}
+
+/// Returns some of the images that have a manifest, be it through an index: those of one repository, or of all.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn keepers(state: &impl Read, digest: &Digest, within: Option<&Repository>) -> Result<Vec<Keeper>, ReadError> {
+    let within = match within.map(|name| view::repository_id(state, name)).transpose()? {
+        Some(None) => return Ok(Vec::new()),
+        id => id.flatten(),
+    };
+    let (mut manifests, mut keepers) = (vec![digest.clone()], Vec::new());
+    for _ in 0..=INDEXES_ABOVE_MAX {
+        for root in std::mem::take(&mut manifests).iter().take(USES_MAX) {
+            let prefix = within.map_or_else(|| ManifestUse::prefix(root), |id| ManifestUse::prefix_in(root, id));
+            for (key, _) in state.scan(Family::ManifestUses, &prefix, None, USES_MAX)? {
+                let manifest_use = ManifestUse::decode(&key)?;
+                let (root, image) = (root.clone(), image_of_use(state, manifest_use)?);
+                keepers.push(Keeper { image, root });
+            }
+            manifests.extend(view::list_parents(state, root, USES_MAX)?);
+        }
+    }
+    Ok(keepers)
+}
+
+fn image_of_use(state: &impl Read, manifest_use: ManifestUse) -> Result<ImageReference, ReadError> {
+    let repository = view::repository(state, manifest_use.repository)?;
+    Ok(ImageReference {
+        repository: repository.ok_or_else(|| bad_key(Family::ManifestUses))?,
+        digest: manifest_use.tag.is_none().then_some(manifest_use.manifest),
+        tag: manifest_use.tag,
+    })
 }

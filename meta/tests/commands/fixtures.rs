@@ -368,6 +368,7 @@ fn script_of_level_6() -> Vec<Command> {
         usage: Usage {
             used_at_s: 1,
             released_at_s: Some(2),
+            by_digest: false,
         },
     };
     vec![

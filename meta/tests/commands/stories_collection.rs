@@ -76,6 +76,13 @@ impl Replica {
         }));
     }
 
+    fn note_use(&mut self, image: ImageReference) {
+        self.accept(Command::NoteUsage(NoteUsage {
+            used: vec![image],
+            released: Vec::new(),
+        }));
+    }
+
     fn manifests(&self) -> BTreeSet<Digest> {
         self.digests(Family::Manifests)
     }
@@ -327,4 +334,37 @@ fn answers_to_lookups_are_limited_and_go_with_their_image() {
     assert_eq!(kept(&replica), Some(LookupAnswer::NotFound));
     replica.remove(&by_tag(0));
     assert_eq!(kept(&replica), None);
+}
+
+#[test]
+fn digest_in_use_stays_when_a_tag_that_names_it_goes_or_moves() {
+    let used = image(&[0]);
+    let changes: [fn(&mut Replica); 2] = [
+        |replica| replica.remove(&by_tag(0)),
+        |replica| replica.serve(0, &image(&[1]), Some(0)),
+    ];
+    for change in changes {
+        for version in [&used, &index(&[&used.digest])] {
+            let mut replica = collecting();
+            replica.store_whole(&repository(0), &used);
+            replica.note_use(by_digest(&used.digest));
+            replica.serve(0, version, None);
+            change(&mut replica);
+            replica.collect(Vec::new());
+            assert!(replica.is_complete(&used.digest));
+            replica.remove(&by_digest(&used.digest));
+            assert!(!replica.blobs().contains(&blob(0).digest));
+        }
+    }
+}
+
+#[test]
+fn index_of_another_repository_does_not_replace_an_image_of_a_digest() {
+    let (mut replica, child) = (collecting(), image(&[0]));
+    replica.store_whole(&repository(0), &child);
+    replica.serve(0, &index(&[&child.digest]), None);
+    replica.accept(put(&repository(1), &child));
+    replica.remove(&by_tag(0));
+    assert_eq!(replica.manifests(), digests([&child]));
+    assert_eq!(replica.blobs(), blobs([0]));
 }

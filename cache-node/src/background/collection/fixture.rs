@@ -14,6 +14,10 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new() -> Self {
+        Self::of_level(FeatureLevel::SUPPORTED)
+    }
+
+    pub(super) fn of_level(feature_level: FeatureLevel) -> Self {
         let mut state = Self {
             records: MemoryState::new(),
             sequence: 0,
@@ -22,14 +26,14 @@ impl State {
             cluster_id: ClusterId::new(1),
             epoch: 1,
             storage_id: StorageId::new(1),
-            feature_level: FeatureLevel::COLLECTION,
+            feature_level,
         }));
         for nonce in 1..=2 {
             state.apply(Command::RegisterNode(RegisterNode {
                 nonce: JoinNonce::new(nonce),
                 addresses: Addresses::default(),
                 zone: String::new(),
-                feature_level: FeatureLevel::COLLECTION,
+                feature_level,
             }));
         }
         while !view::collection(&state.records).unwrap().is_indexed() {

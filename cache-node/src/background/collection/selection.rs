@@ -202,6 +202,7 @@ mod tests {
         Usage {
             used_at_s: NOW_S - used_before_s,
             released_at_s: removed_before_s.map(|before| NOW_S - before),
+            by_digest: false,
         }
     }
 

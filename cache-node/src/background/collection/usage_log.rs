@@ -1,4 +1,7 @@
 //! Records which images are pulled through this node, so that the least recently used ones go first.
+//!
+//! The pull of a tag goes on with requests by digest, often to other nodes. Those are no reason of their own to keep an
+//! image, or none would go with its tag. A node tells them from pulls by digest by the use that the tag's node records.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,6 +9,7 @@ use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
+use meta::view::Keeper;
 use meta::{Candidate, Command, FeatureLevel, NoteUsage, Read, ReadError, USAGE_AT_ONCE_MAX, Usage, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use raft::MetaHandle;
@@ -14,20 +18,16 @@ use tokio::time::{Instant, sleep};
 use crate::clock::now_ms;
 use crate::proposals::Proposals;
 use crate::pull::manifests::Manifests;
-use crate::store::disk::Thresholds;
-use crate::store::{BlobStore, Space};
 
 /// How often the pulled images are recorded.
-const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
-/// A use is recorded if the last recorded one is older than this.
-const RECORDED_EVERY_S: u64 = 3600;
-/// The same while the disk is nearly full. New images may displace all others within minutes then, and those that are pulled
-/// all the time must not look unused.
-const RECORDED_EVERY_IF_FULL_S: u64 = 30;
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// A use is recorded if the last recorded one is older than this. On a full disk, new images may displace all others within
+/// minutes, and those that are pulled all the time must not look unused.
+const RECORDED_EVERY_S: u64 = 30;
 /// A use is also recorded after this fraction of the expiry delay, so that an image in use never expires.
 const RECORDS_PER_EXPIRY: u64 = 4;
-/// A disk is nearly full in this sense with less free space than so many reserves: more than is ever freed at a time.
-const FULL_BELOW_RESERVES: u64 = 5;
+/// A request by digest waits so long for another node to record the use of such a tag.
+const TAG_RECORDED_WITHIN: Duration = Duration::from_secs(2);
 /// Limit of pulled images in memory between two records.
 const PULLED_MAX: usize = 5000;
 
@@ -45,7 +45,8 @@ struct Pulled {
     digest: Digest,
     /// Whether the state had the image then.
     was_stored: bool,
-    /// Time of the last pull.
+    /// Times of the first and the last pull.
+    since: Instant,
     at: Instant,
 }
 
@@ -79,18 +80,99 @@ impl UsageLog {
         let pulled = Pulled {
             digest: digest.clone(),
             was_stored: is_stored(state, &image)?,
+            since: Instant::now(),
             at: Instant::now(),
         };
         self.lock().insert(image, pulled);
         Ok(())
     }
 
-    fn take(&self) -> HashMap<ImageReference, Pulled> {
-        std::mem::take(&mut *self.lock())
+    /// Takes out the pulls that can be judged by now, and returns those that need a record.
+    fn take_news(&self, state: &impl Read, now_ms: u64) -> Result<News, ReadError> {
+        let (pulls, mut news) = (std::mem::take(&mut *self.lock()), News::default());
+        let level = view::feature_level(state)?;
+        if level < FeatureLevel::COLLECTION {
+            return Ok(news);
+        }
+        let uptime_s = view::collection(state)?.uptime_at(now_ms);
+        let before_expiry_s = self.expiry.map(|expiry| expiry.as_secs() / RECORDS_PER_EXPIRY);
+        let every_s = RECORDED_EVERY_S.min(before_expiry_s.unwrap_or(u64::MAX));
+        for (mut image, pulled) in pulls {
+            if pulled.was_stored && !is_stored(state, &image)? {
+                news.removed.push((image, pulled.digest));
+                continue;
+            }
+            let is_own_reason = image.digest.is_some() && level >= FeatureLevel::KEEPING;
+            if is_own_reason {
+                let others = pulled.may_be_of(state, &image, now_ms, 2 * every_s)?;
+                if others.iter().any(|other| other.tag.is_some()) {
+                    continue;
+                }
+                if pulled.since.elapsed() < TAG_RECORDED_WITHIN {
+                    self.lock().entry(image).or_insert(pulled);
+                    continue;
+                }
+                image = others.into_iter().next().unwrap_or(image);
+            }
+            let is_news = match view::usage(state, &image)? {
+                // A pull before the removal does not bring the image back.
+                Some(usage) if usage.released_at_s.is_some() => pulled.is_after_removal(usage, uptime_s),
+                Some(usage) => {
+                    uptime_s.saturating_sub(usage.used_at_s) >= every_s || (is_own_reason && !usage.by_digest)
+                }
+                // Only another repository keeps it, or it is being stored.
+                None => is_own_reason && is_stored(state, &image)?,
+            };
+            if is_news {
+                news.used.push(image);
+            }
+        }
+        Ok(news)
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ImageReference, Pulled>> {
         self.pulled.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pulled {
+    /// Returns the other images whose pull this request by digest may be a part of: the indexes above it that are pulled by
+    /// digest, and the tags that led to it and have a use recorded `within_s`.
+    fn may_be_of(
+        &self,
+        state: &impl Read,
+        own: &ImageReference,
+        now_ms: u64,
+        within_s: u64,
+    ) -> Result<Vec<ImageReference>, ReadError> {
+        let (uptime_s, mut others) = (view::collection(state)?.uptime_at(now_ms), Vec::new());
+        let Some(repository) = view::repository_id(state, &own.repository)? else {
+            return Ok(others);
+        };
+        for Keeper { image, root } in view::keepers(state, &self.digest, Some(&own.repository))? {
+            let usage = view::usage(state, &image)?.unwrap_or_default();
+            let is_part = match &image.tag {
+                Some(tag) => view::tag(state, repository, tag)?.is_some_and(|tag| {
+                    let was_replaced_since = tag.history.iter().any(|earlier| {
+                        let replaced_ago = Duration::from_millis(now_ms.saturating_sub(earlier.replaced_at_ms));
+                        earlier.digest == root && replaced_ago <= self.at.elapsed()
+                    });
+                    let led_to_it = was_replaced_since || [tag.serving, tag.candidate].contains(&Some(root));
+                    led_to_it && uptime_s.saturating_sub(usage.used_at_s) <= within_s
+                }),
+                None => image != *own,
+            };
+            if is_part && !self.is_after_removal(usage, uptime_s) {
+                others.push(image);
+            }
+        }
+        Ok(others)
+    }
+
+    /// Whether an image of this `usage` had been removed before the last pull. Both times are rounded to seconds.
+    fn is_after_removal(&self, usage: Usage, uptime_s: u64) -> bool {
+        let removed_ago_s = usage.released_at_s.map(|at_s| uptime_s.saturating_sub(at_s));
+        removed_ago_s.is_some_and(|ago_s| self.at.elapsed().as_secs() + 1 < ago_s)
     }
 }
 
@@ -120,23 +202,17 @@ pub(crate) fn start(
     metadata: MetaHandle,
     manifests: Arc<Manifests>,
     proposals: Proposals,
-    store: Arc<dyn BlobStore>,
     tasks: &TaskSet,
 ) {
     let stop = tasks.stop_token();
     let records = async move {
         loop {
             sleep(FLUSH_INTERVAL).await;
-            let pulled = log.take();
-            if pulled.is_empty() {
+            // The state must include the uses that other nodes have recorded.
+            if log.lock().is_empty() || metadata.linearizable().await.is_err() {
                 continue;
             }
-            let every_s = store.space().await.map_or(RECORDED_EVERY_S, recorded_every_s);
-            let every_s = every_s.min(
-                log.expiry
-                    .map_or(u64::MAX, |expiry| expiry.as_secs() / RECORDS_PER_EXPIRY),
-            );
-            match news(&metadata.local(), pulled, every_s) {
+            match log.take_news(&metadata.local(), now_ms()) {
                 Ok(News { used, removed }) => {
                     for used in used.chunks(USAGE_AT_ONCE_MAX) {
                         proposals.propose(Command::NoteUsage(NoteUsage {
@@ -161,13 +237,6 @@ pub(crate) fn start(
     });
 }
 
-fn recorded_every_s(space: Space) -> u64 {
-    match space.free_bytes < FULL_BELOW_RESERVES * Thresholds::of(space.total_bytes).low_bytes {
-        true => RECORDED_EVERY_IF_FULL_S,
-        false => RECORDED_EVERY_S,
-    }
-}
-
 /// The pulled images that need a record.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct News {
@@ -176,92 +245,5 @@ struct News {
     removed: Vec<(ImageReference, Digest)>,
 }
 
-fn news(state: &impl Read, pulled: HashMap<ImageReference, Pulled>, every_s: u64) -> Result<News, ReadError> {
-    let mut news = News::default();
-    if view::feature_level(state)? < FeatureLevel::COLLECTION {
-        return Ok(news);
-    }
-    let uptime_s = view::collection(state)?.uptime_at(now_ms());
-    for (image, Pulled { digest, was_stored, at }) in pulled {
-        if was_stored && !is_stored(state, &image)? {
-            news.removed.push((image, digest));
-            continue;
-        }
-        let is_news = match view::usage(state, &image)? {
-            // A pull before the removal does not bring the image back. Both times are rounded to seconds.
-            Some(Usage {
-                released_at_s: Some(released_at_s),
-                ..
-            }) => at.elapsed().as_secs() + 1 < uptime_s.saturating_sub(released_at_s),
-            Some(usage) => uptime_s.saturating_sub(usage.used_at_s) >= every_s,
-            // It is being stored.
-            None => false,
-        };
-        if is_news {
-            news.used.push(image);
-        }
-    }
-    Ok(news)
-}
-
 #[cfg(test)]
-mod tests {
-    use meta::CollectGarbage;
-
-    use super::super::fixture::{State, manifest, put_image, reference};
-    use super::*;
-
-    fn content() -> Vec<u8> {
-        manifest([b"config", b"layer"])
-    }
-
-    fn pull(state: &State) -> UsageLog {
-        let (log, image, digest) = (UsageLog::default(), reference(1), Digest::sha256(&content()));
-        log.note(&state.records, &image.repository, &image.manifest(), &digest)
-            .unwrap();
-        log
-    }
-
-    /// Returns what a node records whose disk has so many percent free.
-    fn recorded(state: &State, log: &UsageLog, free_percent: u64) -> News {
-        let space = Space {
-            free_bytes: free_percent,
-            total_bytes: 100,
-            refused_bytes: None,
-        };
-        news(&state.records, log.take(), recorded_every_s(space)).unwrap()
-    }
-
-    fn collect(state: &mut State, elapsed_s: u64, removed: Option<usize>) {
-        let images = removed.and_then(|number| state.unused(number)).into_iter().collect();
-        state.apply(Command::CollectGarbage(CollectGarbage { elapsed_s, images }));
-    }
-
-    #[test]
-    fn use_is_recorded_once_an_hour_and_sooner_on_a_full_disk() {
-        let mut state = State::new();
-        assert_eq!(
-            recorded(&state, &pull(&state), 10),
-            News::default(),
-            "it is being stored"
-        );
-        state.apply(put_image(1, content()));
-        collect(&mut state, 300, None);
-        assert_eq!(recorded(&state, &pull(&state), 80), News::default());
-        assert_eq!(recorded(&state, &pull(&state), 10).used, [reference(1)]);
-        collect(&mut state, RECORDED_EVERY_S, None);
-        assert_eq!(recorded(&state, &pull(&state), 80).used, [reference(1)]);
-    }
-
-    #[test]
-    fn image_that_is_removed_while_it_is_pulled_is_stored_again() {
-        let mut state = State::new();
-        state.apply(put_image(1, content()));
-        let log = pull(&state);
-        collect(&mut state, 0, Some(1));
-        assert_eq!(
-            recorded(&state, &log, 80).removed,
-            [(reference(1), Digest::sha256(&content()))]
-        );
-    }
-}
+mod tests;

@@ -17,7 +17,7 @@ use oci::{Digest, Manifest, MediaType, RawManifest};
 
 /// Signed manifests are stored above this level. Nodes of the first release misread them up to level 3. No client has
 /// pulled a stored one yet, so this waits for the next level.
-const SIGNED_STREAMED_UNTIL: FeatureLevel = FeatureLevel::LOOKUPS;
+const SIGNED_STREAMED_UNTIL: FeatureLevel = FeatureLevel::KEEPING;
 
 /// A manifest, split into what the state stores and what is stored in blobs.
 pub(super) struct StoredParts {

@@ -1,0 +1,142 @@
+use meta::{CollectGarbage, CommitBlob, CompleteManifest, Gen, NodeId, PromoteTag};
+
+use super::super::fixture::{State, manifest, put_image, reference};
+use super::*;
+
+fn content(version: u8) -> Vec<u8> {
+    manifest([b"config", &[version]])
+}
+
+fn digest(version: u8) -> Digest {
+    Digest::sha256(&content(version))
+}
+
+fn by_digest(version: u8) -> ImageReference {
+    format!("{}@{}", reference(1).repository, digest(version))
+        .parse()
+        .unwrap()
+}
+
+/// Requests the first version by this reference.
+fn pull(state: &State, image: &ImageReference) -> UsageLog {
+    let log = UsageLog::default();
+    log.note(&state.records, &image.repository, &image.manifest(), &digest(1))
+        .unwrap();
+    log
+}
+
+/// Returns what a node records in the seconds after a request.
+async fn recorded(state: &State, log: &UsageLog) -> News {
+    tokio::time::advance(TAG_RECORDED_WITHIN).await;
+    let now_ms = view::cluster(&state.records).unwrap().unwrap().logical_now_ms;
+    log.take_news(&state.records, now_ms + 2500).unwrap()
+}
+
+async fn used_by(state: &State, image: &ImageReference) -> Vec<ImageReference> {
+    recorded(state, &pull(state, image)).await.used
+}
+
+fn collect(state: &mut State, elapsed_s: u64, removed: Option<usize>) {
+    let images = removed.and_then(|number| state.unused(number)).into_iter().collect();
+    state.apply(Command::CollectGarbage(CollectGarbage { elapsed_s, images }));
+}
+
+fn commit(state: &mut State, blob: &[u8]) {
+    state.apply(Command::CommitBlob(CommitBlob {
+        digest: Digest::sha256(blob),
+        size: blob.len() as u64,
+        generation: Gen {
+            epoch: 1,
+            node: NodeId::new(1),
+            boot_count: 1,
+            counter: 1,
+        },
+        repository: reference(1).repository,
+        collection: view::last_collection(&state.records).unwrap(),
+    }));
+}
+
+/// Lets the tag serve a version.
+fn serve(state: &mut State, version: u8) {
+    state.apply(put_image(1, content(version)));
+    commit(state, b"config");
+    commit(state, &[version]);
+    state.apply(Command::CompleteManifest(CompleteManifest {
+        digest: digest(version),
+        children: Vec::new(),
+    }));
+    state.apply(Command::PromoteTag(PromoteTag {
+        repository: reference(1).repository,
+        tag: reference(1).tag.unwrap(),
+        candidate: digest(version),
+        children: Vec::new(),
+        versions_kept: Some(2),
+    }));
+}
+
+fn note(state: &mut State, used: &[ImageReference], released: &[ImageReference]) {
+    let (used, released) = (used.to_vec(), released.to_vec());
+    state.apply(Command::NoteUsage(NoteUsage { used, released }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn use_is_recorded_twice_a_minute() {
+    let mut state = State::new();
+    assert_eq!(used_by(&state, &reference(1)).await, [], "it is being stored");
+    serve(&mut state, 1);
+    assert_eq!(used_by(&state, &reference(1)).await, []);
+    collect(&mut state, RECORDED_EVERY_S, None);
+    assert_eq!(used_by(&state, &reference(1)).await, [reference(1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn image_that_is_removed_while_it_is_pulled_is_stored_again() {
+    let mut state = State::new();
+    serve(&mut state, 1);
+    let log = pull(&state, &reference(1));
+    collect(&mut state, 0, Some(1));
+    assert_eq!(recorded(&state, &log).await.removed, [(reference(1), digest(1))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_by_digest_belongs_to_the_tag_that_was_just_pulled() {
+    let mut state = State::new();
+    serve(&mut state, 1);
+    assert_eq!(used_by(&state, &by_digest(1)).await, []);
+
+    collect(&mut state, 3600, None);
+    let log = pull(&state, &by_digest(1));
+    assert_eq!(log.take_news(&state.records, 0).unwrap(), News::default());
+    // The node that was asked for the tag records that a moment later.
+    note(&mut state, &[reference(1)], &[]);
+    assert_eq!(recorded(&state, &log).await, News::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_by_digest_is_a_pull_of_its_own_if_the_tag_is_idle_removed_or_has_moved() {
+    let changes: [fn(&mut State); 3] = [
+        |state| collect(state, 3600, None),
+        |state| {
+            note(state, &[], &[reference(1)]);
+            collect(state, 3, None);
+        },
+        |state| serve(state, 2),
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let mut state = State::new();
+        serve(&mut state, 1);
+        change(&mut state);
+        assert_eq!(used_by(&state, &by_digest(1)).await, [by_digest(1)], "{number}");
+        note(&mut state, &[by_digest(1)], &[]);
+        assert_eq!(used_by(&state, &by_digest(1)).await, [], "{number}: it is recorded");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_by_digest_is_recorded_as_before_during_an_upgrade() {
+    let mut state = State::of_level(FeatureLevel::OBJECT_STORE);
+    serve(&mut state, 1);
+    assert_eq!(used_by(&state, &by_digest(1)).await, []);
+    collect(&mut state, RECORDED_EVERY_S, None);
+    assert_eq!(used_by(&state, &by_digest(1)).await, [by_digest(1)]);
+}
