@@ -238,7 +238,7 @@ fn is_cached(state: &impl Read, image: &ImageReference) -> Result<bool, ReadErro
         // Content that only other repositories contain is not available in this one.
         ManifestReference::Digest(digest) => view::is_linked(state, id, &digest)?.then_some(digest),
         ManifestReference::Tag(tag) => match view::tag(state, id, &tag)? {
-            Some(record) => completeness::image_to_serve(state, &image.repository, &record)?,
+            Some(record) => record.image_to_serve().cloned(),
             None => None,
         },
     };

@@ -21,18 +21,22 @@ use raft::MetaHandle;
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::pull::completion_queue::CompletionItems;
+use crate::pull::manifests::Manifests;
 
 /// Dependencies of the worker.
 pub(crate) struct CompletionParts {
     pub metadata: MetaHandle,
     pub peers: Peers,
     pub blobs: Arc<Blobs>,
+    /// Fetches the platforms that a tag needs before it moves.
+    pub manifests: Arc<Manifests>,
+    pub tasks: TaskSet,
     /// Number of earlier versions of a tag that stay stored.
     pub versions_kept: u32,
 }
 
-/// Starts the worker in `tasks`. It completes the images from `queue`.
-pub(crate) fn start(parts: CompletionParts, queue: CompletionItems, tasks: &TaskSet) {
-    let worker = worker::Worker::new(parts, tasks.stop_token());
-    tasks.spawn_critical("completion", worker.run(queue));
+/// Starts the worker. It completes the images from `queue`.
+pub(crate) fn start(parts: CompletionParts, queue: CompletionItems) {
+    let tasks = parts.tasks.clone();
+    tasks.spawn_critical("completion", worker::Worker::new(parts).run(queue));
 }

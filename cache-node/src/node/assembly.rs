@@ -115,8 +115,7 @@ impl Domain {
         let scrub = disk::start_scrub(config, &store, &disk, &blobs, &base.tasks);
         let provisional_access = Arc::new(ProvisionalNodeAccess::default());
         let read_access = ReadAccess::new(base.metadata.clone(), Arc::clone(&provisional_access), &config.access);
-        let completion = start_completion(config, base, &blobs);
-        let manifests = manifests(base, &blobs, &completion);
+        let (completion, manifests) = start_completion(config, base, &blobs);
         let usage = UsageLog::new(config.retention.unused);
         usage_log::start(
             usage.clone(),
@@ -251,16 +250,19 @@ fn start_deletions(
     own_copies
 }
 
-fn start_completion(config: &Config, base: &Base, blobs: &Arc<Blobs>) -> CompletionQueue {
+fn start_completion(config: &Config, base: &Base, blobs: &Arc<Blobs>) -> (CompletionQueue, Arc<Manifests>) {
     let (completion, queue) = CompletionQueue::new();
+    let manifests = manifests(base, blobs, &completion);
     let parts = CompletionParts {
         metadata: base.metadata.clone(),
         peers: base.peers.clone(),
         blobs: Arc::clone(blobs),
+        manifests: Arc::clone(&manifests),
+        tasks: base.tasks.clone(),
         versions_kept: config.versions_kept,
     };
-    completion::start(parts, queue, &base.tasks);
-    completion
+    completion::start(parts, queue);
+    (completion, manifests)
 }
 
 fn manifests(base: &Base, blobs: &Arc<Blobs>, completion: &CompletionQueue) -> Arc<Manifests> {

@@ -14,6 +14,7 @@ mod foreign_digests;
 mod fsck;
 mod grants;
 mod joining;
+mod keeping;
 mod leaving;
 mod listings;
 mod node;

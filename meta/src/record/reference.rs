@@ -72,6 +72,16 @@ pub struct Platform {
     pub variant: Option<String>,
 }
 
+impl From<&oci::Platform> for Platform {
+    fn from(platform: &oci::Platform) -> Self {
+        Self {
+            os: platform.os.clone(),
+            architecture: platform.architecture.clone(),
+            variant: platform.variant.clone(),
+        }
+    }
+}
+
 impl ManifestReferences {
     /// Returns what `manifest` refers to.
     ///
@@ -131,11 +141,7 @@ fn distinct_children(children: &[&Descriptor]) -> Vec<ChildReference> {
         digest: child.digest.clone(),
         size: child.size,
         media_type: child.media_type.clone(),
-        platform: child.platform.as_ref().map(|platform| Platform {
-            os: platform.os.clone(),
-            architecture: platform.architecture.clone(),
-            variant: platform.variant.clone(),
-        }),
+        platform: child.platform.as_ref().map(Platform::from),
     };
     first.map(reference).collect()
 }

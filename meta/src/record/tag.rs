@@ -71,6 +71,11 @@ impl TagRecord {
         }
     }
 
+    /// Returns the image to serve while the source registry is unavailable. A candidate may lack what the served image has.
+    pub fn image_to_serve(&self) -> Option<&Digest> {
+        self.serving.as_ref().or(self.candidate.as_ref())
+    }
+
     /// Returns the manifests that stay stored because of this tag.
     pub fn kept_digests(&self) -> BTreeSet<&Digest> {
         let history = self.history.iter().filter(|entry| !entry.released);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use oci::{Digest, Repository};
 
 use crate::read::{Read, ReadError};
-use crate::record::{ManifestRecord, TagRecord};
+use crate::record::ManifestRecord;
 use crate::view::{self, Links, links};
 
 /// The children of an index that somebody requested: those whose manifest is known.
@@ -107,21 +107,4 @@ fn holds_for_image<R: Read>(
         next.extend(children.into_iter().filter(|child| seen.insert(child.clone())));
     }
     Ok(has_image)
-}
-
-/// The image to serve for a tag while its source registry is unavailable: the newest complete one, else the newest known.
-///
-/// # Errors
-/// [`ReadError`] if the state cannot be read.
-pub fn image_to_serve(
-    state: &impl Read,
-    repository: &Repository,
-    tag: &TagRecord,
-) -> Result<Option<Digest>, ReadError> {
-    if let Some(candidate) = &tag.candidate
-        && (tag.serving.is_none() || is_complete_in(state, repository, candidate)?)
-    {
-        return Ok(Some(candidate.clone()));
-    }
-    Ok(tag.serving.clone())
 }

@@ -9,7 +9,6 @@ use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport};
 use super::{Reports, is_private, platform, unreadable};
 use crate::sources::last_answers::LastAnswer;
 use crate::store::Space;
-use meta::view::completeness;
 
 impl Reports {
     /// Describes an image: its records in the replicated state, and which of its blobs are on this node's disk.
@@ -195,11 +194,7 @@ fn find(state: &impl Read, reference: &ImageReference) -> Result<Option<ImageRec
         ManifestReference::Tag(tag) => {
             let id = view::repository_id(state, &reference.repository)?;
             let record = id.map(|id| view::tag(state, id, &tag)).transpose()?.flatten();
-            let newest = record
-                .as_ref()
-                .map(|record| completeness::image_to_serve(state, &reference.repository, record))
-                .transpose()?;
-            (newest.flatten(), record)
+            (record.as_ref().and_then(TagRecord::image_to_serve).cloned(), record)
         }
     };
     let Some(digest) = digest else { return Ok(None) };

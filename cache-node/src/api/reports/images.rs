@@ -82,7 +82,7 @@ fn add_digests(state: &impl Read, report: &mut ImagesReport) -> Result<(), meta:
 
 /// Returns `None` if there is no image to serve for the tag.
 fn describe_tag(state: &impl Read, image: &view::Image) -> Result<Option<Image>, meta::ReadError> {
-    let Some(digest) = completeness::image_to_serve(state, &image.repository, &image.record)? else {
+    let Some(digest) = image.record.image_to_serve() else {
         return Ok(None);
     };
     let reference = ImageReference {
@@ -93,7 +93,7 @@ fn describe_tag(state: &impl Read, image: &view::Image) -> Result<Option<Image>,
     Ok(Some(Image {
         stale: image.record.stale_since_ms.is_some(),
         removed: image.record.usage.is_some_and(|usage| usage.released_at_s.is_some()),
-        ..describe(state, &reference, &digest)?
+        ..describe(state, &reference, digest)?
     }))
 }
 

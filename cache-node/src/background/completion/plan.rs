@@ -1,9 +1,16 @@
 //! Determines the next step to complete an image. Only reads the state.
 
+use std::slice;
+
 use meta::view::Links;
 use meta::view::completeness::{requested_children, requested_children_in};
-use meta::{CHILDREN_COMPLETED_AT_ONCE_MAX, Read, ReadError, view};
+use meta::{CHILDREN_COMPLETED_AT_ONCE_MAX, ManifestRecord, Platform, Read, ReadError, view};
 use oci::{Digest, Repository};
+
+use crate::background::desired::platforms::serves;
+
+/// Most indexes of one image that are searched for platforms. Few images have more than one.
+const INDEXES_MAX: usize = 64;
 
 /// The next step to complete an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +70,7 @@ pub(super) fn next_step(state: &impl Read, repository: &Repository, digest: &Dig
             _ => incomplete.push(child),
         }
     }
-    let is_new = |child: &&Digest| !record.is_complete_for(std::slice::from_ref(*child));
+    let is_new = |child: &&Digest| !record.is_complete_for(slice::from_ref(*child));
     let new: Vec<Digest> = complete
         .iter()
         .filter(is_new)
@@ -98,11 +105,71 @@ pub(super) fn awaited(state: &impl Read, digest: &Digest, step: &NextStep) -> Re
     Ok(awaited)
 }
 
+/// Returns the platforms for which `repository` can serve the index `root`.
+pub(super) fn served_platforms(
+    state: &impl Read,
+    repository: &Repository,
+    root: &Digest,
+) -> Result<Vec<Platform>, ReadError> {
+    let links = Links::of(state, repository)?;
+    let mut served = Vec::new();
+    for index in indexes(&links, root)? {
+        for child in index.references.children {
+            if links.manifest(&child.digest)?.is_some_and(|child| child.is_complete()) {
+                served.extend(child.platform);
+            }
+        }
+    }
+    Ok(served)
+}
+
+/// Returns the manifests that the index `root` offers for these platforms and is not complete for, or that may lead to them.
+pub(super) fn lacking_children(
+    state: &impl Read,
+    repository: &Repository,
+    root: &Digest,
+    platforms: &[Platform],
+) -> Result<Vec<Digest>, ReadError> {
+    let links = Links::of(state, repository)?;
+    let mut lacking = Vec::new();
+    for index in indexes(&links, root)? {
+        for child in &index.references.children {
+            let is_lacking = match &child.platform {
+                Some(own) if !platforms.iter().any(|platform| serves(own, platform)) => false,
+                Some(_) => !index.is_complete_for(slice::from_ref(&child.digest)) || !links.may_serve(&child.digest)?,
+                None => {
+                    child.media_type.is_index() && !platforms.is_empty() && links.manifest(&child.digest)?.is_none()
+                }
+            };
+            lacking.extend(is_lacking.then(|| child.digest.clone()));
+        }
+    }
+    Ok(lacking)
+}
+
+/// Returns the manifest `root` and the indexes below it, as far as they are known.
+fn indexes<R: Read>(links: &Links<'_, R>, root: &Digest) -> Result<Vec<ManifestRecord>, ReadError> {
+    let (mut next, mut indexes) = (vec![root.clone()], Vec::new());
+    while let Some(digest) = next.pop().filter(|_| indexes.len() < INDEXES_MAX) {
+        let Some(index) = links.manifest(&digest)? else {
+            continue;
+        };
+        let nested = index
+            .references
+            .children
+            .iter()
+            .filter(|child| child.media_type.is_index());
+        next.extend(nested.map(|child| child.digest.clone()));
+        indexes.push(index);
+    }
+    Ok(indexes)
+}
+
 fn missing_blobs<R: Read>(
     state: &R,
     links: Option<&Links<'_, R>>,
     digest: &Digest,
-    record: &meta::ManifestRecord,
+    record: &ManifestRecord,
 ) -> Result<Vec<MissingBlob>, ReadError> {
     let named = record.references.blobs.iter().filter(|blob| blob.required);
     let own = (!record.inline).then_some((digest, record.size));

@@ -30,6 +30,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 /// Limit of blobs per image with a remembered backoff. Images have fewer blobs.
 const RETRIES_MAX: usize = 4096;
+/// Limit of blobs or manifests of one image that are requested in one step. Each arrival leads to another step.
+const REQUESTS_AT_ONCE_MAX: usize = 64;
 /// Pause before a proposal is repeated.
 const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// When an item is looked at without a change that concerns it: a safety net.
@@ -48,7 +50,7 @@ pub(super) struct Worker {
     stop: CancellationToken,
     changes: ChangeFollower,
     images: Waitlist<PendingImage, Backoff<Digest>>,
-    tags: Waitlist<PendingTag, ()>,
+    tags: Waitlist<PendingTag, Backoff<Digest>>,
     walk: Walk,
     /// The nodes that own images now.
     owners: BTreeSet<Ordinal>,
@@ -62,7 +64,7 @@ struct PendingImage {
 }
 
 impl Worker {
-    pub(super) fn new(parts: CompletionParts, stop: CancellationToken) -> Self {
+    pub(super) fn new(parts: CompletionParts) -> Self {
         let is_followed = |change: &Change| {
             matches!(
                 change,
@@ -71,8 +73,8 @@ impl Worker {
         };
         Self {
             changes: parts.metadata.follow_changes(is_followed),
+            stop: parts.tasks.stop_token(),
             parts,
-            stop,
             images: Waitlist::default(),
             tags: Waitlist::default(),
             walk: Walk::new(),
@@ -115,9 +117,9 @@ impl Worker {
 
     fn add(&mut self, item: ToComplete) {
         let now = Instant::now();
+        let retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, RETRIES_MAX);
         let has_room = match item {
             ToComplete::Manifest { repository, digest } => {
-                let retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, RETRIES_MAX);
                 self.images.add(PendingImage { repository, digest }, retries, now)
             }
             ToComplete::Tag {
@@ -130,7 +132,7 @@ impl Worker {
                     tag,
                     candidate,
                 };
-                self.tags.add(pending, (), now)
+                self.tags.add(pending, retries, now)
             }
         };
         if !has_room {

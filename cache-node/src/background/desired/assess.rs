@@ -6,7 +6,7 @@ use meta::{BlobRecord, Completeness, Gen, ManifestRecord, Platform, Read, ReadEr
 use oci::{Digest, ImageReference, ManifestReference};
 
 use super::platforms;
-use meta::view::{Links, completeness};
+use meta::view::Links;
 
 /// Limit of nested indexes.
 const NESTING_MAX: u32 = 3;
@@ -69,7 +69,7 @@ pub(super) fn resolve(state: &impl Read, reference: &ImageReference) -> Result<R
     };
     Ok(ResolvedReference {
         target: record.candidate.clone().or_else(|| record.serving.clone()),
-        served: completeness::image_to_serve(state, &reference.repository, &record)?,
+        served: record.image_to_serve().cloned(),
         tag: Some(record),
     })
 }

@@ -69,7 +69,7 @@ pub(super) fn children<'a>(listed: &'a [ChildReference], wanted: &[Platform]) ->
 }
 
 /// Whether an image for `platform` runs on `wanted`. Variants are compared only if both have one.
-fn serves(platform: &Platform, wanted: &Platform) -> bool {
+pub(crate) fn serves(platform: &Platform, wanted: &Platform) -> bool {
     let variants = platform.variant.as_ref().zip(wanted.variant.as_ref());
     platform.os == wanted.os
         && platform.architecture == wanted.architecture

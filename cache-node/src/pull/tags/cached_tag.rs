@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use distribution::CacheIndex;
-use meta::view::completeness;
 use meta::{Read, ReadError, TagRecord, view};
 use oci::{Digest, Repository, Tag};
 use tokio::time::{Instant, timeout_at};
@@ -142,7 +141,7 @@ fn read_tag(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<Tag
     let Some(record) = record else {
         return Ok((known, None));
     };
-    let cached = completeness::image_to_serve(state, repository, &record)?.map(|image| CachedTag {
+    let cached = record.image_to_serve().cloned().map(|image| CachedTag {
         record,
         image,
         cache_index,

@@ -7,7 +7,7 @@ use meta::{
 use testkit::{Image, ImageBuilder, image};
 
 use super::*;
-use meta::view::completeness::{image_to_serve, is_complete};
+use meta::view::completeness::is_complete;
 
 /// The replicated state of a cluster with one node.
 struct State {
@@ -223,25 +223,31 @@ fn index_may_have_more_children_than_one_log_entry_completes() {
 }
 
 #[test]
-fn tag_without_its_source_serves_the_newest_complete_image() {
-    let (old, new) = (
-        two_platforms(),
-        image("team/app").platform("linux/amd64").layer("new").build(),
-    );
-    let mut state = State::new();
-    state.put(&new, new.root());
-    let tag = |serving: Option<&Digest>| meta::TagRecord {
-        serving: serving.cloned(),
-        candidate: Some(new.root().clone()),
-        ..meta::TagRecord::default()
+fn new_index_lacks_the_platforms_that_the_old_one_has_and_the_new_one_offers() {
+    let version = |layer: &'static str, platforms: &[&str]| {
+        let image = platforms
+            .iter()
+            .fold(image("team/app"), |image, name| image.platform(name).layer(layer));
+        image.build()
     };
-    let answer = |state: &State, tag| image_to_serve(&state.memory, &repository(), &tag).unwrap().unwrap();
-    assert_eq!(
-        &answer(&state, tag(Some(old.root()))),
-        old.root(),
-        "the candidate lacks blobs"
-    );
-    assert_eq!(&answer(&state, tag(None)), new.root(), "there is nothing better");
-    state.complete_image(new.root());
-    assert_eq!(&answer(&state, tag(Some(old.root()))), new.root());
+    let old = version("old", &["linux/amd64", "linux/arm64", "linux/s390x", "linux/riscv64"]);
+    let new = version("new", &["linux/amd64", "linux/arm64/v8", "linux/s390x"]);
+    let mut state = State::new();
+    let pull = |state: &mut State, image: &Image, platform| {
+        state.put(image, image.root());
+        state.put(image, image.child(platform));
+        state.complete_image(image.child(platform));
+        state.complete_image(image.root());
+    };
+    for platform in ["linux/amd64", "linux/arm64", "linux/riscv64"] {
+        pull(&mut state, &old, platform);
+    }
+    let lacking = |state: &State| {
+        let served = served_platforms(&state.memory, &repository(), old.root()).unwrap();
+        lacking_children(&state.memory, &repository(), new.root(), &served).unwrap()
+    };
+    pull(&mut state, &new, "linux/amd64");
+    assert_eq!(lacking(&state), [new.child("linux/arm64/v8").clone()]);
+    pull(&mut state, &new, "linux/arm64/v8");
+    assert_eq!(lacking(&state), []);
 }

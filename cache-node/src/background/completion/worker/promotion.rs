@@ -1,13 +1,18 @@
-//! Lets tags serve their newest image once that is complete.
+//! Lets tags serve their newest image once that is complete, also for the platforms that they serve now.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::runtime::one_line;
+use distribution::Source;
 use meta::view::completeness;
-use meta::{Command, PromoteTag, ReadError, view};
+use meta::{Command, Platform, PromoteTag, ReadError, view};
 use oci::{Digest, Repository, Tag};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::{LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, RETRY_AFTER, TICK, Worker};
+use super::{LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, REQUESTS_AT_ONCE_MAX, RETRY_AFTER, TICK, Worker};
+use crate::background::completion::plan::{lacking_children, served_platforms};
+use crate::request::RequestScope;
 
 /// How long the candidate of a tag may take to be recorded. Later, another one has replaced it.
 const CANDIDATE_RECORDED_WITHIN: Duration = Duration::from_secs(60);
@@ -34,10 +39,9 @@ impl Worker {
             Some(id) => view::tag(&state, id, tag)?,
             None => None,
         };
-        let recorded = record.as_ref().and_then(|record| record.candidate.as_ref());
-        if recorded != Some(candidate) {
-            let is_served = record.is_some_and(|record| record.serving.as_ref() == Some(candidate));
-            if is_served || self.tags.age(key, now) >= Some(CANDIDATE_RECORDED_WITHIN) {
+        let (serving, recorded) = record.map_or((None, None), |record| (record.serving, record.candidate));
+        if recorded.as_ref() != Some(candidate) {
+            if serving.as_ref() == Some(candidate) || self.tags.age(key, now) >= Some(CANDIDATE_RECORDED_WITHIN) {
                 self.tags.remove(key);
             } else {
                 self.tags.wait(key, Vec::new(), now + TICK);
@@ -58,6 +62,15 @@ impl Worker {
                 return Ok(());
             }
         };
+        if let Some(serving) = serving.filter(|_| !children.is_empty()) {
+            let platforms = self.platforms_of(repository, &serving).await?;
+            let lacking = lacking_children(&state, repository, candidate, &platforms)?;
+            if !lacking.is_empty() {
+                self.fetch_manifests(key, lacking);
+                self.tags.wait(key, vec![candidate.clone()], now + RETRY_AFTER);
+                return Ok(());
+            }
+        }
         let promote = PromoteTag {
             repository: repository.clone(),
             tag: tag.clone(),
@@ -72,5 +85,43 @@ impl Worker {
             self.tags.wait(key, Vec::new(), now + PROPOSE_AGAIN_AFTER);
         }
         Ok(())
+    }
+
+    /// Returns the platforms for which an image can be served. One without an index names its platform in its configuration.
+    async fn platforms_of(&self, repository: &Repository, image: &Digest) -> Result<Vec<Platform>, ReadError> {
+        let state = self.parts.metadata.local();
+        let plain = view::manifest(&state, image)?.filter(|record| record.references.children.is_empty());
+        let Some(config) = plain.and_then(|record| record.references.blobs.into_iter().next()) else {
+            return served_platforms(&state, repository, image);
+        };
+        let read = self.parts.blobs.read_small_anywhere(repository, &config.digest, None);
+        let config = timeout(RETRY_AFTER, read).await.ok().flatten();
+        let platform = config.and_then(|bytes| serde_json::from_slice::<oci::Platform>(&bytes).ok());
+        Ok(platform.iter().map(Platform::from).collect())
+    }
+
+    /// Starts to fetch manifests for a tag. Their images are completed like those that a client has requested.
+    fn fetch_manifests(&mut self, key: &PendingTag, digests: Vec<Digest>) {
+        let Some(retries) = self.tags.get_mut(key) else { return };
+        let due = digests
+            .into_iter()
+            .filter(|digest| retries.try_now(digest, Instant::now()));
+        for digest in due.take(REQUESTS_AT_ONCE_MAX) {
+            let (manifests, repository) = (Arc::clone(&self.parts.manifests), key.repository.clone());
+            self.parts.tasks.spawn_request(async move {
+                match manifests
+                    .by_digest(&repository, &digest, RequestScope::background())
+                    .await
+                {
+                    // The node that has fetched it may have lost its proposal.
+                    Ok(found) if found.source != Source::Upstream => manifests.store(&repository, &found.raw, None),
+                    Ok(_) => {}
+                    Err(error) => {
+                        let error = one_line(&error);
+                        tracing::debug!(%repository, %digest, error, "manifest of a platform not fetched, retrying");
+                    }
+                }
+            });
+        }
     }
 }
