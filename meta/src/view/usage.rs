@@ -8,13 +8,15 @@ use crate::family::Family;
 use crate::feature_level::FeatureLevel;
 use crate::id::RepositoryId;
 use crate::read::{Read, ReadError};
-use crate::record::{self, CollectionRecord, ManifestUse, Record, ReferenceKey, Usage, bad_key};
+use crate::record::{self, CollectionRecord, Lookup, ManifestUse, Record, ReferenceKey, Usage, bad_key};
 use crate::view;
 
 /// Most tags and indexes of one manifest that are looked at.
 const USES_MAX: usize = 16;
 /// Levels of indexes that are looked at above a manifest. More are rare.
 const INDEXES_ABOVE_MAX: usize = 2;
+/// Longest chain of artifacts that stays with an image, such as the signature of its list of components.
+const ATTACHMENT_DEPTH_MAX: usize = 3;
 
 /// A position in the listing of images that were pulled by digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,6 +197,39 @@ pub fn keepers(state: &impl Read, digest: &Digest, within: Option<&Repository>) 
         }
     }
     Ok(keepers)
+}
+
+/// Whether an image is a signature, an attestation or another artifact about an image that is stored.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn is_attached(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
+    // Tags can be named after each other's manifests, so only a chain that ends at an ordinary image counts.
+    let mut subjects = subjects_of(state, image)?;
+    for _ in 0..ATTACHMENT_DEPTH_MAX {
+        for subject in std::mem::take(&mut subjects).iter().take(USES_MAX) {
+            for keeper in keepers(state, subject, None)? {
+                let further = subjects_of(state, &keeper.image)?;
+                if further.is_empty() {
+                    return Ok(true);
+                }
+                subjects.extend(further);
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the other manifests that an image is about, by the name of its tag and by its `subject`.
+fn subjects_of(state: &impl Read, image: &ImageReference) -> Result<Vec<Digest>, ReadError> {
+    let own = match (&image.tag, view::repository_id(state, &image.repository)?) {
+        (Some(tag), Some(id)) => view::tag(state, id, tag)?.and_then(|tag| tag.image_to_serve().cloned()),
+        _ => image.digest.clone(),
+    };
+    let Some(own) = own else { return Ok(Vec::new()) };
+    let named = image.tag.as_ref().and_then(Lookup::subject_of);
+    let subject = view::manifest(state, &own)?.and_then(|manifest| manifest.references.subject);
+    Ok(named.into_iter().chain(subject).filter(|other| *other != own).collect())
 }
 
 fn image_of_use(state: &impl Read, manifest_use: ManifestUse) -> Result<ImageReference, ReadError> {

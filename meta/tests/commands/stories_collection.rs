@@ -9,7 +9,7 @@ use meta::{
 use oci::{Digest, ImageReference, Tag};
 
 use crate::replica::{Replica, generation, put, raising};
-use crate::universe::{Sample, blob, image, index, large_image, repository, tag};
+use crate::universe::{Sample, blob, image, image_with, index, large_image, repository, tag};
 
 /// Most collections that it takes until nothing changes any more.
 const COLLECTIONS_MAX: usize = 20;
@@ -367,4 +367,57 @@ fn index_of_another_repository_does_not_replace_an_image_of_a_digest() {
     replica.remove(&by_tag(0));
     assert_eq!(replica.manifests(), digests([&child]));
     assert_eq!(replica.blobs(), blobs([0]));
+}
+
+/// Stores an image under the tag that is named after `subject`.
+fn attach_by_tag(replica: &mut Replica, sample: &Sample, subject: &Digest, suffix: &str) -> ImageReference {
+    let tag: Tag = (subject.as_str().replace(':', "-") + suffix).parse().unwrap();
+    let Command::PutManifest(command) = put(&repository(0), sample) else {
+        unreachable!("a manifest");
+    };
+    let candidate_of = Some(Candidate {
+        tag: tag.clone(),
+        upstream_etag: None,
+    });
+    replica.accept(Command::PutManifest(PutManifest {
+        candidate_of,
+        ..command
+    }));
+    let tag = Some(tag);
+    ImageReference { tag, ..by_tag(0) }
+}
+
+#[test]
+fn artifacts_are_attached_as_long_as_their_image_is_stored() {
+    let (mut replica, child) = (collecting(), image(&[0]));
+    let parent = index(&[&child.digest]);
+    replica.store_whole(&repository(0), &child);
+    replica.serve(0, &parent, None);
+    let components = image_with(&[1], None, Some(&child.digest));
+    replica.accept(put(&repository(0), &components));
+    let artifacts = [
+        by_digest(&components.digest),
+        attach_by_tag(&mut replica, &image(&[2]), &parent.digest, ".sig"),
+        attach_by_tag(&mut replica, &image(&[3]), &components.digest, ".sig"),
+        attach_by_tag(&mut replica, &index(&[&blob(9).digest]), &parent.digest, ""),
+    ];
+    let attached = |replica: &Replica| {
+        artifacts
+            .clone()
+            .map(|image| view::is_attached(&replica.state, &image).unwrap())
+    };
+    assert_eq!(attached(&replica), [true; 4]);
+    assert!(!view::is_attached(&replica.state, &by_tag(0)).unwrap());
+    replica.remove(&by_tag(0));
+    assert_eq!(attached(&replica), [false; 4]);
+}
+
+#[test]
+fn tags_that_are_named_after_themselves_or_each_other_keep_nothing() {
+    let (mut replica, [own, first, second]) = (collecting(), [0, 1, 2].map(|number| image(&[number])));
+    let tags = [(&own, &own), (&first, &second), (&second, &first)]
+        .map(|(sample, subject)| attach_by_tag(&mut replica, sample, &subject.digest, ""));
+    for image in tags {
+        assert!(!view::is_attached(&replica.state, &image).unwrap(), "{image}");
+    }
 }

@@ -270,6 +270,12 @@ impl Collector {
             ..self.retention
         };
         let mut selection = Selection::new(retention, self.uptime_s()?, needs_room);
+        let mut add = |image: &ImageReference, usage| {
+            let is_kept = view::desired(&state, image)?.is_some()
+                || (selection.may_go_unasked(usage) && view::is_attached(&state, image)?);
+            selection.add(image, usage, is_kept);
+            Ok::<_, ReadError>(())
+        };
         let mut after = None;
         loop {
             let page = view::list_images(&state, after.as_ref(), PAGE)?;
@@ -281,8 +287,7 @@ impl Collector {
                     tag: Some(image.tag),
                     digest: None,
                 };
-                let is_desired = view::desired(&state, &reference)?.is_some();
-                selection.add(&reference, image.record.usage.unwrap_or_default(), is_desired);
+                add(&reference, image.record.usage.unwrap_or_default())?;
             }
             yield_now().await;
         }
@@ -290,8 +295,7 @@ impl Collector {
         loop {
             let page = view::list_digest_images(&state, after.as_ref(), PAGE)?;
             for (reference, usage) in page.images {
-                let is_desired = view::desired(&state, &reference)?.is_some();
-                selection.add(&reference, usage, is_desired);
+                add(&reference, usage)?;
             }
             let Some(next) = page.next else { break };
             after = Some(next);

@@ -87,8 +87,18 @@ impl Selection {
         }
     }
 
-    /// Looks at the next image.
-    pub(super) fn add(&mut self, reference: &ImageReference, usage: Usage, is_desired: bool) {
+    /// Whether an image of this usage may go although nobody has removed it. Only then do other reasons to keep it matter.
+    pub(super) fn may_go_unasked(&self, usage: Usage) -> bool {
+        usage.released_at_s.is_none() && (self.needs_room || self.has_expired(usage))
+    }
+
+    fn has_expired(&self, usage: Usage) -> bool {
+        let unused_for = self.seconds_since(usage.used_at_s);
+        self.retention.unused.is_some_and(|unused| unused_for >= unused)
+    }
+
+    /// Looks at the next image. One that `is_kept` stays whatever its usage.
+    pub(super) fn add(&mut self, reference: &ImageReference, usage: Usage, is_kept: bool) {
         self.n_images += 1;
         let unused_for = self.seconds_since(usage.used_at_s);
         if self.needs_room && unused_for < NEW_WITHIN && usage.released_at_s.is_none() {
@@ -97,7 +107,7 @@ impl Selection {
                 self.newest.pop_first();
             }
         }
-        if is_desired {
+        if is_kept {
             return;
         }
         let image = || UnusedImage {
@@ -109,7 +119,7 @@ impl Selection {
             if self.removed.len() < FOUND_MAX {
                 self.removed.push(image());
             }
-        } else if self.retention.unused.is_some_and(|unused| unused_for >= unused) {
+        } else if self.has_expired(usage) {
             if self.expired.len() < FOUND_MAX {
                 self.expired.push(image());
             }

@@ -62,6 +62,11 @@ impl World {
         String::from_utf8(self.cluster.kuik_text(&arguments).unwrap()).unwrap()
     }
 
+    fn wait_removed(&self, image: &Image) {
+        let is_removed = || Ok((!self.listed().contains(&name(image))).then_some(()));
+        wait::until(DELETED_WITHIN, "the removal", is_removed).unwrap();
+    }
+
     fn listed(&self) -> BTreeSet<String> {
         let images = self.cluster.images().unwrap().into_iter();
         images
@@ -272,4 +277,48 @@ fn image_that_is_pulled_all_the_time_outlives_a_short_expiry() {
     })
     .unwrap();
     assert_eq!(world.listed(), [name(&used)].into());
+}
+
+#[test]
+#[ignore = "long: 15 s"]
+fn signature_of_a_pinned_image_does_not_expire() {
+    let cluster = Cluster::builder().nodes(1);
+    let mut world = World::start(cluster.settings("[storage]\nunused_expiry_seconds = 10\n"));
+    let tagged = |tag: &str, seed| make("team/app").tag(tag).random_layer(1000, seed).build();
+    let pinned = world.pull_new(tagged("pinned", 1));
+    world.change("pin", &[&pinned]);
+    let signature = world.pull_new(tagged(&format!("{}.sig", pinned.root().as_str().replace(':', "-")), 2));
+    let unused = world.pull_new(tagged("unused", 3));
+    world.cluster.wait_complete(&name(&unused)).unwrap();
+    world.wait_removed(&unused);
+    world.runtime.block_on(world.source.stop());
+    world.pull(&signature);
+}
+
+#[test]
+#[ignore = "long: 20 s"]
+fn digest_in_use_outlives_its_tag_and_other_digests_go_with_theirs() {
+    let mut world = World::start(Cluster::builder());
+    let tagged = |tag: &str, seed| make("team/app").tag(tag).index().random_layer(1000, seed).build();
+    let [used, other] = [("used", 1), ("other", 2)].map(|(tag, seed)| world.pull_new(tagged(tag, seed)));
+    let by_digest = format!("{HOST}/team/app@{}", used.root());
+    for image in [&used, &other] {
+        world.cluster.wait_complete(&name(image)).unwrap();
+    }
+    world.change("remove", &[&used, &other]);
+    let kept_digests = wait::until(DELETED_WITHIN, "the image of the digest", || {
+        image::digests(world.cluster.proxy_url(), &by_digest)?;
+        Ok(world.cluster.kuik(&["images"])?["by_digest"].as_array().cloned())
+    });
+    let kept_digests = kept_digests.unwrap();
+    assert!(
+        kept_digests
+            .iter()
+            .all(|image| used.manifests().keys().any(|digest| image["digest"] == digest.as_str()))
+    );
+    world.change("gc", &[]);
+    world.wait_removed(&used);
+    world.runtime.block_on(world.source.stop());
+    let explained = world.cluster.kuik(&["explain", &by_digest]).unwrap();
+    assert_eq!(explained["cached"], true, "{explained}");
 }
