@@ -41,6 +41,7 @@ pub(super) fn collect<R: Read>(tx: &mut Transaction<R>, command: &CollectGarbage
     }
     collection.uptime_s += command.elapsed_s.min(ELAPSED_MAX_S);
     collection.at_ms = tx.now_ms();
+    collection.delayed_through_s = collection.delayed_through_s.max(command.delayed_through_s);
     tx.put(CollectionRecord::KEY, &collection);
     let pending = match collection.is_indexed() {
         true => {

@@ -17,7 +17,8 @@ use crate::id::RepositoryId;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::{Read, ReadError};
 use crate::record::{
-    self, ManifestRecord, ManifestUse, ReferenceKey, RemovableFrom, TagRecord, Unneeded, Usage, bad_key,
+    self, CollectionRecord, ManifestRecord, ManifestUse, ReferenceKey, RemovableFrom, TagRecord, Unneeded, Usage,
+    bad_key,
 };
 use crate::view;
 
@@ -107,7 +108,12 @@ pub(super) fn release<R: Read>(tx: &mut Transaction<R>, image: &ImageReference) 
     if view::desired(tx, image)?.is_some() {
         return Ok(());
     }
-    let now_s = view::collection(tx)?.uptime_at(tx.now_ms());
+    if reasons_add_up(tx) {
+        let mut collection = view::collection(tx)?;
+        *collection.n_released.get_or_insert(0) += 1;
+        tx.put(CollectionRecord::KEY, &collection);
+    }
+    let now_s = used_now(tx)?.used_at_s;
     let released = |usage: Usage| Usage {
         released_at_s: usage.released_at_s.or(Some(now_s)),
         ..usage

@@ -34,6 +34,9 @@ pub struct CollectGarbage {
     /// Images to remove.
     #[n(1)]
     pub images: Vec<UnusedImage>,
+    /// Raises [`CollectionRecord::delayed_through_s`](crate::CollectionRecord::delayed_through_s).
+    #[n(2)]
+    pub delayed_through_s: Option<u64>,
 }
 
 /// An image to remove, if it was not used since, and is not desired.
@@ -50,6 +53,6 @@ pub struct UnusedImage {
 impl CollectGarbage {
     /// Whether it has a field that came with [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
     pub(super) fn needs_keeping(&self) -> bool {
-        self.images.iter().any(|image| image.usage.by_digest)
+        self.delayed_through_s.is_some() || self.images.iter().any(|image| image.usage.by_digest)
     }
 }

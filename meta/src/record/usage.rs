@@ -43,6 +43,12 @@ pub struct CollectionRecord {
     /// Logical time of the last collection, in milliseconds.
     #[n(3)]
     pub at_ms: u64,
+    /// Number of images that somebody has removed, counted from [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING) on.
+    #[n(4)]
+    pub n_released: Option<u64>,
+    /// Images that were removed up to this uptime were promised a longer grace.
+    #[n(5)]
+    pub delayed_through_s: Option<u64>,
 }
 
 /// A position in the endless walk over the records that collections tidy up.

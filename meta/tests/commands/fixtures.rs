@@ -401,6 +401,7 @@ fn script_of_level_6() -> Vec<Command> {
         Command::CollectGarbage(CollectGarbage {
             elapsed_s: 60,
             images: vec![unused],
+            delayed_through_s: None,
         }),
         Command::NoteUsage(NoteUsage {
             used: vec![reference("docker.io/library/unknown:1")],

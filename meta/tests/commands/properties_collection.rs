@@ -96,6 +96,7 @@ pub(crate) fn command(replica: &Replica, step: Step) -> Command {
             Command::CollectGarbage(CollectGarbage {
                 elapsed_s: 60,
                 images: images.map(|(_, image)| image).collect(),
+                delayed_through_s: None,
             })
         }
         Step::Desire(image) => Command::ChangeDesired(ChangeDesired {

@@ -43,7 +43,11 @@ impl Replica {
         let mut images = images;
         for _ in 0..COLLECTIONS_MAX {
             let images = std::mem::take(&mut images);
-            self.accept(Command::CollectGarbage(CollectGarbage { elapsed_s: 60, images }));
+            self.accept(Command::CollectGarbage(CollectGarbage {
+                elapsed_s: 60,
+                images,
+                delayed_through_s: None,
+            }));
         }
     }
 
@@ -302,6 +306,7 @@ fn unknown_images_are_ignored_and_ambiguous_references_rejected() {
         Command::CollectGarbage(CollectGarbage {
             elapsed_s: 0,
             images: vec![unused(ambiguous)],
+            delayed_through_s: None,
         }),
     ];
     for command in commands {

@@ -63,6 +63,7 @@ fn pass_an_hour() -> Command {
     Command::CollectGarbage(CollectGarbage {
         elapsed_s: 3600,
         images: Vec::new(),
+        delayed_through_s: None,
     })
 }
 

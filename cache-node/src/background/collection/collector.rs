@@ -112,6 +112,8 @@ pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: Collec
         made_room_at: None,
         searched: None,
         next_search_at_s: 0,
+        n_released: 0,
+        n_images: 0,
         has_found_no_room: false,
     };
     tasks.spawn_critical("garbage collection", async move {
@@ -135,6 +137,10 @@ struct Collector {
     searched: Option<(Instant, Duration)>,
     /// The uptime before which no image is due.
     next_search_at_s: u64,
+    /// The state's count of removed images before the last search. After further ones they may be the majority.
+    n_released: u64,
+    /// Number of images in the last search.
+    n_images: u64,
     /// Whether the last search was for room, and found no image that can go.
     has_found_no_room: bool,
 }
@@ -186,9 +192,13 @@ impl Collector {
             SEARCH_SHARE
         };
         let is_search_due = self.searched.is_none_or(|(at, lasted)| at.elapsed() >= lasted * share);
-        let may_find_any = is_short || self.uptime_s()? >= self.next_search_at_s;
-        if remove_now || (is_search_due && may_find_any) {
+        let n_released = view::collection(&state)?.n_released.unwrap_or(0);
+        let may_find_any = is_short || n_released != self.n_released || self.uptime_s()? >= self.next_search_at_s;
+        // The day of grace must be recorded before somebody brings a part of the images back.
+        let may_be_most = n_released.saturating_sub(self.n_released) * 2 > self.n_images;
+        if remove_now || may_be_most || (is_search_due && may_find_any) {
             self.remove_unused(room).await?;
+            self.n_released = n_released;
         }
         Ok(())
     }
@@ -198,6 +208,13 @@ impl Collector {
         let began_at = Instant::now();
         let found = self.search(room.is_some()).await?;
         self.searched = Some((Instant::now(), began_at.elapsed()));
+        self.n_images = found.n_images as u64;
+        let state = self.metadata.local();
+        if found.delayed_through_s > view::collection(&state)?.delayed_through_s
+            && view::feature_level(&state)? >= FeatureLevel::KEEPING
+        {
+            self.collect(Vec::new(), found.delayed_through_s).await?;
+        }
         let n_images = found.n_kept_longer as u64;
         if self.requests.n_kept_longer.swap(n_images, Ordering::Relaxed) == 0 && n_images > 0 {
             tracing::warn!(
@@ -207,7 +224,7 @@ impl Collector {
         }
         let (next_at_s, has_more) = (found.next_at_s, found.due.len() >= FOUND_MAX);
         let unused = match room {
-            Some(room) => eviction::choose(self.metadata.local(), room, found).await?,
+            Some(room) => eviction::choose(state, room, found).await?,
             None => found.due,
         };
         self.has_found_no_room = room.is_some() && unused.is_empty();
@@ -232,7 +249,7 @@ impl Collector {
     async fn collect_all(&mut self, mut unused: Vec<UnusedImage>) -> Result<(), CollectionError> {
         loop {
             let images = unused.split_off(unused.len().saturating_sub(USAGE_AT_ONCE_MAX));
-            let is_pending = self.collect(images).await?;
+            let is_pending = self.collect(images, None).await?;
             if (!is_pending && unused.is_empty()) || !self.metadata.status().borrow().is_leader() {
                 return Ok(());
             }
@@ -241,11 +258,19 @@ impl Collector {
     }
 
     /// Returns whether there is more to do.
-    async fn collect(&mut self, images: Vec<UnusedImage>) -> Result<bool, CollectionError> {
+    async fn collect(
+        &mut self,
+        images: Vec<UnusedImage>,
+        delayed_through_s: Option<u64>,
+    ) -> Result<bool, CollectionError> {
         let last = self.last.unwrap_or_else(Instant::now);
         let elapsed_s = last.elapsed().as_secs();
         let n_images = images.len();
-        let command = Command::CollectGarbage(CollectGarbage { elapsed_s, images });
+        let command = Command::CollectGarbage(CollectGarbage {
+            elapsed_s,
+            images,
+            delayed_through_s,
+        });
         let outcome = self.metadata.write(command).await?;
         self.last = Some(last + Duration::from_secs(elapsed_s));
         if n_images > 0 {
@@ -269,7 +294,8 @@ impl Collector {
             },
             ..self.retention
         };
-        let mut selection = Selection::new(retention, self.uptime_s()?, needs_room);
+        let delayed_through_s = view::collection(&state)?.delayed_through_s;
+        let mut selection = Selection::new(retention, self.uptime_s()?, delayed_through_s, needs_room);
         let mut add = |image: &ImageReference, usage| {
             let is_kept = view::desired(&state, image)?.is_some()
                 || (selection.may_go_unasked(usage) && view::is_attached(&state, image)?);

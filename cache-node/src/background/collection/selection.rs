@@ -39,8 +39,11 @@ pub(super) struct Selection {
     retention: Retention,
     /// The cluster's uptime.
     now_s: u64,
+    /// Images that were removed up to this uptime have [`GRACE_OF_MOST`], whatever becomes of the others.
+    delayed_through_s: Option<u64>,
     n_images: usize,
-    n_removed: usize,
+    /// Number of removed images, by the time of their removal.
+    n_removed: BTreeMap<u64, usize>,
     removed: Vec<UnusedImage>,
     expired: Vec<UnusedImage>,
     /// The images that can make room: removed ones first, even during their grace, then the least recently used.
@@ -58,6 +61,7 @@ type Position = (bool, u64, ImageReference);
 /// The images that a search has found.
 #[derive(Debug, Default)]
 pub(super) struct Found {
+    pub(super) n_images: usize,
     /// Images that go now.
     pub(super) due: Vec<UnusedImage>,
     /// Further ones that can make room for others, the first ones first.
@@ -66,18 +70,21 @@ pub(super) struct Found {
     pub(super) newest: Vec<ImageReference>,
     /// The uptime before which another search would find nothing that is due, whatever happens until then.
     pub(super) next_at_s: u64,
-    /// Number of removed images that stay for longer, because they are the majority.
+    /// Number of removed images that stay for longer, because they are or were the majority.
     pub(super) n_kept_longer: usize,
+    /// The uptime up to which those were removed. It is to be recorded.
+    pub(super) delayed_through_s: Option<u64>,
 }
 
 impl Selection {
     /// Begins a search at this uptime. With `needs_room`, it also finds the least recently used images.
-    pub(super) fn new(retention: Retention, now_s: u64, needs_room: bool) -> Self {
+    pub(super) fn new(retention: Retention, now_s: u64, delayed_through_s: Option<u64>, needs_room: bool) -> Self {
         Self {
             retention,
             now_s,
+            delayed_through_s,
             n_images: 0,
-            n_removed: 0,
+            n_removed: BTreeMap::new(),
             removed: Vec::new(),
             expired: Vec::new(),
             oldest: BTreeMap::new(),
@@ -114,9 +121,9 @@ impl Selection {
             reference: reference.clone(),
             usage,
         };
-        if usage.released_at_s.is_some() {
-            self.n_removed += 1;
-            if self.removed.len() < FOUND_MAX {
+        if let Some(at_s) = usage.released_at_s {
+            *self.n_removed.entry(at_s).or_default() += 1;
+            if self.removed.len() < FOUND_MAX && self.goes_at_s(at_s) <= self.now_s {
                 self.removed.push(image());
             }
         } else if self.has_expired(usage) {
@@ -140,51 +147,62 @@ impl Selection {
         Duration::from_secs(self.now_s.saturating_sub(at_s))
     }
 
-    /// Returns the images that were found.
-    pub(super) fn end(self) -> Found {
-        let is_most = self.n_removed > FEW && self.n_removed * 2 > self.n_images;
-        let grace = match self.retention.removed {
+    fn grace(&self, removed_at_s: u64) -> Duration {
+        match self.retention.removed {
             Duration::ZERO => Duration::ZERO,
-            grace if is_most => grace.max(GRACE_OF_MOST),
+            grace if Some(removed_at_s) <= self.delayed_through_s => grace.max(GRACE_OF_MOST),
             grace => grace,
-        };
-        let is_due = |image: &UnusedImage| {
-            let since = image.usage.released_at_s;
-            since.is_some_and(|since| self.seconds_since(since) >= served_for(grace))
+        }
+    }
+
+    fn goes_at_s(&self, removed_at_s: u64) -> u64 {
+        removed_at_s.saturating_add(served_for(self.grace(removed_at_s)).as_secs())
+    }
+
+    /// Returns the images that were found.
+    pub(super) fn end(mut self) -> Found {
+        let n_removed: usize = self.n_removed.values().sum();
+        if n_removed > FEW && n_removed * 2 > self.n_images && !self.retention.removed.is_zero() {
+            let last_s = self.n_removed.keys().next_back().copied();
+            self.delayed_through_s = self.delayed_through_s.max(last_s);
+        }
+        let is_due = |usage: Usage| {
+            usage
+                .released_at_s
+                .is_some_and(|at_s| self.goes_at_s(at_s) <= self.now_s)
         };
         let oldest = self.oldest.iter().map(|((_, _, reference), usage)| UnusedImage {
             reference: reference.clone(),
             usage: *usage,
         });
-        let due = self.removed.iter().filter(|image| is_due(image));
-        let n_kept_longer = match grace > self.retention.removed {
-            true => self.n_removed - due.clone().count(),
-            false => 0,
-        };
+        let due = self.removed.iter().filter(|image| is_due(image.usage));
+        let is_kept_longer = |at_s| self.grace(at_s) > self.retention.removed && self.goes_at_s(at_s) > self.now_s;
+        let kept_longer = self.n_removed.iter().filter(|(at_s, _)| is_kept_longer(**at_s));
+        let n_kept_longer = kept_longer.map(|(_, n_images)| n_images).sum();
         Found {
+            n_images: self.n_images,
             due: due.chain(&self.expired).cloned().collect(),
-            oldest: oldest.filter(|image| !is_due(image)).collect(),
+            oldest: oldest.filter(|image| !is_due(image.usage)).collect(),
             newest: self.newest.iter().rev().map(|(_, image)| image.clone()).collect(),
             next_at_s: match n_kept_longer {
-                0 => self.next_at_s(grace),
-                _ => self.next_at_s(grace).min(self.now_s + RECOUNT_AFTER_S),
+                0 => self.next_at_s(),
+                _ => self.next_at_s().min(self.now_s + RECOUNT_AFTER_S),
             },
             n_kept_longer,
+            delayed_through_s: self.delayed_through_s,
         }
     }
 
-    fn next_at_s(&self, grace: Duration) -> u64 {
+    fn next_at_s(&self) -> u64 {
         if self.removed.len().max(self.expired.len()) == FOUND_MAX {
             return self.now_s;
         }
         let after = |at_s: u64, time: Duration| at_s.saturating_add(time.as_secs());
-        let removed = self.removed.iter().filter_map(|image| image.usage.released_at_s);
-        let ends = removed
-            .map(|at_s| after(at_s, served_for(grace)))
-            .filter(|at_s| *at_s > self.now_s);
+        let ends = self.n_removed.keys().map(|at_s| self.goes_at_s(*at_s));
         let expiry = self.retention.unused.map(|unused| after(self.first_used_at_s, unused));
         // Any image may be removed in the next second.
-        ends.chain(expiry)
+        ends.filter(|at_s| *at_s > self.now_s)
+            .chain(expiry)
             .fold(after(self.now_s, served_for(self.retention.removed)), u64::min)
     }
 }
@@ -218,7 +236,11 @@ mod tests {
 
     /// Searches images with these usages.
     fn found(retention: Retention, images: &[(Usage, bool)]) -> Found {
-        let mut selection = Selection::new(retention, NOW_S, true);
+        found_after(None, retention, images)
+    }
+
+    fn found_after(delayed_through_s: Option<u64>, retention: Retention, images: &[(Usage, bool)]) -> Found {
+        let mut selection = Selection::new(retention, NOW_S, delayed_through_s, true);
         for (number, (usage, is_desired)) in images.iter().enumerate() {
             selection.add(&image(number), *usage, *is_desired);
         }
@@ -290,6 +312,22 @@ mod tests {
         let n_kept_longer = [(7200, 20), (7200, 21), (24 * 3600, 21)]
             .map(|(before_s, n_removed)| found(RETENTION, &removed(before_s, n_removed)).n_kept_longer);
         assert_eq!(n_kept_longer, [0, 21, 0]);
+    }
+
+    #[test]
+    fn promised_day_holds_when_the_removed_images_are_no_majority_any_more() {
+        let mut images = vec![(usage(7200, Some(7200)), false); 24];
+        let promised = found(RETENTION, &images).delayed_through_s;
+        images[..12].fill((usage(0, None), true));
+        images[0] = (usage(3600, Some(3600)), false);
+        images.extend([(usage(0, None), false); 5]);
+        let later = found_after(promised, RETENTION, &images);
+        assert_eq!((numbers(&later.due), later.n_kept_longer), (vec![0], 12));
+        let now = Retention {
+            removed: Duration::ZERO,
+            ..RETENTION
+        };
+        assert_eq!(found_after(promised, now, &images).due.len(), 13, "kuik gc ends it");
     }
 
     #[test]

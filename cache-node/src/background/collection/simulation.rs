@@ -254,6 +254,7 @@ impl Cluster {
         self.write(Command::CollectGarbage(CollectGarbage {
             elapsed_s: 60,
             images: self.state.unused(removed).into_iter().collect(),
+            delayed_through_s: None,
         }));
         self.n_collections += 1;
         // A third of the time, one node is cut off. It keeps its marks and its state.

@@ -322,3 +322,25 @@ fn digest_in_use_outlives_its_tag_and_other_digests_go_with_theirs() {
     let explained = world.cluster.kuik(&["explain", &by_digest]).unwrap();
     assert_eq!(explained["cached"], true, "{explained}");
 }
+
+#[test]
+#[ignore = "long: 20 s"]
+fn day_of_grace_holds_while_images_are_brought_back() {
+    let cluster = Cluster::builder().nodes(1);
+    let world = World::start(cluster.settings("[storage]\nunused_grace_seconds = 4\n"));
+    let numbered = |seed: u64| make("team/app").tag(&seed.to_string()).random_layer(100, seed).build();
+    let images: Vec<Image> = (0..14).map(|seed| world.pull_new(numbered(seed))).collect();
+    let images: Vec<&Image> = images.iter().collect();
+    world.cluster.wait_complete(&name(images[13])).unwrap();
+    world.change("remove", &images[1..]);
+    wait::until(DELETED_WITHIN, "the promise in the status", || {
+        Ok(world.change("status", &[]).contains("for a day").then_some(()))
+    })
+    .unwrap();
+    world.change("pin", &images[7..]);
+    // An image that is removed in a later second has the usual grace.
+    std::thread::sleep(Duration::from_secs(2));
+    world.change("remove", &images[..1]);
+    world.wait_removed(images[0]);
+    assert_eq!(world.listed().len(), 13);
+}

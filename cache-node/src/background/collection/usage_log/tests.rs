@@ -38,7 +38,11 @@ async fn used_by(state: &State, image: &ImageReference) -> Vec<ImageReference> {
 
 fn collect(state: &mut State, elapsed_s: u64, removed: Option<usize>) {
     let images = removed.and_then(|number| state.unused(number)).into_iter().collect();
-    state.apply(Command::CollectGarbage(CollectGarbage { elapsed_s, images }));
+    state.apply(Command::CollectGarbage(CollectGarbage {
+        elapsed_s,
+        images,
+        delayed_through_s: None,
+    }));
 }
 
 fn commit(state: &mut State, blob: &[u8]) {
