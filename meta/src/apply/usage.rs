@@ -151,8 +151,15 @@ fn put_tag_usage<R: Read>(
 
 /// Returns the usage of an image that is used now.
 pub(super) fn used_now<R: Read>(tx: &Transaction<R>) -> Result<Usage, ReadError> {
+    let collection = view::collection(tx)?;
+    // The uptime begins with the first collection.
+    let has_begun = collection.at_ms > 0 || !reasons_add_up(tx);
     Ok(Usage {
-        used_at_s: view::collection(tx)?.uptime_at(tx.now_ms()),
+        used_at_s: if has_begun {
+            collection.uptime_at(tx.now_ms())
+        } else {
+            0
+        },
         ..Usage::default()
     })
 }

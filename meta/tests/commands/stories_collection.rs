@@ -426,3 +426,13 @@ fn tags_that_are_named_after_themselves_or_each_other_keep_nothing() {
         assert!(!view::is_attached(&replica.state, &image).unwrap(), "{image}");
     }
 }
+
+#[test]
+fn image_that_is_pulled_before_the_first_collection_is_the_oldest() {
+    let mut replica = Replica::raised();
+    replica.serve(0, &image(&[0]), None);
+    replica.accept(Command::CollectGarbage(CollectGarbage::default()));
+    replica.serve(1, &image(&[1]), None);
+    let [first, second] = [0, 1].map(|number| view::usage(&replica.state, &by_tag(number)).unwrap().unwrap());
+    assert!(first.used_at_s < second.used_at_s, "{first:?} {second:?}");
+}

@@ -165,6 +165,8 @@ impl Collector {
             (self.last, self.remove_now, self.next_search_at_s) = (None, false, 0);
             return Ok(());
         }
+        // Until a new leader's first collection, uses are dated as if the time without a leader counted.
+        let is_new_leader = self.last.is_none();
         let last = *self.last.get_or_insert_with(Instant::now);
         let n_nodes = view::layout(&self.metadata.local())?.slots.len();
         let (remove_now, room) = self.requests.take(n_nodes);
@@ -180,7 +182,7 @@ impl Collector {
             return Ok(());
         }
         let interval = if self.n_urgent > 0 { URGENT_INTERVAL } else { INTERVAL };
-        let is_requested = remove_now || is_short;
+        let is_requested = remove_now || is_short || is_new_leader;
         // The records of an earlier version are indexed first.
         if last.elapsed() >= interval || is_requested || !view::collection(&state)?.is_indexed() {
             self.n_urgent = self.n_urgent.saturating_sub(1);

@@ -34,13 +34,14 @@ pub(super) async fn choose(
 ) -> Result<Vec<UnusedImage>, ReadError> {
     let waiting_max = request.missing_bytes.saturating_mul(WAITING_FACTOR_MAX);
     let missing_bytes = request.missing_bytes.min(request.spare_bytes);
-    let wanted_bytes = waiting_bytes(&state, &newest, waiting_max)?.clamp(missing_bytes, request.spare_bytes);
+    let mut waiting = waiting_bytes(&state, &newest, waiting_max)?;
+    let wanted = |waiting: &BTreeMap<_, u64>| waiting.values().sum::<u64>().clamp(missing_bytes, request.spare_bytes);
     let blob_bytes = Some(request.blob_bytes)
         .filter(|bytes| *bytes <= request.spare_bytes)
         .unwrap_or(0);
     let (n_due, has_more) = (due.len(), due.len() + oldest.len() >= OLDEST_MAX);
     let mut images = [due, oldest].concat();
-    let freed = freed_bytes(state, &images, wanted_bytes.max(blob_bytes)).await?;
+    let freed = freed_bytes(state, &images, wanted(&waiting).max(blob_bytes)).await?;
     let n_for = |bytes: u64| {
         freed
             .iter()
@@ -55,7 +56,15 @@ pub(super) async fn choose(
             .count();
         n_for(*freed.get(n_old)?)
     };
-    let for_disk = n_for(wanted_bytes).or(n_for(missing_bytes)).or_else(n_that_help);
+    // An image that goes itself needs no room any more.
+    let n_for_waiting = freed.iter().enumerate().position(|(n_gone, freed)| {
+        if let Some(last) = n_gone.checked_sub(1) {
+            waiting.remove(&images[last].reference);
+        }
+        *freed >= wanted(&waiting)
+    });
+    let n_for_waiting = n_for_waiting.or(has_more.then_some(images.len()));
+    let for_disk = n_for_waiting.or(n_for(missing_bytes)).or_else(n_that_help);
     images.truncate(for_disk.max(n_for(blob_bytes)).unwrap_or(0).max(n_due));
     Ok(images)
 }
@@ -74,19 +83,25 @@ async fn freed_bytes(state: impl Read, images: &[UnusedImage], enough_bytes: u64
     Ok(freed)
 }
 
-/// Returns the size of the blobs that are not stored yet, of as many of the images as fit into `bytes_max`.
-fn waiting_bytes(state: &impl Read, images: &[ImageReference], bytes_max: u64) -> Result<u64, ReadError> {
-    let (mut counted, mut total_bytes) = (BTreeSet::new(), 0);
+/// Returns the size of the blobs that are not stored yet, for as many of the images as fit into `bytes_max`. A shared blob
+/// counts for the first of its images.
+fn waiting_bytes(
+    state: &impl Read,
+    images: &[ImageReference],
+    bytes_max: u64,
+) -> Result<BTreeMap<ImageReference, u64>, ReadError> {
+    let (mut counted, mut waiting, mut left_bytes) = (BTreeSet::new(), BTreeMap::new(), bytes_max);
     for image in images {
         let mut absent = absent_blobs(state, image)?;
         absent.retain(|digest, _| !counted.contains(digest));
-        let with_it = absent.values().copied().fold(total_bytes, u64::saturating_add);
-        if with_it <= bytes_max {
-            total_bytes = with_it;
+        let bytes = absent.values().copied().fold(0, u64::saturating_add);
+        if bytes <= left_bytes {
+            left_bytes -= bytes;
+            waiting.insert(image.clone(), bytes);
             counted.extend(absent.into_keys());
         }
     }
-    Ok(total_bytes)
+    Ok(waiting)
 }
 
 /// Returns the blobs that an image needs and that are not stored, with their sizes.
@@ -179,6 +194,11 @@ mod tests {
     async fn room_is_made_for_new_images_that_wait_within_a_limit() {
         assert_eq!(n_removed(5, 1000, 0, &[9, 8, 7]).await, 3);
         assert_eq!(n_removed(4, 1000, 0, &[9, 8, 7]).await, 2);
+    }
+
+    #[tokio::test]
+    async fn no_room_is_made_for_an_image_that_goes_itself() {
+        assert_eq!(n_removed(10, 1000, 0, &[9, 8, 0]).await, 3);
     }
 
     #[tokio::test]

@@ -5,11 +5,12 @@
 mod promotion;
 mod search;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::slice;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
+use futures::future::join_all;
 use meta::{Change, Command, CompleteManifest, Link, Outcome, ReadError, view};
 use oci::{Digest, Repository};
 use raft::{ChangeFollower, Changes};
@@ -23,11 +24,14 @@ use super::waitlist::Waitlist;
 use super::walk::Walk;
 use crate::background::backoff::Backoff;
 use crate::peers::{Ordinal, Owner};
+use crate::pull::blobs::FetchOutcome;
 use crate::pull::completion_queue::{CompletionItems, ToComplete};
 
 /// Pause before a missing blob is requested again. It doubles up to the longest, as the source may not have the blob.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
+/// Images that get their blobs as soon as there is room for them, the newest first. Others retry at the longest pause.
+const FIRST_IN_LINE: usize = 16;
 /// Limit of blobs per image with a remembered backoff. Images have fewer blobs.
 const RETRIES_MAX: usize = 4096;
 /// Limit of blobs or manifests of one image that are requested in one step. Each arrival leads to another step.
@@ -51,6 +55,8 @@ pub(super) struct Worker {
     changes: ChangeFollower,
     images: Waitlist<PendingImage, Backoff<Digest>>,
     tags: Waitlist<PendingTag, Backoff<Digest>>,
+    /// The images of which no missing blob fits on its disk.
+    without_room: HashSet<PendingImage>,
     walk: Walk,
     /// The nodes that own images now.
     owners: BTreeSet<Ordinal>,
@@ -61,6 +67,13 @@ pub(super) struct Worker {
 struct PendingImage {
     repository: Repository,
     digest: Digest,
+}
+
+/// How the fetch of an image's blobs stands.
+enum Fetching {
+    /// Some are being fetched, or wait for a retry.
+    UnderWay,
+    NoRoom,
 }
 
 impl Worker {
@@ -77,6 +90,7 @@ impl Worker {
             parts,
             images: Waitlist::default(),
             tags: Waitlist::default(),
+            without_room: HashSet::new(),
             walk: Walk::new(),
             owners: BTreeSet::new(),
         }
@@ -98,6 +112,7 @@ impl Worker {
                     if queue.has_overflowed() {
                         self.walk.request_later(Instant::now());
                     }
+                    self.use_room().await;
                     self.continue_walk();
                     if self.walk.is_under_way() {
                         ticks.reset_after(PAGE_PAUSE);
@@ -161,19 +176,39 @@ impl Worker {
         }
     }
 
+    /// Gives room that was made to the newest image that fits. The next one waits a tick, until this one has taken its part.
+    async fn use_room(&mut self) {
+        let (images, now) = (&self.images, Instant::now());
+        self.without_room.retain(|image| images.age(image, now).is_some());
+        let mut line: Vec<PendingImage> = self.without_room.iter().cloned().collect();
+        line.sort_by_key(|image| images.age(image, now));
+        for image in line.iter().take(FIRST_IN_LINE) {
+            if let Err(error) = self.advance(image).await {
+                tracing::error!(digest = %image.digest, error = one_line(&error), "replicated state unreadable");
+            }
+            if !self.without_room.contains(image) {
+                return;
+            }
+        }
+    }
+
     /// Takes the next step of an image. Once it is complete, returns the indexes that have to be updated for it.
     async fn advance(&mut self, image: &PendingImage) -> Result<Vec<PendingImage>, ReadError> {
         let PendingImage { repository, digest } = image.clone();
+        self.without_room.remove(image);
         let state = self.parts.metadata.local();
         let step = next_step(&state, &repository, &digest)?;
         let awaited = awaited(&state, &digest, &step)?;
         drop(state);
         let look_again_after = match step {
             NextStep::AwaitManifest | NextStep::AwaitChildren(_) => LOOK_AGAIN_AFTER,
-            NextStep::Fetch(blobs) => {
-                self.fetch(image, blobs).await;
-                RETRY_AFTER
-            }
+            NextStep::Fetch(blobs) => match self.fetch(image, blobs).await {
+                Fetching::NoRoom => {
+                    self.without_room.insert(image.clone());
+                    RETRY_AFTER_MAX
+                }
+                Fetching::UnderWay => RETRY_AFTER,
+            },
             NextStep::Link => {
                 self.propose(Command::Link(Link { repository, digest })).await;
                 PROPOSE_AGAIN_AFTER
@@ -214,45 +249,54 @@ impl Worker {
         Ok(outdated)
     }
 
-    async fn fetch(&mut self, image: &PendingImage, blobs: Vec<MissingBlob>) {
+    async fn fetch(&mut self, image: &PendingImage, blobs: Vec<MissingBlob>) -> Fetching {
         let Some(retries) = self.images.get_mut(image) else {
-            return;
+            return Fetching::UnderWay;
         };
-        let now = Instant::now();
+        let due = blobs
+            .into_iter()
+            .filter(|blob| retries.try_now(&blob.digest, Instant::now()));
+        let due: Vec<MissingBlob> = due.take(REQUESTS_AT_ONCE_MAX).collect();
         let mut by_owner: HashMap<Owner, Vec<(Digest, Option<u64>)>> = HashMap::new();
-        for blob in blobs {
-            if !retries.try_now(&blob.digest, now) {
-                continue;
-            }
+        for blob in &due {
             let owner = self.parts.peers.view().owner(blob.digest.as_str());
-            by_owner
-                .entry(owner)
-                .or_default()
-                .push((blob.digest, Some(blob.size_bytes)));
+            let wanted = (blob.digest.clone(), Some(blob.size_bytes));
+            by_owner.entry(owner).or_default().push(wanted);
         }
+        let mut n_without_room = 0;
         for (owner, blobs) in by_owner {
-            self.request(owner, &image.repository, blobs).await;
+            n_without_room += self.request(owner, &image.repository, blobs).await;
+        }
+        match self.images.get_mut(image) {
+            // The source was not asked, so it needs no pause.
+            Some(retries) if n_without_room > 0 && n_without_room == due.len() => {
+                due.iter().for_each(|blob| retries.forget(&blob.digest));
+                Fetching::NoRoom
+            }
+            _ => Fetching::UnderWay,
         }
     }
 
-    async fn request(&self, owner: Owner, repository: &Repository, blobs: Vec<(Digest, Option<u64>)>) {
-        let local_blobs = match owner {
-            Owner::Peer(peer) => match self.parts.peers.keep(peer, repository, &blobs).await {
-                Ok(_) => return,
+    /// Has blobs fetched, and returns for how many of them there is no room.
+    async fn request(&self, owner: Owner, repository: &Repository, blobs: Vec<(Digest, Option<u64>)>) -> usize {
+        if let Owner::Peer(peer) = owner {
+            match self.parts.peers.keep(peer, repository, &blobs).await {
+                Ok(reply) => return reply.no_room as usize,
                 Err(error) => {
-                    tracing::debug!(
-                        peer,
-                        error = one_line(&error),
-                        "peer request failed, fetching its blobs here"
-                    );
-                    blobs
+                    let error = one_line(&error);
+                    tracing::debug!(peer, error, "peer request failed, fetching its blobs here");
                 }
-            },
-            Owner::ThisNode => blobs,
-        };
-        for (digest, size_bytes) in local_blobs {
-            self.parts.blobs.fetch_in_background(repository, &digest, size_bytes);
+            }
         }
+        let own = &self.parts.blobs;
+        let fetches = blobs
+            .iter()
+            .map(|(digest, size_bytes)| own.fetch_if_missing(repository, digest, *size_bytes));
+        let outcomes = join_all(fetches).await;
+        outcomes
+            .iter()
+            .filter(|outcome| **outcome == FetchOutcome::NoRoom)
+            .count()
     }
 
     async fn propose(&self, command: Command) -> bool {

@@ -344,3 +344,30 @@ fn day_of_grace_holds_while_images_are_brought_back() {
     world.wait_removed(images[0]);
     assert_eq!(world.listed().len(), 13);
 }
+
+#[test]
+#[ignore = "long: 110 s"]
+fn full_cache_gives_the_room_of_its_oldest_images_to_the_newest() {
+    let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
+    let mut world = World::start(Cluster::builder().with_copies().nodes(1).settings(&settings));
+    let pull = |seed: u64| {
+        let image = world.pull_new(
+            make("team/app")
+                .tag(&seed.to_string())
+                .random_layer(2 * LAYER_BYTES, seed)
+                .build(),
+        );
+        std::thread::sleep(Duration::from_secs(2));
+        image
+    };
+    let images: Vec<Image> = (0..20).map(pull).collect();
+    let newest = &images[15..];
+    wait::until(Duration::from_secs(90), "the newest images to be complete", || {
+        let is_complete = |image| world.cluster.is_complete(&name(image)).unwrap();
+        Ok(newest.iter().all(is_complete).then_some(()))
+    })
+    .unwrap();
+    assert!(!world.listed().contains(&name(&images[0])));
+    world.runtime.block_on(world.source.stop());
+    newest.iter().for_each(|image| world.pull(image));
+}

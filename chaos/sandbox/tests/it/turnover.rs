@@ -20,8 +20,8 @@ const SHARED_BYTES: usize = 4 << 20;
 const N_AT_SOURCE: u32 = 100;
 /// The images that must be cached in the end, of those that were pulled last.
 const N_LAST: u32 = 5;
-/// Timeout for those to be stored. The cache makes room every 35 seconds, and retries a blob after two minutes at the latest.
-const STORED_WITHIN: Duration = Duration::from_secs(300);
+/// Timeout for those to be stored. The cache makes room every 40 seconds, and the space is free 25 seconds later.
+const STORED_WITHIN: Duration = Duration::from_secs(120);
 /// The databases may reserve so much beyond the mark for blobs, for a new write-ahead log each.
 const DATABASES_GROW_BYTES: u64 = 16 * MIB;
 
