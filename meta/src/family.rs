@@ -55,8 +55,8 @@ pub enum Family {
     NodeAccess = 22,
     /// Source hosts with a port. Values are empty.
     KnownHosts = 23,
-    /// Manifest, repository and tag: the inverse of the manifests that tags keep. Also manifests that are kept because
-    /// they were pulled by digest; their values are a [`Usage`](crate::Usage), others are empty.
+    /// Manifest, repository and tag: the inverse of the manifests that tags keep. Also manifests and blobs that are kept
+    /// because they were pulled by digest; their values are a [`Usage`](crate::Usage), others are empty.
     ManifestUses = 24,
     /// Manifests and blobs that nothing may need any more. Values are the first collection that may remove them.
     Unneeded = 25,

@@ -30,8 +30,8 @@ pub use objects::{
 pub(crate) use objects::{is_bootstrap_blob, loose_object};
 pub(crate) use usage::uses_in;
 pub use usage::{
-    DigestImageCursor, DigestImages, Keeper, collection, images_of_blob, is_attached, is_blob_named, keepers,
-    last_collection, list_digest_images, repositories_of_blob, usage,
+    DigestImageCursor, DigestImages, Keeper, collection, images_of_blob, is_attached, is_blob_named, is_lone_blob,
+    keepers, last_collection, list_digest_images, repositories_of_blob, usage,
 };
 
 /// A tag in a listing of all images.

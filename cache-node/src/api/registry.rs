@@ -99,9 +99,9 @@ impl Registry {
         }
     }
 
-    /// Notes that a client has pulled an image. Requests of other cache nodes do not count: those nodes note the use.
+    /// Notes that a client has pulled an image.
     fn note_use(&self, repository: &Repository, image: &ManifestReference, digest: &Digest, request: RequestScope) {
-        if !request.may_ask_owner() || request.urgency == Urgency::Background {
+        if !is_pull(request) {
             return;
         }
         let noted = self
@@ -139,6 +139,11 @@ impl Registry {
             }
         }
     }
+}
+
+/// Whether a request counts as a use. Those of other cache nodes do not: these nodes note the use.
+fn is_pull(request: RequestScope) -> bool {
+    request.may_ask_owner() && request.urgency != Urgency::Background
 }
 
 fn manifest_answer(raw: &RawManifest, notes: Notes, head: bool) -> ManifestAnswer {
@@ -182,10 +187,13 @@ impl distribution::Registry for Registry {
         let answer = async {
             let repository = self.repository(&query.name, &query.context, true).await?;
             if query.head {
-                self.parts.blobs.stat(&repository, &query.digest, request).await
-            } else {
-                self.parts.blobs.answer(&repository, &query.digest, request).await
+                return self.parts.blobs.stat(&repository, &query.digest, request).await;
             }
+            let answer = self.parts.blobs.answer(&repository, &query.digest, request).await?;
+            if is_pull(request) {
+                self.parts.usage.note_blob(&repository, &query.digest);
+            }
+            Ok(answer)
         };
         let answer = within_client_timeout(request, answer).await;
         let answer = answer.map_err(|error| error.into_registry_error(RequestedObject::Blob));

@@ -8,7 +8,7 @@ use crate::command::{AbandonGens, CommitBlob};
 use crate::generation::Gen;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::Read;
-use crate::record::{BlobRecord, BlobState, LinkKind, Unneeded};
+use crate::record::{BlobRecord, BlobState, LinkKind};
 use crate::view;
 
 pub(super) fn commit<R: Read>(tx: &mut Transaction<R>, command: &CommitBlob) -> Result<Outcome, Refusal> {
@@ -39,7 +39,7 @@ pub(super) fn commit<R: Read>(tx: &mut Transaction<R>, command: &CommitBlob) -> 
             check_collection(tx, *collection)?;
             make_present(tx, digest, *size, *generation);
             if usage::is_tracked(tx) && !view::is_blob_named(tx, digest)? {
-                usage::mark_unneeded(tx, &Unneeded::Blob(digest.clone()))?;
+                usage::keep_lone_blob(tx, repository, digest)?;
             }
             Outcome::BlobCommitted
         }

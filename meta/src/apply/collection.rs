@@ -8,7 +8,7 @@
 use oci::{Digest, ImageReference};
 
 use super::transaction::Transaction;
-use super::usage::{digest_image, is_canonical, is_kept, remove_use, tag_use};
+use super::usage::{digest_image, has_use, is_canonical, is_kept, reasons_add_up, remove_use, tag_use};
 use super::{Refusal, lookups, objects, tidying};
 use crate::command::{CollectGarbage, USAGE_AT_ONCE_MAX, UnusedImage};
 use crate::family::Family;
@@ -113,11 +113,14 @@ fn remove_image<R: Read>(tx: &mut Transaction<R>, image: &UnusedImage) -> Result
     Ok(())
 }
 
-/// Lets this collection remove a manifest that is not kept any more. It has not just arrived.
-fn remove_now<R: Read>(tx: &mut Transaction<R>, manifest: &Digest) -> Result<(), ReadError> {
-    let key = Unneeded::Manifest(manifest.clone()).encode();
-    if record::get::<RemovableFrom>(tx, &key)?.is_some() {
-        tx.put(&key, &RemovableFrom(0));
+/// Lets this collection remove a manifest or blob that is not kept any more. It has not just arrived.
+fn remove_now<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), ReadError> {
+    let blob = reasons_add_up(tx).then(|| Unneeded::Blob(digest.clone()));
+    for unneeded in blob.into_iter().chain([Unneeded::Manifest(digest.clone())]) {
+        let key = unneeded.encode();
+        if record::get::<RemovableFrom>(tx, &key)?.is_some() {
+            tx.put(&key, &RemovableFrom(0));
+        }
     }
     Ok(())
 }
@@ -182,9 +185,11 @@ fn remove_manifest<R: Read>(tx: &mut Transaction<R>, digest: Digest, n_deleted: 
     Ok(())
 }
 
-/// Removes the record of a blob that no manifest names.
+/// Removes the record of a blob that no manifest names, and that is no image of its own.
 fn remove_blob<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), ReadError> {
-    if !view::is_blob_named(tx, digest)?
+    let is_image = reasons_add_up(tx) && has_use(tx, digest)?;
+    if !is_image
+        && !view::is_blob_named(tx, digest)?
         && let Some(blob) = view::blob(tx, digest)?
     {
         objects::set_object(tx, digest, blob, None);

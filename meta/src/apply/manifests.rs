@@ -14,7 +14,9 @@ use crate::view;
 
 pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Result<Outcome, Refusal> {
     let digest = &command.digest;
-    let manifest = match view::manifest(tx, digest)? {
+    let known = view::manifest(tx, digest)?;
+    let is_new = known.is_none();
+    let manifest = match known {
         Some(known) if known.media_type != command.media_type => return Err(Rejected::MediaTypeConflict.into()),
         Some(known) => known,
         None => store(tx, command)?,
@@ -22,6 +24,10 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Re
     let repository = tx.repository_id(&command.repository)?;
     links::put(tx, repository, digest, LinkKind::Proven)?;
     links::claim_references(tx, repository, digest, &manifest)?;
+    if is_new && usage::reasons_add_up(tx) {
+        // Its bytes may have come first, as a blob that no manifest named.
+        usage::drop_digest_image(tx, repository, digest)?;
+    }
     usage::keep_children(tx, repository, &manifest)?;
     if let Some(candidate) = &command.candidate_of {
         tags::record_candidate(

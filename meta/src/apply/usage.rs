@@ -4,7 +4,7 @@
 //! its last reason goes with a later collection.
 //!
 //! A manifest may arrive before its tag or index. It is an image of its digest until then, and beyond that only if somebody
-//! has asked for that image ([`Usage::by_digest`]).
+//! has asked for that image ([`Usage::by_digest`]). The same holds for a blob that no manifest names.
 
 use oci::{Digest, ImageReference, Repository, Tag};
 
@@ -74,9 +74,10 @@ pub(super) fn note_use<R: Read>(tx: &mut Transaction<R>, image: &ImageReference)
     };
     let now = used_now(tx)?;
     if reasons_add_up(tx) {
-        if view::manifest(tx, digest)?.is_some() {
+        let key = digest_image(repository, digest).encode();
+        if view::manifest(tx, digest)?.is_some() || view::is_lone_blob(tx, digest)? {
             let by_digest = true;
-            tx.put(&digest_image(repository, digest).encode(), &Usage { by_digest, ..now });
+            tx.put(&key, &Usage { by_digest, ..now });
         }
         return Ok(());
     }
@@ -231,7 +232,24 @@ pub(super) fn keep_by_digest<R: Read>(
     Ok(())
 }
 
-/// Notes that an index or a tag keeps a manifest. It stays an image of its digest only if somebody has asked for that.
+/// Keeps a blob that no manifest names as an image of its digest, unless no client has asked for it.
+pub(super) fn keep_lone_blob<R: Read>(
+    tx: &mut Transaction<R>,
+    repository: &Repository,
+    digest: &Digest,
+) -> Result<(), Refusal> {
+    if !reasons_add_up(tx) || *repository == view::reserved_repository() {
+        return Ok(mark_unneeded(tx, &Unneeded::Blob(digest.clone()))?);
+    }
+    let key = digest_image(tx.repository_id(repository)?, digest).encode();
+    if tx.get(Family::ManifestUses, &key)?.is_none() {
+        let now = used_now(tx)?;
+        tx.put(&key, &now);
+    }
+    Ok(())
+}
+
+/// Notes that a manifest or a tag keeps something. It stays an image of its digest only if somebody has asked for that.
 pub(super) fn drop_digest_image<R: Read>(
     tx: &mut Transaction<R>,
     repository: RepositoryId,
@@ -244,6 +262,7 @@ pub(super) fn drop_digest_image<R: Read>(
     let name = view::repository(tx, repository)?.ok_or_else(|| bad_key(Family::ManifestUses))?;
     if !is_desired_by_digest(tx, &name, digest)? {
         tx.delete(Family::ManifestUses, key);
+        mark_if_lone_blob(tx, digest)?;
     }
     Ok(())
 }
@@ -267,13 +286,25 @@ pub(super) fn remove_use<R: Read>(tx: &mut Transaction<R>, manifest_use: &Manife
     if !is_kept(tx, &manifest_use.manifest)? {
         mark_unneeded(tx, &Unneeded::Manifest(manifest_use.manifest.clone()))?;
     }
-    Ok(())
+    mark_if_lone_blob(tx, &manifest_use.manifest)
+}
+
+fn mark_if_lone_blob<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), ReadError> {
+    match reasons_add_up(tx) && view::is_lone_blob(tx, digest)? {
+        true => mark_unneeded(tx, &Unneeded::Blob(digest.clone())),
+        false => Ok(()),
+    }
 }
 
 /// Whether there is a reason to keep a manifest.
 pub(super) fn is_kept<R: Read>(tx: &Transaction<R>, digest: &Digest) -> Result<bool, ReadError> {
+    Ok(has_use(tx, digest)? || has_parent(tx, digest)?)
+}
+
+/// Whether an image consists of this manifest or blob.
+pub(super) fn has_use<R: Read>(tx: &Transaction<R>, digest: &Digest) -> Result<bool, ReadError> {
     let uses = tx.scan(Family::ManifestUses, &ManifestUse::prefix(digest), None, 1)?;
-    Ok(!uses.is_empty() || has_parent(tx, digest)?)
+    Ok(!uses.is_empty())
 }
 
 fn has_parent<R: Read>(tx: &Transaction<R>, digest: &Digest) -> Result<bool, ReadError> {
@@ -297,7 +328,7 @@ pub(super) fn mark_unneeded<R: Read>(tx: &mut Transaction<R>, what: &Unneeded) -
     Ok(())
 }
 
-/// Notes that an index keeps its children.
+/// Notes that a manifest keeps its children and its blobs.
 pub(super) fn keep_children<R: Read>(
     tx: &mut Transaction<R>,
     repository: RepositoryId,
@@ -306,6 +337,11 @@ pub(super) fn keep_children<R: Read>(
     if is_tracked(tx) {
         for child in &manifest.references.children {
             drop_digest_image(tx, repository, &child.digest)?;
+        }
+    }
+    if reasons_add_up(tx) {
+        for blob in &manifest.references.blobs {
+            drop_digest_image(tx, repository, &blob.digest)?;
         }
     }
     Ok(())

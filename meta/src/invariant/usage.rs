@@ -41,7 +41,8 @@ pub fn everything_is_kept_or_unneeded(state: &impl Read) -> Result<(), Violation
             NAME,
             format_args!("value of {manifest_use:?}"),
         )?;
-        let exists = view::manifest(state, &manifest_use.manifest)?.is_some();
+        let is_blob = is_image && view::blob(state, &manifest_use.manifest)?.is_some();
+        let exists = is_blob || view::manifest(state, &manifest_use.manifest)?.is_some();
         ensure(exists, NAME, format_args!("{manifest_use:?} is not stored"))?;
         if !is_image {
             actual.insert(manifest_use);
@@ -59,7 +60,9 @@ pub fn everything_is_kept_or_unneeded(state: &impl Read) -> Result<(), Violation
     })?;
     for_each_entry(state, Family::Blobs, |key, _| {
         let digest: Digest = text_of_key(Family::Blobs, key)?;
-        let is_accounted = view::is_blob_named(state, &digest)? || is_unneeded(state, &Unneeded::Blob(digest.clone()))?;
+        let is_accounted = view::is_blob_named(state, &digest)?
+            || has_any(state, Family::ManifestUses, &ManifestUse::prefix(&digest))?
+            || is_unneeded(state, &Unneeded::Blob(digest.clone()))?;
         ensure(is_accounted, NAME, format_args!("blob {digest}"))
     })
 }

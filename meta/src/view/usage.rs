@@ -153,6 +153,14 @@ pub fn is_blob_named(state: &impl Read, digest: &Digest) -> Result<bool, ReadErr
     Ok(!names.is_empty())
 }
 
+/// Whether a blob is recorded although no manifest names it.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn is_lone_blob(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
+    Ok(view::blob(state, digest)?.is_some() && !is_blob_named(state, digest)?)
+}
+
 /// Returns some of the repositories whose images have a blob.
 ///
 /// # Errors

@@ -252,10 +252,27 @@ fn copy_that_was_seen_before_a_collection_is_not_recorded() {
 }
 
 #[test]
-fn blob_that_no_manifest_names_goes_after_a_while() {
+fn blob_that_is_pulled_alone_is_an_image_of_its_own() {
+    let mut replica = collecting();
+    for number in [0, 1, 2] {
+        replica.accept(replica.commit_now(&repository(0), &blob(number)));
+    }
+    replica.note_use(by_digest(&blob(1).digest));
+    replica.collect(Vec::new());
+    assert_eq!(replica.blobs(), blobs([0, 1, 2]));
+    replica.remove(&by_digest(&blob(2).digest));
+    // The first blob has only arrived before its manifest, like the bytes of that manifest.
+    replica.accept(replica.commit_now(&repository(0), &blob(3)));
+    replica.serve(0, &large_image(3, &[0, 1]), None);
+    replica.remove(&by_tag(0));
+    assert_eq!(replica.blobs(), blobs([1]));
+}
+
+#[test]
+fn blob_that_no_client_has_asked_for_goes_after_a_while() {
     let mut replica = collecting();
     replica.collect(Vec::new());
-    let commit = replica.commit_now(&repository(0), &blob(0));
+    let commit = replica.commit_now(&view::reserved_repository(), &blob(0));
     replica.accept(commit);
     let collection = || Command::CollectGarbage(CollectGarbage::default());
     replica.accept(collection());

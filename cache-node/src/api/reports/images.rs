@@ -65,8 +65,11 @@ fn add_digests(state: &impl Read, report: &mut ImagesReport) -> Result<(), meta:
         let page = view::list_digest_images(state, cursor.as_ref(), PAGE)?;
         for (reference, usage) in &page.images {
             let Some(digest) = &reference.digest else { continue };
-            // Anyone can name a digest.
-            if view::Links::of(state, &reference.repository)?.may_serve(digest)? {
+            // Anyone can name a digest, and it may be that of a blob.
+            if view::Links::of(state, &reference.repository)?
+                .manifest(digest)?
+                .is_some()
+            {
                 report.by_digest.push(Image {
                     removed: usage.released_at_s.is_some(),
                     ..describe(state, reference, digest)?

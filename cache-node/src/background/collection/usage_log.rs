@@ -3,7 +3,7 @@
 //! The pull of a tag goes on with requests by digest, often to other nodes. Those are no reason of their own to keep an
 //! image, or none would go with its tag. A node tells them from pulls by digest by the use that the tag's node records.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(crate) struct UsageLog {
     /// How long an unused image stays; `None` as long as there is room.
     expiry: Option<Duration>,
     pulled: Arc<Mutex<HashMap<ImageReference, Pulled>>>,
+    /// Pulled blobs. Those that no manifest names are images of their own.
+    blobs: Arc<Mutex<HashSet<ImageReference>>>,
 }
 
 /// A manifest that a client got.
@@ -52,8 +54,19 @@ struct Pulled {
 
 impl UsageLog {
     pub(crate) fn new(expiry: Option<Duration>) -> Self {
-        let pulled = Arc::default();
-        Self { expiry, pulled }
+        Self {
+            expiry,
+            ..Self::default()
+        }
+    }
+
+    /// Notes that a client got a blob.
+    pub(crate) fn note_blob(&self, repository: &Repository, digest: &Digest) {
+        let blob = image(repository, &ManifestReference::Digest(digest.clone()));
+        let mut blobs = self.lock_blobs();
+        if blobs.len() < PULLED_MAX {
+            blobs.insert(blob);
+        }
     }
 
     /// Notes that a client got the manifest of this `digest`.
@@ -90,6 +103,7 @@ impl UsageLog {
     /// Takes out the pulls that can be judged by now, and returns those that need a record.
     fn take_news(&self, state: &impl Read, now_ms: u64) -> Result<News, ReadError> {
         let (pulls, mut news) = (std::mem::take(&mut *self.lock()), News::default());
+        let blobs = std::mem::take(&mut *self.lock_blobs());
         let level = view::feature_level(state)?;
         if level < FeatureLevel::COLLECTION {
             return Ok(news);
@@ -97,6 +111,10 @@ impl UsageLog {
         let uptime_s = view::collection(state)?.uptime_at(now_ms);
         let before_expiry_s = self.expiry.map(|expiry| expiry.as_secs() / RECORDS_PER_EXPIRY);
         let every_s = RECORDED_EVERY_S.min(before_expiry_s.unwrap_or(u64::MAX));
+        let is_recorded = |usage: Usage| uptime_s.saturating_sub(usage.used_at_s) < every_s;
+        if level >= FeatureLevel::KEEPING {
+            news.used = lone_blobs(state, blobs, |usage| usage.by_digest && is_recorded(usage))?;
+        }
         for (mut image, pulled) in pulls {
             if pulled.was_stored && !is_stored(state, &image)? {
                 news.removed.push((image, pulled.digest));
@@ -117,9 +135,7 @@ impl UsageLog {
             let is_news = match view::usage(state, &image)? {
                 // A pull before the removal does not bring the image back.
                 Some(usage) if usage.released_at_s.is_some() => pulled.is_after_removal(usage, uptime_s),
-                Some(usage) => {
-                    uptime_s.saturating_sub(usage.used_at_s) >= every_s || (is_own_reason && !usage.by_digest)
-                }
+                Some(usage) => !is_recorded(usage) || (is_own_reason && !usage.by_digest),
                 // Only another repository keeps it, or it is being stored.
                 None => is_own_reason && is_stored(state, &image)?,
             };
@@ -128,6 +144,10 @@ impl UsageLog {
             }
         }
         Ok(news)
+    }
+
+    fn lock_blobs(&self) -> MutexGuard<'_, HashSet<ImageReference>> {
+        self.blobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ImageReference, Pulled>> {
@@ -176,6 +196,24 @@ impl Pulled {
     }
 }
 
+/// Returns the blobs that no manifest names, and whose use needs a record.
+fn lone_blobs(
+    state: &impl Read,
+    pulled: HashSet<ImageReference>,
+    is_recorded: impl Fn(Usage) -> bool,
+) -> Result<Vec<ImageReference>, ReadError> {
+    let mut lone = Vec::new();
+    for blob in pulled {
+        if let Some(digest) = &blob.digest
+            && view::is_lone_blob(state, digest)?
+            && !view::usage(state, &blob)?.is_some_and(&is_recorded)
+        {
+            lone.push(blob);
+        }
+    }
+    Ok(lone)
+}
+
 /// Whether the state has a tag, or the manifest of a digest.
 fn is_stored(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
     match &image.digest {
@@ -209,7 +247,8 @@ pub(crate) fn start(
         loop {
             sleep(FLUSH_INTERVAL).await;
             // The state must include the uses that other nodes have recorded.
-            if log.lock().is_empty() || metadata.linearizable().await.is_err() {
+            let is_idle = log.lock().is_empty() && log.lock_blobs().is_empty();
+            if is_idle || metadata.linearizable().await.is_err() {
                 continue;
             }
             match log.take_news(&metadata.local(), now_ms()) {

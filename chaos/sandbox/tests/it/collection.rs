@@ -371,3 +371,33 @@ fn full_cache_gives_the_room_of_its_oldest_images_to_the_newest() {
     world.runtime.block_on(world.source.stop());
     newest.iter().for_each(|image| world.pull(image));
 }
+
+#[test]
+#[ignore = "long: 20 s"]
+fn blob_that_is_pulled_without_its_manifest_outlives_collections() {
+    let mut world = World::start(Cluster::builder().nodes(1).short_timers());
+    let [alone, removed] = [1, 2].map(|seed| {
+        make("team/app")
+            .tag(&seed.to_string())
+            .random_layer(LAYER_BYTES, seed)
+            .build()
+    });
+    world.source.push(&alone);
+    let url = format!(
+        "{}/v2/{HOST}/team/app/blobs/{}",
+        world.cluster.proxy_url(),
+        alone.largest_blob().0
+    );
+    http::get_bytes(&url).unwrap();
+    let removed = world.pull_new(removed);
+    world.cluster.wait_complete(&name(&removed)).unwrap();
+    // A pull in the second before the collection would bring the image back.
+    std::thread::sleep(Duration::from_secs(3));
+    world.change("remove", &[&removed]);
+    world.change("gc", &[]);
+    let is_deleted = || Ok((world.stored_bytes() < 2 * LAYER_BYTES as u64).then_some(()));
+    wait::until(DELETED_WITHIN, "the removed layer to be deleted", is_deleted).unwrap();
+    std::thread::sleep(Duration::from_secs(10));
+    world.runtime.block_on(world.source.stop());
+    assert_eq!(http::get_bytes(&url).unwrap(), alone.largest_blob().1.to_vec());
+}

@@ -144,3 +144,15 @@ async fn request_by_digest_is_recorded_as_before_during_an_upgrade() {
     collect(&mut state, RECORDED_EVERY_S, None);
     assert_eq!(used_by(&state, &by_digest(1)).await, [by_digest(1)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn pull_of_a_blob_is_recorded_if_no_manifest_names_it() {
+    let (mut state, log, repository) = (State::new(), UsageLog::default(), reference(1).repository);
+    serve(&mut state, 1);
+    commit(&mut state, b"alone");
+    let [alone, config] = [&b"alone"[..], b"config"].map(Digest::sha256);
+    log.note_blob(&repository, &alone);
+    log.note_blob(&repository, &config);
+    let expected: ImageReference = format!("{repository}@{alone}").parse().unwrap();
+    assert_eq!(recorded(&state, &log).await.used, [expected]);
+}
