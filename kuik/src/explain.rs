@@ -176,8 +176,11 @@ async fn explain(
     {
         explained.describe_by(&object);
     }
+    let mut has_reason = false;
     if !explained.is_known() || explained.stale {
-        explained.missing_at_ms = missing(cluster, as_pulled.as_ref().unwrap_or(&image)).await?;
+        let reports = missing(cluster, as_pulled.as_ref().unwrap_or(&image)).await?;
+        explained.add_missing(&reports);
+        has_reason = reports.iter().any(|report| report.not_stored.is_some());
     }
     if !explained.cached || explained.stale {
         let statuses = cluster.ask("/status").await?;
@@ -187,7 +190,7 @@ async fn explain(
             explained.source_failed_ms_ago = trouble.failed_ms_ago;
         }
     }
-    if !explained.is_known() {
+    if !explained.is_known() && !has_reason {
         let images = images::merge(cluster.ask("/images").await?).images;
         let near = near::near(&image, &images);
         let is_cached_meanwhile = near.contains(&with_tag(&image));
@@ -215,13 +218,12 @@ pub(crate) async fn explain_copies(
     Ok(merge::merge(&image, platform, &answers))
 }
 
-/// Returns when the source registry reported that the image does not exist, unless a node has found it there since.
-async fn missing(cluster: &RunningCluster, image: &ImageReference) -> Result<Option<u64>, QueryError> {
+/// Returns the reasons that the nodes know why an image is missing.
+async fn missing(cluster: &RunningCluster, image: &ImageReference) -> Result<Vec<MissingReport>, QueryError> {
     let answers = cluster
         .ask::<MissingReport>(&path("/missing", &with_tag(image)))
         .await?;
-    let reports = answers.into_iter().filter_map(|answer| answer.result.ok());
-    Ok(reports.map(|report| report.missing_at_ms).max())
+    Ok(answers.into_iter().filter_map(|answer| answer.result.ok()).collect())
 }
 
 fn with_tag(image: &ImageReference) -> String {
@@ -251,6 +253,17 @@ impl Explanation {
         self.platform = "the cluster's platforms".to_owned();
         (self.cached, self.stale, self.private) = (image.complete, image.stale, true);
         self.digest = Some(image.digest);
+    }
+
+    /// Adds the reasons why the image is missing at its source, or in the cache.
+    fn add_missing(&mut self, reports: &[MissingReport]) {
+        self.missing_at_ms = reports.iter().filter_map(|report| report.missing_at_ms).max();
+        if self.is_known() {
+            return;
+        }
+        if let Some(why) = reports.iter().find_map(|report| report.not_stored.as_ref()) {
+            self.reason.clone_from(why);
+        }
     }
 
     /// Whether any node knows the image.

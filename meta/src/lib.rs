@@ -43,9 +43,9 @@ pub use command::{
     DesiredImage, EndUpload, ForgetObjects, InitCluster, KNOWN_HOSTS_MAX, KnowHosts, LAYOUT_SLOTS_MAX, LOOKUPS_MAX,
     Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess, NoteDesired,
     NoteUsage, OBJECT_SUMS_MAX, OBJECTS_AT_ONCE_MAX, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant,
-    PutLookup, PutManifest, REFERENCES_MAX, RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem,
-    ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess,
-    SetObjectStore, SetSize, SetVisibility, TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage,
+    PutLookup, PutManifest, RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants,
+    SEALED_BYTES_MAX, SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess, SetObjectStore, SetSize, SetVisibility,
+    TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage, references_max,
 };
 pub use command::{Merge, MergeStep, MergedLink, MergedObject, NoteSaves, SAVES_MAX};
 pub use envelope::Envelope;

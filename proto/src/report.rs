@@ -5,7 +5,7 @@
 //! | `GET /status` | [`NodeStatus`] |
 //! | `GET /images` | [`ImagesReport`] |
 //! | `GET /explain?image=IMAGE` | [`ExplainReport`]; 404 if the node does not know the image |
-//! | `GET /missing?image=IMAGE` | [`MissingReport`]; 404 unless its source recently reported that it has no such tag |
+//! | `GET /missing?image=IMAGE` | [`MissingReport`]; 404 unless the node knows why the image is missing |
 //!
 //! An absent field and `null` mean the same: unknown. Unknown fields are ignored, so that `kuik` can read reports of
 //! newer nodes. Digests, hosts and names are plain text, because they are only displayed.
@@ -288,11 +288,15 @@ pub struct Image {
     pub removed: bool,
 }
 
-/// An image that is missing at its source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The reasons that a node knows why an image is missing. At least one field is set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingReport {
-    /// When the source last reported this to the node, in milliseconds since 1970.
-    pub missing_at_ms: u64,
+    /// When the source last reported to the node that it has no such image, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_at_ms: Option<u64>,
+    /// Why the node has passed the image's manifest on without caching it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_stored: Option<String>,
 }
 
 /// One node's metadata about an image, and the parts that are really on its disk.

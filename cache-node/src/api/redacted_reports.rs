@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use daemon::admin::AdminError;
-use meta::view;
+use meta::{Visibility, view};
 use oci::{ImageReference, Repository};
 use proto::report::{ExplainReport, ImagesReport, MissingReport, NodeStatus};
 use raft::MetaHandle;
@@ -95,13 +95,20 @@ impl RedactedReports {
     /// Returns [`Reports::missing`].
     ///
     /// # Errors
-    /// As there. Where access is enforced, always [`AdminError::NotFound`]: the report would show what others
-    /// requested.
+    /// As there. Where access is enforced, it tells only of repositories that are known to be public, and nothing of their
+    /// sources' answers: the report would show what others requested.
     pub(crate) fn missing(&self, image: &str) -> Result<MissingReport, AdminError> {
-        match image.parse::<ImageReference>() {
-            Ok(reference) if self.read_access.is_enforced() => Err(unknown(&reference)),
-            _ => self.reports.missing(image),
-        }
+        let reference = image.parse::<ImageReference>().ok();
+        let Some(reference) = reference.filter(|_| self.read_access.is_enforced()) else {
+            return self.reports.missing(image);
+        };
+        let visibility = view::visibility(&self.metadata.local(), &reference.repository);
+        let report = MissingReport {
+            missing_at_ms: None,
+            ..self.reports.missing(image)?
+        };
+        let is_told = matches!(visibility, Ok(Some(Visibility::Public { .. }))) && report != MissingReport::default();
+        is_told.then_some(report).ok_or_else(|| unknown(&reference))
     }
 
     /// Whether the report may describe this image. A digest is visible only in a repository that may serve it.

@@ -33,6 +33,7 @@ use crate::background::replication::Sweeps;
 use crate::background::scrub::Scrub;
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
+use crate::pull::manifests::Manifests;
 use crate::sources::Sources;
 use crate::store::BlobStore;
 use crate::store::disk::{DiskState, Fullness};
@@ -56,6 +57,8 @@ pub(crate) struct ReportParts {
     pub peers: Peers,
     /// Stored blobs, and fills in progress.
     pub blobs: Arc<Blobs>,
+    /// Knows which manifests could not be cached.
+    pub manifests: Arc<Manifests>,
     pub store: Arc<dyn BlobStore>,
     /// Where each stored blob was fetched from.
     pub provenance: Arc<Provenance>,

@@ -132,6 +132,7 @@ impl Domain {
             metadata: base.metadata.clone(),
             peers: base.peers.clone(),
             blobs: Arc::clone(&blobs),
+            manifests: Arc::clone(&manifests),
             store,
             provenance,
             sources: Arc::clone(&base.sources),

@@ -12,13 +12,13 @@ use daemon::runtime::one_line;
 use distribution::Source;
 use lru::LruCache;
 use meta::{Candidate, Command, FeatureLevel, ManifestContent, PutManifest, view};
-use oci::{Digest, Manifest, ManifestReference, RawManifest, Repository};
+use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository};
 use raft::MetaHandle;
 use tokio::time::Instant;
 
 use self::entry::EntryContent;
 pub(crate) use self::entry::ManifestEntry;
-use self::storage::StoredParts;
+use self::storage::{NotStored, StoredParts};
 use crate::error::PullError;
 use crate::peers::{Ordinal, Owner, Peers};
 use crate::proposals::Proposals;
@@ -68,6 +68,7 @@ pub(crate) struct Manifests {
     proposals: Proposals,
     completion: CompletionQueue,
     memory: Mutex<LruCache<(Repository, Digest), MemoryManifest>>,
+    not_stored: Mutex<LruCache<(Repository, ManifestReference), NotStored>>,
 }
 
 /// The dependencies of [`Manifests`].
@@ -104,6 +105,7 @@ impl Manifests {
             proposals,
             completion,
             memory,
+            not_stored: Mutex::new(LruCache::new(MEMORY_MANIFESTS_MAX)),
         }
     }
 
@@ -258,24 +260,27 @@ impl Manifests {
     }
 
     /// Caches a manifest that was fetched from the source: in memory at once, and in the cluster with all that it
-    /// refers to. A manifest of an unknown format is only passed on to the client: nobody could tell whether its image
-    /// is complete.
+    /// refers to, unless it is [`NotStored`].
     ///
     /// `candidate` is the tag that now points to it.
     pub(crate) fn store(&self, repository: &Repository, raw: &RawManifest, candidate: Option<Candidate>) {
-        let manifest = match raw.parse() {
-            Ok(manifest) => manifest,
-            Err(error) => {
-                let (digest, error) = (raw.digest(), one_line(&error));
-                tracing::info!(%repository, %digest, error, "cannot parse manifest, not caching it");
+        let reference = match &candidate {
+            Some(candidate) => ManifestReference::Tag(candidate.tag.clone()),
+            None => ManifestReference::Digest(raw.digest().clone()),
+        };
+        let key = (repository.clone(), reference);
+        if raw.parse().is_ok() {
+            self.cache(repository, raw);
+        }
+        let StoredParts { content, blobs } = match self.stored_parts(raw) {
+            Ok(parts) => parts,
+            Err(why) => {
+                tracing::debug!(%repository, digest = %raw.digest(), %why, "manifest not cached");
+                self.lock_not_stored().put(key, why);
                 return;
             }
         };
-        self.cache(repository, raw);
-        let Some(StoredParts { content, blobs }) = self.stored_parts(raw, &manifest) else {
-            tracing::debug!(%repository, digest = %raw.digest(), "manifest not stored, older nodes cannot read it");
-            return;
-        };
+        self.lock_not_stored().pop(&key);
         let put = put_command(repository, raw, content, candidate);
         if blobs.is_empty() {
             self.proposals.propose(put);
@@ -298,16 +303,24 @@ impl Manifests {
         }
     }
 
-    /// Whether a manifest can be cached, and not only passed on to the client.
-    pub(crate) fn can_store(&self, raw: &RawManifest) -> bool {
-        raw.parse()
-            .is_ok_and(|manifest| self.stored_parts(raw, &manifest).is_some())
+    /// Checks that a manifest can be cached.
+    ///
+    /// # Errors
+    /// [`NotStored`] if it is only passed on to clients.
+    pub(crate) fn check_storable(&self, raw: &RawManifest) -> Result<(), NotStored> {
+        self.stored_parts(raw).map(drop)
     }
 
-    fn stored_parts(&self, raw: &RawManifest, manifest: &Manifest) -> Option<StoredParts> {
+    /// Returns why an image was not cached, if this node has lately passed its manifest on.
+    pub(crate) fn why_not_stored(&self, image: &ImageReference) -> Option<NotStored> {
+        let key = (image.repository.clone(), image.manifest());
+        self.lock_not_stored().peek(&key).cloned()
+    }
+
+    fn stored_parts(&self, raw: &RawManifest) -> Result<StoredParts, NotStored> {
         // If the level cannot be read, assume the lowest: some nodes might misread the entry.
         let level = view::feature_level(&self.metadata.local()).unwrap_or(FeatureLevel::FIRST);
-        StoredParts::split(raw, manifest, level)
+        StoredParts::split(raw, level)
     }
 
     /// Caches a manifest in memory unless it is large, and remembers that `repository` claims the blobs that it names.
@@ -321,6 +334,10 @@ impl Manifests {
             self.lock_memory()
                 .put((repository.clone(), raw.digest().clone()), cached);
         }
+    }
+
+    fn lock_not_stored(&self) -> MutexGuard<'_, LruCache<(Repository, ManifestReference), NotStored>> {
+        self.not_stored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_memory(&self) -> MutexGuard<'_, LruCache<(Repository, Digest), MemoryManifest>> {

@@ -5,7 +5,7 @@ use oci::{ManifestError, RawManifest};
 
 use super::transaction::Transaction;
 use super::{Refusal, links, references, tags, usage};
-use crate::command::{MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, REFERENCES_MAX};
+use crate::command::{MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, references_max};
 use crate::family::Family;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::Read;
@@ -52,6 +52,9 @@ pub(super) fn store<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> 
         }
         ManifestContent::Blob { size, references } => read_blob(command, *size, references)?,
     };
+    if manifest.references.count() > references_max(tx.cluster()?.feature_level) {
+        return Err(Rejected::ManifestUnreadable);
+    }
     references::insert(tx, &command.digest, &manifest);
     Ok(manifest)
 }
@@ -84,7 +87,7 @@ fn record(
     inline: bool,
     references: ManifestReferences,
 ) -> Result<ManifestRecord, Rejected> {
-    if references.len() > REFERENCES_MAX || !references.is_well_formed(&command.digest) {
+    if !references.is_well_formed(&command.digest) {
         return Err(Rejected::ManifestUnreadable);
     }
     Ok(ManifestRecord {

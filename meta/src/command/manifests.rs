@@ -3,13 +3,17 @@
 use minicbor::{Decode, Encode};
 use oci::{Digest, MediaType, Repository, Tag};
 
+use crate::feature_level::FeatureLevel;
 use crate::record::ManifestReferences;
 
 /// Largest manifest whose bytes are part of the state. Larger ones are stored as a blob with the same digest.
 pub const MANIFEST_INLINE_BYTES_MAX: usize = 64 << 10;
-/// Most blobs and children that one manifest may name. Bounds the records that one entry changes. Images have at most
-/// some 130 layers, large indexes some 100 entries. A manifest that names more is served but not stored.
-pub const REFERENCES_MAX: usize = 1024;
+
+/// Returns how many blobs and children one manifest may name in a cluster of this level. This bounds the records that one
+/// entry changes. Images have at most some 130 layers, but artifacts may have one for each file.
+pub fn references_max(level: FeatureLevel) -> usize {
+    if level >= FeatureLevel::KEEPING { 10_000 } else { 1024 }
+}
 
 /// Stores a manifest. The repository it came from is proven to have it, and claims the blobs and children that it names.
 ///

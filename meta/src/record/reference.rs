@@ -101,7 +101,7 @@ impl ManifestReferences {
     }
 
     /// Returns how many digests it names, without the subject.
-    pub(crate) fn len(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.blobs.len() + self.children.len()
     }
 

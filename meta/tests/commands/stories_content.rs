@@ -2,7 +2,7 @@
 
 use meta::{
     AbandonGens, BootNode, Command, FeatureLevel, Gen, Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkLost,
-    NodeId, Outcome, PutManifest, REFERENCES_MAX, Rejected, view,
+    NodeId, Outcome, PutManifest, Rejected, view,
 };
 use oci::{Digest, MediaType, RawManifest};
 
@@ -346,7 +346,7 @@ fn invalid_manifests_are_rejected() {
     let unverifiable = put_bytes("unknown:abcd".parse().unwrap(), MediaType::OCI_MANIFEST, b"{}");
     assert_eq!(replica.refuse(unverifiable), Rejected::DigestUnverifiable);
 
-    let many: Vec<usize> = (0..=REFERENCES_MAX).collect();
+    let many: Vec<usize> = (0..=1024).collect();
     assert_eq!(
         replica.refuse(crate::replica::put(&repository(0), &large_image(5000, &many))),
         Rejected::ManifestUnreadable
@@ -415,4 +415,14 @@ fn a_manifest_that_the_first_release_cannot_parse_is_rejected() {
     assert!(RawManifest::verified(signed.clone().into(), media_type, &digest).is_ok());
     let signed = put_bytes(digest, MediaType::DOCKER_SIGNED, signed.as_bytes());
     assert_eq!(replica.refuse(signed), Rejected::DigestMismatch);
+}
+
+#[test]
+fn manifest_may_name_ten_thousand_blobs_once_every_node_accepts_that() {
+    let mut replica = Replica::raised();
+    let with_layers =
+        |n_layers| crate::replica::put(&repository(0), &large_image(20_000, &Vec::from_iter(0..n_layers)));
+    assert_eq!(replica.refuse(with_layers(10_001)), Rejected::ManifestUnreadable);
+    let stored = replica.apply(&crate::replica::envelope(1000, 1000, with_layers(10_000)));
+    assert!(matches!(stored, Outcome::ManifestStored { .. }), "{stored:?}");
 }

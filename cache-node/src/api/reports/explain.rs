@@ -32,17 +32,21 @@ impl Reports {
             .map_err(unreadable)
     }
 
-    /// Returns when the source last reported that it does not have the image.
+    /// Returns the reasons that this node knows why an image is missing.
     ///
     /// # Errors
-    /// [`AdminError::BadRequest`] for a malformed image, [`AdminError::NotFound`] if there was no such answer lately.
+    /// [`AdminError::BadRequest`] for a malformed image, [`AdminError::NotFound`] if it knows none.
     pub(crate) fn missing(&self, image: &str) -> Result<MissingReport, AdminError> {
         let reference = parse(image)?;
         let manifest = reference.manifest();
         let tag = manifest.tag();
-        let missing_at_ms = tag.and_then(|tag| self.parts.sources.missing_at_ms(&reference.repository, tag));
-        let missing_at_ms = missing_at_ms.ok_or_else(|| unknown(&reference))?;
-        Ok(MissingReport { missing_at_ms })
+        let not_stored = self.parts.manifests.why_not_stored(&reference);
+        let report = MissingReport {
+            missing_at_ms: tag.and_then(|tag| self.parts.sources.missing_at_ms(&reference.repository, tag)),
+            not_stored: not_stored.map(|why| why.to_string()),
+        };
+        let is_known = report != MissingReport::default();
+        is_known.then_some(report).ok_or_else(|| unknown(&reference))
     }
 
     fn explain_report(

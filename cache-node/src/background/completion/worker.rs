@@ -32,8 +32,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 /// Images that get their blobs as soon as there is room for them, the newest first. Others retry at the longest pause.
 const FIRST_IN_LINE: usize = 16;
-/// Limit of blobs per image with a remembered backoff. Images have fewer blobs.
-const RETRIES_MAX: usize = 4096;
+/// Limit of blobs per image with a remembered backoff. Manifests that are stored name fewer.
+const RETRIES_MAX: usize = 16_384;
 /// Limit of blobs or manifests of one image that are requested in one step. Each arrival leads to another step.
 const REQUESTS_AT_ONCE_MAX: usize = 64;
 /// Pause before a proposal is repeated.

@@ -207,13 +207,8 @@ impl Inner {
 
     /// Rejects manifests that are never recorded, as they would be fetched again and again.
     fn check_format(&self, manifest: &RawManifest) -> Result<(), PullError> {
-        match self.parts.manifests.can_store(manifest) {
-            true => Ok(()),
-            false => Err(PullError::unavailable(format!(
-                "manifests of type {} are served but not cached",
-                manifest.media_type()
-            ))),
-        }
+        let checked = self.parts.manifests.check_storable(manifest);
+        checked.map_err(|why| PullError::unavailable(why.to_string()))
     }
 
     /// Records why an image cannot be cached, or clears the error, if that differs from `recorded`.

@@ -12,8 +12,9 @@
 use bytes::Bytes;
 use meta::{
     BlobReference, FeatureLevel, MANIFEST_INLINE_BYTES_MAX, ManifestContent, ManifestRecord, ManifestReferences,
+    references_max,
 };
-use oci::{Digest, Manifest, MediaType, RawManifest};
+use oci::{Digest, ManifestError, MediaType, RawManifest};
 
 /// Signed manifests are stored above this level. Nodes of the first release misread them up to level 3. No client has
 /// pulled a stored one yet, so this waits for the next level.
@@ -26,22 +27,38 @@ pub(super) struct StoredParts {
     pub(super) blobs: Vec<(Digest, Bytes)>,
 }
 
+/// Why a manifest is only passed on to the client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NotStored {
+    #[error("manifests of type {0} are served but not cached")]
+    Format(MediaType),
+    #[error("its manifest has {count} entries, and those with more than {max} are served but not cached")]
+    TooManyEntries { count: usize, max: usize },
+}
+
 impl StoredParts {
-    /// Splits `raw`, whose parsed form is `manifest`. `None` if not every node of a cluster of this `level` could read
-    /// it.
-    pub(super) fn split(raw: &RawManifest, manifest: &Manifest, level: FeatureLevel) -> Option<Self> {
+    /// Splits `raw` for a cluster of this `level`.
+    ///
+    /// # Errors
+    /// [`NotStored`] if nobody could tell whether its image is complete, or if not every node could read it.
+    pub(super) fn split(raw: &RawManifest, level: FeatureLevel) -> Result<Self, NotStored> {
         let (digest, bytes) = (raw.digest().clone(), raw.bytes().clone());
-        let payload = raw.signed_payload();
-        if payload.is_some() && level <= SIGNED_STREAMED_UNTIL {
-            return None;
+        let (payload, max) = (raw.signed_payload(), references_max(level));
+        let mut references = match raw.parse() {
+            Ok(manifest) if payload.is_none() || level > SIGNED_STREAMED_UNTIL => ManifestReferences::of(&manifest),
+            Err(ManifestError::TooManyDescriptors { count }) => return Err(NotStored::TooManyEntries { count, max }),
+            Ok(_) | Err(_) => return Err(NotStored::Format(raw.media_type().clone())),
+        };
+        let count = references.count() + usize::from(payload.is_some());
+        if count > max {
+            return Err(NotStored::TooManyEntries { count, max });
         }
         if bytes.len() <= MANIFEST_INLINE_BYTES_MAX && payload.is_none() && raw.parse_strictly().is_ok() {
-            return Some(Self {
+            return Ok(Self {
                 content: ManifestContent::Inline { bytes: bytes.to_vec() },
                 blobs: Vec::new(),
             });
         }
-        let mut references = ManifestReferences::of(manifest);
         let blobs = match payload {
             Some(payload) => {
                 let complete = BlobReference {
@@ -55,7 +72,7 @@ impl StoredParts {
             None => vec![(digest, bytes)],
         };
         let size = blobs[0].1.len() as u64;
-        Some(Self {
+        Ok(Self {
             content: ManifestContent::Blob { size, references },
             blobs,
         })
@@ -82,10 +99,9 @@ mod tests {
         let image = image("team/old").random_layer(1000, 1).build().signed_schema_1();
         let bytes = image.manifests()[image.root()].bytes().clone();
         let raw = &RawManifest::new(bytes, MediaType::DOCKER_SIGNED.parse().unwrap()).unwrap();
-        let manifest = raw.parse().unwrap();
-        assert!(StoredParts::split(raw, &manifest, SIGNED_STREAMED_UNTIL).is_none());
+        assert!(StoredParts::split(raw, SIGNED_STREAMED_UNTIL).is_err());
         let later = FeatureLevel::new(SIGNED_STREAMED_UNTIL.get() + 1);
-        let parts = StoredParts::split(raw, &manifest, later).unwrap();
+        let parts = StoredParts::split(raw, later).unwrap();
         let digests: Vec<_> = parts.blobs.iter().map(|(digest, _)| digest.clone()).collect();
         assert_eq!(digests, [image.root().clone(), Digest::sha256(raw.bytes())]);
     }
