@@ -186,7 +186,7 @@ impl Cache {
         let images: Vec<String> = images.map(|(repository, tag)| format!("{repository}:{tag}")).collect();
         self.node.run("remove", &images)?;
         self.node.run("gc", &[])?;
-        let line = format!("kube_image_keeper_node_images_removed_total {N_REMOVED}\n");
+        let line = format!("kube_image_keeper_node_images_removed_total{{reason=\"removed\"}} {N_REMOVED}\n");
         let is_done = |node: &Node| {
             node.admin("metrics")
                 .is_ok_and(|text| String::from_utf8_lossy(&text).contains(&line))

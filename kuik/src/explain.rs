@@ -14,7 +14,7 @@ use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::{ImageReference, ManifestReference};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use proto::report::MissingReport;
+use proto::report::{MissingReport, Removal};
 use serde::Serialize;
 
 use crate::args::{ClusterArguments, ExplainArguments};
@@ -45,6 +45,9 @@ pub(crate) struct Explanation {
     pub(crate) source_digest: Option<String>,
     /// When the source registry last reported that the image does not exist, in milliseconds since 1970.
     pub(crate) missing_at_ms: Option<u64>,
+    /// When and why the cache gave up the image, if it is not cached.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) removal: Option<Removal>,
     /// Whether the source registry was unavailable when the tag was last requested.
     pub(crate) stale: bool,
     /// Whether the controllers keep the image cached: it is fetched before the first pull, and again if it is lost.
@@ -180,7 +183,9 @@ async fn explain(
     if !explained.is_known() || explained.stale {
         let reports = missing(cluster, as_pulled.as_ref().unwrap_or(&image)).await?;
         explained.add_missing(&reports);
-        has_reason = reports.iter().any(|report| report.not_stored.is_some());
+        has_reason = reports
+            .iter()
+            .any(|report| report.not_stored.is_some() || report.removal.is_some());
     }
     if !explained.cached || explained.stale {
         let statuses = cluster.ask("/status").await?;
@@ -264,6 +269,8 @@ impl Explanation {
         if let Some(why) = reports.iter().find_map(|report| report.not_stored.as_ref()) {
             self.reason.clone_from(why);
         }
+        let removals = reports.iter().filter_map(|report| report.removal.clone());
+        self.removal = removals.max_by_key(|removal| removal.at_ms);
     }
 
     /// Whether any node knows the image.

@@ -70,11 +70,13 @@ pub enum Family {
     PublicDigests = 29,
     /// Manifest, repository id and [`Lookup`](crate::Lookup) to [`LookupAnswer`](crate::LookupAnswer).
     Lookups = 30,
+    /// Ring of the last [`Removal`](crate::Removal)s.
+    Removals = 31,
 }
 
 impl Family {
     /// Every family, in the order of snapshots.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::Cluster,
         Self::Repositories,
         Self::RepositoryNames,
@@ -105,6 +107,7 @@ impl Family {
         Self::BootstrapBlobs,
         Self::PublicDigests,
         Self::Lookups,
+        Self::Removals,
     ];
 
     /// Returns the name of the column family.
@@ -140,6 +143,7 @@ impl Family {
             Self::BootstrapBlobs => "bootstrap_blobs",
             Self::PublicDigests => "public_digests",
             Self::Lookups => "lookups",
+            Self::Removals => "removals",
         }
     }
 

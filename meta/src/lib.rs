@@ -62,7 +62,7 @@ pub use record::{
     Addresses, BlobHome, BlobRecord, BlobReference, BlobState, ChildReference, ClusterRecord, ClusterSize,
     CollectionRecord, Completeness, CredentialRecord, DesiredRecord, GrantRecord, InvalidObjectName, LayoutRecord,
     Lookup, LookupAnswer, LooseObjectRecord, ManifestRecord, ManifestReferences, NodeAccessRecord, NodeRecord,
-    ObjectName, ObjectStoreRecord, Platform, RepositoryRecord, StoreClaim, TAG_HISTORY_MAX, TagHistoryEntry, TagRecord,
-    Usage, Visibility, Walk, WalkStep, WantedRecord,
+    ObjectName, ObjectStoreRecord, Platform, Removal, RemovalReason, RepositoryRecord, StoreClaim, TAG_HISTORY_MAX,
+    TagHistoryEntry, TagRecord, Usage, Visibility, Walk, WalkStep, WantedRecord,
 };
 pub use state_hash::StateHash;

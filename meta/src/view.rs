@@ -31,7 +31,7 @@ pub(crate) use objects::{is_bootstrap_blob, loose_object};
 pub(crate) use usage::uses_in;
 pub use usage::{
     DigestImageCursor, DigestImages, Keeper, collection, images_of_blob, is_attached, is_blob_named, is_lone_blob,
-    keepers, last_collection, list_digest_images, repositories_of_blob, usage,
+    keepers, last_collection, last_removal, list_digest_images, repositories_of_blob, usage,
 };
 
 /// A tag in a listing of all images.

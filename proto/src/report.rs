@@ -297,6 +297,18 @@ pub struct MissingReport {
     /// Why the node has passed the image's manifest on without caching it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_stored: Option<String>,
+    /// When and why the cache last gave up the image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removal: Option<Removal>,
+}
+
+/// The removal of an image from the cache.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removal {
+    /// In milliseconds since 1970.
+    pub at_ms: u64,
+    /// `expired`, `removed` by name, or `evicted` for room.
+    pub reason: String,
 }
 
 /// One node's metadata about an image, and the parts that are really on its disk.

@@ -41,6 +41,7 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
             .filter(|source_digest| digest.as_ref() != Some(source_digest))
             .cloned(),
         missing_at_ms: None,
+        removal: None,
         digest,
         stale: newest.is_some_and(|newest| newest.stale) && checked.is_none_or(|checked| checked.stale),
         desired: newest.is_some_and(|newest| newest.desired),

@@ -24,6 +24,15 @@ impl Explanation {
         };
         let verdict = if self.cached { "is cached" } else { "is NOT cached" };
         writeln!(f, "{image} {verdict} for {}: {}", self.platform, self.reason)?;
+        if let Some(removal) = &self.removal {
+            let why = match removal.reason.as_str() {
+                "expired" => "it expired, as nobody had used it",
+                "removed" => "it was removed by name, or its CachedImage was deleted",
+                "evicted" => "it was evicted to make room for other images",
+                other => other,
+            };
+            writeln!(f, "removed  {} ago: {why}", since(removal.at_ms))?;
+        }
         if let Some(trouble) = &self.source_trouble {
             writeln!(f, "source   {}", failure(trouble, self.source_failed_ms_ago))?;
             for advice in advice(&[trouble], self.environment) {

@@ -16,7 +16,7 @@ use crate::outcome::{Outcome, Rejected};
 use crate::overlay::Overlay;
 use crate::read::{Read, ReadError};
 use crate::record::{
-    self, BlobRecord, CollectionRecord, ManifestRecord, Record, RemovableFrom, TagRecord, Unneeded, Usage,
+    self, BlobRecord, CollectionRecord, ManifestRecord, Record, RemovableFrom, Removal, TagRecord, Unneeded, Usage,
 };
 use crate::view;
 
@@ -46,7 +46,9 @@ pub(super) fn collect<R: Read>(tx: &mut Transaction<R>, command: &CollectGarbage
     let pending = match collection.is_indexed() {
         true => {
             for image in &command.images {
-                remove_image(tx, image)?;
+                if remove_image(tx, image)? {
+                    record_removal(tx, &mut collection, image);
+                }
             }
             remove_unneeded(tx, collection.number)?
         }
@@ -55,6 +57,14 @@ pub(super) fn collect<R: Read>(tx: &mut Transaction<R>, command: &CollectGarbage
     tidying::walk(tx, &mut collection.walk)?;
     tx.put(CollectionRecord::KEY, &collection);
     Ok(Outcome::GarbageCollected { pending })
+}
+
+fn record_removal<R: Read>(tx: &mut Transaction<R>, collection: &mut CollectionRecord, image: &UnusedImage) {
+    if let Some(reason) = image.reason {
+        let (image, at_ms, number) = (image.reference.clone(), tx.now_ms(), collection.n_removals.unwrap_or(0));
+        tx.put(&Removal::key(number), &Removal { image, reason, at_ms });
+        collection.n_removals = Some(number + 1);
+    }
 }
 
 /// Removes an image from `state` as a collection would, and returns the size of the stored blobs that only it needed. So the
@@ -79,19 +89,19 @@ pub fn simulate_removal<R: Read>(state: &mut Overlay<R>, image: &UnusedImage) ->
     Ok(freed_bytes)
 }
 
-/// Removes an image, unless it is desired, or was used since it was found to be unused.
-fn remove_image<R: Read>(tx: &mut Transaction<R>, image: &UnusedImage) -> Result<(), ReadError> {
-    let UnusedImage { reference, usage } = image;
+/// Removes an image, unless it is desired, or was used since it was found to be unused. Returns whether it did.
+fn remove_image<R: Read>(tx: &mut Transaction<R>, image: &UnusedImage) -> Result<bool, ReadError> {
+    let UnusedImage { reference, usage, .. } = image;
     let ImageReference {
         repository,
         tag,
         digest,
     } = reference;
     let Some(repository) = view::repository_id(tx, repository)? else {
-        return Ok(());
+        return Ok(false);
     };
     if view::desired(tx, reference)?.is_some() {
-        return Ok(());
+        return Ok(false);
     }
     if let Some(tag) = tag
         && let Some(record) = view::tag(tx, repository, tag)?
@@ -102,15 +112,17 @@ fn remove_image<R: Read>(tx: &mut Transaction<R>, image: &UnusedImage) -> Result
             remove_use(tx, &tag_use((repository, tag), digest))?;
             remove_now(tx, digest)?;
         }
+        return Ok(true);
     }
     if let Some(digest) = digest {
         let digest_image = digest_image(repository, digest);
         if record::get::<Usage>(tx, &digest_image.encode())?.as_ref() == Some(usage) {
             remove_use(tx, &digest_image)?;
             remove_now(tx, digest)?;
+            return Ok(true);
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// Lets this collection remove a manifest or blob that is not kept any more. It has not just arrived.

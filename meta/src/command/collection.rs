@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 use oci::ImageReference;
 
-use crate::record::Usage;
+use crate::record::{RemovalReason, Usage};
 
 /// Most images that one command names.
 pub const USAGE_AT_ONCE_MAX: usize = 200;
@@ -48,11 +48,18 @@ pub struct UnusedImage {
     /// Its usage when it was found to be unused.
     #[n(1)]
     pub usage: Usage,
+    /// Why it goes; `None` below [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
+    #[n(2)]
+    pub reason: Option<RemovalReason>,
 }
 
 impl CollectGarbage {
     /// Whether it has a field that came with [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
     pub(super) fn needs_keeping(&self) -> bool {
-        self.delayed_through_s.is_some() || self.images.iter().any(|image| image.usage.by_digest)
+        self.delayed_through_s.is_some()
+            || self
+                .images
+                .iter()
+                .any(|image| image.usage.by_digest || image.reason.is_some())
     }
 }

@@ -49,6 +49,9 @@ pub struct CollectionRecord {
     /// Images that were removed up to this uptime were promised a longer grace.
     #[n(5)]
     pub delayed_through_s: Option<u64>,
+    /// Number of [`Removal`](crate::Removal)s that were ever recorded.
+    #[n(6)]
+    pub n_removals: Option<u64>,
 }
 
 /// A position in the endless walk over the records that collections tidy up.

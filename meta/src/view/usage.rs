@@ -8,7 +8,7 @@ use crate::family::Family;
 use crate::feature_level::FeatureLevel;
 use crate::id::RepositoryId;
 use crate::read::{Read, ReadError};
-use crate::record::{self, CollectionRecord, Lookup, ManifestUse, Record, ReferenceKey, Usage, bad_key};
+use crate::record::{self, CollectionRecord, Lookup, ManifestUse, Record, ReferenceKey, Removal, Usage, bad_key};
 use crate::view;
 
 /// Most tags and indexes of one manifest that are looked at.
@@ -94,6 +94,18 @@ pub fn usage(state: &impl Read, image: &ImageReference) -> Result<Option<Usage>,
         }
         _ => Ok(None),
     }
+}
+
+/// Returns the last removal of an image, if it is still remembered. Reads all that are.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn last_removal(state: &impl Read, image: &ImageReference) -> Result<Option<Removal>, ReadError> {
+    let mut removals = Vec::new();
+    for (_, value) in state.scan(Family::Removals, b"", None, usize::MAX)? {
+        removals.extend(Some(Removal::from_value(&value)?).filter(|removal| removal.image == *image));
+    }
+    Ok(removals.into_iter().max_by_key(|removal| removal.at_ms))
 }
 
 /// Returns the reasons why a repository keeps a manifest: its own, or those of the indexes that name it. At most

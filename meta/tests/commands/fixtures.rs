@@ -364,6 +364,7 @@ fn script_of_level_6() -> Vec<Command> {
     };
     let reference = |text: &str| text.parse::<ImageReference>().unwrap();
     let unused = UnusedImage {
+        reason: None,
         reference: reference("docker.io/library/unknown:1"),
         usage: Usage {
             used_at_s: 1,
@@ -644,8 +645,57 @@ fn records_keep_their_keys_and_bytes() {
     apply_all(&mut replica, tenth);
     let lines = record_lines(&replica, |family| [Family::Cluster, Family::Desired].contains(&family));
     assert_same(&lines, RECORDS_OF_MERGE);
-    let families: BTreeSet<_> = replica.state.records().map(|(family, _, _)| family).collect();
+    let families = replica.state.records().map(|(family, _, _)| family);
+    // The next test has removals.
+    let families: BTreeSet<_> = families.chain([Family::Removals]).collect();
     assert_eq!(families.len(), meta::Family::ALL.len(), "a family without a fixture");
+}
+
+#[test]
+fn reasons_to_keep_and_to_remove_keep_their_bytes() {
+    let (mut replica, mut earlier) = (Replica::default(), envelopes());
+    earlier.truncate(earlier.len() - script_of_merge().len());
+    let numbered = (earlier.len() as u64 + 1..).zip(script_of_level_10());
+    let later: Vec<_> = numbered
+        .map(|(sequence, command)| envelope(sequence, 1000 * sequence, command))
+        .collect();
+    apply_all(&mut replica, &earlier);
+    apply_all(&mut replica, &later);
+    let changed = [Family::ManifestUses, Family::Collection, Family::Removals];
+    let lines = record_lines(&replica, |family| changed.contains(&family));
+    let collection = line(&["collect_garbage"], &later.last().unwrap().encode());
+    assert_same(&(lines + &collection), include_str!("fixtures/records-level-10.txt"));
+}
+
+/// A script that continues after [`script_of_level_9`], keeps an image by its digest, and removes a tag.
+fn script_of_level_10() -> Vec<Command> {
+    let reference = |name: &str| format!("{}{name}", repository(0)).parse::<ImageReference>().unwrap();
+    let unused = UnusedImage {
+        reference: reference(":latest"),
+        usage: Usage {
+            used_at_s: 61,
+            released_at_s: Some(61),
+            by_digest: false,
+        },
+        reason: Some(meta::RemovalReason::Removed),
+    };
+    let mut script = raising_to(FeatureLevel::KEEPING);
+    script.extend(std::iter::repeat_n(
+        Command::CollectGarbage(CollectGarbage::default()),
+        5,
+    ));
+    script.extend([
+        Command::NoteUsage(NoteUsage {
+            used: vec![reference(&format!("@{}", image(&[4, 9]).digest)), reference(":latest")],
+            released: vec![reference(":latest")],
+        }),
+        Command::CollectGarbage(CollectGarbage {
+            elapsed_s: 1,
+            images: vec![unused],
+            delayed_through_s: Some(7),
+        }),
+    ]);
+    script
 }
 
 fn record_lines(replica: &Replica, shown: impl Fn(meta::Family) -> bool) -> String {

@@ -58,6 +58,7 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
 fn images(replica: &Replica) -> Vec<UnusedImage> {
     let tags = view::list_images(&replica.state, None, usize::MAX).unwrap();
     let tags = tags.into_iter().map(|image| UnusedImage {
+        reason: None,
         reference: ImageReference {
             repository: image.repository,
             tag: Some(image.tag),
@@ -68,9 +69,11 @@ fn images(replica: &Replica) -> Vec<UnusedImage> {
     let by_digest = view::list_digest_images(&replica.state, None, usize::MAX)
         .unwrap()
         .images;
-    let by_digest = by_digest
-        .into_iter()
-        .map(|(reference, usage)| UnusedImage { reference, usage });
+    let by_digest = by_digest.into_iter().map(|(reference, usage)| UnusedImage {
+        reference,
+        usage,
+        reason: None,
+    });
     tags.chain(by_digest).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meta::{
     Candidate, ChangeDesired, CollectGarbage, Command, DesiredImage, Family, LOOKUPS_MAX, Lookup, LookupAnswer,
-    NoteUsage, Outcome, PromoteTag, PutLookup, PutManifest, Rejected, UnusedImage, Usage, view,
+    NoteUsage, Outcome, PromoteTag, PutLookup, PutManifest, Rejected, RemovalReason, UnusedImage, Usage, view,
 };
 use oci::{Digest, ImageReference, Tag};
 
@@ -55,7 +55,11 @@ impl Replica {
     fn remove(&mut self, reference: &ImageReference) {
         let usage = view::usage(&self.state, reference).unwrap().unwrap();
         let reference = reference.clone();
-        self.collect(vec![UnusedImage { reference, usage }]);
+        self.collect(vec![UnusedImage {
+            reference,
+            usage,
+            reason: None,
+        }]);
     }
 
     /// Stores an image or index with all that it needs, and lets the tag serve it.
@@ -174,7 +178,11 @@ fn image_that_was_used_or_is_desired_again_stays() {
     replica.collect(Vec::new());
     let usage = view::usage(&replica.state, &by_tag(0)).unwrap().unwrap();
     let reference = by_tag(0);
-    let found = vec![UnusedImage { reference, usage }];
+    let found = vec![UnusedImage {
+        reference,
+        usage,
+        reason: None,
+    }];
     replica.accept(Command::NoteUsage(NoteUsage {
         used: vec![by_tag(0)],
         released: Vec::new(),
@@ -307,6 +315,7 @@ fn images_of_earlier_versions_stay_after_the_upgrade() {
 fn unknown_images_are_ignored_and_ambiguous_references_rejected() {
     let mut replica = collecting();
     let unused = |reference| UnusedImage {
+        reason: None,
         reference,
         usage: Usage::default(),
     };
@@ -452,4 +461,29 @@ fn image_that_is_pulled_before_the_first_collection_is_the_oldest() {
     replica.serve(1, &image(&[1]), None);
     let [first, second] = [0, 1].map(|number| view::usage(&replica.state, &by_tag(number)).unwrap().unwrap());
     assert!(first.used_at_s < second.used_at_s, "{first:?} {second:?}");
+}
+
+#[test]
+fn reason_is_recorded_for_an_image_that_really_goes() {
+    let mut replica = collecting();
+    let found = |replica: &Replica, reason| UnusedImage {
+        reference: by_tag(0),
+        usage: view::usage(&replica.state, &by_tag(0)).unwrap().unwrap(),
+        reason: Some(reason),
+    };
+    let recorded = |replica: &Replica| {
+        view::last_removal(&replica.state, &by_tag(0))
+            .unwrap()
+            .map(|removal| removal.reason)
+    };
+    replica.serve(0, &image(&[0]), None);
+    let outdated = found(&replica, RemovalReason::Removed);
+    replica.note_use(by_tag(0));
+    replica.collect(vec![outdated]);
+    assert_eq!(recorded(&replica), None);
+    for reason in [RemovalReason::Expired, RemovalReason::Evicted] {
+        replica.serve(0, &image(&[0]), None);
+        replica.collect(vec![found(&replica, reason)]);
+        assert_eq!(recorded(&replica), Some(reason));
+    }
 }

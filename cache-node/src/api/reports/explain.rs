@@ -4,7 +4,7 @@ use daemon::admin::AdminError;
 use daemon::runtime::one_line;
 use meta::{ChildReference, ManifestRecord, Read, TagRecord, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
-use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport};
+use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport, Removal};
 
 use super::{Reports, is_private, platform, unreadable};
 use crate::sources::last_answers::LastAnswer;
@@ -41,7 +41,12 @@ impl Reports {
         let manifest = reference.manifest();
         let tag = manifest.tag();
         let not_stored = self.parts.manifests.why_not_stored(&reference);
+        let removal = view::last_removal(&self.parts.metadata.local(), &canonical(&reference)).map_err(unreadable)?;
         let report = MissingReport {
+            removal: removal.map(|removal| Removal {
+                at_ms: removal.at_ms,
+                reason: removal.reason.name().to_owned(),
+            }),
             missing_at_ms: tag.and_then(|tag| self.parts.sources.missing_at_ms(&reference.repository, tag)),
             not_stored: not_stored.map(|why| why.to_string()),
         };
@@ -58,11 +63,6 @@ impl Reports {
     ) -> Result<ExplainReport, meta::ReadError> {
         let state = self.parts.metadata.local();
         let manifest = reference.manifest();
-        let desired_reference = ImageReference {
-            repository: reference.repository.clone(),
-            tag: manifest.tag().cloned(),
-            digest: manifest.digest().cloned(),
-        };
         let sources = &self.parts.sources;
         let own_answer = manifest
             .tag()
@@ -79,7 +79,7 @@ impl Reports {
                 .filter(|answer| answer.digest != *digest)
                 .map(|answer| answer.digest.to_string()),
             stale: stale_since_ms.is_some_and(|since| Some(since) >= checked_at_ms),
-            desired: view::desired(&state, &desired_reference)?.is_some(),
+            desired: view::desired(&state, &canonical(reference))?.is_some(),
             private: is_private(&state, &reference.repository)?,
             manifests,
         })
@@ -177,6 +177,16 @@ impl Reports {
 fn parse(image: &str) -> Result<ImageReference, AdminError> {
     let reference = image.parse();
     reference.map_err(|error: oci::ReferenceError| AdminError::BadRequest(one_line(&error)))
+}
+
+/// Returns the reference as the state has it: with either a tag or a digest.
+fn canonical(reference: &ImageReference) -> ImageReference {
+    let manifest = reference.manifest();
+    ImageReference {
+        repository: reference.repository.clone(),
+        tag: manifest.tag().cloned(),
+        digest: manifest.digest().cloned(),
+    }
 }
 
 /// The response for an image of which this node has no record.

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
-use meta::{CollectGarbage, Command, FeatureLevel, Outcome, ReadError, USAGE_AT_ONCE_MAX, UnusedImage, view};
+use meta::{
+    CollectGarbage, Command, FeatureLevel, Outcome, ReadError, RemovalReason, USAGE_AT_ONCE_MAX, UnusedImage, view,
+};
 use metrics::counter;
 use oci::ImageReference;
 use raft::MetaHandle;
@@ -267,17 +269,21 @@ impl Collector {
     ) -> Result<bool, CollectionError> {
         let last = self.last.unwrap_or_else(Instant::now);
         let elapsed_s = last.elapsed().as_secs();
-        let n_images = images.len();
+        let mut recorded = images.clone();
+        if view::feature_level(&self.metadata.local())? < FeatureLevel::KEEPING {
+            recorded.iter_mut().for_each(|image| image.reason = None);
+        }
         let command = Command::CollectGarbage(CollectGarbage {
             elapsed_s,
-            images,
+            images: recorded,
             delayed_through_s,
         });
         let outcome = self.metadata.write(command).await?;
         self.last = Some(last + Duration::from_secs(elapsed_s));
-        if n_images > 0 {
-            tracing::info!(n_images, "unused images removed");
-            counter!("kube_image_keeper_node_images_removed_total").increment(n_images as u64);
+        for UnusedImage { reference, reason, .. } in images {
+            let reason = reason.map_or("", RemovalReason::name);
+            tracing::info!(image = %reference, reason, "image removed");
+            counter!("kube_image_keeper_node_images_removed_total", "reason" => reason).increment(1);
         }
         match outcome {
             Outcome::GarbageCollected { pending } => Ok(pending),

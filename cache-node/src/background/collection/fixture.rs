@@ -62,7 +62,11 @@ impl State {
     pub(super) fn unused(&self, number: usize) -> Option<UnusedImage> {
         let reference = reference(number);
         let usage = view::usage(&self.records, &reference).unwrap()?;
-        Some(UnusedImage { reference, usage })
+        Some(UnusedImage {
+            reference,
+            usage,
+            reason: None,
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use meta::{UnusedImage, Usage};
+use meta::{RemovalReason, UnusedImage, Usage};
 use oci::ImageReference;
 
 /// Images found in one search. The next one finds the others.
@@ -117,18 +117,19 @@ impl Selection {
         if is_kept {
             return;
         }
-        let image = || UnusedImage {
+        let image = |reason| UnusedImage {
             reference: reference.clone(),
             usage,
+            reason: Some(reason),
         };
         if let Some(at_s) = usage.released_at_s {
             *self.n_removed.entry(at_s).or_default() += 1;
             if self.removed.len() < FOUND_MAX && self.goes_at_s(at_s) <= self.now_s {
-                self.removed.push(image());
+                self.removed.push(image(RemovalReason::Removed));
             }
         } else if self.has_expired(usage) {
             if self.expired.len() < FOUND_MAX {
-                self.expired.push(image());
+                self.expired.push(image(RemovalReason::Expired));
             }
             return;
         } else {
@@ -174,6 +175,11 @@ impl Selection {
         let oldest = self.oldest.iter().map(|((_, _, reference), usage)| UnusedImage {
             reference: reference.clone(),
             usage: *usage,
+            reason: Some(
+                usage
+                    .released_at_s
+                    .map_or(RemovalReason::Evicted, |_| RemovalReason::Removed),
+            ),
         });
         let due = self.removed.iter().filter(|image| is_due(image.usage));
         let is_kept_longer = |at_s| self.grace(at_s) > self.retention.removed && self.goes_at_s(at_s) > self.now_s;
@@ -294,6 +300,13 @@ mod tests {
             due, oldest, newest, ..
         } = found(RETENTION, &images);
         assert_eq!((numbers(&due), numbers(&oldest)), (vec![0], vec![4, 3, 1]));
+        let reasons: Vec<_> = due
+            .iter()
+            .chain(&oldest)
+            .filter_map(|image| image.reason)
+            .map(RemovalReason::name)
+            .collect();
+        assert_eq!(reasons, ["removed", "removed", "evicted", "evicted"]);
         assert_eq!(newest, [1, 3, 2].map(image));
         let many: Vec<_> = (0..1100).map(|seconds| (usage(seconds, None), false)).collect();
         let expected: Vec<usize> = (1100 - OLDEST_MAX..1100).rev().collect();

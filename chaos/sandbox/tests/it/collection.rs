@@ -250,6 +250,8 @@ fn removed_tag_can_be_pulled_again_by_a_client_that_has_seen_it() {
         Ok(world.listed().is_empty().then_some(()))
     })
     .unwrap();
+    let explained = world.cluster.kuik(&["explain", &name(&image)]).unwrap();
+    assert_eq!(explained["removal"]["reason"], "removed", "{explained}");
     let again = http::request("GET", &url, &[("X-Cache-Index", &seen)]).unwrap();
     assert_eq!(again.status, 200);
 }
@@ -291,6 +293,7 @@ fn signature_of_a_pinned_image_does_not_expire() {
     let unused = world.pull_new(tagged("unused", 3));
     world.cluster.wait_complete(&name(&unused)).unwrap();
     world.wait_removed(&unused);
+    assert!(world.change("explain", &[&unused]).contains(" ago: it expired"));
     world.runtime.block_on(world.source.stop());
     world.pull(&signature);
 }
@@ -367,7 +370,7 @@ fn full_cache_gives_the_room_of_its_oldest_images_to_the_newest() {
         Ok(newest.iter().all(is_complete).then_some(()))
     })
     .unwrap();
-    assert!(!world.listed().contains(&name(&images[0])));
+    assert!(world.change("explain", &[&images[0]]).contains(" ago: it was evicted"));
     world.runtime.block_on(world.source.stop());
     newest.iter().for_each(|image| world.pull(image));
 }
