@@ -293,8 +293,11 @@ impl Missing {
             (Some(id), Some(tag)) => view::tag(other, id, tag)?.is_some(),
             (id, _) => id.is_some(),
         };
-        let manifest = manifest.map(|digest| view::manifest(other, &digest)).transpose()?;
-        if !has_name || manifest.flatten().is_none() {
+        let has_content = match manifest {
+            Some(digest) => view::manifest(other, &digest)?.is_some() || view::blob(other, &digest)?.is_some(),
+            None => false,
+        };
+        if !has_name || !has_content {
             self.count += 1;
             self.examples
                 .extend((self.examples.len() < EXAMPLES_MAX).then_some(image));

@@ -28,11 +28,11 @@ pub use objects::{
     record_needs_copies, uploads_of,
 };
 pub(crate) use objects::{is_bootstrap_blob, loose_object};
-pub(crate) use usage::uses_in;
 pub use usage::{
     DigestImageCursor, DigestImages, Keeper, collection, images_of_blob, is_attached, is_blob_named, is_lone_blob,
     keepers, last_collection, last_removal, list_digest_images, repositories_of_blob, usage,
 };
+pub(crate) use usage::{can_be_image, uses_in};
 
 /// A tag in a listing of all images.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,8 +15,7 @@ use crate::id::RepositoryId;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::{Read, ReadError};
 use crate::record::{
-    self, BlobRecord, BlobState, Completeness, LinkKind, ManifestRecord, ObjectName, Unneeded, Usage, Visibility,
-    visibility_key,
+    self, BlobRecord, BlobState, Completeness, LinkKind, ManifestRecord, ObjectName, Usage, Visibility, visibility_key,
 };
 use crate::view;
 
@@ -117,7 +116,7 @@ fn add_blob<R: Read>(tx: &mut Transaction<R>, link: &MergedLink, size: u64) -> R
         };
         tx.put(BlobRecord::key(digest), &lost);
         if !view::is_blob_named(tx, digest)? {
-            usage::mark_unneeded(tx, &Unneeded::Blob(digest.clone()))?;
+            usage::keep_lone_blob(tx, &link.repository, digest)?;
         }
     }
     add_link(tx, link).map(drop)
@@ -174,10 +173,13 @@ fn complete<R: Read>(tx: &mut Transaction<R>, completed: &CompleteManifest) -> R
 fn add_digest_image<R: Read>(tx: &mut Transaction<R>, image: &ImageReference, is_removed: bool) -> Result<(), Refusal> {
     let digest: &Digest = image.digest.as_ref().ok_or(Rejected::ReferenceNotCanonical)?;
     let repository = view::repository_id(tx, &image.repository)?.ok_or(Rejected::NotLinked)?;
-    view::manifest(tx, digest)?.ok_or(Rejected::UnknownDigest)?;
+    if !view::can_be_image(tx, digest)? {
+        return Err(Rejected::UnknownDigest.into());
+    }
     let key = usage::digest_image(repository, digest).encode();
     let usage = merged_usage(tx, record::get(tx, &key)?, is_removed)?;
-    tx.put(&key, &usage);
+    let by_digest = true;
+    tx.put(&key, &Usage { by_digest, ..usage });
     Ok(())
 }
 

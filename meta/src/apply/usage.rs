@@ -75,7 +75,7 @@ pub(super) fn note_use<R: Read>(tx: &mut Transaction<R>, image: &ImageReference)
     let now = used_now(tx)?;
     if reasons_add_up(tx) {
         let key = digest_image(repository, digest).encode();
-        if view::manifest(tx, digest)?.is_some() || view::is_lone_blob(tx, digest)? {
+        if view::can_be_image(tx, digest)? {
             let by_digest = true;
             tx.put(&key, &Usage { by_digest, ..now });
         }

@@ -173,6 +173,11 @@ pub fn is_lone_blob(state: &impl Read, digest: &Digest) -> Result<bool, ReadErro
     Ok(view::blob(state, digest)?.is_some() && !is_blob_named(state, digest)?)
 }
 
+/// Whether a digest is that of a stored manifest, or of a blob that no manifest names.
+pub(crate) fn can_be_image(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
+    Ok(view::manifest(state, digest)?.is_some() || is_lone_blob(state, digest)?)
+}
+
 /// Returns some of the repositories whose images have a blob.
 ///
 /// # Errors

@@ -58,7 +58,11 @@ impl Replica {
     fn pass_an_hour(&mut self) {
         for _ in 0..4 {
             let (elapsed_s, images) = (900, Vec::new());
-            self.accept(Command::CollectGarbage(CollectGarbage { elapsed_s, images }));
+            self.accept(Command::CollectGarbage(CollectGarbage {
+                elapsed_s,
+                images,
+                delayed_through_s: None,
+            }));
         }
     }
 
@@ -325,4 +329,17 @@ proptest! {
         twice.merge(&theirs);
         prop_assert_eq!(content(&twice), content(&merged));
     }
+}
+
+#[test]
+fn blob_that_was_pulled_alone_is_merged_like_an_image() {
+    let (mut saved, mut new) = (with_store(), with_store());
+    saved.accept(saved.commit_now(&repository(0), &blob(0)));
+    saved.upload_all();
+    assert_eq!(Missing::of(&saved.state, &new.state).unwrap().count, 1);
+
+    new.merge(&saved);
+    new.pass_an_hour();
+
+    assert_eq!(Missing::of(&saved.state, &new.state).unwrap().count, 0);
 }
