@@ -2,6 +2,7 @@
 
 use daemon::admin::AdminError;
 use daemon::runtime::one_line;
+use futures::future::join_all;
 use meta::{ChildReference, ManifestRecord, Read, TagRecord, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport, Removal};
@@ -9,6 +10,9 @@ use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport, Remova
 use super::{Reports, is_private, platform, unreadable};
 use crate::sources::last_answers::LastAnswer;
 use crate::store::Space;
+
+/// Blobs of one manifest that are looked for on the disk at a time. It may have thousands.
+const BLOBS_AT_ONCE: usize = 16;
 
 impl Reports {
     /// Describes an image: its records in the replicated state, and which of its blobs are on this node's disk.
@@ -103,12 +107,14 @@ impl Reports {
         };
         let space = self.parts.store.space().await.ok();
         let mut blobs = Vec::new();
-        for blob in &record.references.blobs {
-            let report = self.blob(&blob.digest, blob.size, space).await;
+        for named in record.references.blobs.chunks(BLOBS_AT_ONCE) {
+            let reports = join_all(named.iter().map(|blob| self.blob(&blob.digest, blob.size, space))).await;
             // Clients fetch some layers from the layer's own `urls`. Those do not count as missing.
-            if blob.required || report.here {
-                blobs.push(report);
-            }
+            let counted = reports
+                .into_iter()
+                .zip(named)
+                .filter(|(report, blob)| blob.required || report.here);
+            blobs.extend(counted.map(|(report, _)| report));
         }
         ManifestHeld {
             digest: digest.to_string(),
