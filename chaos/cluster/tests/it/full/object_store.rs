@@ -77,7 +77,7 @@ fn new_installation_on_the_old_bucket_keeps_its_images_and_their_pins() {
         store["objects"]["bytes"].as_u64() > Some(15 << 20)
     }));
     std::thread::sleep(SAVED);
-    fixture.must(fixture.infra().stop_source(Source::Public.host()));
+    fixture.must(fixture.infra().stop_source("source"));
     fixture.remove_kuik();
     let cluster = fixture.cluster();
     fixture.must(cluster.kubectl(&[&["delete", "crd"], &CRDS[..]].concat()));
