@@ -1,4 +1,4 @@
-//! Whatever could be pulled without its source stays so.
+//! Images stay available without their source when their tags move, and however many layers they have.
 
 use testkit::{FakeRegistry, Image, image};
 

@@ -309,8 +309,13 @@ fn digest_in_use_outlives_its_tag_and_other_digests_go_with_theirs() {
         world.cluster.wait_complete(&name(image)).unwrap();
     }
     world.change("remove", &[&used, &other]);
+    let url = format!(
+        "{}/v2/{HOST}/team/app/manifests/{}",
+        world.cluster.proxy_url(),
+        used.root()
+    );
     let kept_digests = wait::until(DELETED_WITHIN, "the image of the digest", || {
-        image::digests(world.cluster.proxy_url(), &by_digest)?;
+        http::get_bytes(&url)?;
         Ok(world.cluster.kuik(&["images"])?["by_digest"].as_array().cloned())
     });
     let kept_digests = kept_digests.unwrap();
