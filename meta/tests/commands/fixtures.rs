@@ -525,7 +525,7 @@ fn script_of_merge() -> Vec<Command> {
         MergeStep::Blob(link(&object.digest), object.size),
         MergeStep::Object(object),
         MergeStep::Completed(meta::CompleteManifest { digest, children }),
-        MergeStep::Tag(repository(0), tag(7), record),
+        MergeStep::Tag(repository(0), tag(1), record),
         MergeStep::DigestImage(by_digest.clone(), true),
         MergeStep::Pin(by_digest),
     ];
