@@ -18,6 +18,7 @@ mod background;
 mod bucket;
 mod clock;
 mod config;
+mod deletion;
 mod error;
 mod fill;
 mod node;

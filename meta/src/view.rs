@@ -23,11 +23,11 @@ pub use access::{
     list_grants, list_node_access, node_access, visibility, wanted,
 };
 pub use links::{Links, RESERVED_HOST, reserved_repository};
+pub(crate) use objects::is_bootstrap_blob;
 pub use objects::{
-    blob_home, bootstrap_set, is_object_known, is_uploading, list_loose_objects, needs_copies, object_store,
-    record_needs_copies, uploads_of,
+    blob_home, bootstrap_set, is_object_known, is_uploading, list_loose_objects, loose_object, needs_copies,
+    object_store, record_needs_copies, uploads_of,
 };
-pub(crate) use objects::{is_bootstrap_blob, loose_object};
 pub use usage::{
     DigestImageCursor, DigestImages, Keeper, collection, images_of_blob, is_attached, is_blob_named, is_lone_blob,
     keepers, last_collection, last_removal, list_digest_images, repositories_of_blob, usage,

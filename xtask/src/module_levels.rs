@@ -19,6 +19,7 @@ const CRATES: &[(&str, Levels)] = &[
             ("background", 4),
             ("access", 3),
             ("pull", 3),
+            ("deletion", 2),
             ("fill", 2),
             ("peers", 2),
             ("sources", 2),

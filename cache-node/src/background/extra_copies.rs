@@ -21,7 +21,6 @@ use daemon::policy_timer::scaled;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use meta::{BlobHome, ReadError, view};
-use metrics::counter;
 use proto::report::BlobCount;
 use proto::v1::RequestRoomRequest;
 use raft::MetaHandle;
@@ -168,7 +167,6 @@ impl ExtraCopies {
         }
         if n_deleted > 0 {
             tracing::info!(n_deleted, deleted_bytes, "disk nearly full, extra copies deleted");
-            counter!("kube_image_keeper_node_extra_copies_deleted_bytes_total").increment(deleted_bytes);
             self.note_room();
             // There may be more of them.
             self.set_needs_removals(false);

@@ -62,7 +62,11 @@ pub fn bootstrap_set(state: &impl Read) -> Result<BTreeSet<Digest>, ReadError> {
     entries.iter().map(digest).collect()
 }
 
-pub(crate) fn loose_object(state: &impl Read, object: &ObjectName) -> Result<Option<LooseObjectRecord>, ReadError> {
+/// Returns the record of an object that no blob names.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn loose_object(state: &impl Read, object: &ObjectName) -> Result<Option<LooseObjectRecord>, ReadError> {
     record::get(state, &object.key())
 }
 

@@ -12,7 +12,8 @@ use meta::{
 use oci::Digest;
 
 use super::fixture::{self, State, put_image, reference};
-use super::unneeded_copies::{UnneededCopies, is_needed};
+use super::unneeded_copies::UnneededCopies;
+use crate::deletion::Standing;
 use crate::proposals::StoredCopies;
 use crate::store::memory::MemoryBlobStore;
 use crate::store::suite::put;
@@ -133,7 +134,7 @@ impl Node {
     /// Notes the copies that its state does not need.
     async fn compare(&self) {
         for copy in self.store.list(None, usize::MAX).await.unwrap() {
-            if !is_needed(&self.state, &copy.key.digest).unwrap() {
+            if Standing::of(&self.state, &copy.key.digest).unwrap() == Standing::Unknown {
                 self.copies.note(copy);
             }
         }
@@ -149,7 +150,7 @@ impl Node {
     async fn delete_due(&self) -> u64 {
         let mut n_deleted = 0;
         for (key, _) in self.copies.due(view::collection(&self.state).unwrap().number) {
-            let state = || is_needed(&self.state, &key.digest);
+            let state = || Standing::of(&self.state, &key.digest);
             n_deleted += u64::from(self.copies.delete(&key, state).await.unwrap());
         }
         n_deleted

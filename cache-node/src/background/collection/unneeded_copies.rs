@@ -14,14 +14,14 @@ use async_trait::async_trait;
 use daemon::policy_timer::scaled;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
-use meta::{Gen, NodeId, Read, ReadError, view};
-use metrics::counter;
+use meta::{Gen, NodeId, ReadError, view};
 use oci::Digest;
 use raft::MetaHandle;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep};
 
 use crate::background::extra_copies::ExtraCopies;
+use crate::deletion::{self, Evidence, Standing};
 use crate::proposals::StoredCopies;
 use crate::store::disk::Thresholds;
 use crate::store::generations::EPOCH_UNKNOWN;
@@ -143,15 +143,15 @@ impl UnneededCopies {
     pub(super) async fn delete(
         &self,
         key: &BlobKey,
-        is_needed: impl Fn() -> Result<bool, ReadError>,
+        standing: impl Fn() -> Result<Standing, ReadError>,
     ) -> Result<bool, DeletionError> {
         let _deciding = self.deciding.lock().await;
         // Somebody may have claimed it since. A copy that cannot be deleted is noted again by a later sweep, and does not
         // hold up others until then.
-        if self.lock().remove(key).is_none() || is_needed()? {
+        if self.lock().remove(key).is_none() {
             return Ok(false);
         }
-        Ok(self.store.delete(key).await?)
+        Ok(deletion::delete(&*self.store, key, standing()?, Evidence::Unclaimed).await?)
     }
 }
 
@@ -176,12 +176,7 @@ fn marks_of<'a>(
 ) -> impl Iterator<Item = (&'a BlobKey, &'a mut Mark)> {
     let first = BlobKey {
         digest: digest.clone(),
-        generation: Gen {
-            epoch: 0,
-            node: NodeId::new(0),
-            boot_count: 0,
-            counter: 0,
-        },
+        generation: Gen::NO_COPY,
     };
     marks
         .range_mut(first..)
@@ -197,14 +192,6 @@ pub(super) enum DeletionError {
     State(#[from] ReadError),
     #[error("delete a copy that nobody needs")]
     Disk(#[from] StoreError),
-}
-
-/// Whether the state has a record of a blob, or a manifest names it.
-///
-/// # Errors
-/// [`ReadError`].
-pub(crate) fn is_needed(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
-    Ok(view::blob(state, digest)?.is_some() || view::is_blob_named(state, digest)?)
 }
 
 /// Dependencies of the task.
@@ -251,8 +238,8 @@ impl UnneededCopyParts {
             .filter(|(key, _)| is_short || is_own(key, node, epoch) || copies.is_removed(key));
         let (mut n_deleted, mut deleted_bytes) = (0_u64, 0);
         for (key, size_bytes) in due.take(DELETIONS_MAX) {
-            let is_needed = || is_needed(&self.metadata.local(), &key.digest);
-            match copies.delete(&key, is_needed).await {
+            let standing = || Standing::of(&self.metadata.local(), &key.digest);
+            match copies.delete(&key, standing).await {
                 Ok(true) => {
                     n_deleted += 1;
                     deleted_bytes += size_bytes;
@@ -263,7 +250,6 @@ impl UnneededCopyParts {
         }
         if n_deleted > 0 {
             tracing::info!(n_deleted, deleted_bytes, "copies deleted that no image needs any more");
-            counter!("kube_image_keeper_node_unneeded_copies_deleted_bytes_total").increment(deleted_bytes);
             self.extra_copies.note_room();
         }
         Ok(())
@@ -313,7 +299,7 @@ mod tests {
         tokio::time::advance(MARKED_MIN).await;
         assert!(copies.due(5 + COLLECTIONS_MIN - 1).is_empty());
         assert_eq!(copies.due(5 + COLLECTIONS_MIN), [(key.clone(), 4)]);
-        assert!(copies.delete(&key, || Ok(false)).await.unwrap());
+        assert!(copies.delete(&key, || Ok(Standing::Unknown)).await.unwrap());
         assert!(copies.store.find(&key.digest).await.unwrap().is_none());
         assert!(copies.due(u64::MAX).is_empty());
     }
@@ -332,10 +318,16 @@ mod tests {
     #[tokio::test]
     async fn copy_that_is_needed_again_or_claimed_stays() {
         let (copies, key) = marked(5).await;
-        assert!(!copies.delete(&key, || Ok(true)).await.unwrap(), "recorded since");
+        assert!(
+            !copies.delete(&key, || Ok(Standing::OnNodes)).await.unwrap(),
+            "recorded since"
+        );
         let (copies, key) = marked(5).await;
         assert!(copies.claim(&key.digest).await);
-        assert!(!copies.delete(&key, || Ok(false)).await.unwrap(), "proposed since");
+        assert!(
+            !copies.delete(&key, || Ok(Standing::Unknown)).await.unwrap(),
+            "proposed since"
+        );
         assert!(copies.store.find(&key.digest).await.unwrap().is_some());
         assert!(!copies.claim(&Digest::sha256(b"deleted")).await);
     }

@@ -14,6 +14,7 @@ use raft::MetaHandle;
 use tokio::sync::Mutex;
 
 use super::placement::{Confirmation, LayoutId, Placement};
+use crate::deletion::{self, Evidence, Standing};
 use crate::peers::Peers;
 use crate::proposals::StoredCopies;
 use crate::store::{BlobKey, BlobStore, StoreError};
@@ -31,10 +32,7 @@ pub(super) struct Applied {
     /// Number of the last collection. After another one, a blob that is recorded as present may be so anew, with copies on
     /// other nodes.
     pub(super) collection: u64,
-    /// Whether each blob is recorded as present, and nodes have to keep copies of it.
-    pub(super) are_present: Vec<bool>,
-    /// Whether each blob is in the object store instead.
-    pub(super) are_evictable: Vec<bool>,
+    pub(super) standings: Vec<Standing>,
 }
 
 /// The state of a member of the cluster.
@@ -73,19 +71,11 @@ impl AppliedState for MemberState {
         let Some(placement) = Placement::read(&state, node, copies_max)? else {
             return Ok(None);
         };
-        let (mut are_present, mut are_evictable) = (Vec::new(), Vec::new());
-        for digest in digests {
-            let blob = view::blob(&state, digest)?;
-            let needs_copies = |blob| view::record_needs_copies(&state, digest, blob);
-            let needs_copies = blob.as_ref().map_or(Ok(false), needs_copies)?;
-            are_present.push(needs_copies);
-            are_evictable.push(!needs_copies && blob.is_some_and(|blob| blob.object.is_some()));
-        }
+        let standings = digests.iter().map(|digest| Standing::of(&state, digest));
         Ok(Some(Applied {
             placement,
             collection: view::collection(&state)?.number,
-            are_present,
-            are_evictable,
+            standings: standings.collect::<Result<_, _>>()?,
         }))
     }
 }
@@ -119,7 +109,7 @@ impl OwnCopies {
     pub(crate) async fn confirm(&self, digests: &[Digest], layout: LayoutId, collection: u64) -> Vec<bool> {
         let _candidates = self.candidates.lock().await;
         let Applied {
-            placement, are_present, ..
+            placement, standings, ..
         } = match self.state.read(digests) {
             Ok(Some(applied)) if applied.collection == collection => applied,
             Ok(_) => return vec![false; digests.len()],
@@ -129,8 +119,8 @@ impl OwnCopies {
             }
         };
         let mut confirmed = Vec::with_capacity(digests.len());
-        for (digest, is_present) in digests.iter().zip(are_present) {
-            let is_kept = is_present && placement.confirms(digest, layout);
+        for (digest, standing) in digests.iter().zip(standings) {
+            let is_kept = standing == Standing::OnNodes && placement.confirms(digest, layout);
             confirmed.push(is_kept && self.is_readable(digest).await);
         }
         confirmed
@@ -140,8 +130,8 @@ impl OwnCopies {
     /// first layout without that node. Until this node has applied it and the blob's record, the answer is no.
     pub(crate) async fn replace(&self, digests: &[Digest], without_it: LayoutId) -> Vec<bool> {
         let candidates = self.candidates.lock().await;
-        let are_present = match self.state.read(digests) {
-            Ok(Some(applied)) if applied.placement.replaces(without_it) => applied.are_present,
+        let standings = match self.state.read(digests) {
+            Ok(Some(applied)) if applied.placement.replaces(without_it) => applied.standings,
             Ok(_) => return vec![false; digests.len()],
             Err(error) => {
                 tracing::error!(error = one_line(&error), "replicated state unreadable");
@@ -149,8 +139,9 @@ impl OwnCopies {
             }
         };
         let mut are_kept = Vec::with_capacity(digests.len());
-        for (digest, is_present) in digests.iter().zip(are_present) {
-            are_kept.push(is_present && !candidates.contains(digest) && self.is_readable(digest).await);
+        for (digest, standing) in digests.iter().zip(standings) {
+            are_kept
+                .push(standing == Standing::OnNodes && !candidates.contains(digest) && self.is_readable(digest).await);
         }
         are_kept
     }
@@ -176,10 +167,11 @@ impl OwnCopies {
         let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
             return Ok(false);
         };
-        let is_candidate = applied.are_present == [true] && candidates.contains(&copy.digest);
         let is_confirmed = applied.collection == collection && applied.placement.may_delete(&copy.digest, confirmation);
-        let may_delete = is_candidate && is_confirmed;
-        Ok(may_delete && self.store.delete(copy).await?)
+        if !is_confirmed || !candidates.contains(&copy.digest) {
+            return Ok(false);
+        }
+        Ok(deletion::delete(&*self.store, copy, applied.standings[0], Evidence::HoldersConfirmed).await?)
     }
 
     /// Deletes a copy if its blob is in the object store and needs none. Such a copy is confirmed to nobody. Returns whether it
@@ -189,8 +181,10 @@ impl OwnCopies {
     /// [`DeletionError`]. The copy may be gone all the same.
     pub(crate) async fn evict(&self, copy: &BlobKey) -> Result<bool, DeletionError> {
         let _candidates = self.candidates.lock().await;
-        let applied = self.state.read(slice::from_ref(&copy.digest))?;
-        Ok(applied.is_some_and(|applied| applied.are_evictable == [true]) && self.store.delete(copy).await?)
+        let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
+            return Ok(false);
+        };
+        Ok(deletion::delete(&*self.store, copy, applied.standings[0], Evidence::ObjectConfirmed).await?)
     }
 
     /// Whether the disk has the blob's file, with its full length and its checksums. It is not deleted as unneeded then.
@@ -226,7 +220,7 @@ mod tests {
     impl AppliedState for State {
         fn read(&self, digests: &[Digest]) -> Result<Option<Applied>, ReadError> {
             let mut applied = self.0.lock().unwrap().clone();
-            applied.are_present.truncate(digests.len());
+            applied.standings.truncate(digests.len());
             Ok(Some(applied))
         }
     }
@@ -247,8 +241,7 @@ mod tests {
             let state = State(Arc::new(SyncMutex::new(Applied {
                 placement,
                 collection: 1,
-                are_present: vec![true],
-                are_evictable: vec![false],
+                standings: vec![Standing::OnNodes],
             })));
             Self {
                 copies: OwnCopies::with_state(
@@ -360,7 +353,7 @@ mod tests {
     async fn copies_of_unrecorded_blobs_are_neither_confirmed_nor_deleted() {
         for layout in layouts() {
             let node = Node::with_copy(&layout).await;
-            node.change(|applied| applied.are_present = vec![false]);
+            node.change(|applied| applied.standings = vec![Standing::Missing]);
             assert!(!node.confirms().await && !node.deletes(&node.confirmation()).await);
             assert!(!node.replaces(1).await);
         }

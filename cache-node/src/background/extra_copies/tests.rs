@@ -45,8 +45,7 @@ impl AppliedState for Failing {
         Ok(Some(Applied {
             placement: self.placement.clone(),
             collection: 1,
-            are_present: vec![true; digests.len()],
-            are_evictable: vec![false; digests.len()],
+            standings: vec![crate::deletion::Standing::OnNodes; digests.len()],
         }))
     }
 }

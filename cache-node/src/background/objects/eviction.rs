@@ -9,7 +9,6 @@ use std::time::Duration;
 use daemon::runtime::one_line;
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::{BlobHome, ObjectName, view};
-use metrics::counter;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -114,10 +113,7 @@ async fn evict(objects: &Objects, candidate: Candidate) -> Result<(), ObjectErro
         return Ok(());
     }
     match parts.own_copies.evict(&candidate.copy).await {
-        Ok(true) => {
-            counter!("kube_image_keeper_node_evicted_bytes_total").increment(candidate.size_bytes);
-            parts.extra_copies.note_room();
-        }
+        Ok(true) => parts.extra_copies.note_room(),
         Ok(false) => {}
         Err(error) => tracing::debug!(error = one_line(&error), "copy not evicted"),
     }

@@ -1,4 +1,4 @@
-//! Deletes objects that no blob needs.
+//! The one place that deletes the objects of blobs, and only if [`reason`] finds one.
 //!
 //! The state lists its garbage. Only orphans need a listing of the store: objects that a restored state never knew, and those
 //! whose upload ended after it was given up.
@@ -9,7 +9,6 @@ use metrics::counter;
 use tokio::task::yield_now;
 
 use super::{ObjectError, Objects};
-use crate::bucket::BucketError;
 
 /// Most objects that one round deletes.
 const FOUND_MAX: usize = 20_000;
@@ -19,26 +18,42 @@ const DELETIONS_AT_ONCE: usize = 8;
 /// An object to delete, with the id of its unfinished upload.
 pub(super) type Garbage = (ObjectName, Option<String>);
 
-/// Whether this cluster may delete an object that it does not need. An earlier owner of the store may still need its own.
-fn is_ours_to_delete(state: &impl Read, object: &ObjectName, inherited_until_s: u64) -> Result<bool, ReadError> {
+/// Why an object is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reason {
+    /// The state lists it: its blob was removed or has another object, or its upload has failed.
+    Garbage,
+    /// The state does not know it.
+    Orphan,
+}
+
+/// Returns why an object may be deleted now. An earlier owner of the store may need its objects `until_s` of uptime.
+fn reason(state: &impl Read, object: &ObjectName, until_s: u64) -> Result<Option<Reason>, ReadError> {
     let is_own = view::cluster(state)?.is_some_and(|cluster| cluster.epoch == object.generation.epoch);
-    Ok(is_own || view::collection(state)?.uptime_s >= inherited_until_s)
+    if !is_own && view::collection(state)?.uptime_s < until_s {
+        return Ok(None);
+    }
+    Ok(match view::loose_object(state, object)? {
+        Some(record) => (!view::is_uploading(state, object, &record)?).then_some(Reason::Garbage),
+        None => (!view::is_object_known(state, object)?).then_some(Reason::Orphan),
+    })
+}
+
+fn reason_now(objects: &Objects, object: &ObjectName) -> Result<Option<Reason>, ReadError> {
+    let until_s = objects.tenure.borrow().inherited_until_s;
+    reason(&objects.parts.metadata.local(), object, until_s)
 }
 
 /// Returns the garbage in the state. A state that lags will do: only a merge takes an object back.
 pub(super) async fn find(objects: &Objects) -> Result<Vec<Garbage>, ReadError> {
-    let (state, inherited_until_s) = (
-        objects.parts.metadata.local(),
-        objects.tenure.borrow().inherited_until_s,
-    );
+    let state = objects.parts.metadata.local();
     let (mut garbage, mut after) = (Vec::new(), None);
     while garbage.len() < FOUND_MAX {
         let page = view::list_loose_objects(&state, after.as_ref(), PAGE)?;
         let Some((last, _)) = page.last() else { break };
         after = Some(last.clone());
         for (object, record) in page {
-            if is_ours_to_delete(&state, &object, inherited_until_s)? && !view::is_uploading(&state, &object, &record)?
-            {
+            if reason_now(objects, &object)?.is_some() {
                 garbage.push((object, record.upload_id));
             }
         }
@@ -52,14 +67,13 @@ pub(super) async fn delete(objects: &Objects, garbage: Vec<Garbage>) -> Result<(
     let (bucket, mut failure) = (&objects.parts.bucket, None);
     for some in garbage.chunks(OBJECTS_AT_ONCE_MAX) {
         let deletions = stream::iter(some.to_vec()).map(|(object, upload_id)| async move {
-            let blob = view::blob(&objects.parts.metadata.local(), &object.digest);
-            if !objects.may_delete()
-                || !blob.is_ok_and(|blob| blob.is_none_or(|blob| blob.object != Some(object.generation)))
-            {
+            // A merge may have taken it back since it was found.
+            let Some(reason) = reason_now(objects, &object)?.filter(|_| objects.may_delete()) else {
                 return Ok(None);
-            }
+            };
             bucket.delete(&bucket.layout.blob(&object), upload_id.as_ref()).await?;
-            Ok::<_, BucketError>(Some(object))
+            tracing::debug!(%object, ?reason, "object deleted");
+            Ok::<_, ObjectError>(Some(object))
         });
         let results: Vec<_> = deletions.buffer_unordered(DELETIONS_AT_ONCE).collect().await;
         let deleted: Vec<ObjectName> = results.iter().flatten().flatten().cloned().collect();
@@ -71,7 +85,7 @@ pub(super) async fn delete(objects: &Objects, garbage: Vec<Garbage>) -> Result<(
         let command = Command::ForgetObjects(ForgetObjects { objects: deleted });
         objects.write(command).await?;
     }
-    failure.map_or(Ok(()), |problem| Err(problem.into()))
+    failure.map_or(Ok(()), Err)
 }
 
 /// Deletes the objects of one shard that the state does not know.
@@ -81,10 +95,9 @@ pub(super) async fn delete_orphans(objects: &Objects, shard: u8) -> Result<(), O
     while let Some(page) = pages.try_next().await.map_err(|error| error.1)? {
         // Each upload is recorded before it begins, so a state from after the listing knows it.
         metadata.linearizable().await?;
-        let (state, inherited_until_s) = (metadata.local(), objects.tenure.borrow().inherited_until_s);
         let mut orphans = Vec::new();
         for object in page.iter().filter_map(|(path, _)| bucket.layout.blob_at(path)) {
-            if !view::is_object_known(&state, &object)? && is_ours_to_delete(&state, &object, inherited_until_s)? {
+            if reason_now(objects, &object)? == Some(Reason::Orphan) {
                 orphans.push((object, None));
             }
         }
