@@ -32,8 +32,7 @@ pub(crate) enum Command {
     },
     /// Add the images of a backup, which is read from standard input, to the cluster
     ///
-    /// Without a quorum, the backup replaces the state instead, unless it lacks images. This node then restarts, and the other
-    /// nodes follow it. Blobs stay on the disks.
+    /// The cluster needs a quorum for that. With --force, this node restarts with the backup instead, and the other nodes follow it.
     Restore {
         /// Configuration file (TOML)
         #[arg(long, value_name = "FILE")]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use meta::snapshot::{self, SnapshotError, Summary};
-use proto::report::{NO_QUORUM, NodeStatus};
+use proto::report::NodeStatus;
 
 use crate::args::{BackupArguments, ClusterArguments};
 use crate::ask::{self, Answer, RunningCluster};
@@ -100,9 +100,7 @@ pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<E
     console::print(&text).map_err(Failure::failed)?;
     let command = ("restore", node_program::forced(force));
     node_program::run(&cluster, &node, command, (input.into(), Stdio::inherit())).await?;
-    // Only then does the backup replace the state. The node may have stopped for that already.
-    let has_quorum = |status: &NodeStatus| !status.degraded.iter().any(|reason| reason == NO_QUORUM);
-    if force || !(has_quorum(&status) || latest_node(&cluster).await.is_ok_and(|(now, _)| has_quorum(&now))) {
+    if force {
         wait_for_epoch_after(&cluster, status.epoch).await?;
     }
     Ok(ask::done())

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::ControlParts;
 use super::control::wire::write;
-use crate::background::objects::{Objects, recorded_home};
+use crate::background::objects::{Objects, Rival, recorded_home};
 
 /// Makes the changes of a request, on the leader.
 ///
@@ -45,9 +45,9 @@ pub(super) async fn change(
     if after == Some(before) && !request.take_over {
         return Ok(ChangeObjectStoreReply { is_unchanged: true });
     }
-    if let Some(objects) = objects.filter(|_| !request.force) {
-        if request.take_over {
-            check_owner_has_ended(objects)?;
+    if !request.force {
+        if let Some(objects) = objects.filter(|_| request.take_over) {
+            check_take_over(objects, store.map(|store| store.home)).await?;
         }
         if let Some(store) = store.filter(|store| store.home == BlobHome::Store && after.is_some()) {
             check_room(objects, store.object_bytes).await?;
@@ -61,18 +61,40 @@ pub(super) async fn change(
     Ok(ChangeObjectStoreReply::default())
 }
 
-fn check_owner_has_ended(objects: &Objects) -> Result<(), Status> {
-    let Some((owner, timeout_s)) = objects.running_owner() else {
-        return Ok(());
+async fn check_take_over(objects: &Objects, home: Option<BlobHome>) -> Result<(), Status> {
+    const MOVE_FIRST: &str = "Run kuik blobs move --to store first";
+    let reason = match objects.rival().await {
+        Err(_) if home.is_none() => format!("this cluster has not looked at the store yet. {MOVE_FIRST}"),
+        Err(_) => {
+            "the store does not say whether its owner still runs. Mend the problem that kuik status names".to_owned()
+        }
+        Ok(Some(Rival {
+            cluster,
+            timeout_s,
+            has_ended: false,
+        })) => format!(
+            "cluster {cluster} owns the store and may still run. It would keep new blobs on its disks, and lose the objects \
+             that this cluster deletes. Stop it, and try again when it has been silent for {timeout_s} s"
+        ),
+        Ok(Some(_)) if home != Some(BlobHome::Store) => {
+            format!(
+                "the blobs of the store would be copied to the disks, and images removed if they do not fit. {MOVE_FIRST}"
+            )
+        }
+        Ok(_) => return Ok(()),
     };
-    Err(Status::failed_precondition(format!(
-        "cluster {owner} owns the store and may still run. It would keep new blobs on its disks, and lose the objects that \
-         this cluster deletes. Stop it, and try again when it has been silent for {timeout_s} s; or add --force"
-    )))
+    Err(Status::failed_precondition(format!("{reason}; or add --force")))
 }
 
 /// Full disks would make the leader remove images, also from the store.
-async fn check_room(objects: &Objects, object_bytes: u64) -> Result<(), Status> {
+async fn check_room(objects: Option<&Objects>, object_bytes: u64) -> Result<(), Status> {
+    let Some(objects) = objects else {
+        let reason = "only the object store has some blobs, and it is not configured. Configure it again; or add --force, \
+                      and lose the images that their sources do not have either";
+        return (object_bytes == 0)
+            .then_some(())
+            .ok_or_else(|| Status::failed_precondition(reason));
+    };
     let bytes = objects.bytes_per_disk(object_bytes).await;
     let (needed, room) = bytes.map_err(|error| Status::internal(error.to_string()))?;
     if needed <= room {

@@ -1,6 +1,7 @@
 //! Adds the images of a backup or a saved state to the running cluster (ADR 32).
 
 use std::io;
+use std::panic::resume_unwind;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -65,11 +66,25 @@ pub(crate) async fn unpack(
 /// [`MergeError`].
 pub(crate) async fn merge(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>) -> Result<u64, MergeError> {
     metadata.linearizable().await?;
+    let n_new = n_missing(metadata, other).await?;
+    // A collection may remove an image that both states have, before its turn has come. Another round brings it back.
+    let mut n_before = u64::MAX;
+    loop {
+        merge_once(metadata, other, origin).await?;
+        match n_missing(metadata, other).await? {
+            n_left if n_left == 0 || n_left >= n_before => return Ok(n_new),
+            n_left => n_before = n_left,
+        }
+    }
+}
+
+async fn n_missing(metadata: &MetaHandle, other: &Unpacked) -> Result<u64, ReadError> {
     let (theirs, ours) = (other.state(), metadata.local());
-    let counting = spawn_blocking(move || Missing::of(&theirs, &ours));
-    let n_new = counting
-        .await
-        .map_or(Ok(0), |missing| missing.map(|missing| missing.count))?;
+    let counted = spawn_blocking(move || Missing::of(&theirs, &ours)).await;
+    Ok(counted.unwrap_or_else(|error| resume_unwind(error.into_panic()))?.count)
+}
+
+async fn merge_once(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>) -> Result<(), MergeError> {
     let mut plan = Plan::new(&metadata.local())?;
     while let Some(planned) = plan.next(&other.state(), &metadata.local())? {
         let checked = stream::iter(planned.steps).map(|step| checked(metadata, step, origin));
@@ -81,7 +96,7 @@ pub(crate) async fn merge(metadata: &MetaHandle, other: &Unpacked, origin: Origi
         }
         yield_now().await;
     }
-    Ok(n_new)
+    Ok(())
 }
 
 /// Leaves out the step for an object that is gone or not needed.
@@ -91,7 +106,7 @@ async fn checked(metadata: &MetaHandle, step: MergeStep, origin: Origin<'_>) -> 
     };
     let bucket = match origin {
         Origin::Store(bucket) => bucket,
-        Origin::Backup(Some(bucket)) if is_wanted(metadata, object)? => bucket,
+        Origin::Backup(Some(bucket)) if bucket.health.responds() && is_wanted(metadata, object)? => bucket,
         Origin::Backup(_) => return Ok(None),
     };
     if let Some(ours) = object.replaces

@@ -32,7 +32,8 @@ use proto::object_store::{Home, ObjectStoreStatus, StoreProblem};
 use proto::report::BlobCount;
 use raft::MetaHandle;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout};
 
 use self::affected::AffectedImages;
 use self::ownership::Tenure;
@@ -46,7 +47,10 @@ use crate::store::generations::Generations;
 use crate::store::provenance::Provenance;
 use crate::store::read_times::ReadTimes;
 use crate::store::{BlobStore, StoreError};
-pub(crate) use ownership::claim_if_new;
+pub(crate) use ownership::{Rival, claim_if_new};
+
+/// A node that has just started reads the owner file within this time.
+const FIRST_READ_MAX: Duration = Duration::from_secs(5);
 
 /// Dependencies of the tasks.
 pub(crate) struct ObjectParts {
@@ -138,9 +142,11 @@ impl Objects {
         &self.parts.bucket
     }
 
-    /// Returns the other owner of the store and its timeout in seconds, unless it is known to have ended.
-    pub(crate) fn running_owner(&self) -> Option<(String, u64)> {
-        self.tenure.borrow().rival.clone()
+    /// Returns the other cluster that owns the store, if there is one. Fails unless the owner file has just been read.
+    pub(crate) async fn rival(&self) -> Result<Option<Rival>, Elapsed> {
+        let mut tenure = self.tenure.subscribe();
+        let read = timeout(FIRST_READ_MAX, tenure.wait_for(|tenure| tenure.is_read)).await?;
+        Ok(read.ok().and_then(|tenure| tenure.rival.clone()))
     }
 
     /// Returns the bytes of copies that the objects would put on each disk, and how many this disk has room for.
@@ -193,7 +199,7 @@ impl Objects {
             Err(ObjectError::Bucket(problem) | ObjectError::Merge(MergeError::Bucket(problem))) => {
                 self.parts.bucket.health.note(activity, Some(problem))
             }
-            Err(error @ ObjectError::Save(_)) => {
+            Err(error @ (ObjectError::Save(_) | ObjectError::Merge(_))) => {
                 let problem = BucketError::new(ErrorKind::Failing, one_line(error));
                 self.parts.bucket.health.note(activity, Some(&problem));
             }

@@ -13,7 +13,7 @@ use crate::config::Config;
 /// Blocks.
 ///
 /// # Errors
-/// [`RestoreError`], also if images would be forgotten without `force`. The node's data is then unchanged.
+/// [`RestoreError`], always without `force`. The node's data is then unchanged.
 pub fn restore_on_disk(config: &Config, backup: &mut impl io::Read, force: bool) -> Result<(), RestoreError> {
     Unpacked::read(&config.data_dir, backup)?.replace_state(&consensus::settings(config), force)
 }

@@ -61,17 +61,17 @@ fn apply_step<R: Read>(tx: &mut Transaction<R>, step: &MergeStep) -> Result<(), 
     Ok(())
 }
 
-/// The later observation wins, and among equals the private one.
+/// No merge makes a private repository public. The next admission does that, if its source says so.
 fn add_visibility<R: Read>(
     tx: &mut Transaction<R>,
     repository: &Repository,
     theirs: Visibility,
 ) -> Result<(), Refusal> {
-    let rank = |visibility| match visibility {
-        Visibility::Public { since_ms } => (since_ms, false),
-        Visibility::Private { since_ms } => (since_ms, true),
+    let takes_theirs = match (view::visibility(tx, repository)?, theirs) {
+        (Some(Visibility::Public { since_ms: ours }), Visibility::Private { since_ms }) => since_ms >= ours,
+        (ours, _) => ours.is_none(),
     };
-    if view::visibility(tx, repository)?.is_none_or(|ours| rank(ours) < rank(theirs)) {
+    if takes_theirs {
         tx.put(&visibility_key(repository), &theirs);
     }
     if matches!(theirs, Visibility::Private { .. }) {

@@ -24,7 +24,7 @@ pub enum MergeStep {
     /// The other state may have private content.
     #[n(0)]
     RequireProofs,
-    /// Whether a repository is public. The later observation wins.
+    /// Whether a repository is public. One that is private here stays so.
     #[n(1)]
     Visibility(
         #[cbor(n(0), with = "crate::codec::repository")] Repository,

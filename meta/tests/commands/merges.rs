@@ -241,7 +241,19 @@ fn revoked_grant_stays_revoked_and_private_content_stays_private() {
 
     ours.merge(&backup);
     new.merge(&backup);
+    let mut elsewhere = with_store();
+    let public = meta::SetVisibility {
+        repository: repository(0),
+        public: true,
+    };
+    elsewhere.apply(&envelope(u64::MAX, u64::MAX / 2, Command::SetVisibility(public)));
+    new.merge(&elsewhere);
 
+    let visibility = view::visibility(&new.state, &repository(0)).unwrap();
+    assert!(
+        matches!(visibility, Some(meta::Visibility::Private { .. })),
+        "{visibility:?}"
+    );
     let has_grant = |replica: &Replica| view::grant(&replica.state, &repository(0), "team").unwrap().is_some();
     assert_eq!([&ours, &new].map(has_grant), [false, true]);
     let may_serve = |number| {

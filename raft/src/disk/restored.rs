@@ -30,8 +30,8 @@ impl DataDir {
         if !restored.exists() {
             return Ok(());
         }
-        // The identity is written last, and moved first. A disk without a cluster has nothing to forget.
-        if is_expired(&restored.join(IDENTITY)) && DataDir::is_member(&self.join(""))? {
+        // The identity is written last, and moved first.
+        if is_expired(&restored.join(IDENTITY)) {
             tracing::warn!("ignoring a restore that was prepared more than two minutes ago");
             fs::rename(&restored, &unfinished)?;
             return fs::remove_dir_all(&unfinished);

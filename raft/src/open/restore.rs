@@ -66,12 +66,13 @@ pub enum RestoreError {
     /// Nodes of the previous version would not follow.
     #[error("the last upgrade can still be rolled back: end that with kuik settle, then restore the backup")]
     NotSettled,
-    /// The present state has images that the backup lacks.
+    /// Without a quorum, nobody knows all that the cluster would forget.
     #[error(
-        "nothing restored: without a quorum, the backup replaces the present state, and the cache would forget {} of its \
-         images, such as {}. Start the cache nodes or use kuik recover, and then restore; or add --force",
+        "nothing restored: this node has no quorum, so the backup could only replace the state. The cache would forget all \
+         images that the backup lacks; this node knows {}{}. Start the cache nodes or use kuik recover, and then restore; or \
+         add --force",
         .0.count,
-        .0.examples.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+        .0.examples.first().map(|image| format!(", such as {image}")).unwrap_or_default()
     )]
     WouldForget(Missing),
     /// It is unknown which cluster the backup would continue.
@@ -146,7 +147,7 @@ impl Unpacked {
     /// Lets the node of `config` take over the backup's images instead of its own, if it starts within two minutes. Blocks.
     ///
     /// # Errors
-    /// [`RestoreError`]; [`RestoreError::WouldForget`] only without `force`.
+    /// [`RestoreError`]; always [`RestoreError::WouldForget`] without `force`.
     pub fn replace_state(self, config: &Config, force: bool) -> Result<(), RestoreError> {
         let Self { state, scratch } = self;
         let path = &scratch.parent;
@@ -154,14 +155,16 @@ impl Unpacked {
             path: path.clone(),
             source,
         })?;
-        if let Some(present) = &present {
-            if view::feature_level(present).map_err(other)? < FeatureLevel::RECOVERY {
-                return Err(RestoreError::NotSettled);
-            }
-            let forgotten = Missing::of(present, &state.latest()).map_err(other)?;
-            if forgotten.count > 0 && !force {
-                return Err(RestoreError::WouldForget(forgotten));
-            }
+        if !force {
+            let forgotten = present.map(|present| Missing::of(&present, &state.latest()));
+            return Err(RestoreError::WouldForget(
+                forgotten.transpose().map_err(other)?.unwrap_or_default(),
+            ));
+        }
+        if let Some(present) = &present
+            && view::feature_level(present).map_err(other)? < FeatureLevel::RECOVERY
+        {
+            return Err(RestoreError::NotSettled);
         }
         surroundings::keep(&state, present.as_ref())?;
         prepare(config, &scratch.directory, &state)?;

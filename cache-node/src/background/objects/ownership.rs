@@ -34,8 +34,18 @@ pub(super) struct Tenure {
     pub(super) saved_epoch: Option<u64>,
     /// Whether this node leads, and nobody else has written the file lately.
     pub(super) is_sole_writer: bool,
-    /// Another owner that may still run, and its timeout in seconds.
-    pub(super) rival: Option<(String, u64)>,
+    /// Whether the last read has succeeded.
+    pub(super) is_read: bool,
+    pub(super) rival: Option<Rival>,
+}
+
+/// Another cluster or epoch that owns the store.
+#[derive(Clone, Debug)]
+pub(crate) struct Rival {
+    pub(crate) cluster: String,
+    /// It has ended after so many seconds of silence.
+    pub(crate) timeout_s: u64,
+    pub(crate) has_ended: bool,
 }
 
 /// Records that a new cluster uses its store. Without that, as after an upgrade, the store is left alone until somebody
@@ -132,9 +142,11 @@ impl Watcher {
         health.note(Activity::Read, read.as_ref().err());
         // The owner may not have reached the store either, so its silence counts only while the store responds.
         let before = self.seen.take();
-        objects
-            .tenure
-            .send_modify(|tenure| tenure.is_sole_writer &= read.is_ok());
+        if !matches!(read, Ok(None | Some(Ok(_)))) {
+            objects.tenure.send_modify(|tenure| {
+                (tenure.is_read, tenure.is_sole_writer, tenure.rival) = (read.is_ok(), false, None);
+            });
+        }
         let earlier_heartbeat = before.as_ref().map(|before| before.owner.heartbeat);
         let owner = match read? {
             Some(Ok(owner)) => Some(owner),
@@ -149,12 +161,17 @@ impl Watcher {
             .filter(|_| objects.leads())
             .map(|own| (earlier_heartbeat, own.heartbeat));
         self.writers.note_read(heartbeats, read_at, self.interval());
-        let rival = owner.as_ref().filter(|_| own.is_none() && liveness != Liveness::Ended);
+        let rival = owner.as_ref().filter(|_| own.is_none()).map(|rival| Rival {
+            cluster: rival.cluster.clone(),
+            timeout_s: rival.timeout_seconds,
+            has_ended: liveness == Liveness::Ended,
+        });
         objects.tenure.send_replace(Tenure {
             inherited_until_s: own.map_or(u64::MAX, |own| own.inherited_until_seconds),
             saved_epoch: owner.as_ref().and_then(|owner| owner.saved_epoch),
             is_sole_writer: self.writers.is_sole(),
-            rival: rival.map(|rival| (rival.cluster.clone(), rival.timeout_seconds)),
+            is_read: true,
+            rival,
         });
         health.set_owned_until(own.map(|_| read_at + objects.parts.owner_timeout / 2));
         match step {

@@ -18,13 +18,25 @@ use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeWriter};
 
 /// The first record of a state, that of the cluster, ends before this offset.
 const BEGINNING_BYTES: usize = 4096;
+/// A clone may save again during a merge. After so many merges it still runs, and will save its images once more.
+const MERGES_MAX: usize = 3;
 
 /// Makes sure that the replicated state contains the last saved state, and the one that the next save replaces. Then gives
 /// that save a new id. Nothing may be saved or deleted unless this has just succeeded.
 pub(super) async fn catch_up(objects: &Objects) -> Result<(), ObjectError> {
+    for _ in 0..MERGES_MAX {
+        if !merge_and_note(objects).await? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a state was merged.
+async fn merge_and_note(objects: &Objects) -> Result<bool, ObjectError> {
     let (bucket, metadata) = (&objects.parts.bucket, &objects.parts.metadata);
     let Some(ours) = view::cluster(&metadata.local())? else {
-        return Ok(());
+        return Ok(false);
     };
     let can_merge = ours.feature_level >= FeatureLevel::KEEPING;
     let saved_epoch = objects.tenure.borrow().saved_epoch;
@@ -32,7 +44,7 @@ pub(super) async fn catch_up(objects: &Objects) -> Result<(), ObjectError> {
         Some(epoch) => Some(epoch),
         None => bucket.latest_saved_epoch().await?,
     };
-    let mut ids = Vec::new();
+    let (mut ids, mut has_merged) = (Vec::new(), false);
     for epoch in last.filter(|last| *last != ours.epoch).into_iter().chain([ours.epoch]) {
         let path = bucket.layout.state(epoch);
         let Some(theirs) = cluster_of(bucket, &path).await? else {
@@ -41,7 +53,10 @@ pub(super) async fn catch_up(objects: &Objects) -> Result<(), ObjectError> {
         ids.push(theirs.save_id());
         match ours.contains(&theirs) {
             true => {}
-            false if can_merge => merge_saved(objects, &path).await?,
+            false if can_merge => {
+                merge_saved(objects, &path).await?;
+                has_merged = true;
+            }
             false => {
                 let detail = format!("the images of {path} are added once the upgrade has ended: run kuik settle");
                 return Err(BucketError::new(ErrorKind::Foreign, detail).into());
@@ -49,10 +64,10 @@ pub(super) async fn catch_up(objects: &Objects) -> Result<(), ObjectError> {
         }
     }
     ids.push(fastrand::u64(..));
-    match can_merge {
-        true => objects.write(Command::NoteSaves(NoteSaves { ids })).await,
-        false => Ok(()),
+    if can_merge {
+        objects.write(Command::NoteSaves(NoteSaves { ids })).await?;
     }
+    Ok(has_merged)
 }
 
 /// Reads only the beginning of a saved state. Returns `None` if there is none.

@@ -79,16 +79,17 @@ impl Upkeep {
         // Not all changes can be followed, such as those of the cluster's settings.
         let home = Some(view::blob_home(&objects.parts.metadata.local())?);
         let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
-        let saved = match self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() {
-            true => {
-                let caught_up = saved_state::catch_up(objects).await;
-                // Each attempt may download a whole state.
-                self.paused_at = Instant::now() + began_at.elapsed();
-                caught_up?;
-                saved_state::save(objects).await
-            }
-            false => return until_next_save(self.delete_orphans()).await,
-        };
+        // A clone that had stopped by now has made its last save, so this round merges it.
+        let (may_delete, hour) = (objects.may_delete(), objects.hour_of_uptime()?);
+        let has_orphans_due = may_delete && self.cleaned_hour != Some(hour);
+        if !(self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() || has_orphans_due) {
+            return Ok(());
+        }
+        let caught_up = saved_state::catch_up(objects).await;
+        // Each attempt may download a whole state.
+        self.paused_at = Instant::now() + began_at.elapsed();
+        caught_up?;
+        let saved = saved_state::save(objects).await;
         self.paused_at = Instant::now();
         let is_refused = matches!(saved, Err(ObjectError::Bucket(_)));
         self.refused_since = is_refused.then(|| self.refused_since.unwrap_or(began_at));
@@ -110,10 +111,13 @@ impl Upkeep {
                 return saved.map(drop);
             }
         }
+        if !may_delete {
+            return saved.map(drop);
+        }
         let deletions = async {
             let deleted = garbage::delete(&self.objects, garbage).await;
             match saved {
-                Ok(_) => deleted.and(self.delete_orphans().await),
+                Ok(_) => deleted.and(self.delete_orphans(hour).await),
                 Err(full) => deleted.and(Err(full)),
             }
         };
@@ -121,11 +125,10 @@ impl Upkeep {
     }
 
     /// Cleans one of the store's 256 shards per hour.
-    async fn delete_orphans(&mut self) -> Result<(), ObjectError> {
-        let hour = self.objects.hour_of_uptime()?;
-        if self.cleaned_hour != Some(hour) && self.objects.may_delete() {
+    async fn delete_orphans(&mut self, hour: u64) -> Result<(), ObjectError> {
+        // A failed listing is not repeated within its hour, since each attempt needs a save.
+        if self.cleaned_hour.replace(hour) != Some(hour) {
             garbage::delete_orphans(&self.objects, hour.to_le_bytes()[0]).await?;
-            self.cleaned_hour = Some(hour);
         }
         Ok(())
     }

@@ -3,8 +3,8 @@
 use std::io;
 
 use meta::{
-    BlobHome, BlobRecord, BlobState, ClusterRecord, Entry, Family, Gen, Mutation, ObjectStoreRecord, Read, StoreClaim,
-    view,
+    BlobHome, BlobRecord, BlobState, ClusterRecord, DesiredRecord, Entry, Family, Gen, Mutation, ObjectStoreRecord,
+    Read, StoreClaim, view,
 };
 
 use super::{BATCH_LEN, commit, other};
@@ -29,6 +29,12 @@ pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::R
             add(present, backup, Family::Visibilities)?;
         }
     }
+    // The controllers may have no CachedImage for a pin of the backup.
+    rewrite(&backup.latest(), backup, Family::Desired, |(key, value)| {
+        let mut desired: DesiredRecord = minicbor::decode(&value).map_err(other)?;
+        desired.is_inherited = desired.retain;
+        Ok(put(Family::Desired, (key, encoded(&desired))))
+    })?;
     let has_store = now.object_store.is_some_and(|store| store.home != BlobHome::Nodes);
     let (n_objects, object_bytes) = convert_blobs(backup, present, has_store)?;
     let cluster = ClusterRecord {

@@ -247,3 +247,18 @@ fn damaged_saved_state_is_neither_replaced_nor_ignored() {
     until("the problem", || problem().contains("move that object away"));
     assert_eq!((states(), world.store.blobs()), (saved, objects));
 }
+
+#[test]
+#[ignore = "long: 60 s, needs an object store"]
+fn nodes_are_not_removed_while_the_images_do_not_fit_on_the_others() {
+    let mut world = World::start_with(|cluster, _| cluster.with_copies().copies(1).settings(QUOTA));
+    let images: Vec<_> = (0..12).map(|number| world.cache(number, 15 * MIB)).collect();
+    world.stop_source();
+    world.cluster.stop().unwrap();
+
+    let refusal = format!("{:#}", world.cluster.restart_with(1).unwrap_err());
+
+    assert!(refusal.contains("need 180.0 MiB on each remaining node"), "{refusal}");
+    world.cluster.restart_with(2).unwrap();
+    images.iter().for_each(|image| world.pull(image));
+}
