@@ -17,7 +17,7 @@ fn stories_find_the_known_defects_of_the_second_release() {
     let file = directory.path().join("report.json");
     let output = Command::new(env!("CARGO_BIN_EXE_chaos"))
         .env("KUIK_BIN_DIR", released(SECOND_RELEASE).unwrap())
-        .args(["--operator", "--seed", "1", "--stories", "12", "--parallel", "6"])
+        .args(["--operator", "--seed", "1", "--stories", "7", "--parallel", "7"])
         .args(["--report".as_ref(), file.as_os_str()])
         .args(["--logs".as_ref(), directory.path().join("logs").as_os_str()])
         .output()

@@ -33,7 +33,7 @@ pub enum Action {
     Fill,
     /// Starts without the store's setting, and corrects that later.
     ForgetStore,
-    /// Changes the number of nodes. Removed nodes keep their volumes, and return with them.
+    /// Changes the number of nodes. Removed nodes keep their volumes, and return with them, also after the last disk is lost.
     Resize,
     /// Lowers or raises the quota, also below the size of the stored blobs.
     Quota,

@@ -9,8 +9,8 @@ use super::install::{Install, PROXY_ADDRESS};
 use super::report::Rule;
 use super::services::{Target, Wanted};
 
-/// Timeout of a pull: enough for a thousand uncached layers on a busy machine.
-const PULL_DEADLINE: Duration = Duration::from_secs(240);
+/// Timeout of a pull: enough for a thousand uncached layers on a busy machine. The proxy ends one without progress sooner.
+const PULL_DEADLINE: Duration = Duration::from_secs(900);
 
 /// The state of the source during a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -155,6 +155,7 @@ impl<'host> Install<'host> {
         };
         match volumes {
             Volumes::AllEmpty => remove(&self.data()),
+            Volumes::OnlyRemoved => remove(&volume(&self.data(), 0)),
             Volumes::AllFromSnapshot => copy(snapshot, &self.data()),
             Volumes::OneFromSnapshot(node) => restore(node),
             Volumes::OneLeft(node) => empty_others(node),

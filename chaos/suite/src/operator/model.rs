@@ -139,7 +139,7 @@ impl Model {
             entry.is_on_disks = match volumes {
                 Volumes::OneFromSnapshot(_) | Volumes::OneLeft(_) => entry.is_on_disks,
                 Volumes::AllFromSnapshot | Volumes::OneLeftFromSnapshot(_) => entry.is_in_snapshot,
-                Volumes::AllEmpty => false,
+                Volumes::AllEmpty | Volumes::OnlyRemoved => false,
             };
         }
         self.owed.retain(|entry| entry.is_on_disks || entry.is_in_bucket);

@@ -80,6 +80,8 @@ pub(super) enum Volumes {
     OneLeft(u8),
     /// That of this node is from the snapshot, and the others are empty.
     OneLeftFromSnapshot(u8),
+    /// That of the only node is empty, and two nodes that were removed return with their old ones.
+    OnlyRemoved,
 }
 
 /// The volumes of a second install.

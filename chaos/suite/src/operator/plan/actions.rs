@@ -38,6 +38,7 @@ impl Planner {
             Action::MoveTag => self.move_tag_and_wait(),
             Action::Fill => self.fill(),
             Action::ForgetStore => self.forget_store(),
+            Action::Resize if self.setup.has_store && self.random.bool() => self.old_volumes(),
             Action::Resize => self.resize(),
             Action::Quota => self.quota(),
             Action::Reinstall => self.replace(Volumes::AllEmpty),
@@ -195,6 +196,16 @@ impl Planner {
         self.pull_small();
         self.restart(Change::Nodes(before));
         self.steps.push(Step::Wait(OWNER_S));
+    }
+
+    /// Shrinks to one node, loses its disk, and grows again.
+    fn old_volumes(&mut self) {
+        self.restart(Change::Nodes(3));
+        self.restart(Change::Nodes(1));
+        self.clients();
+        self.pull_small();
+        self.replace(Volumes::OnlyRemoved);
+        self.setup.n_nodes = 3;
     }
 
     fn quota(&mut self) {

@@ -56,6 +56,7 @@ impl Story<'_> {
         match volumes {
             Volumes::AllEmpty => {}
             Volumes::AllFromSnapshot => self.setup.n_nodes = self.n_snapshot_nodes,
+            Volumes::OnlyRemoved => self.setup.n_nodes = 3,
             _ if self.setup.n_nodes == 3 => {}
             _ => {
                 return self
