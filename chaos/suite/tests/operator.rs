@@ -11,7 +11,7 @@ use suite::operator::{Action, Item, Part, Report, Rule, Shape, Violation};
 const N_FOUND_MIN: usize = 7;
 
 #[test]
-#[ignore = "long: 1500 s, needs namespaces and earlier releases"]
+#[ignore = "long: 1200 s, needs namespaces and earlier releases"]
 fn stories_find_the_known_defects_of_the_second_release() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("report.json");

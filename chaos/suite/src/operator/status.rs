@@ -8,6 +8,7 @@ use serde::de::IgnoredAny;
 #[derive(Debug, Deserialize)]
 pub(super) struct Status {
     pub(super) quorum: bool,
+    pub(super) term: Option<u64>,
     voters: Vec<u64>,
     copies: Copies,
     object_store: Option<Store>,
@@ -53,11 +54,13 @@ impl Status {
         self.object_store.as_ref().is_some_and(|store| store.problem.is_some())
     }
 
-    /// Whether all nodes vote, and none downloads or uploads anything.
+    /// Whether all nodes have joined, and none downloads or uploads anything.
     pub(super) fn is_idle(&self) -> bool {
-        let do_all_vote = self.voters.len() == self.nodes.len() && self.nodes.iter().all(|node| node.status.is_some());
+        // Of an even number of nodes, one has no vote.
+        let n_voters = self.nodes.len().saturating_sub(1) / 2 * 2 + 1;
+        let is_formed = self.voters.len() >= n_voters && self.nodes.iter().all(|node| node.status.is_some());
         let is_uploading = self.object_store.as_ref().is_some_and(|store| store.waiting > 0);
-        self.quorum && do_all_vote && self.fills.is_empty() && (!is_uploading || self.has_store_problem())
+        self.quorum && is_formed && self.fills.is_empty() && (!is_uploading || self.has_store_problem())
     }
 
     /// Whether all blobs are where they should be.

@@ -157,14 +157,6 @@ impl<'stage> Story<'stage> {
         Ok(())
     }
 
-    fn read_grace(&mut self) -> Result<()> {
-        if self.observe()?.is_some_and(|status| status.promises_grace()) {
-            self.journal.note("the status promises a day of grace")?;
-            self.model.reprieved(self.room);
-        }
-        Ok(())
-    }
-
     fn operate_on(&mut self, command: &str, images: &[Image]) -> Result<bool> {
         let references: Vec<String> = images.iter().map(|image| image.reference()).collect();
         let arguments = [command].into_iter().chain(references.iter().map(String::as_str));

@@ -15,6 +15,8 @@ use crate::operator::report::Rule;
 /// Time in which a pull must succeed. It covers an election, and the pause of a node after the source was down.
 const PATIENCE: Duration = Duration::from_secs(40);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Most elections after which a pull is repeated. On a machine that is not overloaded, there is none.
+const N_ELECTIONS_MAX: usize = 3;
 /// Interval of the pulls during an outage: a small part of the short expiry.
 const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 /// Tags whose claims are checked: the oldest ones of each shape, whose copies are evicted first.
@@ -25,8 +27,7 @@ type Failures = BTreeMap<Item, Failure>;
 impl Story<'_> {
     /// Pulls items while the source is up. From then on, the cache owes them.
     pub(super) fn pull(&mut self, items: &[Item]) -> Result<()> {
-        let failures = self.pull_patiently(items, SourceIs::Up)?;
-        self.settle()?;
+        let failures = self.pull_with_leader(items)?;
         for item in items {
             match failures.contains_key(item) {
                 true => self.model.asked_for(item.image, self.room),
@@ -34,6 +35,28 @@ impl Story<'_> {
             }
         }
         self.report_failures(failures)
+    }
+
+    /// Pulls items, and once more after each election meanwhile: without a leader, a pull is served but not recorded.
+    fn pull_with_leader(&mut self, items: &[Item]) -> Result<Failures> {
+        let (mut term, mut n_elections) = (self.term()?, 0);
+        loop {
+            let failures = self.pull_patiently(items, SourceIs::Up)?;
+            self.settle()?;
+            let before = std::mem::replace(&mut term, self.term()?);
+            if (term.is_some() && term == before) || !failures.is_empty() || n_elections == N_ELECTIONS_MAX {
+                return Ok(failures);
+            }
+            n_elections += 1;
+        }
+    }
+
+    /// Returns the term of the leader, or `None` if there is no quorum.
+    fn term(&mut self) -> Result<Option<u64>> {
+        Ok(self
+            .observe()?
+            .filter(|status| status.quorum)
+            .and_then(|status| status.term))
     }
 
     pub(super) fn warm(&mut self, image: Image) -> Result<()> {

@@ -58,6 +58,15 @@ impl Story<'_> {
         self.journal.note("the blobs are not all where they should be")
     }
 
+    /// Tells the model if the status promises to keep the removed images. Only a search of the leader shows that.
+    pub(super) fn read_grace(&mut self) -> Result<()> {
+        if self.wait_for(IDLE_DEADLINE, Status::promises_grace)? {
+            self.journal.note("the status promises a day of grace")?;
+            self.model.reprieved(self.room);
+        }
+        Ok(())
+    }
+
     /// Runs the commands that the status recommends, and returns whether there were any about the store.
     pub(super) fn follow_advice(&mut self) -> Result<bool> {
         recover(&self.first, &self.journal)?;
