@@ -8,10 +8,6 @@ use tokio::task::yield_now;
 
 use super::selection::{Found, OLDEST_MAX};
 
-/// For new images that wait for room, up to so many times the missing space is freed at once. More would be a waste if
-/// they cannot be fetched after all.
-const WAITING_FACTOR_MAX: u64 = 4;
-
 /// The room that a node asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RoomRequest {
@@ -32,9 +28,8 @@ pub(super) async fn choose(
         due, oldest, newest, ..
     }: Found,
 ) -> Result<Vec<UnusedImage>, ReadError> {
-    let waiting_max = request.missing_bytes.saturating_mul(WAITING_FACTOR_MAX);
     let missing_bytes = request.missing_bytes.min(request.spare_bytes);
-    let mut waiting = waiting_bytes(&state, &newest, waiting_max)?;
+    let mut waiting = waiting_bytes(&state, &newest, request.spare_bytes)?;
     let wanted = |waiting: &BTreeMap<_, u64>| waiting.values().sum::<u64>().clamp(missing_bytes, request.spare_bytes);
     let blob_bytes = Some(request.blob_bytes)
         .filter(|bytes| *bytes <= request.spare_bytes)
@@ -83,19 +78,21 @@ async fn freed_bytes(state: impl Read, images: &[UnusedImage], enough_bytes: u64
     Ok(freed)
 }
 
-/// Returns the size of the blobs that are not stored yet, for as many of the images as fit into `bytes_max`. A shared blob
-/// counts for the first of its images.
+/// Returns the size of the blobs that are not stored yet, for each image that room is made for. A shared blob counts for the
+/// first of its images.
+///
+/// The images may not be fetched after all. So one counts only up to half of `spare_bytes`, and all up to three quarters.
 fn waiting_bytes(
     state: &impl Read,
     images: &[ImageReference],
-    bytes_max: u64,
+    spare_bytes: u64,
 ) -> Result<BTreeMap<ImageReference, u64>, ReadError> {
-    let (mut counted, mut waiting, mut left_bytes) = (BTreeSet::new(), BTreeMap::new(), bytes_max);
+    let (mut counted, mut waiting, mut left_bytes) = (BTreeSet::new(), BTreeMap::new(), spare_bytes / 4 * 3);
     for image in images {
         let mut absent = absent_blobs(state, image)?;
         absent.retain(|digest, _| !counted.contains(digest));
         let bytes = absent.values().copied().fold(0, u64::saturating_add);
-        if bytes <= left_bytes {
+        if bytes <= left_bytes.min(spare_bytes / 2) {
             left_bytes -= bytes;
             waiting.insert(image.clone(), bytes);
             counted.extend(absent.into_keys());
@@ -192,8 +189,9 @@ mod tests {
 
     #[tokio::test]
     async fn room_is_made_for_new_images_that_wait_within_a_limit() {
-        assert_eq!(n_removed(5, 1000, 0, &[9, 8, 7]).await, 3);
-        assert_eq!(n_removed(4, 1000, 0, &[9, 8, 7]).await, 2);
+        assert_eq!(n_removed(1, 28, 0, &[9, 8, 7]).await, 3);
+        assert_eq!(n_removed(1, 27, 0, &[9, 8, 7]).await, 2);
+        assert_eq!(n_removed(0, 19, 0, &[9]).await, 0);
     }
 
     #[tokio::test]
