@@ -84,7 +84,7 @@ pub struct MergedLink {
     pub may_serve: bool,
 }
 
-/// An object that the other state has for a blob. Whoever proposes it has just seen it in the store.
+/// An object that the other state has for a blob. Its proposer has just seen it in the store.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MergedObject {
     /// Digest of the blob.
