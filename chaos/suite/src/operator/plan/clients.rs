@@ -33,7 +33,9 @@ impl Planner {
     pub(super) fn pull_shared(&mut self) {
         let image = self.pull_index();
         let part = self.one_of(&[Part::Digest, Part::Copy]);
-        self.steps.push(Step::Pull(vec![image.item(part)]));
+        // Right after a pull of the tag, a digest of the same repository would count as a part of that pull.
+        let position = self.steps.len() - usize::from(part == Part::Digest);
+        self.steps.insert(position, Step::Pull(vec![image.item(part)]));
     }
 
     /// Pulls an image with its signature, and mostly pins it.
