@@ -126,7 +126,7 @@ impl fmt::Display for Images {
                 } else {
                     size(image.size_bytes)
                 },
-                match image.complete && image.platforms.is_empty() {
+                match image.complete && image.size_bytes > 0 && image.platforms.is_empty() {
                     // Only an index names platforms.
                     true => "single".to_owned(),
                     false => list(&image.platforms),

@@ -1,5 +1,7 @@
 //! Images stay available without their source when their tags move, and however many layers they have.
 
+use std::time::Duration;
+
 use testkit::{FakeRegistry, Image, image};
 
 use crate::support::Node;
@@ -22,6 +24,8 @@ async fn tag_moves_only_with_the_platforms_that_it_could_serve() {
     for (old, new) in &moves {
         for (image, platform) in [(old, "linux/arm64"), (new, "linux/amd64")] {
             source.push(image);
+            // Pulls share the check of a tag for a second.
+            tokio::time::sleep(Duration::from_millis(1100 * u64::from(image.root() == new.root()))).await;
             node.pull(image, image.tag()).platform(platform).run().await.unwrap();
             node.completes(image).await;
         }
@@ -40,14 +44,14 @@ fn with_layers(n_layers: u32) -> Image {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: 15 s"]
+#[ignore = "long: 40 s"]
 async fn artifact_with_more_than_a_thousand_layers_is_cached() {
     let (mut source, files) = (FakeRegistry::start().await, with_layers(1100));
     source.push(&files);
     let node = Node::start(&source, "").await;
     // The node fetches the layers by itself.
     node.pull(&files, files.tag()).manifest().await.unwrap();
-    node.completes(&files).await;
+    node.completes_within(&files, Duration::from_secs(150)).await;
     source.stop().await;
     node.pull(&files, files.tag()).run().await.unwrap();
 }

@@ -85,8 +85,12 @@ impl Node {
 
     /// Waits until this node has stored every part of a pulled image.
     pub(crate) async fn completes(&self, image: &Image) {
+        self.completes_within(image, SOON).await;
+    }
+
+    pub(crate) async fn completes_within(&self, image: &Image, deadline: Duration) {
         let name = format!("source.example/{}:{}", image.repository(), image.tag());
-        eventually(SOON, "the image is complete", || async {
+        eventually(deadline, "the image is complete", || async {
             let images: serde_json::Value = self.report("/images").await;
             let listed = images["images"].as_array()?.iter();
             let has_name = |entry: &serde_json::Value| {

@@ -123,7 +123,8 @@ pub const HELP: [(&str, &str); 77] = [
     ),
     (
         "kube_image_keeper_node_images_removed_total",
-        "Unused images that were removed from the cache, as counted by the leader",
+        "Unused images that were removed from the cache, as counted by the leader; the label reason is expired, removed or \
+         evicted",
     ),
     (
         "kube_image_keeper_node_lost_key_credentials",

@@ -41,7 +41,7 @@ fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
 
 /// Helm 4 applies on the server, so fields that the controller has set can conflict with those of the other chart.
 #[test]
-#[ignore = "long: 300 s, needs the test cluster and earlier releases"]
+#[ignore = "long: 400 s, needs the test cluster and earlier releases"]
 fn helm_4_upgrades_the_second_release_and_rolls_it_back() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();

@@ -46,7 +46,7 @@ fn refusal(cluster: &Cluster, arguments: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "long: 50 s, needs an object store"]
+#[ignore = "long: 60 s, needs an object store"]
 fn volumes_of_a_snapshot_get_the_images_that_the_store_has_gained_since() {
     let (mut world, snapshot) = (one_node(), tempfile::tempdir().unwrap());
     let (old, volume) = (world.cache(1, 1000), world.cluster.nodes()[0].data.clone());
