@@ -70,7 +70,7 @@ fn volumes_of_a_snapshot_get_the_images_that_the_store_has_gained_since() {
 }
 
 #[test]
-#[ignore = "long: 80 s, needs an object store"]
+#[ignore = "long: 100 s, needs an object store"]
 fn nothing_is_deleted_while_a_clone_writes_its_heartbeats() {
     let world = World::start_with(|cluster, store| cluster.nodes(1).short_timers().settings(&store.settings(PREFIX)));
     let (image, path) = (world.cache(1, 1000), format!("{PREFIX}/v1/owner"));
@@ -249,7 +249,7 @@ fn damaged_saved_state_is_neither_replaced_nor_ignored() {
 }
 
 #[test]
-#[ignore = "long: 60 s, needs an object store"]
+#[ignore = "long: 180 s, needs an object store"]
 fn nodes_are_not_removed_while_the_images_do_not_fit_on_the_others() {
     let mut world = World::start_with(|cluster, _| cluster.with_copies().copies(1).settings(QUOTA));
     let images: Vec<_> = (0..12).map(|number| world.cache(number, 15 * MIB)).collect();
