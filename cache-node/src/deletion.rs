@@ -1,6 +1,6 @@
 //! The one place that deletes copies of blobs from this disk. Objects are deleted in `background/objects/garbage.rs`.
 //!
-//! A copy goes only if [`reason`] finds one. That takes the blob's standing in the replicated state, and evidence that no
+//! A copy goes only if [`reason`] finds one. That takes the blob's status in the replicated state, and evidence that no
 //! record relies on the copy. Three tasks gather such evidence, each under its own lock.
 
 use meta::{Read, ReadError, view};
@@ -9,9 +9,9 @@ use oci::Digest;
 
 use crate::store::{BlobKey, BlobStore, StoreError};
 
-/// The standing of a blob in the replicated state.
+/// The status of a blob in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum BlobStatus {
     /// It has no record, and no manifest names it.
     Unknown,
     /// An image needs it, but no copy is recorded. This one may be the last.
@@ -41,8 +41,8 @@ enum Reason {
     Evicted,
 }
 
-impl Standing {
-    /// Reads the standing of a blob.
+impl BlobStatus {
+    /// Reads the status of a blob.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -56,11 +56,11 @@ impl Standing {
     }
 }
 
-fn reason(standing: Standing, evidence: Evidence) -> Option<Reason> {
-    match (standing, evidence) {
-        (Standing::Unknown, Evidence::Unclaimed) => Some(Reason::Unneeded),
-        (Standing::OnNodes, Evidence::HoldersConfirmed) => Some(Reason::Extra),
-        (Standing::InStore, Evidence::ObjectConfirmed) => Some(Reason::Evicted),
+fn reason(status: BlobStatus, evidence: Evidence) -> Option<Reason> {
+    match (status, evidence) {
+        (BlobStatus::Unknown, Evidence::Unclaimed) => Some(Reason::Unneeded),
+        (BlobStatus::OnNodes, Evidence::HoldersConfirmed) => Some(Reason::Extra),
+        (BlobStatus::InStore, Evidence::ObjectConfirmed) => Some(Reason::Evicted),
         _ => None,
     }
 }
@@ -72,10 +72,10 @@ fn reason(standing: Standing, evidence: Evidence) -> Option<Reason> {
 pub(crate) async fn delete(
     store: &dyn BlobStore,
     copy: &BlobKey,
-    standing: Standing,
+    status: BlobStatus,
     evidence: Evidence,
 ) -> Result<bool, StoreError> {
-    let Some(reason) = reason(standing, evidence) else {
+    let Some(reason) = reason(status, evidence) else {
         return Ok(false);
     };
     let size_bytes = store.stat(copy).await?.map_or(0, |stat| stat.size_bytes);

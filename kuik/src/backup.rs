@@ -89,7 +89,7 @@ pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<E
     let BackupArguments { file, cluster } = arguments;
     verify(&file).map_err(Failure::failed)?;
     let input = File::open(&file).map_err(|source| Failure::failed(failed("read", &file, source)))?;
-    let (status, node) = latest_node(&cluster).await?;
+    let (epoch, node) = latest_node(&cluster).await?;
     let present = unused_name(&file);
     let saved = save(&cluster, &node, &present).await;
     let n_records = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
@@ -101,7 +101,7 @@ pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<E
     let command = ("restore", node_program::forced(force));
     node_program::run(&cluster, &node, command, (input.into(), Stdio::inherit())).await?;
     if force {
-        wait_for_epoch_after(&cluster, status.epoch).await?;
+        wait_for_epoch_after(&cluster, epoch).await?;
     }
     Ok(ask::done())
 }
@@ -110,7 +110,7 @@ pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<E
 async fn wait_for_epoch_after(cluster: &ClusterArguments, epoch: Option<u64>) -> Result<(), Failure> {
     let restarted = async {
         // Until then, the node restarts, and may not respond.
-        while !latest_node(cluster).await.is_ok_and(|(latest, _)| latest.epoch > epoch) {
+        while !latest_node(cluster).await.is_ok_and(|(latest, _)| latest > epoch) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -118,20 +118,24 @@ async fn wait_for_epoch_after(cluster: &ClusterArguments, epoch: Option<u64>) ->
     waited.map_err(|_elapsed| Failure::failed(BackupError::NotRestarted))
 }
 
-/// Returns the node with the latest state, and its status.
-async fn latest_node(arguments: &ClusterArguments) -> Result<(NodeStatus, String), Failure> {
+/// Returns the node with the latest state, and its epoch.
+async fn latest_node(arguments: &ClusterArguments) -> Result<(Option<u64>, String), Failure> {
     let cluster = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
     let answers = cluster.ask("/status").await.map_err(Failure::failed)?;
     latest(&answers).ok_or_else(|| Failure::failed(BackupError::NoNode))
 }
 
 /// Returns the member that has applied the most log entries of the latest epoch, the first among equals.
-fn latest(answers: &[Answer<NodeStatus>]) -> Option<(NodeStatus, String)> {
-    let answers = answers.iter().rev();
-    let statuses = answers.filter_map(|answer| Some((answer.result.as_ref().ok()?, &answer.node)));
-    let members = statuses.filter(|(status, _)| status.node_id.is_some());
-    let latest = members.max_by_key(|(status, _)| (status.epoch, status.applied_index));
-    latest.map(|(status, node)| (status.clone(), node.clone()))
+fn latest(answers: &[Answer<NodeStatus>]) -> Option<(Option<u64>, String)> {
+    let members = answers.iter().rev().filter_map(|answer| {
+        let status = answer.result.as_ref().ok()?;
+        status
+            .node_id
+            .map(|_| ((status.epoch, status.applied_index), &answer.node))
+    });
+    members
+        .max_by_key(|(applied, _)| *applied)
+        .map(|((epoch, _), node)| (epoch, node.clone()))
 }
 
 /// Returns a free name beside `backup` for the state that it replaces. Earlier ones are kept, since one of them may be
@@ -191,7 +195,6 @@ mod tests {
                 ..node_status(ordinal)
             }),
         };
-        let latest = |answers: &[_]| latest(answers).map(|(status, node)| (status.epoch, node));
         let silent = Answer {
             node: "node-3".to_owned(),
             result: Err(RequestError::NotFound),

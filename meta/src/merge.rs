@@ -23,8 +23,6 @@ use crate::view::{self, Links, links};
 const PAGE: usize = 200;
 /// A command ends with the step that takes it beyond this size.
 const BYTES_MAX: usize = 256 << 10;
-/// Images that [`Missing`] names.
-const EXAMPLES_MAX: usize = 3;
 
 /// One reading of a family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -261,8 +259,8 @@ fn lookup(
 pub struct Missing {
     /// Their number.
     pub count: u64,
-    /// The first few.
-    pub examples: Vec<ImageReference>,
+    /// The first of them.
+    pub example: Option<ImageReference>,
 }
 
 impl Missing {
@@ -299,8 +297,7 @@ impl Missing {
         };
         if !has_name || !has_content {
             self.count += 1;
-            self.examples
-                .extend((self.examples.len() < EXAMPLES_MAX).then_some(image));
+            self.example.get_or_insert(image);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::ControlParts;
 use super::control::wire::write;
-use crate::background::objects::{Objects, Rival, recorded_home};
+use crate::background::objects::{Objects, OtherOwner, recorded_home};
 
 /// Makes the changes of a request, on the leader.
 ///
@@ -63,12 +63,12 @@ pub(super) async fn change(
 
 async fn check_take_over(objects: &Objects, home: Option<BlobHome>) -> Result<(), Status> {
     const MOVE_FIRST: &str = "Run kuik blobs move --to store first";
-    let reason = match objects.rival().await {
+    let reason = match objects.other_owner().await {
         Err(_) if home.is_none() => format!("this cluster has not looked at the store yet. {MOVE_FIRST}"),
         Err(_) => {
-            "the store does not say whether its owner still runs. Mend the problem that kuik status names".to_owned()
+            "the store does not say whether its owner still runs. Fix the problem that kuik status names".to_owned()
         }
-        Ok(Some(Rival {
+        Ok(Some(OtherOwner {
             cluster,
             timeout_s,
             has_ended: false,

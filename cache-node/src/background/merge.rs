@@ -3,6 +3,7 @@
 use std::io;
 use std::panic::resume_unwind;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -11,12 +12,15 @@ use meta::{BlobHome, Command, Gen, Merge, MergeStep, MergedObject, ObjectName, R
 use raft::{MetaHandle, RestoreError, Unpacked};
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
+use tokio::time::timeout;
 
 use crate::bucket::{Bucket, BucketError};
 use crate::pipe::{PIECES_MAX, PipeReader};
 
 /// Objects that the store is asked about at once.
 const REQUESTS_AT_ONCE: usize = 32;
+/// Timeout between two pieces of a backup. A node unpacks one at a time, so a sender that hangs would block all merges.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Why a merge has stopped. It has removed nothing, and can be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -52,10 +56,14 @@ pub(crate) async fn unpack(
 ) -> Result<Unpacked, RestoreError> {
     let ((sender, receiver), path) = (mpsc::channel(PIECES_MAX), data_dir.to_owned());
     let unpacking = spawn_blocking(move || Unpacked::read(&path, &mut PipeReader::new(receiver)));
-    // Nobody receives the rest of an invalid backup.
-    while let Some(piece) = pieces.next().await
-        && sender.send(piece).await.is_ok()
-    {}
+    let silent = |_| Some(Err(io::Error::new(io::ErrorKind::TimedOut, "its sender is silent")));
+    // Nobody receives the rest of an invalid backup, or anything after an error.
+    while let Some(piece) = timeout(SILENCE_MAX, pieces.next()).await.unwrap_or_else(silent) {
+        let has_failed = piece.is_err();
+        if sender.send(piece).await.is_err() || has_failed {
+            break;
+        }
+    }
     drop(sender);
     unpacking.await.map_err(io::Error::other)?
 }

@@ -36,7 +36,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
 use self::affected::AffectedImages;
-use self::ownership::Tenure;
+use self::ownership::Ownership;
 use crate::background::extra_copies::{ExtraCopies, OwnCopies};
 use crate::background::merge::MergeError;
 use crate::bucket::{Activity, Bucket, BucketError, ErrorKind};
@@ -47,7 +47,7 @@ use crate::store::generations::Generations;
 use crate::store::provenance::Provenance;
 use crate::store::read_times::ReadTimes;
 use crate::store::{BlobStore, StoreError};
-pub(crate) use ownership::{Rival, claim_if_new};
+pub(crate) use ownership::{OtherOwner, claim_if_new};
 
 /// A node that has just started reads the owner file within this time.
 const FIRST_READ_MAX: Duration = Duration::from_secs(5);
@@ -77,7 +77,7 @@ pub(crate) struct Objects {
     n_waiting: AtomicU64,
     /// The time of the state that this node saved last.
     saved_at: watch::Sender<Option<Instant>>,
-    tenure: watch::Sender<Tenure>,
+    ownership: watch::Sender<Ownership>,
     affected: AffectedImages,
 }
 
@@ -100,6 +100,8 @@ enum ObjectError {
     Copy(#[from] crate::store::ReadError),
     #[error("write the state")]
     Save(#[source] io::Error),
+    #[error("unpack the saved state on this node")]
+    Unpack(#[source] raft::RestoreError),
     #[error("merge the saved state")]
     Merge(#[from] MergeError),
     #[error("no longer the leader")]
@@ -112,7 +114,7 @@ pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
         parts,
         n_waiting: AtomicU64::new(0),
         saved_at: watch::Sender::new(None),
-        tenure: watch::Sender::default(),
+        ownership: watch::Sender::default(),
         affected: AffectedImages::default(),
     });
     spawn("store ownership", ownership::run(Arc::clone(&objects)), tasks);
@@ -143,10 +145,10 @@ impl Objects {
     }
 
     /// Returns the other cluster that owns the store, if there is one. Fails unless the owner file has just been read.
-    pub(crate) async fn rival(&self) -> Result<Option<Rival>, Elapsed> {
-        let mut tenure = self.tenure.subscribe();
-        let read = timeout(FIRST_READ_MAX, tenure.wait_for(|tenure| tenure.is_read)).await?;
-        Ok(read.ok().and_then(|tenure| tenure.rival.clone()))
+    pub(crate) async fn other_owner(&self) -> Result<Option<OtherOwner>, Elapsed> {
+        let mut ownership = self.ownership.subscribe();
+        let read = timeout(FIRST_READ_MAX, ownership.wait_for(|ownership| ownership.is_read)).await?;
+        Ok(read.ok().and_then(|ownership| ownership.other_owner.clone()))
     }
 
     /// Returns the bytes of copies that the objects would put on each disk, and how many this disk has room for.
@@ -163,7 +165,7 @@ impl Objects {
 
     /// Whether this node has been the only writer of the owner file for a while. A clone of the cluster would be another.
     fn may_delete(&self) -> bool {
-        self.parts.bucket.health.is_owned() && self.tenure.borrow().is_sole_writer
+        self.parts.bucket.health.is_owned() && self.ownership.borrow().is_sole_writer
     }
 
     /// Whether this node leads a cluster that has a quorum.
@@ -199,7 +201,7 @@ impl Objects {
             Err(ObjectError::Bucket(problem) | ObjectError::Merge(MergeError::Bucket(problem))) => {
                 self.parts.bucket.health.note(activity, Some(problem))
             }
-            Err(error @ (ObjectError::Save(_) | ObjectError::Merge(_))) => {
+            Err(error @ (ObjectError::Save(_) | ObjectError::Unpack(_) | ObjectError::Merge(_))) => {
                 let problem = BucketError::new(ErrorKind::Failing, one_line(error));
                 self.parts.bucket.health.note(activity, Some(&problem));
             }

@@ -28,12 +28,8 @@ pub struct DesiredRecord {
     #[n(4)]
     pub error: Option<String>,
     /// Whether its pin came from another state. The controllers know nothing of that pin, so their lists do not end it.
-    #[cbor(n(5), skip_if = "is_false", default)]
+    #[cbor(n(5), skip_if = "super::is_false", default)]
     pub is_inherited: bool,
-}
-
-fn is_false(value: &bool) -> bool {
-    !value
 }
 
 /// The settings for all desired images.

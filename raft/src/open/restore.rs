@@ -72,7 +72,7 @@ pub enum RestoreError {
          images that the backup lacks; this node knows {}{}. Start the cache nodes or use kuik recover, and then restore; or \
          add --force",
         .0.count,
-        .0.examples.first().map(|image| format!(", such as {image}")).unwrap_or_default()
+        .0.example.as_ref().map(|image| format!(", such as {image}")).unwrap_or_default()
     )]
     WouldForget(Missing),
     /// It is unknown which cluster the backup would continue.

@@ -13,7 +13,7 @@ use oci::Digest;
 
 use super::fixture::{self, State, put_image, reference};
 use super::unneeded_copies::UnneededCopies;
-use crate::deletion::Standing;
+use crate::deletion::BlobStatus;
 use crate::proposals::StoredCopies;
 use crate::store::memory::MemoryBlobStore;
 use crate::store::suite::put;
@@ -134,7 +134,7 @@ impl Node {
     /// Notes the copies that its state does not need.
     async fn compare(&self) {
         for copy in self.store.list(None, usize::MAX).await.unwrap() {
-            if Standing::of(&self.state, &copy.key.digest).unwrap() == Standing::Unknown {
+            if BlobStatus::of(&self.state, &copy.key.digest).unwrap() == BlobStatus::Unknown {
                 self.copies.note(copy);
             }
         }
@@ -150,7 +150,7 @@ impl Node {
     async fn delete_due(&self) -> u64 {
         let mut n_deleted = 0;
         for (key, _) in self.copies.due(view::collection(&self.state).unwrap().number) {
-            let state = || Standing::of(&self.state, &key.digest);
+            let state = || BlobStatus::of(&self.state, &key.digest);
             n_deleted += u64::from(self.copies.delete(&key, state).await.unwrap());
         }
         n_deleted

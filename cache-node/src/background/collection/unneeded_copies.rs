@@ -21,7 +21,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, sleep};
 
 use crate::background::extra_copies::ExtraCopies;
-use crate::deletion::{self, Evidence, Standing};
+use crate::deletion::{self, BlobStatus, Evidence};
 use crate::proposals::StoredCopies;
 use crate::store::disk::Thresholds;
 use crate::store::generations::EPOCH_UNKNOWN;
@@ -143,7 +143,7 @@ impl UnneededCopies {
     pub(super) async fn delete(
         &self,
         key: &BlobKey,
-        standing: impl Fn() -> Result<Standing, ReadError>,
+        status: impl Fn() -> Result<BlobStatus, ReadError>,
     ) -> Result<bool, DeletionError> {
         let _deciding = self.deciding.lock().await;
         // Somebody may have claimed it since. A copy that cannot be deleted is noted again by a later sweep, and does not
@@ -151,7 +151,7 @@ impl UnneededCopies {
         if self.lock().remove(key).is_none() {
             return Ok(false);
         }
-        Ok(deletion::delete(&*self.store, key, standing()?, Evidence::Unclaimed).await?)
+        Ok(deletion::delete(&*self.store, key, status()?, Evidence::Unclaimed).await?)
     }
 }
 
@@ -238,8 +238,8 @@ impl UnneededCopyParts {
             .filter(|(key, _)| is_short || is_own(key, node, epoch) || copies.is_removed(key));
         let (mut n_deleted, mut deleted_bytes) = (0_u64, 0);
         for (key, size_bytes) in due.take(DELETIONS_MAX) {
-            let standing = || Standing::of(&self.metadata.local(), &key.digest);
-            match copies.delete(&key, standing).await {
+            let status = || BlobStatus::of(&self.metadata.local(), &key.digest);
+            match copies.delete(&key, status).await {
                 Ok(true) => {
                     n_deleted += 1;
                     deleted_bytes += size_bytes;
@@ -299,7 +299,7 @@ mod tests {
         tokio::time::advance(MARKED_MIN).await;
         assert!(copies.due(5 + COLLECTIONS_MIN - 1).is_empty());
         assert_eq!(copies.due(5 + COLLECTIONS_MIN), [(key.clone(), 4)]);
-        assert!(copies.delete(&key, || Ok(Standing::Unknown)).await.unwrap());
+        assert!(copies.delete(&key, || Ok(BlobStatus::Unknown)).await.unwrap());
         assert!(copies.store.find(&key.digest).await.unwrap().is_none());
         assert!(copies.due(u64::MAX).is_empty());
     }
@@ -319,13 +319,13 @@ mod tests {
     async fn copy_that_is_needed_again_or_claimed_stays() {
         let (copies, key) = marked(5).await;
         assert!(
-            !copies.delete(&key, || Ok(Standing::OnNodes)).await.unwrap(),
+            !copies.delete(&key, || Ok(BlobStatus::OnNodes)).await.unwrap(),
             "recorded since"
         );
         let (copies, key) = marked(5).await;
         assert!(copies.claim(&key.digest).await);
         assert!(
-            !copies.delete(&key, || Ok(Standing::Unknown)).await.unwrap(),
+            !copies.delete(&key, || Ok(BlobStatus::Unknown)).await.unwrap(),
             "proposed since"
         );
         assert!(copies.store.find(&key.digest).await.unwrap().is_some());

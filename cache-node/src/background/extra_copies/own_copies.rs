@@ -14,7 +14,7 @@ use raft::MetaHandle;
 use tokio::sync::Mutex;
 
 use super::placement::{Confirmation, LayoutId, Placement};
-use crate::deletion::{self, Evidence, Standing};
+use crate::deletion::{self, BlobStatus, Evidence};
 use crate::peers::Peers;
 use crate::proposals::StoredCopies;
 use crate::store::{BlobKey, BlobStore, StoreError};
@@ -32,7 +32,7 @@ pub(super) struct Applied {
     /// Number of the last collection. After another one, a blob that is recorded as present may be so anew, with copies on
     /// other nodes.
     pub(super) collection: u64,
-    pub(super) standings: Vec<Standing>,
+    pub(super) statuses: Vec<BlobStatus>,
 }
 
 /// The state of a member of the cluster.
@@ -71,11 +71,11 @@ impl AppliedState for MemberState {
         let Some(placement) = Placement::read(&state, node, copies_max)? else {
             return Ok(None);
         };
-        let standings = digests.iter().map(|digest| Standing::of(&state, digest));
+        let statuses = digests.iter().map(|digest| BlobStatus::of(&state, digest));
         Ok(Some(Applied {
             placement,
             collection: view::collection(&state)?.number,
-            standings: standings.collect::<Result<_, _>>()?,
+            statuses: statuses.collect::<Result<_, _>>()?,
         }))
     }
 }
@@ -109,7 +109,7 @@ impl OwnCopies {
     pub(crate) async fn confirm(&self, digests: &[Digest], layout: LayoutId, collection: u64) -> Vec<bool> {
         let _candidates = self.candidates.lock().await;
         let Applied {
-            placement, standings, ..
+            placement, statuses, ..
         } = match self.state.read(digests) {
             Ok(Some(applied)) if applied.collection == collection => applied,
             Ok(_) => return vec![false; digests.len()],
@@ -119,8 +119,8 @@ impl OwnCopies {
             }
         };
         let mut confirmed = Vec::with_capacity(digests.len());
-        for (digest, standing) in digests.iter().zip(standings) {
-            let is_kept = standing == Standing::OnNodes && placement.confirms(digest, layout);
+        for (digest, status) in digests.iter().zip(statuses) {
+            let is_kept = status == BlobStatus::OnNodes && placement.confirms(digest, layout);
             confirmed.push(is_kept && self.is_readable(digest).await);
         }
         confirmed
@@ -130,8 +130,8 @@ impl OwnCopies {
     /// first layout without that node. Until this node has applied it and the blob's record, the answer is no.
     pub(crate) async fn replace(&self, digests: &[Digest], without_it: LayoutId) -> Vec<bool> {
         let candidates = self.candidates.lock().await;
-        let standings = match self.state.read(digests) {
-            Ok(Some(applied)) if applied.placement.replaces(without_it) => applied.standings,
+        let statuses = match self.state.read(digests) {
+            Ok(Some(applied)) if applied.placement.replaces(without_it) => applied.statuses,
             Ok(_) => return vec![false; digests.len()],
             Err(error) => {
                 tracing::error!(error = one_line(&error), "replicated state unreadable");
@@ -139,9 +139,9 @@ impl OwnCopies {
             }
         };
         let mut are_kept = Vec::with_capacity(digests.len());
-        for (digest, standing) in digests.iter().zip(standings) {
+        for (digest, status) in digests.iter().zip(statuses) {
             are_kept
-                .push(standing == Standing::OnNodes && !candidates.contains(digest) && self.is_readable(digest).await);
+                .push(status == BlobStatus::OnNodes && !candidates.contains(digest) && self.is_readable(digest).await);
         }
         are_kept
     }
@@ -171,7 +171,7 @@ impl OwnCopies {
         if !is_confirmed || !candidates.contains(&copy.digest) {
             return Ok(false);
         }
-        Ok(deletion::delete(&*self.store, copy, applied.standings[0], Evidence::HoldersConfirmed).await?)
+        Ok(deletion::delete(&*self.store, copy, applied.statuses[0], Evidence::HoldersConfirmed).await?)
     }
 
     /// Deletes a copy if its blob is in the object store and needs none. Such a copy is confirmed to nobody. Returns whether it
@@ -184,7 +184,7 @@ impl OwnCopies {
         let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
             return Ok(false);
         };
-        Ok(deletion::delete(&*self.store, copy, applied.standings[0], Evidence::ObjectConfirmed).await?)
+        Ok(deletion::delete(&*self.store, copy, applied.statuses[0], Evidence::ObjectConfirmed).await?)
     }
 
     /// Whether the disk has the blob's file, with its full length and its checksums. It is not deleted as unneeded then.
@@ -220,7 +220,7 @@ mod tests {
     impl AppliedState for State {
         fn read(&self, digests: &[Digest]) -> Result<Option<Applied>, ReadError> {
             let mut applied = self.0.lock().unwrap().clone();
-            applied.standings.truncate(digests.len());
+            applied.statuses.truncate(digests.len());
             Ok(Some(applied))
         }
     }
@@ -241,7 +241,7 @@ mod tests {
             let state = State(Arc::new(SyncMutex::new(Applied {
                 placement,
                 collection: 1,
-                standings: vec![Standing::OnNodes],
+                statuses: vec![BlobStatus::OnNodes],
             })));
             Self {
                 copies: OwnCopies::with_state(
@@ -353,7 +353,7 @@ mod tests {
     async fn copies_of_unrecorded_blobs_are_neither_confirmed_nor_deleted() {
         for layout in layouts() {
             let node = Node::with_copy(&layout).await;
-            node.change(|applied| applied.standings = vec![Standing::Missing]);
+            node.change(|applied| applied.statuses = vec![BlobStatus::Missing]);
             assert!(!node.confirms().await && !node.deletes(&node.confirmation()).await);
             assert!(!node.replaces(1).await);
         }

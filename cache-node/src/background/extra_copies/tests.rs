@@ -45,7 +45,7 @@ impl AppliedState for Failing {
         Ok(Some(Applied {
             placement: self.placement.clone(),
             collection: 1,
-            standings: vec![crate::deletion::Standing::OnNodes; digests.len()],
+            statuses: vec![crate::deletion::BlobStatus::OnNodes; digests.len()],
         }))
     }
 }

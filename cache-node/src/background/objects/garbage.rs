@@ -40,7 +40,7 @@ fn reason(state: &impl Read, object: &ObjectName, until_s: u64) -> Result<Option
 }
 
 fn reason_now(objects: &Objects, object: &ObjectName) -> Result<Option<Reason>, ReadError> {
-    let until_s = objects.tenure.borrow().inherited_until_s;
+    let until_s = objects.ownership.borrow().inherited_until_s;
     reason(&objects.parts.metadata.local(), object, until_s)
 }
 

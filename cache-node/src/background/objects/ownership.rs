@@ -27,7 +27,7 @@ const TAKE_OVER: &str = "kuik blobs take-over";
 
 /// The rights of this cluster, according to the last reading of the owner file.
 #[derive(Debug, Default)]
-pub(super) struct Tenure {
+pub(super) struct Ownership {
     /// The uptime from which on objects of other epochs may be deleted.
     pub(super) inherited_until_s: u64,
     /// The epoch whose state was saved last.
@@ -36,12 +36,12 @@ pub(super) struct Tenure {
     pub(super) is_sole_writer: bool,
     /// Whether the last read has succeeded.
     pub(super) is_read: bool,
-    pub(super) rival: Option<Rival>,
+    pub(super) other_owner: Option<OtherOwner>,
 }
 
 /// Another cluster or epoch that owns the store.
 #[derive(Clone, Debug)]
-pub(crate) struct Rival {
+pub(crate) struct OtherOwner {
     pub(crate) cluster: String,
     /// It has ended after so many seconds of silence.
     pub(crate) timeout_s: u64,
@@ -143,8 +143,8 @@ impl Watcher {
         // The owner may not have reached the store either, so its silence counts only while the store responds.
         let before = self.seen.take();
         if !matches!(read, Ok(None | Some(Ok(_)))) {
-            objects.tenure.send_modify(|tenure| {
-                (tenure.is_read, tenure.is_sole_writer, tenure.rival) = (read.is_ok(), false, None);
+            objects.ownership.send_modify(|ownership| {
+                (ownership.is_read, ownership.is_sole_writer, ownership.other_owner) = (read.is_ok(), false, None);
             });
         }
         let earlier_heartbeat = before.as_ref().map(|before| before.owner.heartbeat);
@@ -161,17 +161,17 @@ impl Watcher {
             .filter(|_| objects.leads())
             .map(|own| (earlier_heartbeat, own.heartbeat));
         self.writers.note_read(heartbeats, read_at, self.interval());
-        let rival = owner.as_ref().filter(|_| own.is_none()).map(|rival| Rival {
-            cluster: rival.cluster.clone(),
-            timeout_s: rival.timeout_seconds,
+        let other_owner = owner.as_ref().filter(|_| own.is_none()).map(|other_owner| OtherOwner {
+            cluster: other_owner.cluster.clone(),
+            timeout_s: other_owner.timeout_seconds,
             has_ended: liveness == Liveness::Ended,
         });
-        objects.tenure.send_replace(Tenure {
+        objects.ownership.send_replace(Ownership {
             inherited_until_s: own.map_or(u64::MAX, |own| own.inherited_until_seconds),
             saved_epoch: owner.as_ref().and_then(|owner| owner.saved_epoch),
             is_sole_writer: self.writers.is_sole(),
             is_read: true,
-            rival,
+            other_owner,
         });
         health.set_owned_until(own.map(|_| read_at + objects.parts.owner_timeout / 2));
         match step {

@@ -4,6 +4,7 @@ use std::io::{self, BufWriter, Write};
 
 use daemon::runtime::one_line;
 use futures::{StreamExt, TryStreamExt};
+use meta::snapshot::SnapshotError;
 use meta::{ClusterRecord, Command, FeatureLevel, NoteSaves, view};
 use object_store::path::Path;
 use raft::RestoreError;
@@ -39,7 +40,7 @@ async fn merge_and_note(objects: &Objects) -> Result<bool, ObjectError> {
         return Ok(false);
     };
     let can_merge = ours.feature_level >= FeatureLevel::KEEPING;
-    let saved_epoch = objects.tenure.borrow().saved_epoch;
+    let saved_epoch = objects.ownership.borrow().saved_epoch;
     let last = match saved_epoch {
         Some(epoch) => Some(epoch),
         None => bucket.latest_saved_epoch().await?,
@@ -91,16 +92,23 @@ async fn merge_saved(objects: &Objects, path: &Path) -> Result<(), ObjectError> 
     };
     let mut failed_download = None;
     let pieces = content.map_err(|problem| io::Error::other(failed_download.insert(problem).to_string()));
-    let saved = match unpack(&parts.data_dir, pieces).await {
-        Ok(saved) => saved,
-        Err(error @ (RestoreError::DataDir(_) | RestoreError::Disk(_))) => {
-            return Err(ObjectError::Save(io::Error::other(error)));
-        }
-        Err(error) => return Err(failed_download.unwrap_or_else(|| unusable(path, &error)).into()),
-    };
+    let saved = unpack(&parts.data_dir, pieces).await;
+    let saved =
+        saved.map_err(|error| failed_download.map_or_else(|| not_unpacked(path, error), ObjectError::Bucket))?;
     let n_images = merge(&parts.metadata, &saved, Origin::Store(&parts.bucket)).await?;
     tracing::warn!(%path, n_images, "added the images of a saved state that this cluster does not descend from");
     Ok(())
+}
+
+/// Blames the saved state only for its own bytes. The advice to move it away would cost its images.
+fn not_unpacked(path: &Path, error: RestoreError) -> ObjectError {
+    match error {
+        RestoreError::Backup(SnapshotError::Corrupt { .. } | SnapshotError::UnknownFormat)
+        | RestoreError::TooLong
+        | RestoreError::Empty
+        | RestoreError::TooNew { .. } => unusable(path, &error).into(),
+        _ => ObjectError::Unpack(error),
+    }
 }
 
 fn unusable(path: &Path, error: &(dyn std::error::Error + 'static)) -> BucketError {
@@ -142,4 +150,19 @@ pub(super) async fn save(objects: &Objects) -> Result<u64, ObjectError> {
         upload.abort().await;
     }
     sent
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_is_no_reason_to_move_the_saved_state_away() {
+        let advises = |error| {
+            let message = one_line(&not_unpacked(&Path::from("v1/state/1"), RestoreError::Backup(error)));
+            message.contains("move that object away")
+        };
+        assert!(!advises(SnapshotError::Io(io::ErrorKind::StorageFull.into())));
+        assert!(advises(SnapshotError::Corrupt { reason: "state hash" }));
+    }
 }

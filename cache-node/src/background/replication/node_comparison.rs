@@ -18,7 +18,7 @@ use super::nodes::Nodes;
 use super::worker::{Comparison, ComparisonError, Page};
 use super::{CopyParts, SweepResult};
 use crate::background::extra_copies::Placement;
-use crate::deletion::Standing;
+use crate::deletion::BlobStatus;
 use crate::peers::PeerView;
 use crate::store::BlobKey;
 
@@ -162,7 +162,7 @@ impl NodeComparison {
     /// Whether the cluster does not need a blob, so that its copy here can go.
     fn is_unneeded(&self, digest: &Digest) -> Result<bool, ReadError> {
         let state = self.parts.metadata.local();
-        Ok(view::collection(&state)?.is_indexed() && Standing::of(&state, digest)? == Standing::Unknown)
+        Ok(view::collection(&state)?.is_indexed() && BlobStatus::of(&state, digest)? == BlobStatus::Unknown)
     }
 
     /// Proposes a blob that is recorded as lost, if there is a copy here after all.
