@@ -5,6 +5,7 @@ pub(crate) mod events;
 pub mod lease;
 pub(crate) mod partial;
 pub(crate) mod pod;
+pub(crate) mod server_clock;
 pub(crate) mod workload;
 
 /// Field manager of all objects that this program writes.

@@ -26,6 +26,7 @@ use self::removals::Removals;
 use self::schedule::Schedule;
 use crate::cache_nodes::room::Room;
 use crate::kubernetes::pod::PodKey;
+use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
 use crate::plan::action::{Action, ActionKey};
 use crate::plan::{Plan, Policy, for_new_pods, plan};
@@ -61,6 +62,8 @@ pub(crate) struct Reconciler {
     images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     bad_object_reports: BadObjectReports,
     bootstrap: Option<Bootstrap>,
+    /// Images expire only while it agrees with the clock of this machine.
+    pub(crate) server_clock: ServerClock,
 }
 
 /// The namespaces of the bootstrap set, and its images once they are known.
@@ -93,6 +96,7 @@ impl Reconciler {
             images_with_bad_objects,
             bad_object_reports: BadObjectReports::default(),
             bootstrap: None,
+            server_clock: ServerClock::default(),
         }
     }
 
@@ -170,6 +174,10 @@ impl Reconciler {
     fn make_plan(&mut self) {
         // Whole seconds, as Kubernetes stores times: a value that is read back must equal the written one.
         let now = whole_seconds(Timestamp::now());
+        let is_clock_wrong = self.server_clock.differs_from(now);
+        if !std::mem::replace(&mut self.state.is_clock_wrong, is_clock_wrong) && is_clock_wrong {
+            tracing::warn!(%now, "the API server has another time, no image expires until the clocks agree");
+        }
         self.state.observe_pods(now);
         if self.last_scan.is_none_or(|last| last.elapsed() >= TICK) {
             let part = self.state.next_scan_step();

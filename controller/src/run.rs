@@ -21,6 +21,7 @@ use crate::cache_nodes::{
 use crate::config::{Certificates, Config};
 use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
+use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
 use crate::pki::{Identity, Keeper};
 use crate::plan::Policy;
@@ -51,7 +52,7 @@ pub fn start(config: Config, client: Client, identity: &str, shutdown: &Shutdown
         metrics::leads(true);
         let lost = ending.clone();
         let work = TaskSet::new(CancellationToken::new(), move |end| lost.begin(Cause::TaskEnded(end)));
-        start_work(config, client, &work);
+        start_work(config, client, election.server_clock(), &work);
         let stopped = stop.run_until_cancelled(election.lead()).await.is_some();
         metrics::leads(false);
         if let Err(hung) = work.stop(STOP_DEADLINE).await {
@@ -66,7 +67,7 @@ pub fn start(config: Config, client: Client, identity: &str, shutdown: &Shutdown
     });
 }
 
-fn start_work(config: Config, client: Client, tasks: &TaskSet) {
+fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: &TaskSet) {
     let channels = start_identity(&config, &client, tasks);
     let (changes_tx, changes) = mpsc::channel(CHANGES_MAX);
     let last_pod_response = watches::start(&client, config.watch_lasts, Proxies::of(&config), &changes_tx, tasks);
@@ -91,6 +92,7 @@ fn start_work(config: Config, client: Client, tasks: &TaskSet) {
         needs_room,
         images_with_bad_objects,
     );
+    reconciler.server_clock = server_clock;
     if let Some(namespaces) = config.bootstrap_namespaces {
         let images = reconciler.follow_bootstrap_images(namespaces);
         spawn(

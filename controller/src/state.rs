@@ -58,6 +58,8 @@ pub(crate) struct State {
     pub(crate) workloads: Workloads,
     /// Unused images that expire now, because the cache needs room.
     pub(crate) early_expiry: EarlyExpiry,
+    /// Whether the API server has another time than this machine.
+    pub(crate) is_clock_wrong: bool,
     /// When this controller last wrote the status of each CachedImage.
     pub(crate) status_written_at: BTreeMap<String, Timestamp>,
     /// Parts that changed since the last plan, or that it had something to do about.
@@ -109,6 +111,7 @@ impl State {
             failed_pulls: FailedPulls::default(),
             workloads: Workloads::default(),
             early_expiry: EarlyExpiry::default(),
+            is_clock_wrong: false,
             status_written_at: BTreeMap::new(),
             touched: Touched::default(),
             scan: touched::Scan::default(),

@@ -14,6 +14,8 @@ use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client};
 use tokio::time::Instant;
 
+use super::server_clock::{MANAGER, ServerClock};
+
 /// A holder that has not renewed for this long has lost the lease.
 const DURATION: Duration = Duration::from_secs(15);
 /// A leader that could not renew for this long stops. Its work has the rest of the duration to end.
@@ -30,6 +32,7 @@ pub struct Election {
     identity: String,
     observed: Option<ObservedLease>,
     gate: Option<Gate>,
+    server_clock: ServerClock,
 }
 
 /// The last change of the lease that we saw.
@@ -57,6 +60,7 @@ impl Election {
             identity: identity.to_owned(),
             observed: None,
             gate: None,
+            server_clock: ServerClock::default(),
         }
     }
 
@@ -65,6 +69,11 @@ impl Election {
     pub fn with_gate(mut self, gate: Gate) -> Self {
         self.gate = Some(gate);
         self
+    }
+
+    /// Returns the API server's clock, which each renewal reads.
+    pub(crate) fn server_clock(&self) -> ServerClock {
+        self.server_clock.clone()
     }
 
     /// Waits until this program leads.
@@ -151,6 +160,10 @@ impl Election {
     }
 
     async fn claim_once(&mut self) -> Result<bool, kube::Error> {
+        let params = PostParams {
+            field_manager: Some(MANAGER.to_owned()),
+            ..PostParams::default()
+        };
         let existing = self.api.get_opt(&self.name).await?;
         let Some(mut lease) = existing else {
             let lease = Lease {
@@ -160,7 +173,8 @@ impl Election {
                 },
                 spec: Some(self.claimed_spec(None, Timestamp::now())),
             };
-            self.api.create(&PostParams::default(), &lease).await?;
+            self.server_clock
+                .note_written(&self.api.create(&params, &lease).await?.metadata);
             return Ok(true);
         };
         let spec = lease.spec.get_or_insert_default();
@@ -170,7 +184,8 @@ impl Election {
             Claim::Renew => spec.renew_time = Some(MicroTime(Timestamp::now())),
             Claim::Take => *spec = self.claimed_spec(Some(spec), Timestamp::now()),
         }
-        self.api.replace(&self.name, &PostParams::default(), &lease).await?;
+        let written = self.api.replace(&self.name, &params, &lease).await?;
+        self.server_clock.note_written(&written.metadata);
         Ok(true)
     }
 

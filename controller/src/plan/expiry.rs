@@ -20,7 +20,7 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    /// Returns `None` until all pods and workloads are known.
+    /// Returns `None` until all pods and workloads are known, and for an unused image while the clock may be wrong.
     ///
     /// An image that is used or retained never expires, whatever date its object contains. A date in the specification
     /// counts only if it is later than the end of the image's use: v1's controller wrote dates there and forgot to
@@ -32,6 +32,9 @@ impl Expiry {
         // The delay starts when the image is neither used nor retained.
         if view.usage.contains_key(image) || object.spec.retain == Some(true) {
             return Some(Self::default());
+        }
+        if view.state.is_clock_wrong {
+            return None;
         }
         let status = object.status.as_ref();
         let since = status

@@ -47,7 +47,8 @@ fn is_due(object: &Repository, interval: Duration, now: Timestamp) -> bool {
         .map(|last| last.0);
     let created = object.meta().creation_timestamp.as_ref().map(|created| created.0);
     let since = last.or(created).unwrap_or(now);
-    now >= since && now.duration_since(since).unsigned_abs() >= interval.max(INTERVAL_MIN)
+    // An update in the future was recorded with a wrong clock.
+    (now >= since || last.is_some()) && now.duration_since(since).unsigned_abs() >= interval.max(INTERVAL_MIN)
 }
 
 /// Returns the images of the Repository whose name, as written in the object, matches one of the filters. Without

@@ -113,3 +113,14 @@ fn workloads_without_pods_request_and_keep_their_grants() {
     assert_eq!(secrets[0].to_string(), "n/one");
     assert!(later.grants[key]);
 }
+
+#[test]
+fn nothing_expires_and_no_date_changes_while_the_api_server_has_another_time() {
+    let mut cluster = Cluster::new().image_with("ahead", "nginx", unused_for(99));
+    cluster = cluster.image_with("behind", "redis", unused_for(-99));
+    cluster.0.is_clock_wrong = true;
+
+    assert!(cluster.deleted().is_empty());
+    let unused_since = cluster.status("behind").unwrap().0.unused_since.unwrap();
+    assert!(unused_since.0 > now());
+}
