@@ -101,6 +101,7 @@ mod tests {
             hop,
             urgency: Urgency::Background,
             cache_index: None,
+            continues_pull: false,
             client,
             certificate: None,
             node: None,

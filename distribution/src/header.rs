@@ -23,6 +23,9 @@ pub const X_KUIK_HOP: HeaderName = HeaderName::from_static(node_http::HOPS_HEADE
 /// The [`Urgency`](crate::Urgency) of a request; absent if a client needs the response.
 pub const X_KUIK_URGENCY: HeaderName = HeaderName::from_static(node_http::URGENCY_HEADER);
 
+/// See [`RequestContext::continues_pull`](crate::RequestContext).
+pub const X_KUIK_CONTINUES: HeaderName = HeaderName::from_static(node_http::CONTINUES_HEADER);
+
 /// The [`CacheIndex`](crate::CacheIndex) of a tag, in requests and responses.
 pub const X_CACHE_INDEX: HeaderName = HeaderName::from_static(node_http::CACHE_INDEX_HEADER);
 

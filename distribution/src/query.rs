@@ -20,6 +20,9 @@ pub struct RequestContext {
     pub urgency: Urgency,
     /// The highest cache index that the client has received (`X-Cache-Index`).
     pub cache_index: Option<CacheIndex>,
+    /// Whether a request for a manifest by digest continues the pull of a tag or an index that began at this server or
+    /// at a proxy (`X-Kuik-Continues`).
+    pub continues_pull: bool,
     /// How the client authenticated with TLS.
     pub client: Client,
     /// The client's certificate, if it has one.

@@ -21,8 +21,9 @@ use crate::conditional::EntityTag;
 use crate::connection::{Busy, Progress};
 use crate::error::RegistryError;
 use crate::extra_routes::Routes;
-use crate::header::{KUIK_NODE, X_CACHE_INDEX, X_KUIK_HOP, X_KUIK_URGENCY};
+use crate::header::{KUIK_NODE, X_CACHE_INDEX, X_KUIK_CONTINUES, X_KUIK_HOP, X_KUIK_URGENCY};
 use crate::limits::Limits;
+use crate::pulls::Pulls;
 use crate::query::{BlobQuery, Client, ManifestQuery, PeerCertificate, ReferrersQuery, RequestContext, TagsQuery};
 use crate::registry::Registry;
 use crate::response::{self, Reply};
@@ -100,12 +101,16 @@ impl<R: Registry, H: Routes> Service<R, H> {
 #[derive(Debug)]
 pub struct Protocol<R> {
     registry: Arc<R>,
+    pulls: Pulls,
 }
 
 impl<R: Registry> Protocol<R> {
     /// Creates a protocol handler for `registry`.
     pub fn new(registry: Arc<R>) -> Self {
-        Self { registry }
+        Self {
+            registry,
+            pulls: Pulls::new(),
+        }
     }
 
     /// Handles one request, and ignores its body. Waits for the first chunk of a blob.
@@ -186,9 +191,20 @@ impl<R: Registry> Protocol<R> {
         response
     }
 
-    async fn manifest(&self, query: ManifestQuery, parts: &Parts) -> Result<Response<Body>, RegistryError> {
-        let head = query.head;
+    async fn manifest(&self, mut query: ManifestQuery, parts: &Parts) -> Result<Response<Body>, RegistryError> {
+        let (head, digest) = (query.head, query.reference.digest());
+        // A proxy follows the pulls of its own clients.
+        let name = (query.context.hop == Hops::Client).then(|| query.name.clone());
+        if let Some((name, digest)) = name.as_ref().zip(digest).filter(|_| !head) {
+            query.context.continues_pull |= self.pulls.continues(name, digest);
+        }
+        let resolves_tag = head && digest.is_none();
         let answer = self.registry.manifest(query).await?;
+        match name {
+            Some(name) if resolves_tag => self.pulls.note_answer(name, answer.digest.to_string().into()),
+            Some(name) if !head && answer.media_type.is_index() => self.pulls.note_answer(name, answer.bytes.clone()),
+            _ => {}
+        }
         let tag = EntityTag::new(&answer.digest);
         if tag.none_match_fails(&parts.headers) {
             return Ok(response::not_modified(&tag, &answer.notes));
@@ -203,6 +219,9 @@ impl<R: Registry> Protocol<R> {
         digest: Digest,
         parts: &Parts,
     ) -> Result<Response<Body>, RegistryError> {
+        if context.hop == Hops::Client {
+            self.pulls.note_blob(&name);
+        }
         let requested = blob::RequestedPart::new(parts);
         let query = BlobQuery {
             context,
@@ -233,6 +252,7 @@ fn context(ns: Option<SourceHost>, parts: &Parts, client: Client) -> RequestCont
         hop: Hops::parse(text(X_KUIK_HOP)),
         urgency: Urgency::parse(text(X_KUIK_URGENCY)),
         cache_index: text(X_CACHE_INDEX).and_then(|index| index.parse().ok()),
+        continues_pull: text(X_KUIK_CONTINUES).is_some(),
         client,
         certificate: parts.extensions.get().cloned(),
         node: text(KUIK_NODE).map(Arc::from),

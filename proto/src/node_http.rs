@@ -13,6 +13,8 @@ use thiserror::Error;
 pub const HOPS_HEADER: &str = "x-kuik-hop";
 /// The [`Urgency`] of a request; absent if a client needs the response.
 pub const URGENCY_HEADER: &str = "x-kuik-urgency";
+/// Present in a proxy's request for a manifest by digest that continues the pull of a tag or an index.
+pub const CONTINUES_HEADER: &str = "x-kuik-continues";
 /// The [`CacheIndex`] of a tag, in requests and responses.
 pub const CACHE_INDEX_HEADER: &str = "x-cache-index";
 /// The [`Source`] of a response's bytes.

@@ -104,6 +104,7 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
             fallback: self.fallback(&repository, &query.context),
             reference: query.reference,
             head: query.head,
+            continues_pull: query.context.continues_pull,
             cache_index: None,
         };
         let result = self.pull.manifest(request).await;

@@ -115,6 +115,8 @@ pub(crate) struct ManifestRequest {
     pub(crate) reference: ManifestReference,
     /// Whether only its digest, length and media type are needed.
     pub(crate) head: bool,
+    /// Whether it continues the pull of a tag or an index.
+    pub(crate) continues_pull: bool,
     /// The newest token that this proxy has seen for the tag.
     pub(crate) cache_index: Option<CacheIndex>,
 }

@@ -19,7 +19,7 @@ use http::{HeaderMap, HeaderValue, Method, Response};
 use hyper::body::Incoming;
 use oci::{Digest, Endpoint, MANIFEST_SIZE_BYTES_MAX, ManifestReference, MediaType, Repository};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use proto::node_http::{CAUSE_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
+use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
 
 use crate::body::{self, BodyStream};
@@ -148,6 +148,15 @@ impl NodeClient {
         client.troubles = Arc::default();
         let urgency = HeaderValue::from_static(urgency.as_str());
         client.headers.insert(URGENCY_HEADER, urgency);
+        client
+    }
+
+    /// Returns the client for a request by digest that continues the pull of a tag or an index.
+    pub fn continuing_pull(&self) -> Self {
+        let mut client = self.clone();
+        client
+            .headers
+            .insert(CONTINUES_HEADER, HeaderValue::from_static("true"));
         client
     }
 

@@ -100,14 +100,13 @@ impl Registry {
     }
 
     /// Notes that a client has pulled an image.
-    fn note_use(&self, repository: &Repository, image: &ManifestReference, digest: &Digest, request: RequestScope) {
-        if !is_pull(request) {
+    fn note_use(&self, repository: &Repository, query: &ManifestQuery, digest: &Digest, request: RequestScope) {
+        // The pull was noted where it began.
+        if !is_pull(request) || query.context.continues_pull {
             return;
         }
-        let noted = self
-            .parts
-            .usage
-            .note(&self.parts.metadata.local(), repository, image, digest);
+        let state = self.parts.metadata.local();
+        let noted = self.parts.usage.note(&state, repository, &query.reference, digest);
         if let Err(error) = noted {
             tracing::error!(error = one_line(&error), "cannot read the replicated state");
         }
@@ -120,7 +119,7 @@ impl Registry {
         match &query.reference {
             ManifestReference::Digest(digest) => {
                 let found = self.parts.manifests.by_digest(&repository, digest, request).await?;
-                self.note_use(&repository, &query.reference, digest, request);
+                self.note_use(&repository, query, digest, request);
                 Ok(manifest_answer(
                     &found.raw,
                     Notes::from_source(found.source),
@@ -129,7 +128,7 @@ impl Registry {
             }
             ManifestReference::Tag(tag) => {
                 let answer = self.parts.tags.by_tag(&repository, tag, request).await?;
-                self.note_use(&repository, &query.reference, answer.raw.digest(), request);
+                self.note_use(&repository, query, answer.raw.digest(), request);
                 let notes = Notes {
                     cache_index: answer.cache_index,
                     warning: answer.warning,

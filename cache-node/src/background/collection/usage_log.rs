@@ -1,7 +1,7 @@
 //! Records which images are pulled through this node, so that the least recently used ones go first.
 //!
-//! The pull of a tag goes on with requests by digest, often to other nodes. Those are no reason of their own to keep an
-//! image, or none would go with its tag. A node tells them from pulls by digest by the use that the tag's node records.
+//! The pull of a tag goes on with requests by digest. Those are no reason of their own to keep an image, or none would go with its
+//! tag, so they are not noted here ([`distribution::RequestContext::continues_pull`]).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
-use meta::view::Keeper;
 use meta::{Candidate, Command, FeatureLevel, NoteUsage, Read, ReadError, USAGE_AT_ONCE_MAX, Usage, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use raft::MetaHandle;
@@ -26,8 +25,8 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 const RECORDED_EVERY_S: u64 = 30;
 /// A use is also recorded after this fraction of the expiry delay, so that an image in use never expires.
 const RECORDS_PER_EXPIRY: u64 = 4;
-/// A request by digest waits so long for another node to record the use of such a tag.
-const TAG_RECORDED_WITHIN: Duration = Duration::from_secs(2);
+/// The pull of a new digest waits so long for its manifest to be recorded.
+const STORED_WITHIN: Duration = Duration::from_secs(10);
 /// Limit of pulled images in memory between two records.
 const PULLED_MAX: usize = 5000;
 
@@ -115,22 +114,15 @@ impl UsageLog {
         if level >= FeatureLevel::KEEPING {
             news.used = lone_blobs(state, blobs, |usage| usage.by_digest && is_recorded(usage))?;
         }
-        for (mut image, pulled) in pulls {
+        for (image, pulled) in pulls {
             if pulled.was_stored && !is_stored(state, &image)? {
                 news.removed.push((image, pulled.digest));
                 continue;
             }
             let is_own_reason = image.digest.is_some() && level >= FeatureLevel::KEEPING;
-            if is_own_reason {
-                let others = pulled.may_be_of(state, &image, now_ms, 2 * every_s)?;
-                if others.iter().any(|other| other.tag.is_some()) {
-                    continue;
-                }
-                if pulled.since.elapsed() < TAG_RECORDED_WITHIN {
-                    self.lock().entry(image).or_insert(pulled);
-                    continue;
-                }
-                image = others.into_iter().next().unwrap_or(image);
+            if is_own_reason && !is_stored(state, &image)? && pulled.since.elapsed() < STORED_WITHIN {
+                self.lock().entry(image).or_insert(pulled);
+                continue;
             }
             let is_news = match view::usage(state, &image)? {
                 // A pull before the removal does not bring the image back.
@@ -156,39 +148,6 @@ impl UsageLog {
 }
 
 impl Pulled {
-    /// Returns the other images whose pull this request by digest may be a part of: the indexes above it that are pulled by
-    /// digest, and the tags that led to it and have a use recorded `within_s`.
-    fn may_be_of(
-        &self,
-        state: &impl Read,
-        own: &ImageReference,
-        now_ms: u64,
-        within_s: u64,
-    ) -> Result<Vec<ImageReference>, ReadError> {
-        let (uptime_s, mut others) = (view::collection(state)?.uptime_at(now_ms), Vec::new());
-        let Some(repository) = view::repository_id(state, &own.repository)? else {
-            return Ok(others);
-        };
-        for Keeper { image, root } in view::keepers(state, &self.digest, Some(&own.repository))? {
-            let usage = view::usage(state, &image)?.unwrap_or_default();
-            let is_part = match &image.tag {
-                Some(tag) => view::tag(state, repository, tag)?.is_some_and(|tag| {
-                    let was_replaced_since = tag.history.iter().any(|earlier| {
-                        let replaced_ago = Duration::from_millis(now_ms.saturating_sub(earlier.replaced_at_ms));
-                        earlier.digest == root && replaced_ago <= self.at.elapsed()
-                    });
-                    let led_to_it = was_replaced_since || [tag.serving, tag.candidate].contains(&Some(root));
-                    led_to_it && uptime_s.saturating_sub(usage.used_at_s) <= within_s
-                }),
-                None => image != *own,
-            };
-            if is_part && !self.is_after_removal(usage, uptime_s) {
-                others.push(image);
-            }
-        }
-        Ok(others)
-    }
-
     /// Whether an image of this `usage` had been removed before the last pull. Both times are rounded to seconds.
     fn is_after_removal(&self, usage: Usage, uptime_s: u64) -> bool {
         let removed_ago_s = usage.released_at_s.map(|at_s| uptime_s.saturating_sub(at_s));
@@ -246,7 +205,7 @@ pub(crate) fn start(
     let records = async move {
         loop {
             sleep(FLUSH_INTERVAL).await;
-            // The state must include the uses that other nodes have recorded.
+            // The state must include the removals that came before the pulls.
             let is_idle = log.lock().is_empty() && log.lock_blobs().is_empty();
             if is_idle || metadata.linearizable().await.is_err() {
                 continue;

@@ -29,6 +29,7 @@ fn by_tag() -> ManifestRequest {
         repository: repository(),
         reference,
         head: false,
+        continues_pull: false,
         cache_index: None,
     }
 }

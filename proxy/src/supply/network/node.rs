@@ -41,8 +41,10 @@ impl Node {
             cache_index: request.cache_index,
             ..call()
         };
-        let answer = self
-            .client
+        let continuing = request.continues_pull.then(|| self.client.continuing_pull());
+        let answer = continuing
+            .as_ref()
+            .unwrap_or(&self.client)
             .manifest(&self.url, method, &request.repository, &request.reference, &call)
             .await;
         let answer = answer.map_err(failure)?;

@@ -27,7 +27,7 @@ fn pull(state: &State, image: &ImageReference) -> UsageLog {
 
 /// Returns what a node records in the seconds after a request.
 async fn recorded(state: &State, log: &UsageLog) -> News {
-    tokio::time::advance(TAG_RECORDED_WITHIN).await;
+    tokio::time::advance(FLUSH_INTERVAL).await;
     let now_ms = view::cluster(&state.records).unwrap().unwrap().logical_now_ms;
     log.take_news(&state.records, now_ms + 2500).unwrap()
 }
@@ -103,37 +103,14 @@ async fn image_that_is_removed_while_it_is_pulled_is_stored_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_by_digest_belongs_to_the_tag_that_was_just_pulled() {
+async fn pull_by_digest_is_recorded_once_its_manifest_is_even_if_a_tag_has_it() {
     let mut state = State::new();
-    serve(&mut state, 1);
-    assert_eq!(used_by(&state, &by_digest(1)).await, []);
-
-    collect(&mut state, 3600, None);
     let log = pull(&state, &by_digest(1));
-    assert_eq!(log.take_news(&state.records, 0).unwrap(), News::default());
-    // The node that was asked for the tag records that a moment later.
-    note(&mut state, &[reference(1)], &[]);
-    assert_eq!(recorded(&state, &log).await, News::default());
-}
-
-#[tokio::test(start_paused = true)]
-async fn request_by_digest_is_a_pull_of_its_own_if_the_tag_is_idle_removed_or_has_moved() {
-    let changes: [fn(&mut State); 3] = [
-        |state| collect(state, 3600, None),
-        |state| {
-            note(state, &[], &[reference(1)]);
-            collect(state, 3, None);
-        },
-        |state| serve(state, 2),
-    ];
-    for (number, change) in changes.into_iter().enumerate() {
-        let mut state = State::new();
-        serve(&mut state, 1);
-        change(&mut state);
-        assert_eq!(used_by(&state, &by_digest(1)).await, [by_digest(1)], "{number}");
-        note(&mut state, &[by_digest(1)], &[]);
-        assert_eq!(used_by(&state, &by_digest(1)).await, [], "{number}: it is recorded");
-    }
+    assert_eq!(recorded(&state, &log).await.used, []);
+    serve(&mut state, 1);
+    assert_eq!(recorded(&state, &log).await.used, [by_digest(1)]);
+    note(&mut state, &[by_digest(1)], &[]);
+    assert_eq!(used_by(&state, &by_digest(1)).await, []);
 }
 
 #[tokio::test(start_paused = true)]

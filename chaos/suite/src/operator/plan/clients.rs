@@ -4,9 +4,6 @@ use super::Planner;
 use crate::operator::item::{Image, Part, Shape};
 use crate::operator::step::Step;
 
-/// Seconds in which the nodes record that an image was pulled by digest.
-const RECORD_S: u64 = 8;
-
 impl Planner {
     /// Adds a random piece of ordinary use.
     pub(super) fn clients(&mut self) {
@@ -36,14 +33,7 @@ impl Planner {
     pub(super) fn pull_shared(&mut self) {
         let image = self.pull_index();
         let part = self.one_of(&[Part::Digest, Part::Copy]);
-        let pull = Step::Pull(vec![image.item(part)]);
-        if part == Part::Copy {
-            return self.steps.push(pull);
-        }
-        // A digest of the same repository counts as a part of a tag's pull for a minute after it, and for seconds before.
-        let tag = self.steps.pop();
-        self.steps.extend([pull, Step::Complete(RECORD_S)]);
-        self.steps.extend(tag);
+        self.steps.push(Step::Pull(vec![image.item(part)]));
     }
 
     /// Pulls an image with its signature, and mostly pins it.
