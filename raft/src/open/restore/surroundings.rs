@@ -1,10 +1,10 @@
-//! A backup that replaces the state brings back images. The object store, the grants and the time stay as they are now.
+//! A backup that replaces the state brings back images. The object store, the size, the grants and the time stay as they are now.
 
 use std::io;
 
 use meta::{
-    BlobHome, BlobRecord, BlobState, ClusterRecord, DesiredRecord, Entry, Family, Gen, Mutation, ObjectStoreRecord,
-    Read, StoreClaim, view,
+    BlobHome, BlobRecord, BlobState, ClusterRecord, DesiredRecord, Entry, Family, Gen, LayoutRecord, Mutation,
+    ObjectStoreRecord, Read, StoreClaim, view,
 };
 
 use super::{BATCH_LEN, commit, other};
@@ -21,6 +21,14 @@ pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::R
     clear(backup, Family::LooseObjects)?;
     if let Some(present) = present {
         copy(present, backup, Family::BootstrapBlobs)?;
+        rewrite(present, backup, Family::Layout, |(key, value)| {
+            let LayoutRecord { size, .. } = minicbor::decode(&value).map_err(other)?;
+            let layout = LayoutRecord {
+                size,
+                ..LayoutRecord::default()
+            };
+            Ok(put(Family::Layout, (key, encoded(&layout))))
+        })?;
         // As in a merge, only a cluster that has never had a grant takes those of the backup.
         if now.proofs_since_ms.is_some() || !view::list_grants(present, None, 1).map_err(other)?.is_empty() {
             for family in [Family::Grants, Family::Credentials, Family::NodeAccess] {
