@@ -7,7 +7,7 @@ use daemon::runtime::one_line;
 use distribution::Source;
 use meta::view::completeness;
 use meta::{Command, Platform, PromoteTag, ReadError, view};
-use oci::{Digest, Repository, Tag};
+use oci::{Digest, MANIFEST_SIZE_BYTES_MAX, Repository, Tag};
 use tokio::time::{Instant, timeout};
 
 use super::{LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, REQUESTS_AT_ONCE_MAX, RETRY_AFTER, TICK, Worker};
@@ -63,7 +63,10 @@ impl Worker {
             }
         };
         if let Some(serving) = serving.filter(|_| !children.is_empty()) {
-            let platforms = self.platforms_of(repository, &serving).await?;
+            let Some(platforms) = self.platforms_of(repository, &serving).await? else {
+                self.tags.wait(key, Vec::new(), now + RETRY_AFTER);
+                return Ok(());
+            };
             let lacking = lacking_children(&state, repository, candidate, &platforms)?;
             if !lacking.is_empty() {
                 self.fetch_manifests(key, lacking);
@@ -88,16 +91,20 @@ impl Worker {
     }
 
     /// Returns the platforms for which an image can be served. One without an index names its platform in its configuration.
-    async fn platforms_of(&self, repository: &Repository, image: &Digest) -> Result<Vec<Platform>, ReadError> {
+    /// `None` while that is stored, but cannot be read.
+    async fn platforms_of(&self, repository: &Repository, image: &Digest) -> Result<Option<Vec<Platform>>, ReadError> {
         let state = self.parts.metadata.local();
         let plain = view::manifest(&state, image)?.filter(|record| record.references.children.is_empty());
         let Some(config) = plain.and_then(|record| record.references.blobs.into_iter().next()) else {
-            return served_platforms(&state, repository, image);
+            return served_platforms(&state, repository, image).map(Some);
         };
         let read = self.parts.blobs.read_small_anywhere(repository, &config.digest, None);
-        let config = timeout(RETRY_AFTER, read).await.ok().flatten();
-        let platform = config.and_then(|bytes| serde_json::from_slice::<oci::Platform>(&bytes).ok());
-        Ok(platform.iter().map(Platform::from).collect())
+        let Some(bytes) = timeout(RETRY_AFTER, read).await.ok().flatten() else {
+            let is_stored = view::blob(&state, &config.digest)?.is_some_and(|blob| blob.present().is_some());
+            return Ok((!is_stored || config.size > MANIFEST_SIZE_BYTES_MAX as u64).then(Vec::new));
+        };
+        let platform = serde_json::from_slice::<oci::Platform>(&bytes).ok();
+        Ok(Some(platform.iter().map(Platform::from).collect()))
     }
 
     /// Starts to fetch manifests for a tag. Their images are completed like those that a client has requested.
