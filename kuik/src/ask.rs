@@ -8,12 +8,13 @@ use std::time::Duration;
 use daemon::runtime::Failure;
 use daemon::shutdown::{Cause, Ended};
 use futures::future::join_all;
+use proto::prepared_restore;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::admin_client::{self, ASK_TIMEOUT, RequestError};
 use crate::args::{ClusterArguments, Output};
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::{Cluster, ClusterError, NodeAddresses};
 use crate::console;
 use crate::data_dir::{DataDir, DataDirError};
 use crate::kubectl::{self, Forward, KubectlError};
@@ -161,6 +162,15 @@ impl RunningCluster {
             Origin::Machine { data, .. } => std::fs::read_to_string(data.refused_file()).ok(),
             Origin::Kubernetes { installation, .. } => installation.warning.clone(),
         }
+    }
+
+    /// Returns warnings about restores that wait for a node on this machine, which may be down.
+    pub(crate) fn prepared_restores(&self) -> Vec<String> {
+        let Origin::Machine { cluster, data } = &self.origin else {
+            return Vec::new();
+        };
+        let warning = |node: &NodeAddresses| prepared_restore::warning(&data.node_data(&node.name()), node.ordinal);
+        cluster.nodes.iter().filter_map(warning).collect()
     }
 
     /// Requests `path` from every node. Answers are in the order of ordinals.

@@ -1,8 +1,8 @@
 //! `kuik images`: the images of a cluster.
 //!
 //! All nodes replicate the same metadata, so the list comes from the node with the newest. "complete" is the state in
-//! the metadata; `kuik explain` checks whether the nodes have the files. On Kubernetes the nodes do not report private
-//! images, so those come from the CachedImages.
+//! the metadata, unless a node has found an object bad; `kuik explain` checks whether the nodes have the files. On Kubernetes
+//! the nodes do not report private images, so those come from the CachedImages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -66,10 +66,14 @@ pub(crate) fn merge(answers: Vec<Answer<ImagesReport>>) -> Images {
     let reports: Vec<ImagesReport> = answers.into_iter().filter_map(|answer| answer.result.ok()).collect();
     // Only the node that tried to fetch an image may know of the failure.
     let failed = reports.iter().flat_map(|report| report.failed.clone()).collect();
-    let newest = reports
+    let damaged: BTreeSet<String> = reports.iter().flat_map(|report| report.damaged.clone()).collect();
+    let mut newest = reports
         .into_iter()
         .max_by_key(|report| (report.epoch, report.applied_index))
         .unwrap_or_default();
+    for image in newest.images.iter_mut().chain(&mut newest.by_digest) {
+        image.complete &= !damaged.contains(&image.name());
+    }
     Images {
         images: newest.images,
         by_digest: newest.by_digest,

@@ -105,7 +105,7 @@ impl Removal<'_> {
         loop {
             let statuses = join_all(self.cluster.nodes.iter().map(|node| ask(node.listen.admin, "/status"))).await;
             let statuses: Vec<NodeStatus> = statuses.into_iter().flatten().collect();
-            if statuses.iter().all(|status| status.extra_copies.is_some()) || began_at.elapsed() >= CURRENT_TIMEOUT {
+            if statuses.iter().all(|status| !status.is_counting) || began_at.elapsed() >= CURRENT_TIMEOUT {
                 return statuses;
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -59,7 +59,7 @@ pub(crate) struct CopiesStatus {
     pub(crate) missing: u64,
     /// Total size of the missing copies.
     pub(crate) missing_bytes: u64,
-    /// Every node responded and none misses a copy.
+    /// Every node responded and has counted its copies, and none misses one.
     pub(crate) complete: bool,
 }
 
@@ -117,7 +117,10 @@ pub(crate) async fn run(arguments: QueryArguments) -> Result<Ended, Failure> {
                 .push("cache nodes may share a machine: kubectl get pods failed".to_owned()),
         }
     }
-    status.warnings.extend(cluster.warning());
+    let restores = cluster.prepared_restores();
+    // A node that runs reports its own.
+    status.warnings.retain(|warning| !restores.contains(warning));
+    status.warnings.extend(restores.into_iter().chain(cluster.warning()));
     ask::print(&status, arguments.output)
 }
 
@@ -203,10 +206,14 @@ fn failure_tolerance(newest: &NodeStatus, statuses: &[&NodeStatus], n_nodes: usi
     let Some(copies) = newest.copies_per_blob.filter(|_| newest.desired_images == 0) else {
         return Some(reported);
     };
-    let n_complete = statuses.iter().filter(|status| status.copies.missing == 0).count();
+    let n_complete = statuses.iter().filter(|status| has_all_copies(status)).count();
     let n_lacking = u32::try_from(n_nodes.saturating_sub(n_complete)).unwrap_or(u32::MAX);
     let fewest_copies = copies.saturating_sub(n_lacking);
     Some(reported.min(fewest_copies.saturating_sub(1)))
+}
+
+fn has_all_copies(status: &NodeStatus) -> bool {
+    status.copies.missing == 0 && !status.is_counting
 }
 
 fn copies(statuses: &[&NodeStatus], n_nodes: usize) -> CopiesStatus {
@@ -216,7 +223,7 @@ fn copies(statuses: &[&NodeStatus], n_nodes: usize) -> CopiesStatus {
         expected: sum(|copies| copies.expected),
         missing,
         missing_bytes: sum(|copies| copies.missing_bytes),
-        complete: missing == 0 && statuses.len() == n_nodes,
+        complete: statuses.iter().all(|status| has_all_copies(status)) && statuses.len() == n_nodes,
     }
 }
 

@@ -8,6 +8,7 @@ pub mod node_list;
 pub mod object_names;
 pub mod object_store;
 pub mod pod;
+pub mod prepared_restore;
 pub mod report;
 pub mod settings;
 pub mod shared_machine;

@@ -10,7 +10,7 @@
 //! An absent field and `null` mean the same: unknown. Unknown fields are ignored, so that `kuik` can read reports of
 //! newer nodes. Digests, hosts and names are plain text, because they are only displayed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,9 @@ pub struct NodeStatus {
     /// earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extra_copies: Option<BlobCount>,
+    /// Whether the node is still counting its copies after a start or a change of the nodes. More may be missing then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_counting: bool,
     /// Number of images in the cluster that should stay cached.
     #[serde(default)]
     pub desired_images: u64,
@@ -258,6 +261,9 @@ pub struct ImagesReport {
     /// Desired images that cannot be fetched, and why. Empty where private images are protected.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failed: BTreeMap<String, String>,
+    /// Some of the images with a blob that the node has found missing or corrupt in the object store, by [`Image::name`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub damaged: BTreeSet<String>,
 }
 
 /// A tag and the image that is served for it.
@@ -286,6 +292,16 @@ pub struct Image {
     /// Whether the image was removed, and only stays until its grace ends.
     #[serde(default)]
     pub removed: bool,
+}
+
+impl Image {
+    /// Returns the repository with the tag, or else with the digest.
+    pub fn name(&self) -> String {
+        match self.tag.as_str() {
+            "" => format!("{}@{}", self.repository, self.digest),
+            tag => format!("{}:{tag}", self.repository),
+        }
+    }
 }
 
 /// The reasons that a node knows why an image is missing. At least one field is set.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use daemon::admin::AdminError;
 use meta::{Visibility, view};
 use oci::{ImageReference, Repository};
-use proto::report::{ExplainReport, ImagesReport, MissingReport, NodeStatus};
+use proto::report::{ExplainReport, Image, ImagesReport, MissingReport, NodeStatus};
 use raft::MetaHandle;
 
 use crate::access::read_access::ReadAccess;
@@ -77,6 +77,8 @@ impl RedactedReports {
             report.by_digest.retain(|image| !image.private);
             // Nobody knows yet whether these are private.
             report.failed.clear();
+            let public = report.images.iter().chain(&report.by_digest).map(Image::name);
+            report.damaged = public.filter(|name| report.damaged.contains(name)).collect();
         }
         Ok(report)
     }

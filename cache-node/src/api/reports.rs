@@ -12,6 +12,7 @@ mod shortage;
 pub(crate) use degraded::Problem;
 pub(crate) use explain::unknown;
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use daemon::runtime::one_line;
 use meta::{ChildReference, Read, Visibility, view};
 use oci::Repository;
 use proto::object_store::ObjectStoreStatus;
+use proto::prepared_restore;
 use proto::report::{DiskSpace, FillProgress, NodeStatus, Role, SourceAnswer, SourceTrouble};
 use proto::shortage::Shortage;
 use proto::v1::{BadCopies, MissingCopies, ScrubProgress};
@@ -55,6 +57,7 @@ pub(crate) struct Reports {
 pub(crate) struct ReportParts {
     pub metadata: MetaHandle,
     pub peers: Peers,
+    pub data_dir: PathBuf,
     /// Stored blobs, and fills in progress.
     pub blobs: Arc<Blobs>,
     /// Knows which manifests could not be cached.
@@ -145,6 +148,7 @@ impl Reports {
             copies: inventory.copies,
             copies_per_blob: u32::try_from(self.parts.peers.view().copies()).ok(),
             extra_copies: Some(inventory.extra_copies),
+            is_counting: inventory.is_outdated,
             desired_images: view::wanted(&self.parts.metadata.local()).map_or(0, |wanted| wanted.n_desired),
             fills: fills.collect(),
             disk: space.map_or_else(DiskSpace::default, |space| DiskSpace {
@@ -180,8 +184,13 @@ impl Reports {
 
     /// Returns why this node records nothing, if its disk is that full.
     pub(crate) fn exhausted_disk(&self) -> Option<String> {
-        let disk = self.parts.disk.borrow();
-        disk.reasons().last().filter(|_| disk.fullness == Fullness::Exhausted)
+        let is_exhausted = self.parts.disk.borrow().fullness == Fullness::Exhausted;
+        self.disk_problem().filter(|_| is_exhausted)
+    }
+
+    /// Returns what is wrong with this node's disk, with the way out.
+    pub(crate) fn disk_problem(&self) -> Option<String> {
+        self.parts.disk.borrow().reasons().last()
     }
 
     /// Returns the tasks of the object store. `None` if this node has none.
@@ -242,6 +251,10 @@ impl Reports {
     fn warnings(&self) -> Vec<String> {
         let mut problems = self.parts.sources.client().settings_problems();
         problems.truncate(TROUBLES_MAX);
+        problems.extend(prepared_restore::warning(
+            &self.parts.data_dir,
+            self.parts.peers.view().own(),
+        ));
         problems
     }
 

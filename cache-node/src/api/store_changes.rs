@@ -6,7 +6,7 @@ use proto::v1::{ChangeObjectStoreReply, ChangeObjectStoreRequest};
 use tonic::Status;
 
 use super::ControlParts;
-use super::control::wire::write;
+use super::control::wire::write_for_operator;
 use crate::background::objects::{Objects, OtherOwner, recorded_home};
 
 /// Makes the changes of a request, on the leader.
@@ -57,7 +57,7 @@ pub(super) async fn change(
         home: after,
         claim: request.take_over.then_some(StoreClaim::TakeOver),
     });
-    write(metadata, command).await?;
+    write_for_operator(parts, command).await?;
     Ok(ChangeObjectStoreReply::default())
 }
 

@@ -64,6 +64,8 @@ pub(crate) struct Inventory {
     pub blobs: BlobCount,
     /// Those of them that it need not have, because other nodes should.
     pub extra_copies: BlobCount,
+    /// Whether the numbers are from before the start or a change of the nodes.
+    pub is_outdated: bool,
 }
 
 /// Results of the last complete sweep.
@@ -102,6 +104,7 @@ impl Sweeps {
                 missing_bytes: missing.bytes,
             },
             blobs: self.store.total(),
+            is_outdated: result.began_at.is_none(),
             extra_copies: BlobCount {
                 count: result.extra_copies.count.saturating_sub(deleted.count),
                 bytes: result.extra_copies.bytes.saturating_sub(deleted.bytes),

@@ -28,6 +28,7 @@ pub(crate) fn node_status(ordinal: u32) -> NodeStatus {
         },
         copies_per_blob: Some(3),
         extra_copies: None,
+        is_counting: false,
         desired_images: 7,
         fills: Vec::new(),
         disk: DiskSpace {
@@ -453,4 +454,22 @@ fn removed_images_that_stay_for_a_day_are_mentioned() {
     answers[1].result.as_mut().unwrap().kept_removed_images = Some(40);
     let text = merge(answers).to_string();
     assert!(text.contains("\nspace   40 removed images stay for a day"), "{text}");
+}
+
+#[test]
+fn copies_are_not_called_complete_while_a_node_counts_them() {
+    let answers = (0..3).map(|ordinal| Answer {
+        node: format!("node-{ordinal}"),
+        result: Ok(NodeStatus {
+            is_counting: ordinal > 0,
+            desired_images: 0,
+            failure_tolerance: Some(1),
+            ..node_status(ordinal)
+        }),
+    });
+
+    let status = merge(answers.collect());
+
+    assert_eq!((status.copies.complete, status.failure_tolerance), (false, Some(0)));
+    assert!(status.to_string().contains("copies  being counted,"), "{status}");
 }

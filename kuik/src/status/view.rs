@@ -119,6 +119,13 @@ impl ClusterStatus {
 
     fn copies_text(&self) -> String {
         let copies = self.copies;
+        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        if statuses.any(|status| status.is_counting) {
+            return match copies.missing_bytes {
+                0 => "being counted".to_owned(),
+                bytes => format!("being counted, at least {} missing", size(bytes)),
+            };
+        }
         if copies.expected == 0 && self.object_store.as_ref().is_some_and(|store| store.objects.count > 0) {
             return "none needed besides the store".to_owned();
         }
@@ -159,7 +166,10 @@ impl MemberStatus {
             cell(&|status| size(status.blobs.bytes)),
             cell(&|status| {
                 let copies = status.copies;
-                format!("{}/{}", copies.expected.saturating_sub(copies.missing), copies.expected)
+                match status.is_counting {
+                    true => "counting".to_owned(),
+                    false => format!("{}/{}", copies.expected.saturating_sub(copies.missing), copies.expected),
+                }
             }),
             cell(&|status| size(status.disk.free_bytes)),
             cell(&|status| {

@@ -24,7 +24,7 @@ use super::replacement::unfinished_replacement;
 use super::sync_dir;
 
 const LOCK: &str = "lock";
-pub(super) const IDENTITY: &str = "identity.json";
+pub(super) const IDENTITY: &str = proto::prepared_restore::MARKER;
 const FORMAT_VERSION: u32 = 1;
 /// Epoch of clusters that were founded before founders stored theirs.
 const LEGACY_EPOCH: u64 = 1;

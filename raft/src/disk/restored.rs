@@ -3,19 +3,17 @@
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
 use daemon::kill_point;
+use proto::prepared_restore;
 
 use super::data_dir::{DataDir, IDENTITY};
 use super::sync_dir;
 
 /// The directory with the restored files. It has this name once it is complete.
-pub(crate) const RESTORED: &str = "restored";
+pub(crate) const RESTORED: &str = prepared_restore::DIRECTORY;
 /// Its name until then. The process that restores a backup has locked it.
 pub(crate) const UNFINISHED: &str = "restored.tmp";
-/// A restore expires if its node has not started after this time. The cluster has gone on, and would forget that too.
-const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 
 impl DataDir {
     /// Takes over the restored files, if there are any. After a crash halfway, the next call takes over the rest.
@@ -30,8 +28,7 @@ impl DataDir {
         if !restored.exists() {
             return Ok(());
         }
-        // The identity is written last, and moved first.
-        if is_expired(&restored.join(IDENTITY)) {
+        if prepared_restore::is_expired(&self.join("")) == Some(true) {
             tracing::warn!("ignoring a restore that was prepared more than two minutes ago");
             fs::rename(&restored, &unfinished)?;
             return fs::remove_dir_all(&unfinished);
@@ -53,12 +50,6 @@ impl DataDir {
         tracing::warn!("continuing the cluster with the state of a backup");
         fs::remove_dir_all(&restored)
     }
-}
-
-/// Whether a file exists, and was written long ago or in the future.
-fn is_expired(path: &Path) -> bool {
-    let modified = fs::metadata(path).and_then(|metadata| metadata.modified());
-    modified.is_ok_and(|at| at.elapsed().unwrap_or_else(|ahead| ahead.duration()) > EXPIRES_AFTER)
 }
 
 fn remove(path: &Path) -> io::Result<()> {

@@ -3,10 +3,11 @@
 use daemon::runtime::one_line;
 use meta::{Command, Outcome};
 use oci::{ImageReference, Repository};
-use raft::MetaHandle;
+use raft::{MetaHandle, WriteError};
 use tonic::Status;
 
 use crate::access::granting::GrantError;
+use crate::api::ControlParts;
 
 /// Maximum number of images in one call.
 pub(super) const REFERENCES_MAX: usize = 1000;
@@ -15,6 +16,18 @@ pub(in crate::api) async fn write(metadata: &MetaHandle, command: Command) -> Re
     let written = metadata.write(command).await;
     let outcome = written.map_err(|error| Status::unavailable(one_line(&error)))?;
     outcome.accepted().map_err(|reason| rejected(&reason))
+}
+
+/// Writes for a command line, which does not retry: a full disk is no missing leader.
+pub(in crate::api) async fn write_for_operator(parts: &ControlParts, command: Command) -> Result<Outcome, Status> {
+    match parts.metadata.write(command).await {
+        Ok(outcome) => outcome.accepted().map_err(|reason| rejected(&reason)),
+        Err(error @ WriteError::NoRoom) => {
+            let reason = parts.reports.disk_problem().unwrap_or_else(|| error.to_string());
+            Err(Status::failed_precondition(reason))
+        }
+        Err(error) => Err(Status::unavailable(one_line(&error))),
+    }
 }
 
 pub(super) fn rejected(reason: &meta::Rejected) -> Status {

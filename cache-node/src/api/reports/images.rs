@@ -11,6 +11,8 @@ use super::{Reports, is_private, platform, unreadable};
 
 /// Maximum number of tags in one report, and of images without one.
 const IMAGES_MAX: usize = 10_000;
+/// Maximum number of bad objects whose images are looked up.
+const BAD_OBJECTS_MAX: usize = 1000;
 /// Records read at once while listing.
 const PAGE: usize = 500;
 
@@ -38,6 +40,15 @@ impl Reports {
         };
         add_tags(&state, &mut report).map_err(unreadable)?;
         add_digests(&state, &mut report).map_err(unreadable)?;
+        let bad = self
+            .objects()
+            .map(|objects| objects.bucket().health.list_bad(None, BAD_OBJECTS_MAX));
+        for object in bad.unwrap_or_default() {
+            if !view::needs_copies(&state, &object.digest).map_err(unreadable)? {
+                let images = view::images_of_blob(&state, &object.digest).map_err(unreadable)?;
+                report.damaged.extend(images.iter().map(ImageReference::canonical));
+            }
+        }
         Ok(report)
     }
 }

@@ -233,3 +233,25 @@ fn restore_without_a_quorum_forgets_no_image_and_expires_if_its_node_stays_down(
 
     assert_eq!(cluster.images().unwrap().len(), 2);
 }
+
+#[test]
+#[ignore = "long: 20 s"]
+fn status_shows_a_restore_whose_node_does_not_start() {
+    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::builder().start().unwrap());
+    let backup = back_up(&cluster, &directory);
+    let job = Job::new(&cluster);
+    cluster.end(0).unwrap();
+
+    let mut restore = Command::new(&job.program);
+    restore.args(["restore", "--force", "--config"]).arg(&job.config);
+    assert!(
+        restore
+            .stdin(std::fs::File::open(&backup).unwrap())
+            .status()
+            .unwrap()
+            .success()
+    );
+
+    let warnings = cluster.kuik(&["status"]).unwrap()["warnings"].to_string();
+    assert!(warnings.contains("a restore is prepared on node-0"), "{warnings}");
+}
