@@ -50,12 +50,21 @@ pub(crate) async fn run(command: Command) -> Result<Ended, Failure> {
         Command::Remove(images) => change(images, ImageChange::Remove).await?,
         Command::Gc { config } => {
             let config = Config::load(&config).map_err(Failure::bad_start)?;
-            collect_garbage(&config).await.map_err(Failure::failed)?;
-            "the cache nodes delete the blobs of removed images within half a minute\n".to_owned()
+            collected(collect_garbage(&config).await.map_err(Failure::failed)?)
         }
     };
     write!(std::io::stdout(), "{text}").map_err(Failure::failed)?;
     Ok(super::done())
+}
+
+fn collected(figures: Option<(u64, u64)>) -> String {
+    let blobs = match figures {
+        Some((0, _)) => return "no removed or expired image is left\n".to_owned(),
+        Some((1, bytes)) => format!("1 image ({})", proto::units::size(bytes)),
+        Some((n_images, bytes)) => format!("{n_images} images ({})", proto::units::size(bytes)),
+        None => "removed images".to_owned(),
+    };
+    format!("the cache nodes delete the blobs of {blobs} within half a minute\n")
 }
 
 async fn change(images: Images, change: ImageChange) -> Result<String, Failure> {

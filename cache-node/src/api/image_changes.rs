@@ -6,7 +6,7 @@ use proto::v1::{ChangeImagesReply, ChangeImagesRequest};
 use tonic::Status;
 
 use super::ControlParts;
-use super::control::wire::{parse_references, write};
+use super::control::wire::{parse_references, write_for_operator};
 
 /// Makes the changes of a request, on the leader.
 ///
@@ -64,14 +64,14 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         ..ChangeDesired::default()
     };
     if !change.put.is_empty() || !change.drop.is_empty() {
-        write(metadata, Command::ChangeDesired(change)).await?;
+        write_for_operator(parts, Command::ChangeDesired(change)).await?;
     }
     for removed in remove.chunks(USAGE_AT_ONCE_MAX) {
         let usage = NoteUsage {
             used: Vec::new(),
             released: removed.to_vec(),
         };
-        write(metadata, Command::NoteUsage(usage)).await?;
+        write_for_operator(parts, Command::NoteUsage(usage)).await?;
     }
     // A digest stays as long as a tag or an index has it.
     for image in &remove {
@@ -81,8 +81,10 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
             reply.kept.push(image.to_string());
         }
     }
-    if request.collect {
-        parts.collections.remove_now();
+    if request.collect
+        && let Some(collected) = parts.collections.remove_now().await
+    {
+        (reply.n_collected, reply.collected_bytes) = (Some(collected.n_images), collected.bytes);
     }
     Ok(reply)
 }

@@ -161,8 +161,8 @@ impl Peer for PeerApi {
             blob_bytes: request.blob_bytes,
             spare_bytes: request.spare_bytes.unwrap_or(u64::MAX),
         };
-        parts.collections.note_short(request.ordinal, room);
-        Ok(Response::new(RequestRoomReply {}))
+        let is_postponed = !parts.collections.note_short(request.ordinal, room, request.is_idle);
+        Ok(Response::new(RequestRoomReply { is_postponed }))
     }
 
     async fn change_images(

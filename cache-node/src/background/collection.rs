@@ -8,6 +8,7 @@ pub(crate) mod collector;
 mod eviction;
 #[cfg(test)]
 mod fixture;
+mod requests;
 mod selection;
 #[cfg(test)]
 mod simulation;

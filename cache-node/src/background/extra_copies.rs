@@ -259,16 +259,15 @@ impl Cleaner {
                     true => 0,
                     false => spare_bytes(space, self.parts.store.total().bytes),
                 };
-                let needs_removals = spare_bytes > 0 && self.can_remove_images();
-                self.parts.extra_copies.set_needs_removals(needs_removals);
-                if spare_bytes > 0 {
-                    self.request_room(RoomRequest {
-                        blob_bytes,
-                        missing_bytes,
-                        spare_bytes,
-                    })
-                    .await;
-                }
+                let room = RoomRequest {
+                    blob_bytes,
+                    missing_bytes,
+                    spare_bytes,
+                };
+                let is_due = spare_bytes > 0 && self.request_room(room, !space.has_new_blobs).await;
+                self.parts
+                    .extra_copies
+                    .set_needs_removals(is_due && self.can_remove_images());
                 sleep(scaled(RETRY_INTERVAL)).await;
                 continue;
             }
@@ -292,23 +291,27 @@ impl Cleaner {
         view::collection(&self.parts.metadata.local()).is_ok_and(|collection| collection.is_indexed())
     }
 
-    /// Asks the leader to remove unused images.
-    async fn request_room(&self, room: RoomRequest) {
-        let peers = self.parts.peers.view();
+    /// Asks the leader to remove unused images. Returns whether new blobs need the room, here or on another node.
+    async fn request_room(&self, room: RoomRequest, is_idle: bool) -> bool {
+        let own = self.parts.peers.view().own();
         let Some(leader) = self.parts.peers.leader(&self.parts.metadata) else {
-            return;
+            return !is_idle;
         };
+        if leader == own {
+            return self.parts.collections.note_short(own, room, is_idle);
+        }
         let request = RequestRoomRequest {
-            ordinal: peers.own(),
+            ordinal: own,
             missing_bytes: room.missing_bytes,
             blob_bytes: room.blob_bytes,
             spare_bytes: Some(room.spare_bytes),
+            is_idle,
         };
-        if leader == peers.own() {
-            self.parts.collections.note_short(leader, room);
-        } else if let Err(error) = self.parts.peers.request_room(leader, request).await {
+        let reply = self.parts.peers.request_room(leader, request).await;
+        reply.unwrap_or_else(|error| {
             tracing::debug!(error = one_line(&error), "leader was not asked for room");
-        }
+            !is_idle
+        })
     }
 
     /// Deletes those copies of a page that all holders confirm, until `missing_bytes` are freed.

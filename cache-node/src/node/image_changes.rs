@@ -63,17 +63,18 @@ pub async fn change_images(
     })
 }
 
-/// Gives back the space of all removed images now.
+/// Gives back the space of all removed images now. Returns their number and the freed bytes, unless the search takes long.
 ///
 /// # Errors
 /// As [`change_images`].
-pub async fn collect_garbage(config: &Config) -> Result<(), LeaderRequestError> {
+pub async fn collect_garbage(config: &Config) -> Result<Option<(u64, u64)>, LeaderRequestError> {
     tokio::time::sleep(COLLECT_AFTER).await;
     let request = ChangeImagesRequest {
         collect: true,
         ..ChangeImagesRequest::default()
     };
-    send(config, request).await.map(|_| ())
+    let reply = send(config, request).await?;
+    Ok(reply.n_collected.map(|n_images| (n_images, reply.collected_bytes)))
 }
 
 async fn send(

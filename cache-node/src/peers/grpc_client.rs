@@ -145,10 +145,11 @@ impl Peers {
         Ok(reply.into_inner())
     }
 
-    /// Asks the leader to remove unused images for the node `own`.
-    pub(crate) async fn request_room(&self, leader: Ordinal, request: RequestRoomRequest) -> Result<(), PeerError> {
+    /// Asks the leader to remove unused images for this node. Returns whether that may happen now.
+    pub(crate) async fn request_room(&self, leader: Ordinal, request: RequestRoomRequest) -> Result<bool, PeerError> {
         let reply = self.grpc(leader)?.request_room(Request::new(request)).await;
-        reply.map(|_| ()).map_err(|status| failed(leader, status))
+        let reply = reply.map_err(|status| failed(leader, status))?;
+        Ok(!reply.into_inner().is_postponed)
     }
 
     fn grpc(&self, ordinal: Ordinal) -> Result<PeerClient<Channel>, PeerError> {

@@ -75,6 +75,7 @@ impl State {
             free_bytes: total_bytes.saturating_sub(used),
             total_bytes,
             refused_bytes: None,
+            has_new_blobs: true,
         }
     }
 

@@ -1,27 +1,26 @@
 //! Lets the leader remove unused images from the replicated state, and measure the time by which they are unused.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use meta::{
-    CollectGarbage, Command, FeatureLevel, Outcome, ReadError, RemovalReason, USAGE_AT_ONCE_MAX, UnusedImage, view,
+    CollectGarbage, Command, FeatureLevel, Outcome, ReadError, RemovalReason, USAGE_AT_ONCE_MAX, UnusedImage, Usage,
+    view,
 };
 use metrics::counter;
 use oci::ImageReference;
 use raft::MetaHandle;
-use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::eviction;
 pub(crate) use super::eviction::RoomRequest;
+use super::requests::Collected;
+pub(crate) use super::requests::CollectionRequests;
 pub(crate) use super::selection::Retention;
 use super::selection::{FOUND_MAX, Found, Selection};
-use crate::peers::Ordinal;
 
 /// Time between two collections. Each is a small entry in the log.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -41,65 +40,6 @@ const PAGE: usize = 1000;
 /// Time between two removals that make room. Until then the nodes have deleted the copies of the last images, and have
 /// noticed whether they still need room.
 const ROOM_INTERVAL: Duration = Duration::from_secs(35);
-/// A node that has not asked for room for this long has enough. Nodes ask every ten seconds.
-const SHORT_WITHIN: Duration = Duration::from_secs(15);
-
-/// Requests of others to the collector.
-#[derive(Default)]
-struct Requested {
-    /// Removed images go now, without their grace.
-    remove_now: bool,
-    /// The nodes whose disks are nearly full, with the room that each needs, and when it last said so.
-    short: BTreeMap<Ordinal, (RoomRequest, Instant)>,
-    /// Whether one of them has said so since the last collection.
-    is_room_requested: bool,
-}
-
-/// Lets others ask for room, and tells them why images stay. Only the leader's collector acts on it. Clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct CollectionRequests {
-    requested: Arc<Mutex<Requested>>,
-    changed: Arc<Notify>,
-    n_kept_longer: Arc<AtomicU64>,
-}
-
-impl CollectionRequests {
-    /// Asks for the space of all images that were removed, now.
-    pub(crate) fn remove_now(&self) {
-        self.change(|requested| requested.remove_now = true);
-    }
-
-    /// Notes that the disk of a node is nearly full.
-    pub(crate) fn note_short(&self, ordinal: Ordinal, room: RoomRequest) {
-        self.change(|requested| {
-            requested.short.insert(ordinal, (room, Instant::now()));
-            requested.is_room_requested = true;
-        });
-    }
-
-    /// Returns the number of removed images that stay for a day, as of the last search.
-    pub(crate) fn n_kept_longer(&self) -> u64 {
-        self.n_kept_longer.load(Ordering::Relaxed)
-    }
-
-    fn change(&self, change: impl FnOnce(&mut Requested)) {
-        change(&mut self.requested.lock().unwrap_or_else(PoisonError::into_inner));
-        self.changed.notify_one();
-    }
-
-    /// Returns whether removed images are to go now, and how much room images are to make for others.
-    ///
-    /// An image is removed from all nodes. So most of the `n_nodes` have to need room: if only one disk is full, perhaps
-    /// of other programs' files, the other nodes keep the images.
-    fn take(&self, n_nodes: usize) -> (bool, Option<RoomRequest>) {
-        let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
-        requested.short.retain(|_, (_, at)| at.elapsed() < SHORT_WITHIN);
-        let is_requested = std::mem::take(&mut requested.is_room_requested);
-        let largest = requested.short.values().map(|(room, _)| *room).max();
-        let room = largest.filter(|_| is_requested && requested.short.len() * 2 > n_nodes);
-        (std::mem::take(&mut requested.remove_now), room)
-    }
-}
 
 /// Starts the collector in `tasks`. It does nothing while another node is the leader.
 pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: CollectionRequests, tasks: &TaskSet) {
@@ -110,6 +50,7 @@ pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: Collec
         requests,
         last: None,
         remove_now: false,
+        collected: Collected::default(),
         n_urgent: 0,
         made_room_at: None,
         searched: None,
@@ -131,6 +72,8 @@ struct Collector {
     last: Option<Instant>,
     /// Whether removed images go without their grace. Reset once they are gone.
     remove_now: bool,
+    /// The images that went since then.
+    collected: Collected,
     /// Urgent collections that are left.
     n_urgent: u32,
     /// When images were last removed to make room for others.
@@ -227,6 +170,11 @@ impl Collector {
             );
         }
         let (next_at_s, has_more) = (found.next_at_s, found.due.len() >= FOUND_MAX);
+        if self.remove_now {
+            let freed = eviction::freed_bytes(&state, &found.due, u64::MAX).await?;
+            self.collected.n_images += found.due.len() as u64;
+            self.collected.bytes += freed.last().unwrap_or(&0);
+        }
         let unused = match room {
             Some(room) => eviction::choose(state, room, found).await?,
             None => found.due,
@@ -238,6 +186,11 @@ impl Collector {
                 self.made_room_at = Some(Instant::now());
             }
             self.collect_all(unused).await?;
+        }
+        if self.remove_now && !has_more {
+            self.requests
+                .collected
+                .send_replace(std::mem::take(&mut self.collected));
         }
         (self.next_search_at_s, self.remove_now) = (next_at_s, self.remove_now && has_more);
         Ok(())
@@ -280,7 +233,18 @@ impl Collector {
         });
         let outcome = self.metadata.write(command).await?;
         self.last = Some(last + Duration::from_secs(elapsed_s));
-        for UnusedImage { reference, reason, .. } in images {
+        for UnusedImage {
+            reference,
+            reason,
+            usage,
+        } in images
+        {
+            // An image stays if it was pulled or pinned since the search.
+            let state = self.metadata.local();
+            let stays = |now: Usage| reference.tag.is_some() || (now.by_digest && now != usage);
+            if view::desired(&state, &reference)?.is_some() || view::usage(&state, &reference)?.is_some_and(stays) {
+                continue;
+            }
             let reason = reason.map_or("", RemovalReason::name);
             tracing::info!(image = %reference, reason, "image removed");
             counter!("kube_image_keeper_node_images_removed_total", "reason" => reason).increment(1);
@@ -348,33 +312,4 @@ enum CollectionError {
     Write(#[from] raft::WriteError),
     #[error("unexpected outcome {0:?}")]
     Refused(Outcome),
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn images_make_room_once_per_request_and_only_if_most_disks_are_full() {
-        let requests = CollectionRequests::default();
-        let room = |missing_bytes| RoomRequest {
-            blob_bytes: 0,
-            missing_bytes,
-            spare_bytes: 100,
-        };
-        requests.note_short(0, room(7));
-        assert_eq!(requests.take(3), (false, None), "one of three");
-        requests.note_short(2, room(5));
-        assert_eq!(requests.take(3), (false, Some(room(7))));
-        assert_eq!(requests.take(3), (false, None), "no new request");
-        tokio::time::advance(SHORT_WITHIN).await;
-        requests.note_short(1, room(3));
-        assert_eq!(requests.take(3), (false, None), "the others have room again");
-        assert_eq!(requests.take(1), (false, None));
-        requests.note_short(1, room(3));
-        assert_eq!(requests.take(1), (false, Some(room(3))));
-        requests.remove_now();
-        assert_eq!(requests.take(1), (true, None));
-        assert_eq!(requests.take(1), (false, None));
-    }
 }

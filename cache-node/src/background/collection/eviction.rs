@@ -65,7 +65,11 @@ pub(super) async fn choose(
 }
 
 /// Returns the space that the removal of none, one, two and more of the first images frees, until it is `enough_bytes`.
-async fn freed_bytes(state: impl Read, images: &[UnusedImage], enough_bytes: u64) -> Result<Vec<u64>, ReadError> {
+pub(super) async fn freed_bytes(
+    state: impl Read,
+    images: &[UnusedImage],
+    enough_bytes: u64,
+) -> Result<Vec<u64>, ReadError> {
     let (mut state, mut freed, mut total_bytes) = (Overlay::new(state), vec![0], 0);
     for image in images {
         if total_bytes >= enough_bytes {
@@ -117,7 +121,8 @@ fn absent_blobs(state: &impl Read, image: &ImageReference) -> Result<BTreeMap<Di
         let ManifestReferences { blobs, children, .. } = manifest.references;
         manifests.extend(children.into_iter().map(|child| child.digest));
         for blob in blobs.into_iter().filter(|blob| blob.required) {
-            if view::blob(state, &blob.digest)?.is_none_or(|record| record.present().is_none()) {
+            // Lost blobs, as those of a backup, may never arrive.
+            if view::blob(state, &blob.digest)?.is_none() {
                 absent.insert(blob.digest, blob.size);
             }
         }

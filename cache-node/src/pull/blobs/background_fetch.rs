@@ -7,7 +7,7 @@ use daemon::runtime::one_line;
 use futures::StreamExt;
 use meta::view::Links;
 use meta::{BlobState, Command, CommitBlob, ReadError, view};
-use oci::{Digest, MANIFEST_SIZE_BYTES_MAX, Repository, SourceHost};
+use oci::{Digest, ImageReference, MANIFEST_SIZE_BYTES_MAX, Repository, SourceHost};
 
 use super::Blobs;
 use super::copy_rate::LimitedCopy;
@@ -16,7 +16,8 @@ use crate::error::PullError;
 use crate::fill::{FillReader, FillStatus, Sharing};
 use crate::peers::{Ordinal, Owner};
 use crate::request::RequestScope;
-use crate::store::{BlobKey, BlobStat, BlobStore, WriteError};
+use crate::store::disk::Thresholds;
+use crate::store::{BlobKey, BlobStat, BlobStore, Space, WriteError};
 
 /// The answer of this node when it is asked to store a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +87,7 @@ impl Blobs {
             return Ok(FetchOutcome::Filling);
         }
         let is_only_for_proof = sharing == Sharing::Exclusive && self.is_cached(digest)?;
-        if !is_only_for_proof && !self.has_room(size_bytes).await {
+        if !is_only_for_proof && (self.would_displace_images(digest).await || !self.has_room(size_bytes).await) {
             return Ok(FetchOutcome::NoRoom);
         }
         if self.is_rate_limited(repository, digest, sharing) {
@@ -119,6 +120,21 @@ impl Blobs {
     pub(crate) async fn has_room(&self, size_bytes: Option<u64>) -> bool {
         let has_room = self.parts.store.has_room(size_bytes.unwrap_or(1).max(1)).await;
         has_room.unwrap_or(true)
+    }
+
+    /// Whether a blob is lost, no desired image has it, and images would be evicted for it. The images of a backup may not fit,
+    /// and their sources may be gone, so only a pull makes room for them.
+    async fn would_displace_images(&self, digest: &Digest) -> bool {
+        let state = self.parts.metadata.local();
+        let record = view::blob(&state, digest).ok().flatten();
+        let Some(lost) = record.filter(|record| record.present().is_none()) else {
+            return false;
+        };
+        let is_desired = |image: &ImageReference| view::desired(&state, image).is_ok_and(|record| record.is_some());
+        let wanted_bytes = |space: Space| lost.size + Thresholds::of(space.total_bytes).low_bytes / 2;
+        let space = self.parts.store.space().await;
+        space.is_ok_and(|space| space.free_bytes < wanted_bytes(space))
+            && view::images_of_blob(&state, digest).is_ok_and(|images| !images.iter().any(is_desired))
     }
 
     /// Whether this node would have to fetch the blob from its source registry, which limits the rate at the moment.

@@ -304,31 +304,39 @@ fn digest_in_use_outlives_its_tag_and_other_digests_go_with_theirs() {
     let mut world = World::start(Cluster::builder());
     let tagged = |tag: &str, seed| make("team/app").tag(tag).index().random_layer(1000, seed).build();
     let [used, other] = [("used", 1), ("other", 2)].map(|(tag, seed)| world.pull_new(tagged(tag, seed)));
-    let by_digest = format!("{HOST}/team/app@{}", used.root());
+    let url = |reference: &str| format!("{}/v2/{HOST}/team/app/manifests/{reference}", world.cluster.proxy_url());
+    let platform = used.manifests().keys().find(|digest| *digest != used.root()).unwrap();
+    let kept = BTreeSet::from([used.root(), platform].map(ToString::to_string));
+    for digest in [platform, used.root()] {
+        http::get_bytes(&url(digest.as_str())).unwrap();
+    }
+    // containerd resolves the tag, and then fetches all manifests by digest.
+    assert_eq!(http::request("HEAD", &url("other"), &[]).unwrap().status, 200);
+    let children = other.manifests().keys().filter(|digest| *digest != other.root());
+    for digest in [other.root()].into_iter().chain(children) {
+        http::get_bytes(&url(digest.as_str())).unwrap();
+    }
     for image in [&used, &other] {
         world.cluster.wait_complete(&name(image)).unwrap();
     }
     world.change("remove", &[&used, &other]);
-    let url = format!(
-        "{}/v2/{HOST}/team/app/manifests/{}",
-        world.cluster.proxy_url(),
-        used.root()
-    );
-    let kept_digests = wait::until(DELETED_WITHIN, "the image of the digest", || {
-        http::get_bytes(&url)?;
-        Ok(world.cluster.kuik(&["images"])?["by_digest"].as_array().cloned())
-    });
-    let kept_digests = kept_digests.unwrap();
-    assert!(
-        kept_digests
-            .iter()
-            .all(|image| used.manifests().keys().any(|digest| image["digest"] == digest.as_str()))
-    );
-    world.change("gc", &[]);
+    assert!(world.change("gc", &[]).contains("the blobs of 2 images ("));
     world.wait_removed(&used);
     world.runtime.block_on(world.source.stop());
-    let explained = world.cluster.kuik(&["explain", &by_digest]).unwrap();
-    assert_eq!(explained["cached"], true, "{explained}");
+
+    let listed = world.cluster.kuik(&["images"]).unwrap();
+    let listed = listed["by_digest"].as_array().unwrap().iter();
+    let listed: BTreeSet<String> = listed
+        .map(|image| image["digest"].as_str().unwrap().to_owned())
+        .collect();
+    assert_eq!(listed, kept);
+    for digest in kept {
+        let explained = world
+            .cluster
+            .kuik(&["explain", &format!("{HOST}/team/app@{digest}")])
+            .unwrap();
+        assert_eq!(explained["cached"], true, "{explained}");
+    }
 }
 
 #[test]
@@ -378,6 +386,86 @@ fn full_cache_gives_the_room_of_its_oldest_images_to_the_newest() {
     assert!(world.change("explain", &[&images[0]]).contains(" ago: it was evicted"));
     world.runtime.block_on(world.source.stop());
     newest.iter().for_each(|image| world.pull(image));
+}
+
+#[test]
+#[ignore = "long: 60 s"]
+fn lower_quota_is_named_and_removes_no_image_until_a_new_one_is_pulled() {
+    let quota = |bytes: u64| format!("[storage]\nquota_bytes = {bytes}\n");
+    let cluster = Cluster::builder().with_copies().nodes(1).short_timers();
+    let mut world = World::start(cluster.settings(&quota(VOLUME_BYTES)));
+    let numbered = |seed: u64| {
+        make("team/app")
+            .tag(&seed.to_string())
+            .random_layer(4 * LAYER_BYTES, seed)
+            .build()
+    };
+    let images: Vec<Image> = (0..8).map(|seed| world.pull_new(numbered(seed))).collect();
+    for image in &images {
+        world.cluster.wait_complete(&name(image)).unwrap();
+    }
+
+    world.cluster.restart_with_settings(&quota(QUOTA_BYTES)).unwrap();
+    let refusal = world.cluster.kuik_text(&["remove", &name(&images[0])]).unwrap_err();
+    for text in [format!("{refusal:#}"), world.change("status", &[])] {
+        assert!(text.contains("its quota (storage.quota_bytes) is 192 MiB"), "{text}");
+    }
+
+    // Less than a tenth is free then, but the node can record removals.
+    world.cluster.restart_with_settings(&quota(VOLUME_BYTES)).unwrap();
+    let free_bytes = world.cluster.kuik(&["status"]).unwrap()["nodes"][0]["status"]["disk"]["free_bytes"].as_u64();
+    let used_bytes = VOLUME_BYTES / 10 * 9 - free_bytes.unwrap();
+    world
+        .cluster
+        .restart_with_settings(&quota(used_bytes / 92 * 100))
+        .unwrap();
+    std::thread::sleep(Duration::from_secs(20));
+    assert!(world.change("status", &[]).contains("disk full"));
+    assert_eq!(world.listed().len(), images.len());
+
+    let new = world.pull_new(numbered(8));
+    world.wait_removed(&images[0]);
+    wait::until(REPORTED_WITHIN, "the new image", || {
+        Ok(world.cluster.is_complete(&name(&new))?.then_some(()))
+    })
+    .unwrap();
+}
+
+#[test]
+#[ignore = "long: 60 s"]
+fn images_of_a_backup_that_do_not_fit_displace_no_others() {
+    let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
+    let start = || {
+        World::start(
+            Cluster::builder()
+                .with_copies()
+                .nodes(1)
+                .short_timers()
+                .settings(&settings),
+        )
+    };
+    let cache = |world: &World, seed: u64| {
+        let image = world.pull_new(
+            make("team/app")
+                .tag(&seed.to_string())
+                .random_layer(4 * LAYER_BYTES, seed)
+                .build(),
+        );
+        world.cluster.wait_complete(&name(&image)).unwrap();
+        image
+    };
+    let (lost, mut world, directory) = (start(), start(), tempfile::tempdir().unwrap());
+    let backup = directory.path().join("kuik.backup").display().to_string();
+    (0..3).for_each(|seed| world.source.push(&cache(&lost, seed)));
+    lost.cluster.kuik_text(&["backup", &backup]).unwrap();
+    let own: Vec<Image> = (3..6).map(|seed| cache(&world, seed)).collect();
+
+    world.cluster.kuik_text(&["restore", &backup]).unwrap();
+    std::thread::sleep(Duration::from_secs(30));
+
+    assert_eq!(world.listed().len(), 6);
+    world.runtime.block_on(world.source.stop());
+    own.iter().for_each(|image| world.pull(image));
 }
 
 #[test]

@@ -1,0 +1,143 @@
+//! The requests of operators and of other nodes to the leader's collector.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
+
+use super::eviction::RoomRequest;
+use crate::peers::Ordinal;
+
+/// How long `kuik gc` waits for its figures.
+const COLLECTED_WITHIN: Duration = Duration::from_secs(10);
+/// A node that has not asked for room for this long has enough. Nodes ask every ten seconds.
+const SHORT_WITHIN: Duration = Duration::from_secs(15);
+
+/// Requests of others to the collector.
+#[derive(Default)]
+struct Requested {
+    /// Removed images go now, without their grace.
+    remove_now: bool,
+    /// The nodes whose disks are nearly full, with the room that each needs, and when it last said so.
+    short: BTreeMap<Ordinal, (RoomRequest, Instant)>,
+    /// Whether one of them has said so since the last collection.
+    is_room_requested: bool,
+    /// When one of them last said that new blobs arrive.
+    new_blobs_at: Option<Instant>,
+}
+
+impl Requested {
+    /// Images make room only for new blobs. A lower quota or another program's files alone remove none.
+    fn has_new_blobs(&self) -> bool {
+        self.new_blobs_at.is_some_and(|at| at.elapsed() < SHORT_WITHIN)
+    }
+}
+
+/// The images that went without their grace.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Collected {
+    pub(crate) n_images: u64,
+    /// Size of the blobs that only they needed.
+    pub(crate) bytes: u64,
+}
+
+/// Lets others ask for room, and tells them why images stay. Only the leader's collector acts on it. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct CollectionRequests {
+    requested: Arc<Mutex<Requested>>,
+    pub(super) changed: Arc<Notify>,
+    pub(super) n_kept_longer: Arc<AtomicU64>,
+    pub(super) collected: watch::Sender<Collected>,
+}
+
+impl CollectionRequests {
+    /// Asks for the space of all images that were removed, now. Returns what went, unless that takes long.
+    pub(crate) async fn remove_now(&self) -> Option<Collected> {
+        let mut collected = self.collected.subscribe();
+        self.change(|requested| requested.remove_now = true);
+        timeout(COLLECTED_WITHIN, collected.changed()).await.ok()?.ok()?;
+        Some(*collected.borrow())
+    }
+
+    /// Notes that the disk of a node is nearly full. Returns whether new blobs need room on any such node.
+    pub(crate) fn note_short(&self, ordinal: Ordinal, room: RoomRequest, is_idle: bool) -> bool {
+        self.change(|requested| {
+            requested.short.insert(ordinal, (room, Instant::now()));
+            if !is_idle {
+                requested.new_blobs_at = Some(Instant::now());
+            }
+            requested.is_room_requested = requested.has_new_blobs();
+            requested.is_room_requested
+        })
+    }
+
+    /// Returns the number of removed images that stay for a day, as of the last search.
+    pub(crate) fn n_kept_longer(&self) -> u64 {
+        self.n_kept_longer.load(Ordering::Relaxed)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Requested) -> T) -> T {
+        let result = change(&mut self.requested.lock().unwrap_or_else(PoisonError::into_inner));
+        self.changed.notify_one();
+        result
+    }
+
+    /// Returns whether removed images are to go now, and how much room images are to make for others.
+    ///
+    /// An image is removed from all nodes. So most of the `n_nodes` have to need room: if only one disk is full, perhaps
+    /// of other programs' files, the other nodes keep the images.
+    pub(super) fn take(&self, n_nodes: usize) -> (bool, Option<RoomRequest>) {
+        let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        requested.short.retain(|_, (_, at)| at.elapsed() < SHORT_WITHIN);
+        let is_requested = std::mem::take(&mut requested.is_room_requested);
+        let largest = requested.short.values().map(|(room, _)| *room).max();
+        let room = largest.filter(|_| is_requested && requested.short.len() * 2 > n_nodes);
+        (std::mem::take(&mut requested.remove_now), room)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn room(missing_bytes: u64) -> RoomRequest {
+        RoomRequest {
+            blob_bytes: 0,
+            missing_bytes,
+            spare_bytes: 100,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn images_make_room_only_while_new_blobs_arrive_at_a_full_disk() {
+        let requests = CollectionRequests::default();
+        assert!(!requests.note_short(0, room(7), true) && !requests.note_short(1, room(7), true));
+        assert_eq!(requests.take(3), (false, None));
+        assert!(requests.note_short(2, room(5), false) && requests.note_short(0, room(7), true));
+        assert_eq!(requests.take(3), (false, Some(room(7))));
+        tokio::time::advance(SHORT_WITHIN).await;
+        assert!(!requests.note_short(2, room(5), true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn images_make_room_once_per_request_and_only_if_most_disks_are_full() {
+        let requests = CollectionRequests::default();
+        requests.note_short(0, room(7), false);
+        assert_eq!(requests.take(3), (false, None), "one of three");
+        requests.note_short(2, room(5), false);
+        assert_eq!(requests.take(3), (false, Some(room(7))));
+        assert_eq!(requests.take(3), (false, None), "no new request");
+        tokio::time::advance(SHORT_WITHIN).await;
+        requests.note_short(1, room(3), false);
+        assert_eq!(requests.take(3), (false, None), "the others have room again");
+        assert_eq!(requests.take(1), (false, None));
+        requests.note_short(1, room(3), false);
+        assert_eq!(requests.take(1), (false, Some(room(3))));
+        assert!(requests.remove_now().await.is_none(), "no collector runs");
+        assert_eq!(requests.take(1), (true, None));
+        assert_eq!(requests.take(1), (false, None));
+    }
+}
