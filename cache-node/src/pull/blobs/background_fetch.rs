@@ -87,7 +87,10 @@ impl Blobs {
             return Ok(FetchOutcome::Filling);
         }
         let is_only_for_proof = sharing == Sharing::Exclusive && self.is_cached(digest)?;
-        if !is_only_for_proof && (self.would_displace_images(digest).await || !self.has_room(size_bytes).await) {
+        // Before `has_room`, since a blob that does not fit is a reason to evict images.
+        let space = self.parts.store.space().await.ok();
+        let displaces = || !is_only_for_proof && space.is_some_and(|space| self.would_displace_images(digest, space));
+        if displaces() || (!is_only_for_proof && !self.has_room(size_bytes).await) {
             return Ok(FetchOutcome::NoRoom);
         }
         if self.is_rate_limited(repository, digest, sharing) {
@@ -95,7 +98,7 @@ impl Blobs {
         }
         // The blobs of an image are requested at once. One starts after the other, so that each counts those before it.
         let _start = self.background_start.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.may_fill_in_background(&repository.host) {
+        if self.may_fill_in_background(&repository.host) && !displaces() {
             // The fill continues without its reader.
             let request = RequestScope::background();
             match sharing {
@@ -124,16 +127,19 @@ impl Blobs {
 
     /// Whether a blob is lost, no desired image has it, and images would be evicted for it. The images of a backup may not fit,
     /// and their sources may be gone, so only a pull makes room for them.
-    async fn would_displace_images(&self, digest: &Digest) -> bool {
+    fn would_displace_images(&self, digest: &Digest, space: Space) -> bool {
         let state = self.parts.metadata.local();
-        let record = view::blob(&state, digest).ok().flatten();
-        let Some(lost) = record.filter(|record| record.present().is_none()) else {
+        let record = |digest: &Digest| view::blob(&state, digest).ok().flatten();
+        let Some(lost) = record(digest).filter(|record| record.present().is_none()) else {
             return false;
         };
         let is_desired = |image: &ImageReference| view::desired(&state, image).is_ok_and(|record| record.is_some());
-        let wanted_bytes = |space: Space| lost.size + Thresholds::of(space.total_bytes).low_bytes / 2;
-        let space = self.parts.store.space().await;
-        space.is_ok_and(|space| space.free_bytes < wanted_bytes(space))
+        // A fill takes its space only once its source has responded.
+        let others = self.fills().into_iter().filter(|fill| fill.digest != *digest);
+        let filling_bytes: u64 = others
+            .filter_map(|fill| fill.total_bytes.or_else(|| Some(record(&fill.digest)?.size)))
+            .sum();
+        space.free_bytes < lost.size + filling_bytes + Thresholds::of(space.total_bytes).low_bytes / 2
             && view::images_of_blob(&state, digest).is_ok_and(|images| !images.iter().any(is_desired))
     }
 
