@@ -1,6 +1,6 @@
 //! Proposes changes of the replicated state in the background.
 //!
-//! A pull never waits for a commit. Without a quorum, proposals wait in a queue of limited size. An old proposal with
+//! A pull never waits for a commit. Without a quorum or disk space, proposals wait in a queue of limited size. An old proposal with
 //! information from a source is applied only if the cluster has no newer information. An old report of a lost blob is
 //! dropped, as its copies are counted again. If a proposal is lost, background replication proposes the blob again
 //! ([`Proposals::has_lost_blob`]), and the next pull the manifest.
@@ -15,7 +15,7 @@ use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use meta::{Command, CommitBlob, Outcome, ReadError, Rejected, TagRecord, view};
 use oci::{Digest, Repository, Tag};
-use raft::MetaHandle;
+use raft::{MetaHandle, WriteError};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::sleep;
@@ -31,6 +31,8 @@ const IN_FLIGHT_MAX: usize = 32;
 const ATTEMPTS_MAX: u32 = 5;
 /// Pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// Pause while the disks have no room for the log.
+const NO_ROOM_RETRY_AFTER: Duration = Duration::from_secs(2);
 /// After this time, other nodes may have newer information from the source.
 const OLD_AFTER_MS: u64 = 30_000;
 
@@ -141,7 +143,8 @@ impl Writer {
     /// Writes a proposal, with a few attempts.
     async fn write(&self, command: Command) {
         let name = command.name();
-        for _ in 0..ATTEMPTS_MAX {
+        let mut n_attempts = 0;
+        while n_attempts < ATTEMPTS_MAX {
             if !self.has_quorum().await {
                 return;
             }
@@ -157,6 +160,11 @@ impl Writer {
                 }
             };
             match self.metadata.write(command).await {
+                // Images are being evicted, perhaps for the image of this proposal.
+                Err(WriteError::NoRoom) if !self.stop.is_cancelled() => {
+                    sleep(NO_ROOM_RETRY_AFTER).await;
+                    continue;
+                }
                 // This node may not have applied the last collection yet.
                 Ok(Outcome::Rejected(Rejected::CollectedSince { .. })) => sleep(RETRY_AFTER).await,
                 Ok(Outcome::Rejected(reason)) => {
@@ -169,6 +177,7 @@ impl Writer {
                     sleep(RETRY_AFTER).await;
                 }
             }
+            n_attempts += 1;
         }
         tracing::warn!(command = name, "proposal not committed, left to the background workers");
         self.note_lost(&command);
