@@ -298,6 +298,7 @@ mod tests {
                 node("0", DiskState::Present, last_log),
                 node("1", DiskState::Replaced, None),
                 node("2", DiskState::Unknown, None),
+                node("3", DiskState::Present, None),
             ],
             verdict: Some(verdict),
         })
@@ -329,6 +330,7 @@ mod tests {
             "node 0  voter, has its disk, log ends with entry 90 of term 3",
             "node 1  voter, lost its disk",
             "node 2  voter, does not respond",
+            "node 3  voter, has an empty disk",
             "Node 0 can continue it without the disks of nodes 1 and 2",
             "If a disk of node 2 still exists, start its node or repair its network instead",
             "--apply --lost 1,2",

@@ -1,31 +1,54 @@
-//! Shows that the stories of an operator find defects: those that the second release is known to have.
+//! Shows that the stories of an operator find the defects that the second release is known to have, and that a wrong clock does no harm.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
 use std::collections::BTreeSet;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
 use sandbox::{SECOND_RELEASE, released};
 use suite::operator::{Action, Item, Part, Report, Rule, Shape, Violation};
 
 const N_FOUND_MIN: usize = 7;
 
-#[test]
-#[ignore = "long: 1200 s, needs namespaces and earlier releases"]
-fn stories_find_the_known_defects_of_the_second_release() {
+/// Runs stories side by side, and prints their log.
+fn run(chaos: &mut Command, n_stories: &str, arguments: &[&str]) -> (ExitStatus, Report) {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("report.json");
-    let output = Command::new(env!("CARGO_BIN_EXE_chaos"))
-        .env("KUIK_BIN_DIR", released(SECOND_RELEASE).unwrap())
-        .args(["--operator", "--seed", "1", "--stories", "7", "--parallel", "7"])
+    let output = chaos
+        .args([
+            "--operator",
+            "--seed",
+            "1",
+            "--stories",
+            n_stories,
+            "--parallel",
+            n_stories,
+        ])
+        .args(arguments)
         .args(["--report".as_ref(), file.as_os_str()])
         .args(["--logs".as_ref(), directory.path().join("logs").as_os_str()])
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     println!("{text}");
-    assert!(!output.status.success());
-    let report: Report = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    let report = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    (output.status, report)
+}
+
+#[test]
+#[ignore = "long: 600 s, needs namespaces"]
+fn wrong_clock_freezes_no_tag_and_blocks_no_resizing() {
+    let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
+    let (status, report) = run(&mut chaos, "3", &["--actions", "clock-jump,resize"]);
+    assert!(status.success() && report.stories.len() == 3);
+}
+
+#[test]
+#[ignore = "long: 1200 s, needs namespaces and earlier releases"]
+fn stories_find_the_known_defects_of_the_second_release() {
+    let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
+    let (status, report) = run(chaos.env("KUIK_BIN_DIR", released(SECOND_RELEASE).unwrap()), "7", &[]);
+    assert!(!status.success());
     let violations = report.stories.iter().flat_map(|story| &story.violations);
     let found: BTreeSet<&str> = violations.filter_map(known_defect).collect();
     println!("found: {found:#?}");

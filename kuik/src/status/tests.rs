@@ -250,7 +250,9 @@ fn unreachable_node_is_listed_and_its_copies_do_not_count() {
     assert!(status.quorum);
     assert!(!status.copies.complete);
     assert_eq!(status.nodes[2].state, MemberState::Unreachable);
-    assert!(status.to_string().contains("unreachable"), "{status}");
+    for part in ["unreachable", "not counting 1 of the nodes"] {
+        assert!(status.to_string().contains(part), "{status}");
+    }
 }
 
 #[test]

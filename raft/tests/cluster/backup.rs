@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use meta::{Command, KnowHosts, Outcome, view};
+use meta::{
+    ClusterSize, Command, CredentialId, KnowHosts, Outcome, PutGrant, RepositoryItem, RevokeGrants, SetSize, view,
+};
 use raft::MetaHandle;
 
 use super::harness::{Disk, TIMEOUT, TestNode, assert_same_state, nodes, start_all, write_layout};
@@ -23,10 +25,14 @@ fn backup(node: &TestNode) -> Vec<u8> {
     bytes
 }
 
+async fn accept(handle: &MetaHandle, command: Command) {
+    let outcome = handle.write(command).await.unwrap();
+    assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
+}
+
 async fn know(handle: &MetaHandle, host: &str) {
     let hosts = vec![host.parse().unwrap()];
-    let outcome = handle.write(Command::KnowHosts(KnowHosts { hosts })).await.unwrap();
-    assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
+    accept(handle, Command::KnowHosts(KnowHosts { hosts })).await;
 }
 
 fn known_hosts(handle: &MetaHandle) -> Vec<String> {
@@ -66,6 +72,48 @@ async fn the_cluster_continues_with_a_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_keeps_the_present_size_and_brings_back_no_revoked_grant() {
+    let mut nodes = nodes(1, Disk::directory);
+    start_all(&mut nodes).await;
+    let repository = "registry.test/team/app:1"
+        .parse::<oci::ImageReference>()
+        .unwrap()
+        .repository;
+    let size = |nodes: u32| ClusterSize {
+        nodes,
+        created_at: 1,
+        generation: nodes.into(),
+    };
+    let grant = PutGrant {
+        namespace: "team".to_owned(),
+        repository: repository.clone(),
+        credential: CredentialId::new(1),
+        sealed: vec![1],
+        key_id: "key".to_owned(),
+        origin: String::new(),
+    };
+    let revoke = RevokeGrants {
+        namespace: "team".to_owned(),
+        repositories: vec![RepositoryItem(repository.clone())],
+    };
+    accept(nodes[0].handle(), Command::PutGrant(grant)).await;
+    accept(nodes[0].handle(), Command::SetSize(SetSize { size: size(1) })).await;
+    let backup = backup(&nodes[0]);
+    accept(nodes[0].handle(), Command::RevokeGrants(revoke)).await;
+    accept(nodes[0].handle(), Command::SetSize(SetSize { size: size(3) })).await;
+    know(nodes[0].handle(), "after.test:5000").await;
+
+    raft::restore(&nodes[0].config, path(&nodes[0]), &mut &*backup).unwrap();
+    nodes[0].kill().await;
+    nodes[0].start().await.unwrap();
+
+    let state = nodes[0].handle().local();
+    assert!(known_hosts(nodes[0].handle()).is_empty(), "the backup is not restored");
+    assert_eq!(view::layout(&state).unwrap().size, Some(size(3)));
+    assert!(view::grant(&state, &repository, "team").unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_are_complete_while_the_state_changes() {
     let mut nodes = nodes(1, Disk::directory);
     start_all(&mut nodes).await;
@@ -95,9 +143,16 @@ async fn damaged_backup_is_refused_and_nothing_changes() {
     let mut flipped = backup.clone();
     flipped[backup.len() / 2] ^= 1;
     let longer = [&*backup, b"x"].concat();
-    for damaged in [&flipped[..], &backup[..backup.len() - 1], &longer, b"", b"no backup"] {
+    for (damaged, reason) in [
+        (&flipped[..], "is corrupt"),
+        (&backup[..backup.len() - 1], "is corrupt"),
+        (&longer, "has bytes after its end"),
+        (b"", "is no backup of kuik"),
+        (b"no backup", "is no backup of kuik"),
+    ] {
         let refused = raft::restore(&nodes[0].config, path(&nodes[0]), &mut &*damaged);
-        assert!(refused.is_err());
+        let message = daemon::runtime::one_line(&refused.unwrap_err());
+        assert!(message.contains(reason), "{message}");
         let names = std::fs::read_dir(path(&nodes[0])).unwrap();
         let mut names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         assert!(!names.any(|name| name.starts_with("restored")), "it leaves files");

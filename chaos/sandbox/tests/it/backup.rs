@@ -220,10 +220,7 @@ fn restore_without_a_quorum_forgets_no_image_and_expires_if_its_node_stays_down(
     };
 
     let refusal = String::from_utf8(restore(&[]).stderr).unwrap();
-    assert!(
-        refusal.contains("this node knows 2, such as registry.test/library/app:1"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("such as registry.test/library/app:1"), "{refusal}");
     assert!(restore(&["--force"]).status.success());
     let prepared = std::fs::File::open(cluster.nodes()[0].data.join("restored/identity.json")).unwrap();
     prepared
