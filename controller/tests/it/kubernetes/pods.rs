@@ -347,6 +347,26 @@ async fn next_leader_takes_over_as_soon_as_the_leader_stops() {
     cluster.end().await;
 }
 
+// The controllers compare their clock with this time. If it stood still, no image would ever expire.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an API server"]
+async fn api_server_dates_each_renewal_of_the_lease() {
+    let mut cluster = TestCluster::new("dated").await;
+    cluster.start("one");
+    let renewed_at = async || {
+        let lease = cluster.inside::<Lease>().get_opt("f-controllers").await.unwrap()?;
+        let mut managers = lease.metadata.managed_fields?.into_iter();
+        let own = managers.find(|manager| manager.manager.as_deref() == Some("kube-image-keeper"))?;
+        Some(own.time?.0)
+    };
+    let mut last = cluster.until("the lease has a time", renewed_at).await;
+    for _ in 0..2 {
+        let later = async || renewed_at().await.filter(|time| *time > last);
+        last = cluster.until("the lease has a later time", later).await;
+    }
+    cluster.end().await;
+}
+
 // Defect 17 of v1: its health endpoints always returned 200.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an API server"]
