@@ -1,9 +1,10 @@
 //! Proposes changes of the replicated state in the background.
 //!
-//! A pull never waits for a commit. Without a quorum or disk space, proposals wait in a queue of limited size. An old proposal with
+//! A pull never waits for a commit. Without a quorum, proposals wait in a queue of limited size. An old proposal with
 //! information from a source is applied only if the cluster has no newer information. An old report of a lost blob is
 //! dropped, as its copies are counted again. If a proposal is lost, background replication proposes the blob again
-//! ([`Proposals::has_lost_blob`]), and the next pull the manifest.
+//! ([`Proposals::has_lost_blob`]), and the next pull the manifest. Only a manifest waits for disk space, since images may be
+//! evicted for its blobs.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +17,8 @@ use daemon::task::TaskSet;
 use meta::{Command, CommitBlob, Outcome, ReadError, Rejected, TagRecord, view};
 use oci::{Digest, Repository, Tag};
 use raft::{MetaHandle, WriteError};
-use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -31,8 +32,11 @@ const IN_FLIGHT_MAX: usize = 32;
 const ATTEMPTS_MAX: u32 = 5;
 /// Pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// Pause while the disks have no room for the log.
-const NO_ROOM_RETRY_AFTER: Duration = Duration::from_secs(2);
+/// A manifest for which the log has no space is queued again after this pause, until it is so old. Evictions take a minute.
+const REQUEUE_AFTER: Duration = Duration::from_secs(2);
+const REQUEUE_FOR_MS: u64 = 300_000;
+/// Limit of the manifests that pause at once.
+const REQUEUED_MAX: usize = 256;
 /// After this time, other nodes may have newer information from the source.
 const OLD_AFTER_MS: u64 = 30_000;
 
@@ -49,7 +53,6 @@ pub(crate) trait StoredCopies: Send + Sync {
 /// The queue of proposals. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Proposals {
-    queue: mpsc::Sender<QueuedProposal>,
     writer: Writer,
 }
 
@@ -57,6 +60,9 @@ pub(crate) struct Proposals {
 #[derive(Clone)]
 struct Writer {
     metadata: MetaHandle,
+    queue: mpsc::Sender<QueuedProposal>,
+    requeue_slots: Arc<Semaphore>,
+    tasks: TaskSet,
     stop: CancellationToken,
     has_lost_blob: Arc<AtomicBool>,
     copies: Arc<OnceLock<Arc<dyn StoredCopies>>>,
@@ -72,16 +78,18 @@ impl Proposals {
     /// Starts writing proposals in `tasks`.
     pub(crate) fn start(metadata: MetaHandle, tasks: &TaskSet) -> Self {
         let (queue, mut proposals) = mpsc::channel::<QueuedProposal>(QUEUE_MAX);
-        let writers = tasks.clone();
         let own = Writer {
             metadata,
+            queue,
+            requeue_slots: Arc::new(Semaphore::new(REQUEUED_MAX)),
+            tasks: tasks.clone(),
             stop: tasks.stop_token(),
             has_lost_blob: Arc::default(),
             copies: Arc::default(),
         };
         let writer = own.clone();
         tasks.spawn("proposals", async move {
-            let permits = Arc::new(tokio::sync::Semaphore::new(IN_FLIGHT_MAX));
+            let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
             let mut replayed = Replayed::default();
             loop {
                 let proposal = tokio::select! {
@@ -96,19 +104,20 @@ impl Proposals {
                 };
                 if needs_check(&proposal, &mut replayed, now_ms()) {
                     // One after the other: if a tag had two manifests, the last one must become its candidate.
+                    let queued_at_ms = proposal.queued_at_ms;
                     if let Some(command) = check_old(&writer.metadata, proposal, &mut replayed).await {
-                        writer.write(command).await;
+                        writer.write(QueuedProposal { command, queued_at_ms }).await;
                     }
                     continue;
                 }
-                let writer = writer.clone();
-                writers.spawn_request(async move {
+                let own = writer.clone();
+                writer.tasks.spawn_request(async move {
                     let _permit = permit;
-                    writer.write(proposal.command).await;
+                    own.write(proposal).await;
                 });
             }
         });
-        Self { queue, writer: own }
+        Self { writer: own }
     }
 
     /// Sets the copies that the proposals of blobs are about. Must be called before the first of them.
@@ -130,7 +139,7 @@ impl Proposals {
     /// Queues a proposal. Returns `false` if the queue is full.
     pub(crate) fn propose(&self, command: Command) -> bool {
         let queued_at_ms = now_ms();
-        let queued = self.queue.try_send(QueuedProposal { command, queued_at_ms });
+        let queued = self.writer.queue.try_send(QueuedProposal { command, queued_at_ms });
         if let Err(TrySendError::Full(proposal) | TrySendError::Closed(proposal)) = &queued {
             tracing::warn!("proposal queue full, left to the background workers");
             self.writer.note_lost(&proposal.command);
@@ -141,14 +150,14 @@ impl Proposals {
 
 impl Writer {
     /// Writes a proposal, with a few attempts.
-    async fn write(&self, command: Command) {
+    async fn write(&self, proposal: QueuedProposal) {
+        let command = &proposal.command;
         let name = command.name();
-        let mut n_attempts = 0;
-        while n_attempts < ATTEMPTS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             if !self.has_quorum().await {
                 return;
             }
-            let command = match self.prepared(&command).await {
+            let command = match self.prepared(command).await {
                 Ok(Some(command)) => command,
                 Ok(None) => {
                     tracing::debug!(command = name, "proposal dropped, the copy is gone");
@@ -160,11 +169,6 @@ impl Writer {
                 }
             };
             match self.metadata.write(command).await {
-                // Images are being evicted, perhaps for the image of this proposal.
-                Err(WriteError::NoRoom) if !self.stop.is_cancelled() => {
-                    sleep(NO_ROOM_RETRY_AFTER).await;
-                    continue;
-                }
                 // This node may not have applied the last collection yet.
                 Ok(Outcome::Rejected(Rejected::CollectedSince { .. })) => sleep(RETRY_AFTER).await,
                 Ok(Outcome::Rejected(reason)) => {
@@ -172,15 +176,34 @@ impl Writer {
                     return;
                 }
                 Ok(_) => return,
+                Err(WriteError::NoRoom) if matches!(proposal.command, Command::PutManifest(_)) => {
+                    return self.requeue(proposal);
+                }
                 Err(error) => {
                     tracing::debug!(command = name, error = one_line(&error), "proposal failed");
                     sleep(RETRY_AFTER).await;
                 }
             }
-            n_attempts += 1;
         }
         tracing::warn!(command = name, "proposal not committed, left to the background workers");
-        self.note_lost(&command);
+        self.note_lost(command);
+    }
+
+    /// Queues a proposal again after a pause, so that it holds up no others, and is checked like any old one.
+    fn requeue(&self, proposal: QueuedProposal) {
+        let is_recent = now_ms().abs_diff(proposal.queued_at_ms) < REQUEUE_FOR_MS;
+        let slot = Arc::clone(&self.requeue_slots).try_acquire_owned();
+        let Some(slot) = slot.ok().filter(|_| is_recent) else {
+            tracing::warn!("manifest not recorded, the disks are full");
+            return;
+        };
+        let (queue, stop) = (self.queue.clone(), self.stop.clone());
+        self.tasks.spawn_request(async move {
+            let _slot = slot;
+            if stop.run_until_cancelled(sleep(REQUEUE_AFTER)).await.is_some() {
+                queue.try_send(proposal).ok();
+            }
+        });
     }
 
     /// Completes a command for the present state. Returns `None` if it is about a copy that is not there any more.

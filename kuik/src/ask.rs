@@ -169,8 +169,9 @@ impl RunningCluster {
         let Origin::Machine { cluster, data } = &self.origin else {
             return Vec::new();
         };
-        let warning = |node: &NodeAddresses| prepared_restore::warning(&data.node_data(&node.name()), node.ordinal);
-        cluster.nodes.iter().filter_map(warning).collect()
+        let has_restore = |node: &&NodeAddresses| prepared_restore::is_waiting(&data.node_data(&node.name()));
+        let nodes = cluster.nodes.iter().filter(has_restore);
+        nodes.map(|node| prepared_restore::warning(node.ordinal)).collect()
     }
 
     /// Requests `path` from every node. Answers are in the order of ordinals.

@@ -30,7 +30,7 @@ pub use objects::{
 };
 pub use usage::{
     DigestImageCursor, DigestImages, Keeper, collection, images_of_blob, is_attached, is_blob_named, is_lone_blob,
-    keepers, last_collection, last_removal, list_digest_images, repositories_of_blob, usage,
+    keepers, keepers_of_blob, last_collection, last_removal, list_digest_images, repositories_of_blob, usage,
 };
 pub(crate) use usage::{can_be_image, uses_in};
 

@@ -19,12 +19,15 @@ pub fn is_expired(data_dir: &Path) -> Option<bool> {
     Some(prepared_at.elapsed().unwrap_or_else(|ahead| ahead.duration()) > EXPIRES_AFTER)
 }
 
-/// Returns a warning for the status, if the node `ordinal` has a restore in `data_dir` that has not expired.
-pub fn warning(data_dir: &Path, ordinal: u32) -> Option<String> {
-    (is_expired(data_dir) == Some(false)).then(|| {
-        format!(
-            "a restore is prepared on node-{ordinal}: if that node starts within two minutes of the command, the cache goes back \
-             to the backup; otherwise the restore expires"
-        )
-    })
+/// Whether `data_dir` has a restore that has not expired. Blocks.
+pub fn is_waiting(data_dir: &Path) -> bool {
+    is_expired(data_dir) == Some(false)
+}
+
+/// Returns the warning in the status about a restore that waits on the node `ordinal`.
+pub fn warning(ordinal: u32) -> String {
+    format!(
+        "a restore is prepared on node-{ordinal}: if that node starts within two minutes of the command, the cache goes back \
+         to the backup; otherwise the restore expires"
+    )
 }

@@ -12,7 +12,6 @@ mod shortage;
 pub(crate) use degraded::Problem;
 pub(crate) use explain::unknown;
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -57,7 +56,6 @@ pub(crate) struct Reports {
 pub(crate) struct ReportParts {
     pub metadata: MetaHandle,
     pub peers: Peers,
-    pub data_dir: PathBuf,
     /// Stored blobs, and fills in progress.
     pub blobs: Arc<Blobs>,
     /// Knows which manifests could not be cached.
@@ -251,10 +249,9 @@ impl Reports {
     fn warnings(&self) -> Vec<String> {
         let mut problems = self.parts.sources.client().settings_problems();
         problems.truncate(TROUBLES_MAX);
-        problems.extend(prepared_restore::warning(
-            &self.parts.data_dir,
-            self.parts.peers.view().own(),
-        ));
+        if self.parts.disk.borrow().has_prepared_restore {
+            problems.push(prepared_restore::warning(self.parts.peers.view().own()));
+        }
         problems
     }
 

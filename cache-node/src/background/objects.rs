@@ -158,9 +158,17 @@ impl Objects {
         let needed = object_bytes.saturating_mul(n_nodes.min(peers.copies_max().get().into())) / n_nodes;
         let reserve = Thresholds::of(space.total_bytes).low_bytes;
         // The copies on this disk are a part of those, unless they still wait for their upload.
-        let has_uploads = self.n_waiting.load(Ordering::Relaxed) > 0 || self.parts.bucket.health.problem().is_some();
-        let reusable_bytes = if has_uploads { 0 } else { store.total().bytes };
+        let reusable_bytes = if self.may_lack_uploads() {
+            0
+        } else {
+            store.total().bytes
+        };
         Ok((needed, (reusable_bytes + space.free_bytes).saturating_sub(reserve / 2)))
+    }
+
+    /// Whether some blobs on this disk may not be in the store yet.
+    pub(crate) fn may_lack_uploads(&self) -> bool {
+        self.n_waiting.load(Ordering::Relaxed) > 0 || self.parts.bucket.health.problem().is_some()
     }
 
     /// Whether this node has been the only writer of the owner file for a while. A clone of the cluster would be another.

@@ -129,7 +129,6 @@ impl Domain {
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
         let reports = Arc::new(Reports::new(ReportParts {
             collections: base.collections.clone(),
-            data_dir: config.data_dir.clone(),
             metadata: base.metadata.clone(),
             peers: base.peers.clone(),
             blobs: Arc::clone(&blobs),

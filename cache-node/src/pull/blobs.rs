@@ -14,12 +14,15 @@ mod object_source;
 mod range_request;
 mod stored;
 
-use std::sync::{Arc, Mutex};
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
+use lru::LruCache;
 use meta::{ObjectName, view};
 use oci::{Digest, Repository};
+use proto::node_http::Urgency;
 use raft::MetaHandle;
 use tokio::sync::Semaphore;
 
@@ -44,6 +47,9 @@ use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
 pub(crate) use fill_sources::UPSTREAM;
 use object_source::ObjectSource;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
+
+/// Limit of remembered misses: those of the minute that it takes to evict images for them.
+const MISSES_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// The dependencies of [`Blobs`].
 pub(crate) struct BlobParts {
@@ -78,6 +84,8 @@ pub(crate) struct Blobs {
     range_request_slots: Arc<Semaphore>,
     /// Locked while a background fill starts.
     background_start: Mutex<()>,
+    /// The latest blobs that clients have requested although the cache did not have them.
+    misses: Mutex<LruCache<Digest, ()>>,
 }
 
 impl Blobs {
@@ -89,6 +97,7 @@ impl Blobs {
             claims: Claims::default(),
             range_request_slots: Arc::new(Semaphore::new(RANGE_REQUESTS_MAX)),
             background_start: Mutex::default(),
+            misses: Mutex::new(LruCache::new(MISSES_MAX)),
         }
     }
 
@@ -141,6 +150,10 @@ impl Blobs {
             Source::Peer
         } else {
             PullError::if_cached_only(request.urgency)?;
+            if request.urgency != Urgency::Background {
+                let mut misses = self.misses.lock().unwrap_or_else(PoisonError::into_inner);
+                misses.put(digest.clone(), ());
+            }
             Source::Upstream
         };
         let fill = self.fetch(repository, digest, None, request)?;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use daemon::readiness::Gate;
 use daemon::task::TaskSet;
 use metrics::gauge;
+use proto::prepared_restore;
 use raft::LogDisk;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -34,6 +35,8 @@ pub(crate) struct DiskState {
     /// The operation that hangs, such as "sync the log"; `None` while the disk responds.
     pub hung_operation: Option<&'static str>,
     pub quota_bytes: Option<u64>,
+    /// Whether a restore waits in the data directory for the next start.
+    pub has_prepared_restore: bool,
 }
 
 impl DiskState {
@@ -98,7 +101,7 @@ struct DiskMonitor {
     gate: Gate,
     state_sender: watch::Sender<DiskState>,
     /// The measurement under way. There is only one at a time, so that a hung disk blocks a single thread.
-    measurement: Option<JoinHandle<Fullness>>,
+    measurement: Option<JoinHandle<(Fullness, bool)>>,
 }
 
 impl DiskMonitor {
@@ -122,39 +125,44 @@ impl DiskMonitor {
         let measured = timeout(HUNG_AFTER, self.measurement.insert(measurement)).await;
         let slow_work = self.log_disk.oldest_work().filter(|work| work.lasts >= HUNG_AFTER);
         let hung_operation = slow_work.map(|work| work.what);
-        let Ok(fullness) = measured else {
+        let Ok(measured) = measured else {
             return DiskState {
-                fullness: previous.fullness,
                 quota_bytes: self.usage.quota_bytes(),
                 hung_operation: hung_operation.or(Some("measure the volume")),
+                ..*previous
             };
         };
         self.measurement = None;
+        let (fullness, has_prepared_restore) = measured.unwrap_or((previous.fullness, false));
         DiskState {
-            fullness: fullness.unwrap_or(previous.fullness),
+            fullness,
             quota_bytes: self.usage.quota_bytes(),
             hung_operation,
+            has_prepared_restore,
         }
     }
 
-    fn start_measurement(&self, previous: Fullness) -> JoinHandle<Fullness> {
+    /// Finds out how full the volume is, and whether it has a prepared restore.
+    fn start_measurement(&self, previous: Fullness) -> JoinHandle<(Fullness, bool)> {
         let (data_dir, usage, ballast) = (self.data_dir.clone(), self.usage.clone(), self.ballast.clone());
-        let measure = move || {
-            usage.measure_other_files(&data_dir)?;
-            usage.measure(&data_dir)
-        };
-        tokio::task::spawn_blocking(move || match measure() {
-            Ok(volume) => {
-                let fullness = previous.next(volume);
-                if let Err(error) = ballast.apply(next_action(fullness, volume, ballast.bytes())) {
-                    tracing::debug!(%error, "ballast file not changed");
+        tokio::task::spawn_blocking(move || {
+            let volume = usage
+                .measure_other_files(&data_dir)
+                .and_then(|_| usage.measure(&data_dir));
+            let fullness = match volume {
+                Ok(volume) => {
+                    let fullness = previous.next(volume);
+                    if let Err(error) = ballast.apply(next_action(fullness, volume, ballast.bytes())) {
+                        tracing::debug!(%error, "ballast file not changed");
+                    }
+                    fullness
                 }
-                fullness
-            }
-            Err(error) => {
-                tracing::warn!(%error, "free space of the volume unknown");
-                previous
-            }
+                Err(error) => {
+                    tracing::warn!(%error, "free space of the volume unknown");
+                    previous
+                }
+            };
+            (fullness, prepared_restore::is_waiting(&data_dir))
         })
     }
 
@@ -166,7 +174,7 @@ impl DiskMonitor {
             Some(what) => self.gate.close(format!("disk hangs: cannot {what}")),
             None => self.gate.open(),
         }
-        if previous == current {
+        if previous.reasons().eq(current.reasons()) {
             return;
         }
         for reason in current.reasons() {

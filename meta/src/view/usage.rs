@@ -192,10 +192,19 @@ pub fn repositories_of_blob(state: &impl Read, digest: &Digest) -> Result<BTreeS
 /// # Errors
 /// [`ReadError`].
 pub fn images_of_blob(state: &impl Read, digest: &Digest) -> Result<Vec<ImageReference>, ReadError> {
+    let keepers = keepers_of_blob(state, digest)?;
+    Ok(keepers.into_iter().map(|keeper| keeper.image).collect())
+}
+
+/// Returns some of the images that have a blob, each with the version that has it.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn keepers_of_blob(state: &impl Read, digest: &Digest) -> Result<Vec<Keeper>, ReadError> {
     let mut images = Vec::new();
     for (key, _) in state.scan(Family::BlobReferences, &ReferenceKey::prefix(digest), None, USES_MAX)? {
         let manifest = ReferenceKey::decode(Family::BlobReferences, &key)?.from;
-        images.extend(keepers(state, &manifest, None)?.into_iter().map(|keeper| keeper.image));
+        images.extend(keepers(state, &manifest, None)?);
     }
     Ok(images)
 }

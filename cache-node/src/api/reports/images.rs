@@ -1,5 +1,7 @@
 //! `/images`: every cached image that this node can serve.
 
+use std::collections::BTreeSet;
+
 use daemon::admin::AdminError;
 use meta::view::{ImageCursor, completeness};
 use meta::{ManifestRecord, Read, view};
@@ -43,12 +45,24 @@ impl Reports {
         let bad = self
             .objects()
             .map(|objects| objects.bucket().health.list_bad(None, BAD_OBJECTS_MAX));
+        let mut versions = BTreeSet::new();
         for object in bad.unwrap_or_default() {
             if !view::needs_copies(&state, &object.digest).map_err(unreadable)? {
-                let images = view::images_of_blob(&state, &object.digest).map_err(unreadable)?;
-                report.damaged.extend(images.iter().map(ImageReference::canonical));
+                let keepers = view::keepers_of_blob(&state, &object.digest).map_err(unreadable)?;
+                versions.extend(
+                    keepers
+                        .iter()
+                        .map(|keeper| (keeper.image.canonical(), keeper.root.to_string())),
+                );
             }
         }
+        // A tag also keeps its earlier versions, but does not serve them.
+        let images = report.images.iter().chain(&report.by_digest);
+        let served = images.map(|image| (image.name(), image.digest.clone()));
+        report.damaged = served
+            .filter(|image| versions.contains(image))
+            .map(|(name, _)| name)
+            .collect();
         Ok(report)
     }
 }

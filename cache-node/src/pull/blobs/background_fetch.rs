@@ -125,7 +125,7 @@ impl Blobs {
         has_room.unwrap_or(true)
     }
 
-    /// Whether a blob is lost, no desired image has it, and images would be evicted for it. The images of a backup may not fit,
+    /// Whether a blob is lost, neither desired nor pulled, and images would be evicted for it. The images of a backup may not fit,
     /// and their sources may be gone, so only a pull makes room for them.
     fn would_displace_images(&self, digest: &Digest, space: Space) -> bool {
         let state = self.parts.metadata.local();
@@ -133,6 +133,14 @@ impl Blobs {
         let Some(lost) = record(digest).filter(|record| record.present().is_none()) else {
             return false;
         };
+        if self
+            .misses
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .contains(digest)
+        {
+            return false;
+        }
         let is_desired = |image: &ImageReference| view::desired(&state, image).is_ok_and(|record| record.is_some());
         // A fill takes its space only once its source has responded.
         let others = self.fills().into_iter().filter(|fill| fill.digest != *digest);

@@ -433,7 +433,7 @@ fn lower_quota_is_named_and_removes_no_image_until_a_new_one_is_pulled() {
 
 #[test]
 #[ignore = "long: 60 s"]
-fn images_of_a_backup_that_do_not_fit_displace_no_others() {
+fn images_of_a_backup_that_do_not_fit_displace_no_others_until_they_are_pulled() {
     let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
     let start = || {
         World::start(
@@ -456,7 +456,8 @@ fn images_of_a_backup_that_do_not_fit_displace_no_others() {
     };
     let (lost, mut world, directory) = (start(), start(), tempfile::tempdir().unwrap());
     let backup = directory.path().join("kuik.backup").display().to_string();
-    (0..3).for_each(|seed| world.source.push(&cache(&lost, seed)));
+    let restored: Vec<Image> = (0..3).map(|seed| cache(&lost, seed)).collect();
+    restored.iter().for_each(|image| world.source.push(image));
     lost.cluster.kuik_text(&["backup", &backup]).unwrap();
     let own: Vec<Image> = (3..6).map(|seed| cache(&world, seed)).collect();
 
@@ -464,8 +465,17 @@ fn images_of_a_backup_that_do_not_fit_displace_no_others() {
     std::thread::sleep(Duration::from_secs(30));
 
     assert_eq!(world.listed().len(), 6);
+    let is_complete = |image: &Image| world.cluster.is_complete(&name(image)).unwrap();
+    assert!(own.iter().all(is_complete));
+
+    let pulled = restored.iter().find(|image| !is_complete(image)).unwrap();
+    world.pull(pulled);
+    wait::until(REPORTED_WITHIN, "the pulled image", || {
+        Ok(is_complete(pulled).then_some(()))
+    })
+    .unwrap();
     world.runtime.block_on(world.source.stop());
-    own.iter().for_each(|image| world.pull(image));
+    world.pull(pulled);
 }
 
 #[test]

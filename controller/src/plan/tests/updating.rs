@@ -1,6 +1,10 @@
 use super::*;
 
 fn updated(interval: &str, filters: &[&str], hours: i64) -> Option<Vec<String>> {
+    updated_after(None, interval, filters, hours)
+}
+
+fn updated_after(last_update: Option<Time>, interval: &str, filters: &[&str], hours: i64) -> Option<Vec<String>> {
     let mut cluster = Cluster::new()
         .image("a", "nginx:1")
         .image("b", "nginx:2")
@@ -13,6 +17,7 @@ fn updated(interval: &str, filters: &[&str], hours: i64) -> Option<Vec<String>> 
     };
     let mut object = Repository::new("r", spec);
     object.metadata.creation_timestamp = Some(Time(now()));
+    object.status.get_or_insert_default().last_update = last_update;
     cluster
         .0
         .apply(Change::Repository(WatchEvent::Changed("r".to_owned(), object)));
@@ -28,6 +33,11 @@ fn images_are_checked_after_the_update_interval() {
     assert_eq!(updated("2h", &[], 1), None);
     let both = ["docker.io/library/nginx:1", "docker.io/library/nginx:2"];
     assert_eq!(updated("2h", &[], 2).unwrap(), both);
+}
+
+#[test]
+fn update_that_a_wrong_clock_has_recorded_in_the_future_delays_no_check() {
+    assert!(updated_after(Some(Time(now() + 1000.hours())), "2h", &[], 0).is_some());
 }
 
 #[test]

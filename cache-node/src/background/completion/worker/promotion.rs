@@ -16,6 +16,8 @@ use crate::request::RequestScope;
 
 /// How long the candidate of a tag may take to be recorded. Later, another one has replaced it.
 const CANDIDATE_RECORDED_WITHIN: Duration = Duration::from_secs(60);
+/// How long a tag waits for the configuration of its old image to be read. Later, that image counts as broken.
+const CONFIG_READ_WITHIN: Duration = Duration::from_mins(10);
 
 /// A tag that is to serve `candidate`.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -63,11 +65,12 @@ impl Worker {
             }
         };
         if let Some(serving) = serving.filter(|_| !children.is_empty()) {
-            let Some(platforms) = self.platforms_of(repository, &serving).await? else {
-                self.tags.wait(key, Vec::new(), now + RETRY_AFTER);
+            let platforms = self.platforms_of(repository, &serving).await?;
+            if platforms.is_none() && self.tags.age(key, now) < Some(CONFIG_READ_WITHIN) {
+                self.tags.wait(key, Vec::new(), Instant::now() + RETRY_AFTER);
                 return Ok(());
-            };
-            let lacking = lacking_children(&state, repository, candidate, &platforms)?;
+            }
+            let lacking = lacking_children(&state, repository, candidate, &platforms.unwrap_or_default())?;
             if !lacking.is_empty() {
                 self.fetch_manifests(key, lacking);
                 self.tags.wait(key, vec![candidate.clone()], now + RETRY_AFTER);

@@ -108,9 +108,9 @@ fn broken_connections_and_one_unreadable_object_fail_no_other_pull() {
     world.store.relay.set_fault(response(403, "InvalidObjectState"));
     pull(&unreadable).unwrap_err();
     assert!(world.wait_problem(&["corrupt"]).contains(path));
-    let [is_complete, is_other_complete] =
-        [&unreadable, &other].map(|image| world.cluster.is_complete(&name(image)).unwrap());
-    assert!(!is_complete && is_other_complete);
+    let listed = world.cluster.kuik(&["images"]).unwrap();
+    let are_complete = [0, 1, 2].map(|row| listed["images"][row]["complete"] == true);
+    assert_eq!(are_complete, [true, false, true], "{listed}");
 }
 
 #[test]

@@ -17,6 +17,8 @@ const PATIENCE: Duration = Duration::from_secs(40);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Most elections after which a pull is repeated. On a machine that is not overloaded, there is none.
 const N_ELECTIONS_MAX: usize = 3;
+/// One advice may lead to another: a store is only found to have another owner once the blobs move there.
+const N_ADVICES_MAX: usize = 2;
 /// Interval of the pulls during an outage: a small part of the short expiry.
 const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 /// Tags whose claims are checked: the oldest ones of each shape, whose copies are evicted first.
@@ -79,7 +81,7 @@ impl Story<'_> {
         }
     }
 
-    /// Pulls all that the cache owes. If something is missing, the operator follows the advice, and waits once more.
+    /// Pulls all that the cache owes. If something is missing, the operator follows the advice, and waits again.
     pub(super) fn audit(&mut self) -> Result<()> {
         self.settle()?;
         let owed = self.model.owed();
@@ -87,7 +89,10 @@ impl Story<'_> {
         self.report.n_audited += owed.len();
         self.without_source(|story| {
             let mut failures = story.pull_patiently(&owed, SourceIs::Down)?;
-            if !failures.is_empty() && story.may_improve()? {
+            for _ in 0..N_ADVICES_MAX {
+                if failures.is_empty() || !story.may_improve()? {
+                    break;
+                }
                 let repeated = take_repeatable(&mut failures);
                 failures.extend(story.pull_patiently(&repeated, SourceIs::Down)?);
             }
