@@ -75,7 +75,7 @@ pub(crate) fn run(command: &Command) -> ExitCode {
 fn backup(config: &Path) -> Result<String, Box<dyn Error>> {
     let data = Config::load(config)?.data_dir;
     let index = raft::backup(&data, &mut BufWriter::new(io::stdout().lock()))?;
-    Ok(format!("the backup has the state up to log entry {index}"))
+    Ok(format!("saved the present state, up to log entry {index}"))
 }
 
 fn save(config: &Path, directory: &Path, keep: NonZeroUsize) -> Result<String, Box<dyn Error>> {

@@ -79,7 +79,7 @@ fn report(change: ImageChange, images: &[ImageReference], unchanged: &UnchangedI
         let (is_kept, is_unknown) = (unchanged.kept.contains(&name), unchanged.unknown.contains(&name));
         let result = match change {
             _ if is_kept && image.digest.is_some() => {
-                "stays, since a tag has it or it is pinned: remove the tag, or unpin it"
+                "stays, since a tag has it, perhaps as an earlier version, or it is pinned: remove the tag, or unpin it"
             }
             _ if is_kept => "stays, since it is pinned or used by the cluster; kuik unpin ends a pin",
             ImageChange::Unpin if is_unknown => "was not pinned; kuik images shows pinned tags as desired",

@@ -99,8 +99,6 @@ pub(crate) struct Space {
     pub total_bytes: u64,
     /// The largest write refused within the last hour that still does not fit.
     pub refused_bytes: Option<u64>,
-    /// Whether a blob was stored or refused within the last ten minutes.
-    pub has_new_blobs: bool,
 }
 
 /// Stores blobs.

@@ -137,6 +137,11 @@ impl Removal<'_> {
         names.join(", ")
     }
 
+    /// Returns how many copies the remaining nodes lack, as when a removed node had lost its disk.
+    pub(crate) async fn missing_copies(&self) -> u64 {
+        self.counted().await.iter().map(|node| node.copies.missing).sum()
+    }
+
     fn surplus(&self) -> &[NodeAddresses] {
         &self.cluster.nodes[self.n_staying..]
     }

@@ -138,15 +138,19 @@ async fn remove_surplus(
     };
     let size = prepared.size().map_err(Failure::failed)?;
     removal.run(&formed, &size).await.map_err(Failure::failed)?;
-    let names = removal.names();
+    let (names, missing) = (removal.names(), removal.missing_copies().await);
     children.nodes.truncate(prepared.n_staying);
     prepared
         .keep_staying(formed.members.cluster_id)
         .map_err(Failure::failed)?;
+    let root = prepared.data.root().display();
+    let advice = match missing {
+        0 => "Delete those subdirectories if you need the space".to_owned(),
+        _ => format!("Keep them: {missing} copies are missing, and only they may have those blobs"),
+    };
     console.note(&format!(
-        "removed {names}. The data stays in {}: kuik up --nodes {n_nodes} uses it again; delete it if you need the \
-         space",
-        prepared.data.root().display()
+        "removed {names}. Their data stays in subdirectories of these names in {root}, and kuik up --nodes {n_nodes} uses it \
+         again. {advice}"
     ));
     Ok(())
 }

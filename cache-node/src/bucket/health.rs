@@ -101,6 +101,13 @@ impl Health {
             .is_none_or(|problem| matches!(problem.kind, ErrorKind::Slow | ErrorKind::Throttling))
     }
 
+    /// Whether the configured prefix is not the one that has this cluster's objects.
+    pub(crate) fn is_wrong_prefix(&self) -> bool {
+        let known = self.lock();
+        let problem = known.problems.get(&Activity::Own);
+        problem.is_some_and(|problem| problem.kind == ErrorKind::Misconfigured)
+    }
+
     /// Notes until when no other cluster can have taken over the store. `None` if it is not this cluster's.
     pub(crate) fn set_owned_until(&self, until: Option<Instant>) {
         let since = self.owned_since().unwrap_or_else(Instant::now);

@@ -75,7 +75,6 @@ impl State {
             free_bytes: total_bytes.saturating_sub(used),
             total_bytes,
             refused_bytes: None,
-            has_new_blobs: true,
         }
     }
 

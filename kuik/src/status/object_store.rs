@@ -30,7 +30,9 @@ pub(super) fn text(store: &ObjectStoreStatus) -> String {
             "all blobs are back on the nodes; their objects are still to be deleted".to_owned()
         }
         Home::Nodes if store.objects.count == 0 && store.problem.is_none() => {
-            return format!("{url}: has no blobs; kuik blobs move --to store moves them there");
+            return format!(
+                "{url}: has no blobs of this cluster, but may have another's; kuik blobs move --to store starts to use it"
+            );
         }
         Home::Nodes if store.objects.count == 0 => "has no blobs".to_owned(),
         Home::Nodes => format!("{stored} left to move back to the nodes"),

@@ -111,7 +111,6 @@ mod tests {
                 free_bytes,
                 total_bytes: 200,
                 refused_bytes,
-                has_new_blobs: true,
             };
             (lack_of_space(space).unwrap_or_default(), lack_of_space_for_blob(space))
         };

@@ -135,7 +135,10 @@ impl Reports {
             digest: digest.clone(),
             generation,
         });
-        let object = self.objects().zip(object);
+        let objects = self
+            .objects()
+            .filter(|objects| !objects.bucket().health.is_wrong_prefix());
+        let object = objects.zip(object);
         let is_object_bad = object
             .as_ref()
             .is_some_and(|(objects, object)| objects.bucket().health.is_bad(object));

@@ -72,7 +72,6 @@ mod tests {
             free_bytes,
             total_bytes: 1000,
             refused_bytes: None,
-            has_new_blobs: true,
         };
         compute(images.iter(), space, copy_bytes).map(|shortage| shortage.to_string())
     }

@@ -60,7 +60,6 @@ mod tests {
             free_bytes: free_mib * MIB,
             total_bytes: 1000 * MIB,
             refused_bytes: refused_mib.map(|mib| mib * MIB),
-            has_new_blobs: true,
         }
     }
 

@@ -90,7 +90,6 @@ impl Budget {
             free_bytes: volume.free_bytes.saturating_sub(reserve).saturating_sub(unwritten),
             total_bytes: volume.total_bytes,
             refused_bytes: None,
-            has_new_blobs: self.refusals.has_new_blobs(Instant::now()),
         })
     }
 }

@@ -9,8 +9,6 @@ use tokio::time::Instant;
 
 /// How long a refusal is reported. A client that still needs the blob is refused again within this time.
 const REPORTED_FOR: Duration = Duration::from_hours(1);
-/// How long room is made after a blob was stored or refused.
-const NEW_FOR: Duration = Duration::from_mins(10);
 /// Limit of remembered sizes. The largest ones stay.
 const SIZES_MAX: usize = 64;
 
@@ -18,14 +16,11 @@ const SIZES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     sizes: Mutex<BTreeMap<u64, Instant>>,
-    /// When a blob was last stored or refused.
-    last_blob_at: Mutex<Option<Instant>>,
 }
 
 impl Refusals {
     /// Records that a write of `bytes` was refused.
     pub(super) fn note(&self, bytes: u64, now: Instant) {
-        *self.last_blob_at() = Some(now);
         let mut sizes = self.recent(now);
         sizes.insert(bytes, now);
         if sizes.len() > SIZES_MAX {
@@ -36,18 +31,7 @@ impl Refusals {
     /// Records that a blob of `bytes` was stored. It may be one that was refused, also before its size was known, and no more
     /// room must be made for it. Others that still wait are refused again.
     pub(super) fn note_stored(&self, bytes: u64, now: Instant) {
-        *self.last_blob_at() = Some(now);
         self.recent(now).retain(|refused, _| *refused > bytes);
-    }
-
-    /// Whether a blob was stored or refused lately.
-    pub(super) fn has_new_blobs(&self, now: Instant) -> bool {
-        self.last_blob_at()
-            .is_some_and(|at| now.saturating_duration_since(at) < NEW_FOR)
-    }
-
-    fn last_blob_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.last_blob_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the largest recent write that still exceeds `free_bytes`. One above `evicting_max`, for which no room is made,
