@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::background::collection::collector::{CollectionRequests, RoomRequest};
 use crate::peers::{Ordinal, PeerView, Peers};
+use crate::pull::blobs::Blobs;
 use crate::store::{BlobStat, BlobStore, StoreError};
 use confirmations::ask_holders;
 pub(crate) use confirmations::confirmed_by_all_holders;
@@ -184,6 +185,7 @@ pub(crate) struct ExtraCopyParts {
     pub metadata: MetaHandle,
     pub peers: Peers,
     pub store: Arc<dyn BlobStore>,
+    pub blobs: Arc<Blobs>,
     pub own_copies: Arc<OwnCopies>,
     pub extra_copies: Arc<ExtraCopies>,
     /// Is asked to remove images if there are no extra copies.
@@ -264,7 +266,7 @@ impl Cleaner {
                     missing_bytes,
                     spare_bytes,
                 };
-                let is_due = spare_bytes > 0 && self.request_room(room, !space.has_new_blobs).await;
+                let is_due = spare_bytes > 0 && self.request_room(room, self.is_idle()).await;
                 self.parts
                     .extra_copies
                     .set_needs_removals(is_due && self.can_remove_images());
@@ -278,6 +280,12 @@ impl Cleaner {
                 sleep(scaled(RETRY_INTERVAL)).await;
             }
         }
+    }
+
+    /// Whether no new blob needs room, and no node leaves. The blobs of a node that leaves would be lost at random, also pinned ones.
+    fn is_idle(&self) -> bool {
+        let peers = self.parts.peers.view();
+        !self.parts.blobs.misses.has_recent() && !peers.others().any(|peer| peers.is_leaving(peer.ordinal))
     }
 
     /// Whether this disk is only a cache in front of an object store. Images are not removed for its sake then.

@@ -83,7 +83,7 @@ impl Domain {
             tasks: base.tasks.clone(),
         }));
         let extra_copies = Arc::new(ExtraCopies::default());
-        let copies = start_deletions(base, &store, &extra_copies, &unneeded_copies);
+        let copies = start_deletions(base, &store, &blobs, &extra_copies, &unneeded_copies);
         let objects = bucket.map(|(bucket, read_times)| {
             let parts = ObjectParts {
                 bucket,
@@ -222,6 +222,7 @@ fn control_parts(
 fn start_deletions(
     base: &Base,
     store: &Arc<dyn BlobStore>,
+    blobs: &Arc<Blobs>,
     extra_copies: &Arc<ExtraCopies>,
     unneeded_copies: &Arc<UnneededCopies>,
 ) -> Arc<OwnCopies> {
@@ -240,6 +241,7 @@ fn start_deletions(
     );
     let own_copies = Arc::new(own_copies);
     let parts = ExtraCopyParts {
+        blobs: Arc::clone(blobs),
         metadata: base.metadata.clone(),
         peers: base.peers.clone(),
         store: Arc::clone(store),

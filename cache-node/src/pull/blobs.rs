@@ -10,16 +10,15 @@ mod claims;
 mod copy_rate;
 mod fetch_plan;
 mod fill_sources;
+mod misses;
 mod object_source;
 mod range_request;
 mod stored;
 
-use std::num::NonZeroUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
-use lru::LruCache;
 use meta::{ObjectName, view};
 use oci::{Digest, Repository};
 use proto::node_http::Urgency;
@@ -45,11 +44,9 @@ pub(crate) use copy_rate::CopyRate;
 use copy_rate::LimitedCopy;
 use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
 pub(crate) use fill_sources::UPSTREAM;
+use misses::Misses;
 use object_source::ObjectSource;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
-
-/// Limit of remembered misses: those of the minute that it takes to evict images for them.
-const MISSES_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// The dependencies of [`Blobs`].
 pub(crate) struct BlobParts {
@@ -84,8 +81,7 @@ pub(crate) struct Blobs {
     range_request_slots: Arc<Semaphore>,
     /// Locked while a background fill starts.
     background_start: Mutex<()>,
-    /// The latest blobs that clients have requested although the cache did not have them.
-    misses: Mutex<LruCache<Digest, ()>>,
+    pub(crate) misses: Misses,
 }
 
 impl Blobs {
@@ -97,7 +93,7 @@ impl Blobs {
             claims: Claims::default(),
             range_request_slots: Arc::new(Semaphore::new(RANGE_REQUESTS_MAX)),
             background_start: Mutex::default(),
-            misses: Mutex::new(LruCache::new(MISSES_MAX)),
+            misses: Misses::default(),
         }
     }
 
@@ -151,8 +147,7 @@ impl Blobs {
         } else {
             PullError::if_cached_only(request.urgency)?;
             if request.urgency != Urgency::Background {
-                let mut misses = self.misses.lock().unwrap_or_else(PoisonError::into_inner);
-                misses.put(digest.clone(), ());
+                self.misses.note_pull(digest);
             }
             Source::Upstream
         };

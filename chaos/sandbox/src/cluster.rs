@@ -263,6 +263,15 @@ impl Cluster {
         serde_json::from_slice(&output).context("parse kuik's output")
     }
 
+    /// Stops the cluster, and starts it with another number of copies of each blob.
+    ///
+    /// # Errors
+    /// If it does not stop or start.
+    pub fn restart_with_copies(&mut self, copies: u8) -> Result<()> {
+        self.builder = self.builder.clone().copies(copies);
+        self.restart()
+    }
+
     /// Stops the cluster, and starts it with another file of `kuik up --config`.
     ///
     /// # Errors

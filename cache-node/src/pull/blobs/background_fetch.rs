@@ -86,11 +86,17 @@ impl Blobs {
         if !self.may_fill_in_background(&repository.host) {
             return Ok(FetchOutcome::Filling);
         }
-        let is_only_for_proof = sharing == Sharing::Exclusive && self.is_cached(digest)?;
-        // Before `has_room`, since a blob that does not fit is a reason to evict images.
+        let is_cached = self.is_cached(digest)?;
+        let is_only_for_proof = sharing == Sharing::Exclusive && is_cached;
         let space = self.parts.store.space().await.ok();
-        let displaces = || !is_only_for_proof && space.is_some_and(|space| self.would_displace_images(digest, space));
-        if displaces() || (!is_only_for_proof && !self.has_room(size_bytes).await) {
+        let displaces = || !is_cached && space.is_some_and(|space| self.would_displace_images(digest, space));
+        if displaces() {
+            return Ok(FetchOutcome::NoRoom);
+        }
+        if !is_cached {
+            self.misses.note();
+        }
+        if !is_only_for_proof && !self.has_room(size_bytes).await {
             return Ok(FetchOutcome::NoRoom);
         }
         if self.is_rate_limited(repository, digest, sharing) {
@@ -133,12 +139,7 @@ impl Blobs {
         let Some(lost) = record(digest).filter(|record| record.present().is_none()) else {
             return false;
         };
-        if self
-            .misses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains(digest)
-        {
+        if self.misses.was_pulled(digest) {
             return false;
         }
         let is_desired = |image: &ImageReference| view::desired(&state, image).is_ok_and(|record| record.is_some());

@@ -1,5 +1,7 @@
 //! No command of an operator, and no old copy of the volumes, makes the cache lose an image that the store has.
 
+use std::time::Duration;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -260,5 +262,19 @@ fn nodes_are_not_removed_while_the_images_do_not_fit_on_the_others() {
 
     assert!(refusal.contains("need 180.0 MiB on each remaining node"), "{refusal}");
     world.cluster.restart_with(2).unwrap();
+    images.iter().for_each(|image| world.pull(image));
+}
+
+#[test]
+#[ignore = "long: 90 s, needs an object store"]
+fn more_copies_than_fit_evict_no_image() {
+    let mut world = World::start_with(|cluster, _| cluster.with_copies().copies(1).settings(QUOTA));
+    let images: Vec<_> = (0..12).map(|number| world.cache(number, 15 * MIB)).collect();
+    world.stop_source();
+
+    world.cluster.restart_with_copies(3).unwrap();
+    std::thread::sleep(Duration::from_secs(45));
+
+    assert!(world.kuik(&["status"]).contains(" missing"));
     images.iter().for_each(|image| world.pull(image));
 }
