@@ -12,7 +12,7 @@ use crate::step::cargo;
 /// The supported platforms; deny.toml has the same list.
 const PLATFORMS: [&str; 2] = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"];
 
-/// The [`Package::source`] of packages in third_party/, which replace those of the registry.
+/// The [`Package::source`] of packages in crates/third_party/, which replace those of the registry.
 pub(crate) const PATCHED: &str = "patched";
 
 /// How one package depends on another.

@@ -11,7 +11,7 @@ use crate::metadata::workspace_root;
 const QUESTION_WORDS: [&str; 4] = ["What", "Whatever", "Who", "Whoever"];
 
 /// Paths with text that others wrote.
-const EXCLUDED: [&str; 2] = ["third_party/", "CHANGELOG"];
+const EXCLUDED: [&str; 2] = ["crates/third_party/", "CHANGELOG"];
 
 /// Characters that Markdown and prose put around words.
 const AROUND_WORDS: [char; 7] = ['*', '_', '(', ')', '"', '\'', '`'];

@@ -38,7 +38,7 @@ const PATHS: [(&str, Area); 15] = [
     ("chaos/cluster/", Area::Kubernetes),
     ("hack/cluster/", Area::Kubernetes),
     ("raft/", Area::Sandbox),
-    ("meta/", Area::Sandbox),
+    ("crates/meta/", Area::Sandbox),
     ("cache-node/", Area::Sandbox),
     ("proxy/", Area::Sandbox),
     ("kuik/", Area::Sandbox),

@@ -24,7 +24,7 @@ fn names_in(text: &str) -> BTreeSet<String> {
 /// Returns the names of metrics in the programs' sources, without tests.
 fn names_in_sources() -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for part in ["cache-node", "raft", "proxy", "webhook", "controller", "daemon"] {
+    for part in ["cache-node", "raft", "proxy", "webhook", "controller", "crates/daemon"] {
         collect(&workspace_root().join(part).join("src"), &mut names);
     }
     names
@@ -152,7 +152,7 @@ fn alerts_and_metrics_are_documented() {
         .collect();
     assert!(
         unknown.is_empty(),
-        "no help text in daemon/src/telemetry/help.rs for {unknown:?}"
+        "no help text in crates/daemon/src/telemetry/help.rs for {unknown:?}"
     );
 }
 
