@@ -64,7 +64,7 @@ chaos: ## Injects random faults into a cluster while clients pull; needs root (o
 
 cluster: ## Starts a Kubernetes cluster on this machine; needs root (options: ARGS="--nodes 2 --containerd mixed")
 	@tools/setup cluster
-	@hack/cluster/cluster up $(ARGS)
+	@tools/cluster/cluster up $(ARGS)
 
 cluster-down: ## Stops and removes that cluster
-	@hack/cluster/cluster down
+	@tools/cluster/cluster down

@@ -20,7 +20,7 @@ runs:
       with:
         # Every tool has a version in its directory's name; the test clusters and cargo's target directory have none.
         path: /__w/kuik-cache/*-*
-        key: tools-${{ inputs.cache }}-${{ hashFiles('tools/*', 'Cargo.lock') }}
+        key: tools-${{ inputs.cache }}-${{ hashFiles('tools/*', '!tools/xtask/**', 'Cargo.lock') }}
         restore-keys: tools-${{ inputs.cache }}-
     - if: inputs.cache != ''
       uses: actions/cache@5a3ec84eff668545956fd18022155c47e93e2684 # v4.2.3

@@ -11,7 +11,7 @@ pub(crate) const KUBECONFIG_VARIABLE: &str = "KUIK_E2E_KUBECONFIG";
 /// How to reach a cluster.
 #[derive(Clone, Debug)]
 pub(crate) enum Access {
-    /// A cluster of `hack/cluster`, by its name.
+    /// A cluster of `tools/cluster`, by its name.
     Own { name: String },
     /// Any other cluster.
     Kubeconfig(PathBuf),
@@ -42,9 +42,9 @@ impl Access {
         }
     }
 
-    /// Returns a command of `hack/cluster/cluster`.
+    /// Returns a command of `tools/cluster/cluster`.
     pub(crate) fn script(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(checkout().join("hack/cluster/cluster"));
+        let mut command = Command::new(checkout().join("tools/cluster/cluster"));
         command.args(arguments);
         if let Self::Own { name } = self {
             command.env("KUIK_CLUSTER", name);

@@ -32,7 +32,7 @@ impl Cluster {
     }
 
     /// Returns the nodes, control plane and registries, which tests can stop; `None` unless the cluster is one of
-    /// `hack/cluster`.
+    /// `tools/cluster`.
     pub fn infra(&self) -> Option<&Infrastructure> {
         self.infra.as_ref()
     }
@@ -57,7 +57,7 @@ impl Cluster {
         self.client("helm", arguments, None)
     }
 
-    /// Runs Helm 4; works only on a cluster of `hack/cluster`.
+    /// Runs Helm 4; works only on a cluster of `tools/cluster`.
     ///
     /// # Errors
     /// As [`Cluster::helm`].

@@ -51,7 +51,7 @@ impl Fixture {
         Self::any(&OWN_CLUSTER).install_kuik()
     }
 
-    /// As [`Fixture::with_kuik`], but only on a cluster of `hack/cluster`, whose nodes and registries tests can stop.
+    /// As [`Fixture::with_kuik`], but only on a cluster of `tools/cluster`, whose nodes and registries tests can stop.
     /// The test `needs the test cluster`.
     ///
     /// # Panics
@@ -80,7 +80,7 @@ impl Fixture {
         Self::own(&OWN_CLUSTER_OF_IPV6).install_kuik()
     }
 
-    /// Returns a cluster of `hack/cluster`; kuik may be installed or not.
+    /// Returns a cluster of `tools/cluster`; kuik may be installed or not.
     ///
     /// # Panics
     /// If the cluster does not start, with the reason.
@@ -97,7 +97,7 @@ impl Fixture {
         Self::any(arguments)
     }
 
-    /// Returns the cluster. Creates it with `arguments` of `hack/cluster`, if there is none yet and none is named.
+    /// Returns the cluster. Creates it with `arguments` of `tools/cluster`, if there is none yet and none is named.
     fn any(arguments: &[&str]) -> Self {
         let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let cluster = Cluster::new(access());
@@ -135,7 +135,7 @@ impl Fixture {
     /// Returns the nodes, control plane and source registries of the cluster.
     ///
     /// # Panics
-    /// If the cluster is not one of `hack/cluster`: use [`Fixture::own_with_kuik`].
+    /// If the cluster is not one of `tools/cluster`: use [`Fixture::own_with_kuik`].
     pub fn infra(&self) -> &Infrastructure {
         self.cluster().infra().expect("the test uses Fixture::own_with_kuik")
     }

@@ -1,4 +1,4 @@
-//! Stops and starts the nodes, control plane and source registries of a cluster of `hack/cluster`.
+//! Stops and starts the nodes, control plane and source registries of a cluster of `tools/cluster`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::access::Access;
 use crate::recording::Recording;
 use crate::shell;
 
-/// Timeout of a command of `hack/cluster`; `up` itself takes seven seconds.
+/// Timeout of a command of `tools/cluster`; `up` itself takes seven seconds.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// A source registry of the cluster.

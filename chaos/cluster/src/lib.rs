@@ -1,8 +1,8 @@
 //! A real Kubernetes cluster with kuik, for the end-to-end tests.
 //!
-//! [`Fixture::with_kuik`] gives a test a cluster of `hack/cluster` with kuik installed, or the existing one that
+//! [`Fixture::with_kuik`] gives a test a cluster of `tools/cluster` with kuik installed, or the existing one that
 //! `KUIK_E2E_KUBECONFIG` names. The tests use `kubectl` and `helm`, as users do. [`Infrastructure`] stops nodes, the
-//! control plane and registries; only clusters of `hack/cluster` have it. Every wait has a timeout. A test that fails
+//! control plane and registries; only clusters of `tools/cluster` have it. Every wait has a timeout. A test that fails
 //! prints the pods, the events and kuik's logs.
 
 mod access;

@@ -1,4 +1,4 @@
-//! A real object store: SeaweedFS, or the server that `hack/object-store/run` has started (`KUIK_E2E_STORE`).
+//! A real object store: SeaweedFS, or the server that `tools/object-store/run` has started (`KUIK_E2E_STORE`).
 
 mod client;
 mod weed;

@@ -60,7 +60,7 @@ fn image_is_loaded_without_a_registry_and_a_second_install_keeps_the_values() {
 fn install_twice(fixture: &Fixture) -> Result<()> {
     let terminal = terminal(fixture, "")?;
     let kind = r#"[ "${*:1:4}" = "load image-archive --name trial" ] || exit
-        for node in n1 n2 n3; do hack/cluster/cluster ctr $node images import - <"$5" || exit; done"#;
+        for node in n1 n2 n3; do tools/cluster/cluster ctr $node images import - <"$5" || exit; done"#;
     terminal.replace("kind", kind)?;
     let kubeconfig = terminal.write("kubeconfig", &terminal.run("kubectl config view --flatten")?)?;
     let in_kind = |commands: &str| terminal.run(&format!("export KUBECONFIG={kubeconfig}\n{commands}"));

@@ -138,7 +138,7 @@ pub(crate) fn workspace_root() -> &'static Path {
     static ROOT: OnceLock<PathBuf> = OnceLock::new();
     ROOT.get_or_init(|| {
         let crate_dir = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
-        let root = crate_dir.as_deref().and_then(Path::parent).map(Path::to_owned);
+        let root = crate_dir.and_then(|dir| dir.ancestors().nth(2).map(Path::to_owned));
         root.unwrap_or_else(|| PathBuf::from("."))
     })
 }

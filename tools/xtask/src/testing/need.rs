@@ -28,7 +28,7 @@ pub(super) enum Need {
     ObjectStore,
     /// The test cluster, or the one that [`KUBECONFIG_VARIABLE`] names.
     Kubernetes,
-    /// A cluster of `hack/cluster`, whose nodes and registries a test can stop.
+    /// A cluster of `tools/cluster`, whose nodes and registries a test can stop.
     TestCluster,
     /// The commits of earlier releases, to build their programs.
     Releases,

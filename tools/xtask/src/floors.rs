@@ -70,7 +70,7 @@ fn direct(graph: &Graph) -> Vec<String> {
     let mut wrong = Vec::new();
     for member in graph.members() {
         let Some(floor) = floor_of(&member.name) else {
-            wrong.push(format!("{} has no floor: add it to xtask/src/floors.rs", member.name));
+            wrong.push(format!("{} has no floor: add it to tools/xtask/src/floors.rs", member.name));
             continue;
         };
         for (kind, target) in graph.member_dependencies(member) {

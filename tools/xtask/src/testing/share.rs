@@ -36,7 +36,7 @@ const PATHS: [(&str, Area); 15] = [
     ("controller/", Area::Kubernetes),
     ("webhook/", Area::Kubernetes),
     ("chaos/cluster/", Area::Kubernetes),
-    ("hack/cluster/", Area::Kubernetes),
+    ("tools/cluster/", Area::Kubernetes),
     ("raft/", Area::Sandbox),
     ("crates/meta/", Area::Sandbox),
     ("cache-node/", Area::Sandbox),

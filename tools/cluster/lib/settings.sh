@@ -90,7 +90,7 @@ wait_for() {
   shift 2
   end=$((SECONDS + limit))
   until "$@" >/dev/null 2>&1; do
-    [ $SECONDS -lt $end ] || die "timed out after $limit s waiting for $what; see: hack/cluster/cluster log HOST"
+    [ $SECONDS -lt $end ] || die "timed out after $limit s waiting for $what; see: tools/cluster/cluster log HOST"
     sleep 0.1
   done
 }

@@ -130,7 +130,7 @@ fn judge(module: &str, levels: Levels, text: &str) -> BTreeSet<String> {
         return BTreeSet::new();
     }
     let Some(own) = level_of(module) else {
-        let complaint = format!("module {module} has no level: add it to xtask/src/module_levels.rs");
+        let complaint = format!("module {module} has no level: add it to tools/xtask/src/module_levels.rs");
         return BTreeSet::from([complaint]);
     };
     // Tests may use anything.
