@@ -23,7 +23,7 @@ jobs:
           - make chaos PROFILE=release ARGS="--duration 1h"
           - make chaos ARGS="--duration 10m --upgrade"
           - tools/setup build && tools/with-env cargo run --locked --release --package sim -- --from "$PROPTEST_RNG_SEED" --count 200
-          - tools/setup system && tools/object-store/run all make test-system ARGS="'sandbox::it object_store::'"
+          - tools/setup system && tools/object-store/run all make test-system ARGS="'e2e::it object_store::'"
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use sandbox::{Cluster, Relay, http, wait};
+use e2e::{Cluster, Relay, http, wait};
 use serde::Serialize;
 use tokio::time::Instant;
 

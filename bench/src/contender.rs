@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use sandbox::{Cluster, Process, Relay, SourceRegistry, cpu_seconds, http, resident_bytes, source, wait};
+use e2e::{Cluster, Process, Relay, SourceRegistry, cpu_seconds, http, resident_bytes, source, wait};
 use serde::Serialize;
 use tempfile::TempDir;
 use testkit::free_port;
@@ -60,7 +60,7 @@ impl Contender {
     /// Returns the CPU time that all its processes have used so far.
     pub(crate) fn cpu_seconds(&self) -> Result<f64> {
         let mut seconds = 0.0;
-        for pid in self.pids.iter().flat_map(|pid| sandbox::with_children(*pid)) {
+        for pid in self.pids.iter().flat_map(|pid| e2e::with_children(*pid)) {
             seconds += cpu_seconds(pid)?;
         }
         Ok(seconds)
@@ -174,7 +174,7 @@ fn start_plain_proxy(cluster: &Cluster, directory: &Path) -> Result<PlainProxy> 
     }
     let path = directory.join("proxy.toml");
     std::fs::write(&path, config).context("write a configuration")?;
-    let mut command = Command::new(sandbox::program("kuik-proxy")?);
+    let mut command = Command::new(e2e::program("kuik-proxy")?);
     command.arg("--config").arg(&path);
     let process = start(&mut command, &authority, &directory.join("proxy.log"))?;
     Ok(PlainProxy {

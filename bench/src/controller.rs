@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use e2e::{Process, cpu_seconds, resident_bytes};
 use proto::v1::control_server::ControlServer;
-use sandbox::{Process, cpu_seconds, resident_bytes};
 use serde::Serialize;
 use testkit::free_port;
 use tokio::net::TcpListener;
@@ -176,7 +176,7 @@ fn start(directory: &Path, api_address: &str, node_address: &str) -> Result<Proc
          tls = {{ ca = {empty:?}, cert = {empty:?}, key = {empty:?} }}\n",
         free_port()
     );
-    let mut command = Command::new(sandbox::program("kuik-controller")?);
+    let mut command = Command::new(e2e::program("kuik-controller")?);
     command.arg("--config").arg(write("controller.toml", config)?);
     command.env("KUBECONFIG", kubeconfig);
     Process::start(&mut command, &directory.join("controller.log"))

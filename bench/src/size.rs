@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use e2e::{cpu_seconds, resident_bytes};
 use futures::{StreamExt, TryStreamExt, stream};
-use sandbox::{cpu_seconds, resident_bytes};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::node::{Node, manifest_path};

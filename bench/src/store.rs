@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use sandbox::{Cluster, ConnectionLimit, Relay, StoreServer, http, resident_bytes, wait};
+use e2e::{Cluster, ConnectionLimit, Relay, StoreServer, http, resident_bytes, wait};
 use tokio::time::Instant;
 
 use self::distribution::Distribution;

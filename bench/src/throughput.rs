@@ -3,8 +3,8 @@
 use std::io::Read;
 
 use anyhow::{Context, Result, ensure};
+use e2e::http;
 use oci::Digest;
-use sandbox::http;
 use serde::Serialize;
 use tokio::time::Instant;
 

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use e2e::http;
 use proto::report::NodeStatus;
 use proto::v1::control_client::ControlClient;
 use proto::v1::{PlaceRequest, Placement};
-use sandbox::http;
 use testkit::free_port;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -41,7 +41,7 @@ impl Ports {
 
 /// Returns the commands of a new cluster with its data in `directory`.
 pub(crate) fn launches(directory: &Path) -> Result<Vec<Launch>> {
-    let program = sandbox::program("kuik-cache-node")?;
+    let program = e2e::program("kuik-cache-node")?;
     let ports = [(); MEMBERS].map(|()| Ports::free());
     let launch = |ordinal: usize| {
         let config = directory.join(format!("node-{ordinal}.toml"));

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use e2e::Process;
 use futures::future::try_join_all;
-use sandbox::Process;
 use tokio::time::{Instant, sleep};
 
 use super::client::{Api, Client, MemberStatus};

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use e2e::{Process, http};
 use proto::report::NodeStatus;
-use sandbox::{Process, http};
 use testkit::free_port;
 use tokio::time::{Instant, sleep};
 
@@ -113,7 +113,7 @@ fn spawn(data: &Path) -> Result<Process> {
 }
 
 fn command(data: &Path, name: Option<&str>) -> Result<Command> {
-    let mut command = Command::new(sandbox::program("kuik-cache-node")?);
+    let mut command = Command::new(e2e::program("kuik-cache-node")?);
     command.args(name).arg("--config").arg(data.with_extension("toml"));
     Ok(command)
 }

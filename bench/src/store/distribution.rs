@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use sandbox::{Process, StoreServer, http};
+use e2e::{Process, StoreServer, http};
 use serde_json::json;
 use testkit::free_port;
 

@@ -6,8 +6,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::Result;
+use e2e::image::{self, WrongBytes};
 use fastrand::Rng;
-use sandbox::image::{self, WrongBytes};
 
 use crate::acknowledged::AcknowledgedImages;
 use crate::configuration::{PROXY_PORT, SOURCE_HOST};

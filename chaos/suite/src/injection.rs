@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use sandbox::wait;
+use e2e::wait;
 use tokio::time::Instant;
 
 use crate::acknowledged::AcknowledgedImages;

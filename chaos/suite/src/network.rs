@@ -12,8 +12,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use e2e::{Process, wait};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use sandbox::{Process, wait};
 
 const BRIDGE: &str = "bridge";
 const PREFIX_BITS: u8 = 24;

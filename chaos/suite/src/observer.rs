@@ -6,8 +6,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use e2e::{stored_blobs, wait};
 use proto::report::NodeStatus;
-use sandbox::{stored_blobs, wait};
 
 use crate::acknowledged::AcknowledgedImages;
 use crate::configuration::SOURCE_HOST;

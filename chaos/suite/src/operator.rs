@@ -130,7 +130,7 @@ impl Stage {
         Ok(Self {
             services: host("services", 2)?,
             machines: [host("left", 10)?, host("right", 11)?],
-            programs: std::path::absolute(sandbox::current_programs()?).context("find the programs")?,
+            programs: std::path::absolute(e2e::current_programs()?).context("find the programs")?,
         })
     }
 

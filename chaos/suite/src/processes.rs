@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use sandbox::{Process, http, wait};
+use e2e::{Process, http, wait};
 
 use crate::configuration::LEAVE_SECONDS;
 use crate::site::{PROXY_ADMIN_PORTS, Site};

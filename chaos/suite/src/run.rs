@@ -8,8 +8,8 @@ use std::thread::{self, sleep};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use e2e::{FIRST_RELEASE, current_programs, released, wait};
 use fastrand::Rng;
-use sandbox::{FIRST_RELEASE, current_programs, released, wait};
 
 use crate::acknowledged::AcknowledgedImages;
 use crate::checks::{self, Promise};

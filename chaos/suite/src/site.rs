@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use e2e::{SmallDisk, http};
 use proto::report::{ImagesReport, NodeStatus};
-use sandbox::{SmallDisk, http};
 use serde::de::DeserializeOwned;
 use tonic::transport::ClientTlsConfig;
 

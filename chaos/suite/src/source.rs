@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use e2e::image::ImageDigests;
 use oci::Digest;
-use sandbox::image::ImageDigests;
 use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
 

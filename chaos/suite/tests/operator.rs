@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::process::{Command, ExitStatus};
 
-use sandbox::{SECOND_RELEASE, released};
+use e2e::{SECOND_RELEASE, released};
 use suite::operator::{Action, Item, Part, Report, Rule, Shape, Violation};
 
 const N_FOUND_MIN: usize = 7;

@@ -21,12 +21,12 @@ const FLOORS: &[(&str, u8)] = &[
     ("controller", 3),
     ("testkit", 3),
     ("kuik", 4),
-    ("sandbox", 4),
+    ("e2e", 4),
     ("sim", 4),
-    ("cluster", 4),
+    ("kubernetes-e2e", 4),
     ("xtask", 4),
     ("suite", 5),
-    // Measures the clusters that the sandbox starts.
+    // Measures the clusters that e2e starts.
     ("bench", 5),
 ];
 
@@ -70,7 +70,10 @@ fn direct(graph: &Graph) -> Vec<String> {
     let mut wrong = Vec::new();
     for member in graph.members() {
         let Some(floor) = floor_of(&member.name) else {
-            wrong.push(format!("{} has no floor: add it to tools/xtask/src/floors.rs", member.name));
+            wrong.push(format!(
+                "{} has no floor: add it to tools/xtask/src/floors.rs",
+                member.name
+            ));
             continue;
         };
         for (kind, target) in graph.member_dependencies(member) {
@@ -128,7 +131,7 @@ mod tests {
     #[test]
     fn testkit_is_allowed_in_tests_and_not_in_shipped_programs() {
         assert_eq!(judge("upstream", 2, Kind::Dev, "testkit"), None);
-        assert_eq!(judge("sandbox", 4, Kind::Normal, "testkit"), None);
+        assert_eq!(judge("e2e", 4, Kind::Normal, "testkit"), None);
         assert!(judge("kuik", 4, Kind::Normal, "testkit").is_some());
         assert!(judge("proxy", 3, Kind::Normal, "testkit").is_some());
     }

@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn share_is_one_number_or_every_nth() {
-        let shares: Vec<Share<'_>> = (0..7).map(|_| Share::empty(share::Area::Sandbox)).collect();
+        let shares: Vec<Share<'_>> = (0..7).map(|_| Share::empty(share::Area::OneMachine)).collect();
         let chosen = |text: &str| match Selection::parse(Group::Long, &["--share", text])? {
             Selection::Long(part) => part.choose(&shares),
             other => bail!("{other:?}"),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use sandbox::wait;
+use e2e::wait;
 use tokio::time::Instant;
 
 use super::{Evidence, Targets};

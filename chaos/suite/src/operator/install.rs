@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use e2e::Process;
 use proto::settings::QUOTA_BYTES_MIN;
-use sandbox::Process;
 
 use super::item::SOURCE_HOST;
 use super::status::Status;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
+use e2e::imitation::{Imitation, Request, error};
 use oci::Digest;
-use sandbox::imitation::{Imitation, Request, error};
 use testkit::{FakeRegistry, ImageBuilder};
 use tokio::runtime::{Builder, Runtime};
 

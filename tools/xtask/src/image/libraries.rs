@@ -76,7 +76,9 @@ fn closure(root: &Path, programs: &[&Path], triplet: &str) -> Result<BTreeMap<St
             }
             let library = find(root, triplet, &name).with_context(|| {
                 let needs = file.file_name().unwrap_or_default().to_string_lossy();
-                format!("{needs} needs {name}, which no package has: add its package in tools/xtask/src/image/packages.rs")
+                format!(
+                    "{needs} needs {name}, which no package has: add its package in tools/xtask/src/image/packages.rs"
+                )
             })?;
             queue.push(library.clone());
             found.insert(name, library);

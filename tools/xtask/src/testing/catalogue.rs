@@ -17,7 +17,7 @@ const CHILD_PROCESS: &str = "started by other tests";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Test {
-    /// The test program, as cargo-nextest names it: `sandbox::it`.
+    /// The test program, as cargo-nextest names it: `e2e::it`.
     pub(super) program: String,
     pub(super) name: String,
     pub(super) label: Label,

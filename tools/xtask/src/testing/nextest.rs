@@ -16,7 +16,7 @@ use crate::step::cargo;
 /// Always the whole workspace: for some packages only, cargo would enable other features and build everything again.
 pub(super) const TARGETS: [&str; 3] = ["--locked", "--workspace", "--tests"];
 
-/// Where the clusters of the sandbox keep their blobs.
+/// Where the clusters of the end-to-end tests keep their blobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Blobs {
     AsConfigured,

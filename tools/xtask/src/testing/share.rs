@@ -12,7 +12,7 @@ const SHARE_SECONDS: u32 = 240;
 /// The time that a test without a time of its own adds to a share. Several such tests run at once.
 const SHORT_TEST_SECONDS: u32 = 10;
 
-/// The modules of the sandbox that are not repeated with a store: their clusters have a store of their own or cannot
+/// The modules of the end-to-end tests that are not repeated with a store: their clusters have a store of their own or cannot
 /// have one, or they start no cluster.
 const NEVER_WITH_A_STORE: [&str; 3] = ["object_store::", "releases::", "source::"];
 
@@ -20,48 +20,49 @@ const NEVER_WITH_A_STORE: [&str; 3] = ["object_store::", "releases::", "source::
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Area {
     /// Clusters on one machine, the chaos suite and simulations.
-    Sandbox,
-    /// The sandbox's tests of all groups once more, with their blobs in a store.
+    OneMachine,
+    /// The end-to-end tests of all groups once more, with their blobs in a store.
     Store,
     Kubernetes,
 }
 
 /// The area that a change of a path concerns most. The first match counts.
-const PATHS: [(&str, Area); 15] = [
+const PATHS: [(&str, Area); 16] = [
     ("cache-node/src/bucket", Area::Store),
     ("cache-node/src/background/objects", Area::Store),
     ("proto/src/object_store", Area::Store),
-    ("chaos/sandbox/tests/it/object_store", Area::Store),
+    ("tests/e2e/tests/it/object_store", Area::Store),
     ("charts/", Area::Kubernetes),
     ("controller/", Area::Kubernetes),
     ("webhook/", Area::Kubernetes),
-    ("chaos/cluster/", Area::Kubernetes),
+    ("tests/kubernetes/", Area::Kubernetes),
     ("tools/cluster/", Area::Kubernetes),
-    ("raft/", Area::Sandbox),
-    ("crates/meta/", Area::Sandbox),
-    ("cache-node/", Area::Sandbox),
-    ("proxy/", Area::Sandbox),
-    ("kuik/", Area::Sandbox),
-    ("chaos/", Area::Sandbox),
+    ("raft/", Area::OneMachine),
+    ("crates/meta/", Area::OneMachine),
+    ("cache-node/", Area::OneMachine),
+    ("proxy/", Area::OneMachine),
+    ("kuik/", Area::OneMachine),
+    ("chaos/", Area::OneMachine),
+    ("tests/e2e/", Area::OneMachine),
 ];
 
 impl Area {
-    const ALL: [Self; 3] = [Self::Sandbox, Self::Store, Self::Kubernetes];
+    const ALL: [Self; 3] = [Self::OneMachine, Self::Store, Self::Kubernetes];
 
     pub(super) fn blobs(self) -> Blobs {
         match self {
             Self::Store => Blobs::InAStore,
-            Self::Sandbox | Self::Kubernetes => Blobs::AsConfigured,
+            Self::OneMachine | Self::Kubernetes => Blobs::AsConfigured,
         }
     }
 
     fn contains(self, test: &Test) -> bool {
         let is_long = test.label.group() == Group::Long;
-        let is_on_kubernetes = test.program.starts_with("cluster::") || test.name.starts_with("chart::");
+        let is_on_kubernetes = test.program.starts_with("kubernetes-e2e::") || test.name.starts_with("chart::");
         let is_repeated = !NEVER_WITH_A_STORE.iter().any(|module| test.name.starts_with(module));
         match self {
-            Self::Sandbox => is_long && !is_on_kubernetes,
-            Self::Store => test.program.starts_with("sandbox::") && is_repeated,
+            Self::OneMachine => is_long && !is_on_kubernetes,
+            Self::Store => test.program.starts_with("e2e::") && is_repeated,
             Self::Kubernetes => is_long && is_on_kubernetes,
         }
     }
@@ -105,7 +106,7 @@ fn needs_release(test: &Test) -> bool {
 impl fmt::Display for Share<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let area = match self.area {
-            Area::Sandbox => "on one machine",
+            Area::OneMachine => "on one machine",
             Area::Store => "with an object store",
             Area::Kubernetes => "on Kubernetes",
         };
@@ -175,14 +176,14 @@ mod tests {
             },
         };
         let tests = [
-            ("cluster::it", "full::a", Some(200)),
-            ("cluster::it", "full::b", Some(200)),
-            ("cluster::it", "full::c", Some(40)),
-            ("cluster::it", "short::d", None),
+            ("kubernetes-e2e::it", "full::a", Some(200)),
+            ("kubernetes-e2e::it", "full::b", Some(200)),
+            ("kubernetes-e2e::it", "full::c", Some(40)),
+            ("kubernetes-e2e::it", "short::d", None),
             ("meta", "e", None),
-            ("sandbox::it", "object_store::f", Some(60)),
-            ("sandbox::it", "pull::g", None),
-            ("sandbox::it", "turnover::hour", Some(3600)),
+            ("e2e::it", "object_store::f", Some(60)),
+            ("e2e::it", "pull::g", None),
+            ("e2e::it", "turnover::hour", Some(3600)),
         ];
         tests.map(test).to_vec()
     }
@@ -197,8 +198,8 @@ mod tests {
         let tests = catalogue();
         let shares: Vec<_> = divide(&tests).iter().map(|share| (share.area, names(share))).collect();
         let expected = [
-            (Area::Sandbox, "object_store::f"),
-            (Area::Sandbox, "turnover::hour"),
+            (Area::OneMachine, "object_store::f"),
+            (Area::OneMachine, "turnover::hour"),
             (Area::Store, "pull::g"),
             (Area::Store, "turnover::hour"),
             (Area::Kubernetes, "full::a full::c"),

@@ -14,7 +14,9 @@ use crate::step::output;
 /// template kuik charts/kube-image-keeper --namespace kuik-system --kube-version 1.34.0 --values FILE --show-only
 /// templates/configmap.yaml`.
 fn released(commit: &str) -> Vec<(PathBuf, Objects)> {
-    let directory = workspace_root().join("tools/xtask/src/chart/tests/released").join(commit);
+    let directory = workspace_root()
+        .join("tools/xtask/src/chart/tests/released")
+        .join(commit);
     let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let rendered = files.filter_map(|values| {
         let stem = values.to_str()?.strip_suffix("-values.yaml")?;

@@ -1,0 +1,183 @@
+//! Tests that many clients request the same uncached blob while its source hangs or the fetching node crashes.
+
+use std::io::Read;
+use std::thread;
+use std::time::Duration;
+
+use e2e::http::request;
+use http::Method;
+use testkit::{Fault, On, Stage, image};
+
+use crate::faults::download::Download;
+use crate::faults::world::{World, blob_url, name};
+
+const CLIENTS: usize = 64;
+const SILENCE: Duration = Duration::from_secs(20);
+/// Attempts for a test that needs responsive nodes. An attempt does not count if a node was considered unresponsive.
+const ATTEMPTS: usize = 3;
+/// Maximum number of bytes in transit to the nodes when one crashes. The source sends them again.
+const IN_TRANSIT_MAX: u64 = 500_000;
+
+#[test]
+fn one_get_per_blob_serves_64_clients_while_the_source_hangs_for_20_seconds() {
+    assert!(
+        (0..ATTEMPTS).any(|_| one_get_per_blob_serves_all()),
+        "a node was unresponsive in each attempt"
+    );
+}
+
+/// Returns whether the source received one GET per blob. More are only allowed if a node was considered unresponsive.
+fn one_get_per_blob_serves_all() -> bool {
+    let world = World::start(|cluster, _| cluster);
+    let image = image("library/app")
+        .random_layer(6_000_000, 1)
+        .random_layer(7_000_000, 2)
+        .build();
+    let layers: Vec<_> = image
+        .blobs()
+        .iter()
+        .filter(|(_, bytes)| bytes.len() > 1_000_000)
+        .collect();
+    let hangs_at = [Stage::Headers, Stage::Body { after_bytes: 2_000_000 }];
+    for ((digest, _), stage) in layers.iter().zip(hangs_at) {
+        world
+            .source
+            .fault(On::blob(digest).method(Method::GET), Fault::Pause(stage, SILENCE));
+    }
+    world.source.push(&image);
+    world.pull_manifest(&image);
+    let n_unresponsive = world.cluster.n_unresponsive();
+    let listeners = world.listeners();
+    let image = &image;
+    thread::scope(|scope| {
+        for n in 0..CLIENTS {
+            let (listener, (digest, _)) = (&listeners[n % listeners.len()], layers[n / listeners.len() % 2]);
+            scope.spawn(move || Download::open(&blob_url(listener, image, digest), digest).finish());
+        }
+    });
+    layers.iter().all(|(digest, bytes)| {
+        let gets = world.source.count(&On::blob(digest).method(Method::GET));
+        assert!(
+            gets == 1 || world.cluster.n_unresponsive() > n_unresponsive,
+            "{gets} GETs of {digest}"
+        );
+        assert!(gets > 1 || world.source.bytes_sent(digest) == bytes.len() as u64);
+        gets == 1
+    })
+}
+
+#[test]
+fn the_end_of_a_cold_layer_does_not_wait_for_the_layer() {
+    let world = World::start(|cluster, _| cluster);
+    let image = image("library/app").random_layer(12_000_000, 1).build();
+    let (digest, bytes) = image.largest_blob();
+    // The source hangs after this much of a response: enough for a range, but not for the layer.
+    let stage = Stage::Body { after_bytes: 1_000_000 };
+    let on = On::blob(digest).method(Method::GET);
+    let fault = world.source.fault(on, Fault::Hang(stage));
+    world.source.push(&image);
+    world.pull_manifest(&image);
+    for listener in world.listeners() {
+        let url = blob_url(&listener, &image, digest);
+        for (range, expected) in [
+            ("bytes=11900000-", 11_900_000..12_000_000),
+            ("bytes=-1000", 11_999_000..12_000_000),
+            ("bytes=6000000-6009999", 6_000_000..6_010_000),
+        ] {
+            let answer = request("GET", &url, &[("Range", range)]).unwrap();
+            assert_eq!(answer.status, 206, "{range} of {listener}");
+            assert!(answer.bytes().unwrap() == bytes[expected], "{range} of {listener}");
+        }
+    }
+    fault.lift();
+    world.cluster.wait_complete(&name(&image)).unwrap();
+}
+
+#[test]
+fn parallel_range_requests_during_a_fill_return_the_layer() {
+    const PARTS: usize = 8;
+    let world = World::start(|cluster, _| cluster);
+    let image = image("library/app").random_layer(PARTS * 1_000_000, 1).build();
+    let (digest, bytes) = image.largest_blob();
+    world.source.push(&image);
+    world.source.limit_rate(Some(4_000_000));
+    world.pull_manifest(&image);
+    let url = blob_url(world.cluster.proxy_url(), &image, digest);
+    // Like containerd, this requests everything after an offset and reads only its part.
+    let read = |n: usize| {
+        let range = format!("bytes={}-", n * 1_000_000);
+        let mut answer = request("GET", &url, &[("Range", &range)]).unwrap();
+        assert_eq!(answer.status, 206, "{range}");
+        let mut part = vec![0; 1_000_000];
+        answer.body.read_exact(&mut part).unwrap();
+        part
+    };
+    let read = &read;
+    let parts = thread::scope(|scope| {
+        let reading: Vec<_> = (0..PARTS).map(|n| scope.spawn(move || read(n))).collect();
+        reading
+            .into_iter()
+            .flat_map(|part| part.join().unwrap())
+            .collect::<Vec<u8>>()
+    });
+    assert!(parts == *bytes);
+}
+
+#[test]
+fn source_sends_less_than_5_percent_again_after_the_fetching_node_crashes() {
+    const SIZE: u64 = 36_000_000;
+    let world = World::start(|cluster, _| cluster);
+    let image = image("library/app").random_layer(SIZE as usize, 1).build();
+    let (digest, _) = image.largest_blob();
+    world.source.push(&image);
+    world.source.limit_rate(Some(4_000_000));
+    world.pull_manifest(&image);
+    let url = blob_url(world.cluster.proxy_url(), &image, digest);
+    thread::scope(|scope| {
+        for _ in 0..24 {
+            scope.spawn(|| Download::open(&url, digest).finish());
+        }
+        let fetching = world.fetching_node(digest, SIZE / 3);
+        world.wait_arrived(digest, IN_TRANSIT_MAX);
+        world.cluster.kill(fetching).unwrap();
+    });
+    let sent = world.source.bytes_sent(digest);
+    assert!(
+        sent < SIZE / 100 * 105,
+        "the source sent {sent} bytes of a blob of {SIZE}"
+    );
+}
+
+#[test]
+fn restarted_node_joins_a_fill_that_another_node_continued() {
+    const SIZE: u64 = 72_000_000;
+    let mut world = World::start(|cluster, _| cluster.restart(true));
+    let image = image("library/app").random_layer(SIZE as usize, 1).build();
+    let (digest, _) = image.largest_blob();
+    world.source.push(&image);
+    world.source.limit_rate(Some(4_000_000));
+    world.pull_manifest(&image);
+    let url = blob_url(world.cluster.proxy_url(), &image, digest);
+    let download = thread::spawn({
+        let (url, digest) = (url.clone(), digest.clone());
+        move || Download::open(&url, &digest).finish()
+    });
+    let fetching = world.fetching_node(digest, SIZE / 6);
+    world.cluster.kill(fetching).unwrap();
+    world.source.limit_rate(Some(500_000));
+    world.cluster.wait_restarted(fetching).unwrap();
+    world.source.limit_rate(Some(4_000_000));
+    assert!(!download.is_finished(), "the fill ended before the node restarted");
+    let node = &world.listeners()[fetching];
+    let other = testkit::image("library/other").build();
+    let refused = e2e::http::get(&blob_url(node, &other, digest)).unwrap();
+    assert_eq!(refused.status, 404, "another repository's source does not have it");
+    let own = blob_url(node, &image, digest);
+    Download::open(&own, digest).finish();
+    download.join().unwrap();
+    let sent = world.source.bytes_sent(digest);
+    assert!(
+        sent < SIZE / 100 * 105,
+        "the source sent {sent} bytes of a blob of {SIZE}"
+    );
+}

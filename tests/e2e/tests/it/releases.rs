@@ -1,0 +1,190 @@
+//! Tests of the compatibility in `docs/operations/upgrades.md`: with the data of earlier versions, and with their
+//! programs in the same cluster.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use anyhow::Result;
+use e2e::{Cluster, ClusterBuilder, FIRST_RELEASE, Programs, SECOND_RELEASE, current_programs, image, released};
+use testkit::FakeRegistry;
+use tokio::runtime::Runtime;
+
+use crate::object_store::world::{PREFIX, Store, until};
+
+const HOST: &str = "registry.test";
+/// The images that are cached in each archive.
+const CACHED: [&str; 2] = ["registry.test/library/app:1", "registry.test/library/app:2"];
+
+/// Returns the directory with the data that a release has written.
+fn data_of(release: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data").join(release)
+}
+
+/// Archives with the data of clusters of a release: with one, three and five nodes, and with three nodes of which one had
+/// lost its disk.
+fn archives(release: &str) -> [PathBuf; 4] {
+    ["one", "three", "five", "replaced"].map(|name| data_of(release).join(format!("{name}.tar.gz")))
+}
+
+/// Returns a builder for a cluster with this data. Its source is unreachable.
+fn on(archive: &Path) -> ClusterBuilder {
+    let nodes = match archive.file_name().and_then(|name| name.to_str()) {
+        Some("one.tar.gz") => 1,
+        Some("five.tar.gz") => 5,
+        _ => 3,
+    };
+    Cluster::builder()
+        .nodes(nodes)
+        .data(archive)
+        .upstream(HOST, "http://127.0.0.1:1")
+}
+
+fn assert_served(cluster: &Cluster) {
+    for name in CACHED {
+        let served = image::digests(cluster.proxy_url(), name).unwrap();
+        // A manifest, a config and a layer.
+        assert_eq!(served.all.len(), 3, "{name}");
+    }
+}
+
+#[test]
+fn this_version_starts_with_the_data_of_the_first_release() {
+    assert_data_opens(FIRST_RELEASE);
+}
+
+#[test]
+fn this_version_starts_with_the_data_of_the_second_release() {
+    assert_data_opens(SECOND_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 40 s, needs an object store"]
+fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release() {
+    let (store, objects) = (Store::start(), tempfile::tempdir().unwrap());
+    let mut tar = Command::new("tar");
+    tar.args(["--extract", "--verbose", "--file"]);
+    tar.arg(data_of(SECOND_RELEASE).join("bucket.tar.gz"));
+    let names = String::from_utf8(tar.current_dir(&objects).output().unwrap().stdout).unwrap();
+    for name in names.lines().filter(|name| !name.ends_with('/')) {
+        let content = std::fs::read(objects.path().join(name)).unwrap();
+        store.server.put(name.trim_start_matches("./"), content).unwrap();
+    }
+    let cluster = Cluster::builder()
+        .nodes(1)
+        .restart(true)
+        .settings(&store.settings(PREFIX));
+    let cluster = cluster.upstream(HOST, "http://127.0.0.1:1").start().unwrap();
+    let n_images = || cluster.images().map(|images| images.len()).ok();
+    until("the saved state", || n_images() == Some(2));
+    until("the store", || image::digests(cluster.proxy_url(), CACHED[0]).is_ok());
+    assert_served(&cluster);
+
+    // A restore writes the replaced state beside the backup.
+    let backup = objects.path().join("kuik.backup");
+    std::fs::copy(data_of(SECOND_RELEASE).join("kuik.backup"), &backup).unwrap();
+    cluster.kuik_text(&["restore", backup.to_str().unwrap()]).unwrap();
+    assert_served(&cluster);
+    cluster
+        .kuik_text(&["restore", "--force", backup.to_str().unwrap()])
+        .unwrap();
+    until("the backup", || n_images() == Some(1));
+    until("its image", || image::digests(cluster.proxy_url(), CACHED[0]).is_ok());
+}
+
+fn assert_data_opens(release: &str) {
+    for archive in archives(release) {
+        let mut cluster = on(&archive).start().unwrap();
+        assert_served(&cluster);
+        cluster.stop().unwrap();
+        cluster.check_states(&current_programs().unwrap()).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "long: 100 s, needs earlier releases"]
+fn first_release_starts_with_the_data_of_this_version() {
+    let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
+    for archive in archives(FIRST_RELEASE) {
+        let programs = Programs::of(&new).unwrap();
+        let mut cluster = on(&archive).programs(programs.path()).start().unwrap();
+        assert_served(&cluster);
+        for version in [&old, &new] {
+            programs.replace_all(version).unwrap();
+            cluster.restart().unwrap();
+            assert_served(&cluster);
+            cluster.stop().unwrap();
+            cluster.check_states(&old).unwrap();
+            cluster.check_states(&new).unwrap();
+        }
+    }
+}
+
+/// So many images that some of them are always pulled for the first time.
+const N_IMAGES: u64 = 400;
+
+/// Starts a source registry; returns it with its runtime.
+fn source() -> (FakeRegistry, Runtime) {
+    let runtime = Runtime::new().unwrap();
+    let registry = runtime.block_on(FakeRegistry::start());
+    for number in 0..N_IMAGES {
+        let image = testkit::image("library/app").tag(&number.to_string());
+        registry.push(&image.platform("linux/amd64").random_layer(50_000, number).build());
+    }
+    (registry, runtime)
+}
+
+/// Pulls images one after the other until `ended` is set, and returns their number.
+fn pull_until(ended: &AtomicBool, url: &str) -> Result<u64> {
+    let mut n_pulls = 0;
+    while !ended.load(Ordering::Relaxed) {
+        image::digests(url, &format!("{HOST}/library/app:{}", n_pulls % N_IMAGES))?;
+        n_pulls += 1;
+    }
+    Ok(n_pulls)
+}
+
+#[test]
+#[ignore = "long: 40 s, needs earlier releases"]
+fn no_pull_fails_while_nodes_are_upgraded_one_by_one_and_taken_back() {
+    upgrade_and_roll_back(FIRST_RELEASE);
+}
+
+/// The time includes the build of that release.
+#[test]
+#[ignore = "long: 600 s, needs earlier releases"]
+fn no_pull_fails_while_nodes_of_the_second_release_are_upgraded_and_taken_back() {
+    upgrade_and_roll_back(SECOND_RELEASE);
+}
+
+fn upgrade_and_roll_back(release: &str) {
+    let (old, new) = (released(release).unwrap(), current_programs().unwrap());
+    for proxy in [&old, &new] {
+        let (source, _runtime) = source();
+        let programs = Programs::of(&old).unwrap();
+        programs.replace("kuik-proxy", proxy).unwrap();
+        let builder = Cluster::builder().programs(programs.path()).restart(true);
+        let mut cluster = builder.upstream(HOST, &source.url()).start().unwrap();
+        let ended = Arc::new(AtomicBool::new(false));
+        let puller = {
+            let (ended, url) = (Arc::clone(&ended), cluster.proxy_url().to_owned());
+            thread::spawn(move || pull_until(&ended, &url))
+        };
+        for version in [&new, &old] {
+            programs.replace("kuik-cache-node", version).unwrap();
+            for node in [2, 1, 0] {
+                cluster.end(node).unwrap();
+                cluster.wait_restarted(node).unwrap();
+                assert!(cluster.program_of(node).unwrap().starts_with(version));
+            }
+        }
+        ended.store(true, Ordering::Relaxed);
+        assert!(puller.join().unwrap().unwrap() > 0);
+        cluster.wait_copies_made().unwrap();
+        cluster.stop().unwrap();
+        cluster.check_states(&old).unwrap();
+        cluster.check_states(&new).unwrap();
+    }
+}
