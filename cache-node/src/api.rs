@@ -3,13 +3,13 @@
 pub(crate) mod authorization;
 mod caller;
 mod control;
-mod image_changes;
 pub(crate) mod metrics;
+mod object_store;
 mod peer;
+mod pin_and_remove;
 pub(crate) mod redacted_reports;
 pub(crate) mod registry;
 pub(crate) mod reports;
-mod store_changes;
 
 pub(crate) use caller::Caller;
 pub(crate) use control::{ControlApi, ControlParts};

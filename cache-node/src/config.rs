@@ -18,9 +18,9 @@ use serde::Deserialize;
 use upstream::{Patience, RawUpstreamConfig, UpstreamConfig};
 
 use crate::access::AccessConfig;
-use crate::background::collection::collector::Retention;
-use crate::background::objects::recorded_home;
 use crate::fill::{FILLS_MAX, FillLimits};
+use crate::images::gc::collector::Retention;
+use crate::object_store::recorded_home;
 use crate::peers::{AddressPattern, PeerAddress};
 use crate::pull::freshness::FreshnessPolicies;
 

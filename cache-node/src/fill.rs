@@ -32,9 +32,9 @@ use upstream::Patience;
 use self::deliveries::Deliveries;
 use self::flight::Flight;
 use self::task::FillTask;
+use crate::blob_store::generations::Generations;
+use crate::blob_store::{BlobStat, BlobStore};
 use crate::error::PullError;
-use crate::store::generations::Generations;
-use crate::store::{BlobStat, BlobStore};
 
 pub(crate) use reader::FillReader;
 pub(crate) use source::{Source, SourceFailure, SourcePlan, SourceStream};

@@ -1,39 +1,50 @@
 //! A cache node: the registry that stores blobs, votes on metadata, fetches from source registries, and serves proxies
 //! and other cache nodes.
 //!
-//! Modules import only from levels below their own; `cargo xtask floors` checks it.
+//! A module imports only from the rows below its own.
 //!
-//! | level | module | job |
-//! |---|---|---|
-//! | 6 | [`node`] | starts and stops everything in order; ports and certificates |
-//! | 5 | [`api`], [`config`] | answers registry clients, other nodes, proxies, the controller and administrators; reads the configuration |
-//! | 4 | [`background`] | completes images, makes copies, caches desired images; the leader's chores |
-//! | 3 | [`pull`], [`access`] | one client's request for a tag, manifest or blob; permission to read private images |
-//! | 2 | [`fill`], [`peers`], [`sources`] | one fetch with many readers; the other cache nodes; source registries |
-//! | 1 | [`store`], [`bucket`], [`proposals`], [`request`], [`error`] | this node's disk; the object store; writes to the replicated state; the terms of a request; its failures |
+//! | module | job |
+//! |---|---|
+//! | [`admin`] | the commands for administrators: backup, restore, recover, pin, gc and so on |
+//! | [`node`] | starts and stops everything in order; ports and certificates |
+//! | [`api`], [`config`] | answers registry clients, other nodes, proxies and the controller; reads the configuration |
+//! | [`membership`], [`object_store`] | joining, restarting and decommissioning; uploads and deletes objects, and holds the lease |
+//! | [`replicas`] | makes, scrubs and deletes the replicas of blobs on this disk |
+//! | [`images`] | completes images, caches desired images, expires and evicts unused images |
+//! | [`pull`], [`access`] | one client's request for a tag, manifest or blob; permission to read private images |
+//! | [`fill`], [`peers`], [`sources`] | one fetch with many readers; the other cache nodes; source registries |
+//! | [`blob_store`], [`object_store_client`], [`proposals`] | this node's disk; requests to S3, GCS or Azure; writes to the Raft log |
 
 mod access;
+mod admin;
 mod api;
-mod background;
-mod bucket;
+mod backoff;
+mod blob_store;
 mod clock;
 mod config;
-mod deletion;
 mod error;
 mod fill;
+mod images;
+mod membership;
 mod node;
+mod object_store;
+mod object_store_client;
 mod peers;
 mod pipe;
 mod proposals;
 mod pull;
+mod replicas;
 mod request;
 mod sources;
-mod store;
 
-pub use bucket::{BucketError, try_store};
+pub use admin::AdminCommand;
+pub use admin::backup::job::{BackupJobError, Restored, SavedBackup, restore_backup, save_backup};
+pub use admin::backup::restore::{restore_on_disk, restore_on_node};
+pub use admin::finalize_upgrade::settle;
+pub use admin::leader_request::LeaderRequestError;
+pub use admin::object_store::request::{move_blobs, take_over_store};
+pub use admin::pin_and_remove::request::{ImageChange, UnchangedImages, change_images, collect_garbage};
+pub use admin::recover::{RecoverError, Recovery, recover};
 pub use config::Config;
-pub use node::{
-    BackupJobError, ImageChange, LeaderRequestError, RecoverError, Recovery, Restored, SavedBackup, StartError,
-    UnchangedImages, change_images, collect_garbage, move_blobs, recover, restore_backup, restore_on_disk,
-    restore_on_node, save_backup, settle, start, take_over_store,
-};
+pub use node::{StartError, start};
+pub use object_store_client::{BucketError, try_store};

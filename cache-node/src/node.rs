@@ -4,23 +4,12 @@
 //! empty, and probes whether it is alive. Requests that need the cluster get an "unavailable" response until then.
 
 mod assembly;
-mod backup_job;
 mod backup_service;
-mod consensus;
-mod departure;
+pub(crate) mod consensus;
 mod descriptors;
 mod grpc;
-mod image_changes;
-mod leader_request;
-mod new_disk;
-mod recover;
-mod restore;
 mod servers;
-mod settle;
-mod stop_turn;
-mod store_changes;
-mod tls;
-mod wait;
+pub(crate) mod tls;
 
 use std::sync::{Arc, OnceLock};
 
@@ -37,29 +26,21 @@ use crate::api::authorization::ProxyRoutes;
 use crate::api::metrics::start_gauges;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::Registry;
-use crate::background::extra_copies::OwnCopies;
-use crate::background::objects;
+use crate::blob_store::StoreError;
+use crate::blob_store::disk::{self, DiskState, Usage};
 use crate::config::Config;
+use crate::object_store;
 use crate::peers::PeerUrlError;
 use crate::pull::blobs::Blobs;
-use crate::store::StoreError;
-use crate::store::disk::{self, DiskState, Usage};
+use crate::replicas::extra::OwnCopies;
 
-pub use backup_job::{BackupJobError, Restored, SavedBackup, restore_backup, save_backup};
-pub use image_changes::{ImageChange, UnchangedImages, change_images, collect_garbage};
-pub use leader_request::LeaderRequestError;
-pub use recover::{RecoverError, Recovery, recover};
-pub use restore::{restore_on_disk, restore_on_node};
-pub use settle::settle;
-pub use store_changes::{move_blobs, take_over_store};
-
+use crate::membership::new_disk::{self, NewDisk};
+use crate::membership::wait::wait;
 use assembly::{Base, Disk, Domain};
 use backup_service::BackupService;
 use descriptors::Descriptors;
-use new_disk::NewDisk;
 use servers::Listeners;
 use tls::NodeTls;
-use wait::wait;
 
 /// The gate that is closed until this node is a member of a cluster, and has what a new disk needs.
 const CLUSTER_GATE: &str = "cluster";
@@ -240,7 +221,7 @@ impl Starting {
     ) -> Result<(), StartError> {
         self.stop_raft_last(&metadata);
         if let Some(home) = self.config.first_home() {
-            objects::claim_if_new(&metadata, home).await;
+            object_store::claim_if_new(&metadata, home).await;
         }
         let base = Base::start(&self.config, self.tls.as_ref(), metadata, &self.shutdown)?;
         let limits = (self.usage.clone(), self.descriptors);

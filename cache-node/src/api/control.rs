@@ -25,12 +25,12 @@ use crate::access::grant_list::GrantList;
 use crate::access::granting::{Granting, OfferedCredential};
 use crate::access::provisional_node_access::ProvisionalNodeAccess;
 use crate::access::role::role_of;
-use crate::background::collection::collector::CollectionRequests;
-use crate::background::desired::status_log::{ImageStatusLog, WatchCursor};
-use crate::background::extra_copies::ExtraCopies;
-use crate::background::stop_turns::StopTurns;
+use crate::images::desired::status_log::{ImageStatusLog, WatchCursor};
+use crate::images::gc::collector::CollectionRequests;
+use crate::membership::restart_order::StopTurns;
 use crate::peers::{Peers, node_list};
 use crate::pull::tags::Tags;
+use crate::replicas::extra::ExtraCopies;
 use desired::Changes;
 use wire::{REFERENCES_MAX, grant_status, parse_reference, parse_references, parse_repository};
 

@@ -12,7 +12,7 @@ use proto::report::NodeStatus;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::api::reports::{Problem, Reports};
-use crate::bucket::ErrorKind;
+use crate::object_store_client::ErrorKind;
 
 /// How often the gauges are updated.
 const GAUGES_EVERY: Duration = Duration::from_secs(5);

@@ -16,12 +16,13 @@ use proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::control::ControlParts;
-use super::{image_changes, store_changes};
-use crate::background::collection::collector::RoomRequest;
-use crate::background::extra_copies::{LayoutId, OwnCopies};
-use crate::background::feature_level::{self, NotRaised};
-use crate::background::stop_turns::{Answer, Boot, Question};
+use super::{object_store, pin_and_remove};
+use crate::images::gc::collector::RoomRequest;
+use crate::membership::feature_level::{self, NotRaised};
+use crate::membership::restart_order::{Answer, Boot, Question};
 use crate::pull::blobs::{Blobs, FetchOutcome};
+use crate::replicas::extra::OwnCopies;
+use crate::replicas::placement::LayoutId;
 
 /// Maximum number of blobs in one request. An image has some 130 layers at most.
 const BLOBS_MAX: usize = 2048;
@@ -170,7 +171,7 @@ impl Peer for PeerApi {
         request: Request<ChangeImagesRequest>,
     ) -> Result<Response<ChangeImagesReply>, Status> {
         let parts = self.control.get().ok_or_else(no_member)?;
-        let reply = image_changes::change(parts, request.get_ref()).await?;
+        let reply = pin_and_remove::change(parts, request.get_ref()).await?;
         Ok(Response::new(reply))
     }
 
@@ -179,7 +180,7 @@ impl Peer for PeerApi {
         request: Request<ChangeObjectStoreRequest>,
     ) -> Result<Response<ChangeObjectStoreReply>, Status> {
         let parts = self.control.get().ok_or_else(no_member)?;
-        store_changes::change(parts, request.get_ref()).await.map(Response::new)
+        object_store::change(parts, request.get_ref()).await.map(Response::new)
     }
 
     async fn get_boot(&self, _: Request<GetBootRequest>) -> Result<Response<GetBootReply>, Status> {

@@ -27,18 +27,18 @@ use proto::v1::{BadCopies, MissingCopies, ScrubProgress};
 use raft::{MetaHandle, RaftStatus};
 use tokio::sync::watch;
 
-use crate::background::collection::collector::CollectionRequests;
-use crate::background::desired::status_log::ImageStatusLog;
-use crate::background::objects::{self, Objects};
-use crate::background::replication::Sweeps;
-use crate::background::scrub::Scrub;
+use crate::blob_store::BlobStore;
+use crate::blob_store::disk::{DiskState, Fullness};
+use crate::blob_store::provenance::Provenance;
+use crate::images::desired::status_log::ImageStatusLog;
+use crate::images::gc::collector::CollectionRequests;
+use crate::object_store::{self, Objects};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::pull::manifests::Manifests;
+use crate::replicas::repair::Sweeps;
+use crate::replicas::scrub::Scrub;
 use crate::sources::Sources;
-use crate::store::BlobStore;
-use crate::store::disk::{DiskState, Fullness};
-use crate::store::provenance::Provenance;
 use lost_volumes::LostVolumes;
 
 /// Maximum number of source registries and repositories with problems that are listed.
@@ -198,7 +198,7 @@ impl Reports {
 
     /// Returns the status of the object store. `None` if there is none.
     pub(crate) fn object_store(&self) -> Option<ObjectStoreStatus> {
-        objects::status(self.parts.objects.as_deref(), &self.parts.metadata)
+        object_store::status(self.parts.objects.as_deref(), &self.parts.metadata)
     }
 
     /// Returns the problem with the object store, in one line.

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use self::state::{Phase, Position, State, UNSTORED_WINDOW_BYTES};
 use super::window::Window;
 use super::{FillKey, FillPlan, FillStatus};
+use crate::blob_store::BlobReader;
 use crate::error::PullError;
 use crate::fill::lagged;
-use crate::store::BlobReader;
 
 pub(super) use self::state::NextBytes;
 #[cfg(test)]

@@ -10,9 +10,9 @@ use futures::{StreamExt, TryStreamExt};
 use oci::Repository;
 
 use super::flight::{Flight, NextBytes};
+use crate::blob_store::ByteStream;
 use crate::error::PullError;
 use crate::fill::stopped;
-use crate::store::ByteStream;
 
 /// Bytes of a fill in order. If the fill ends early, the last item is an error.
 pub(crate) type FillStream = BoxStream<'static, Result<Bytes, PullError>>;

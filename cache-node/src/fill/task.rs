@@ -14,8 +14,8 @@ use super::plans::Plans;
 use super::source::{Source, SourceFailure};
 use super::writer::{AppendOutcome, FillWriter};
 use super::{FillKey, Filled, Shared};
+use crate::blob_store::{BlobKey, BlobReader, BlobStat, VerifiedBlob, WriteError};
 use crate::error::PullError;
-use crate::store::{BlobKey, BlobReader, BlobStat, VerifiedBlob, WriteError};
 
 /// Timeout for starting a new blob in the store. A hung disk must not block a pull.
 const BEGIN_WRITE_DEADLINE: Duration = Duration::from_secs(2);

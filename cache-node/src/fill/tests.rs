@@ -13,9 +13,9 @@ use futures::future::join_all;
 use self::kit::{Kit, Script, Step, read_all, read_until_error};
 use super::flight::TAIL_BYTES;
 use super::*;
-use crate::store::local::{LocalBlobStore, LocalOptions};
-use crate::store::memory::MemoryBlobStore;
-use crate::store::suite::{content, get, key_of, put};
+use crate::blob_store::local::{LocalBlobStore, LocalOptions};
+use crate::blob_store::memory::MemoryBlobStore;
+use crate::blob_store::suite::{content, get, key_of, put};
 
 const MIB: usize = 1 << 20;
 

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use oci::Verifier;
 use tokio::task::spawn_blocking;
 
+use crate::blob_store::{BlobWriter, VerifiedBlob, WriteError};
 use crate::error::PullError;
 use crate::fill::stopped;
-use crate::store::{BlobWriter, VerifiedBlob, WriteError};
 
 /// Receives all bytes of a blob in order, and verifies them at the end.
 pub(super) enum FillWriter {

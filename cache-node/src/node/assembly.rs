@@ -19,17 +19,16 @@ use crate::api::authorization::ProxyRoutes;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::{Registry, RegistryParts};
 use crate::api::reports::{ReportParts, Reports};
-use crate::background::collection::unneeded_copies::{self, UnneededCopies, UnneededCopyParts};
-use crate::background::collection::usage_log::{self, UsageLog};
-use crate::background::completion::{self, CompletionParts};
-use crate::background::desired::filler::{Filler, FillerParts};
-use crate::background::desired::observer::{self, ObserverParts};
-use crate::background::desired::status_log::ImageStatusLog;
-use crate::background::extra_copies::{self, ExtraCopies, ExtraCopyParts, OwnCopies};
-use crate::background::objects::{self, ObjectParts};
-use crate::background::replication::{self, CopyParts, Sweeps};
-use crate::bucket::Bucket;
+use crate::blob_store::BlobStore;
+use crate::blob_store::read_times::ReadTimes;
 use crate::config::Config;
+use crate::images::completion::{self, CompletionParts};
+use crate::images::desired::filler::{Filler, FillerParts};
+use crate::images::desired::observer::{self, ObserverParts};
+use crate::images::desired::status_log::ImageStatusLog;
+use crate::images::gc::usage_log::{self, UsageLog};
+use crate::object_store::{self, ObjectParts};
+use crate::object_store_client::Bucket;
 use crate::proposals::StoredCopies;
 use crate::pull::blobs::{BlobParts, Blobs, CopyRate};
 use crate::pull::completion_queue::CompletionQueue;
@@ -38,8 +37,9 @@ use crate::pull::lookups::Lookups;
 use crate::pull::manifests::{ManifestParts, Manifests};
 use crate::pull::referrers::Referrers;
 use crate::pull::tags::{TagParts, Tags};
-use crate::store::BlobStore;
-use crate::store::read_times::ReadTimes;
+use crate::replicas::extra::{self, ExtraCopies, ExtraCopyParts, OwnCopies};
+use crate::replicas::repair::{self, CopyParts, Sweeps};
+use crate::replicas::unneeded::{self, UnneededCopies, UnneededCopyParts};
 
 /// The parts that answer requests.
 pub(super) struct Domain {
@@ -99,7 +99,7 @@ impl Domain {
                 extra_copies: Arc::clone(&extra_copies),
                 data_dir: config.data_dir.clone(),
             };
-            objects::start(parts, &base.tasks)
+            object_store::start(parts, &base.tasks)
         });
         let parts = CopyParts {
             metadata: base.metadata.clone(),
@@ -111,7 +111,7 @@ impl Domain {
             unneeded_copies,
             proposals: base.proposals.clone(),
         };
-        let inventory = replication::start(parts, &base.tasks);
+        let inventory = repair::start(parts, &base.tasks);
         let scrub = disk::start_scrub(config, &store, &disk, &blobs, &base.tasks);
         let provisional_access = Arc::new(ProvisionalNodeAccess::default());
         let read_access = ReadAccess::new(base.metadata.clone(), Arc::clone(&provisional_access), &config.access);
@@ -232,7 +232,7 @@ fn start_deletions(
         copies: Arc::clone(unneeded_copies),
         extra_copies: Arc::clone(extra_copies),
     };
-    unneeded_copies::start(parts, &base.tasks);
+    unneeded::start(parts, &base.tasks);
     let own_copies = OwnCopies::new(
         base.metadata.clone(),
         base.peers.clone(),
@@ -249,7 +249,7 @@ fn start_deletions(
         extra_copies: Arc::clone(extra_copies),
         collections: base.collections.clone(),
     };
-    extra_copies::start(parts, &base.tasks);
+    extra::start(parts, &base.tasks);
     own_copies
 }
 

@@ -17,9 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Member, consensus};
-use crate::background::merge::{Origin, merge, unpack};
-use crate::background::objects::Objects;
 use crate::config::Config;
+use crate::images::merge::{Origin, merge, unpack};
+use crate::object_store::Objects;
 use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeWriter};
 
 /// Serves jobs that have the certificate of a cache node.

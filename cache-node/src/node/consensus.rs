@@ -5,7 +5,7 @@ use meta::Addresses;
 use crate::config::Config;
 
 /// Returns the settings of this node.
-pub(super) fn settings(config: &Config) -> raft::Config {
+pub(crate) fn settings(config: &Config) -> raft::Config {
     let peer = |peer: &crate::peers::PeerAddress| raft::Peer {
         ordinal: peer.ordinal,
         address: peer.grpc_address().to_owned(),

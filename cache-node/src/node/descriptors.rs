@@ -3,8 +3,8 @@
 
 use distribution::Limits;
 
+use crate::blob_store::local::LocalOptions;
 use crate::fill::FillLimits;
-use crate::store::local::LocalOptions;
 
 /// Descriptors for the two databases, gRPC, health, metrics and files that are always open.
 const RESERVED: usize = 256;

@@ -19,13 +19,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The certificates of this node, and its gRPC connector.
 #[derive(Clone)]
-pub(super) struct NodeTls {
+pub(crate) struct NodeTls {
     tls: Tls,
     grpc: Connector,
 }
 
 impl NodeTls {
-    pub(super) fn load(files: TlsFiles) -> Result<Self, TlsError> {
+    pub(crate) fn load(files: TlsFiles) -> Result<Self, TlsError> {
         let TlsFiles { ca, cert, key } = files;
         let tls = Tls::load(daemon::tls::TlsFiles { ca, cert, key })?;
         // The channels have a shorter timeout of their own.
@@ -33,27 +33,27 @@ impl NodeTls {
         Ok(Self { tls, grpc })
     }
 
-    pub(super) fn start_reload(&self, tasks: &TaskSet) {
+    pub(crate) fn start_reload(&self, tasks: &TaskSet) {
         self.tls.start_reload(tasks);
     }
 
-    pub(super) fn registry_server(&self) -> Arc<ServerConfig> {
+    pub(crate) fn registry_server(&self) -> Arc<ServerConfig> {
         self.tls.server_config(Protocol::Http1)
     }
 
-    pub(super) fn grpc_server(&self) -> Arc<ServerConfig> {
+    pub(crate) fn grpc_server(&self) -> Arc<ServerConfig> {
         self.tls.server_config(Protocol::Http2)
     }
 
     /// Returns a TLS channel to `endpoint`, whose URL must have the scheme `http`.
-    pub(super) fn channel(&self, endpoint: &Endpoint) -> Channel {
+    pub(crate) fn channel(&self, endpoint: &Endpoint) -> Channel {
         grpc::tls_channel(endpoint, &self.grpc)
     }
 }
 
 /// Returns the transport to the registry ports of other cache nodes. `patience` has the timeouts with which they wait
 /// for sources.
-pub(super) fn node_transport(tls: Option<&NodeTls>, patience: &Patience) -> NodeTransport {
+pub(crate) fn node_transport(tls: Option<&NodeTls>, patience: &Patience) -> NodeTransport {
     NodeTransport {
         tls: tls.map(|tls| tls.tls.client_config(Protocol::Http1)),
         connect_timeout: CONNECT_TIMEOUT,
@@ -72,7 +72,7 @@ impl PeerConnect {
         Ok(Self::new(files.map(NodeTls::load).transpose()?))
     }
 
-    pub(super) fn new(tls: Option<NodeTls>) -> Self {
+    pub(crate) fn new(tls: Option<NodeTls>) -> Self {
         Self { tls }
     }
 }

@@ -25,16 +25,16 @@ use proto::node_http::Urgency;
 use raft::MetaHandle;
 use tokio::sync::Semaphore;
 
-use crate::bucket::Bucket;
+use crate::blob_store::BlobStore;
+use crate::blob_store::generations::Generations;
+use crate::blob_store::read_times::ReadTimes;
 use crate::error::PullError;
 use crate::fill::{FillPlan, FillReader, FillStatus, Fills, Sharing};
+use crate::object_store_client::Bucket;
 use crate::peers::Peers;
 use crate::proposals::{Proposals, StoredCopies};
 use crate::request::RequestScope;
 use crate::sources::Sources;
-use crate::store::BlobStore;
-use crate::store::generations::Generations;
-use crate::store::read_times::ReadTimes;
 
 use announce::Announcer;
 use answer::{FillAnswer, PeerCopy, StoredAnswer};

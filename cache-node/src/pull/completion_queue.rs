@@ -1,4 +1,4 @@
-//! Images that are to become complete. The worker that fetches their blobs is [`crate::background::completion`].
+//! Images that are to become complete. The worker that fetches their blobs is [`crate::images::completion`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

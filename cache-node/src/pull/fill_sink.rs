@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use meta::{Command, CommitBlob, Link};
 use oci::{Digest, Repository};
 
+use crate::blob_store::provenance::Provenance;
 use crate::fill::{CommittedSink, Filled};
 use crate::proposals::Proposals;
 use crate::pull::blobs::UPSTREAM;
-use crate::store::provenance::Provenance;
 
 /// Receives each blob that this node has stored.
 pub(crate) struct StoredBlobs {

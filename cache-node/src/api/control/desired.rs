@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::wire::{parse_reference, parse_references, write};
-use crate::background::desired::status_log::{ImageStatusLog, WatchCursor};
-use crate::background::desired::{bootstrap, platforms};
+use crate::images::desired::status_log::{ImageStatusLog, WatchCursor};
+use crate::images::desired::{bootstrap, platforms};
 use crate::pull::tags::Tags;
 
 /// A watcher receives a message at least this often, so that it notices a dead connection.

@@ -9,7 +9,7 @@ use raft::MetaHandle;
 use tonic::Status;
 
 use super::wire::write;
-use crate::background::feature_level;
+use crate::membership::feature_level;
 use crate::peers::Peers;
 
 /// A node beyond the wanted number that has not responded for this long was removed.

@@ -5,9 +5,9 @@ use proto::report::NO_QUORUM;
 use raft::RaftStatus;
 
 use super::Reports;
+use crate::blob_store::Space;
+use crate::blob_store::disk::Fullness;
 use crate::pull::tags::LAG_ENTRIES_MAX;
-use crate::store::Space;
-use crate::store::disk::Fullness;
 
 /// The kind of a reason why a node is degraded. Metrics count the reasons by kind, because all nodes often report the
 /// same failure.

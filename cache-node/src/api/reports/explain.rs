@@ -8,8 +8,8 @@ use oci::{Digest, ImageReference, ManifestReference, Repository};
 use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport, Removal};
 
 use super::{Reports, is_private, platform, unreadable};
+use crate::blob_store::Space;
 use crate::sources::last_answers::LastAnswer;
-use crate::store::Space;
 
 /// Blobs of one manifest that are looked for on the disk at a time. It may have thousands.
 const BLOBS_AT_ONCE: usize = 16;

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use proto::shortage::{ImageSize, NO_SPACE, Shortage};
 use proto::v1::{ImagePhase, ImageState};
 
-use crate::store::Space;
-use crate::store::disk::Thresholds;
+use crate::blob_store::Space;
+use crate::blob_store::disk::Thresholds;
 
 /// Images that are named in each list. Both must fit into the 1 KiB of an event.
 const NAMED_MAX: usize = 3;

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use oci::Repository;
 use tokio::time::Instant;
 
+use crate::blob_store::BlobReader;
 use crate::error::PullError;
 use crate::fill::FillPlan;
 use crate::fill::lagged;
 use crate::fill::window::Window;
-use crate::store::BlobReader;
 
 /// Bytes at the end of a blob that no reader gets before the digest is verified.
 pub(in crate::fill) const TAIL_BYTES: u64 = 64 << 10;

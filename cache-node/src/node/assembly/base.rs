@@ -15,13 +15,13 @@ use crate::access;
 use crate::access::hosts::HostsWithPort;
 use crate::access::keys::KeyRing;
 use crate::access::stored_credentials::StoredCredentials;
-use crate::background::collection::collector::{self, CollectionRequests};
-use crate::background::stop_turns::StopTurns;
-use crate::background::{feature_level, layout, own_slot};
 use crate::config::Config;
+use crate::images::gc::collector::{self, CollectionRequests};
+use crate::membership::decommission::Departure;
+use crate::membership::restart_order::StopTurns;
+use crate::membership::restart_permit::StopTurn;
+use crate::membership::{feature_level, layout, own_ordinal};
 use crate::node::StartError;
-use crate::node::departure::Departure;
-use crate::node::stop_turn::StopTurn;
 use crate::node::tls::{self, NodeTls};
 use crate::peers::{PeerView, Peers};
 use crate::proposals::Proposals;
@@ -60,7 +60,7 @@ impl Base {
             None => endpoint.connect_lazy(),
         };
         let peers = Peers::start(view, &metadata, nodes, Arc::new(connect), &tasks);
-        own_slot::start(metadata.clone(), config.ordinal, &tasks);
+        own_ordinal::start(metadata.clone(), config.ordinal, &tasks);
         layout::start(metadata.clone(), config.peers.clone(), peers.clone(), &tasks);
         feature_level::start(metadata.clone(), &config.data_dir, &tasks);
         let collections = CollectionRequests::default();

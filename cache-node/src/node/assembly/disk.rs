@@ -9,18 +9,18 @@ use meta::view;
 use tokio::sync::watch;
 
 use super::Base;
-use crate::background::scrub::{self, Scrub, ScrubParts};
+use crate::blob_store::BlobStore;
+use crate::blob_store::disk::{DiskState, STORE_DIRECTORY, Usage};
+use crate::blob_store::generations::{EPOCH_UNKNOWN, Generations};
+use crate::blob_store::local::{LocalBlobStore, LocalOptions};
+use crate::blob_store::provenance::Provenance;
 use crate::config::Config;
 use crate::fill::Fills;
 use crate::node::StartError;
 use crate::node::descriptors::Descriptors;
 use crate::pull::blobs::Blobs;
 use crate::pull::fill_sink::StoredBlobs;
-use crate::store::BlobStore;
-use crate::store::disk::{DiskState, STORE_DIRECTORY, Usage};
-use crate::store::generations::{EPOCH_UNKNOWN, Generations};
-use crate::store::local::{LocalBlobStore, LocalOptions};
-use crate::store::provenance::Provenance;
+use crate::replicas::scrub::{self, Scrub, ScrubParts};
 
 /// Blobs listed at once while the disk is scanned at the start.
 const PAGE: usize = 10_000;

@@ -12,13 +12,13 @@ use oci::{ByteRange, Digest, Repository};
 
 use super::Blobs;
 use super::range_request::RangeRequest;
+use crate::blob_store;
 use crate::error::{PullError, RequestedObject};
 use crate::fill::FillReader;
-use crate::store;
 
 /// A blob on this node's disk. If the disk fails, the rest is read from another node.
 pub(super) struct StoredAnswer {
-    reader: Box<dyn store::BlobReader>,
+    reader: Box<dyn blob_store::BlobReader>,
     size_bytes: u64,
     fallback: PeerCopy,
 }
@@ -47,7 +47,7 @@ pub(super) struct FillAnswer {
 }
 
 impl StoredAnswer {
-    pub(super) fn new(reader: Box<dyn store::BlobReader>, size_bytes: u64, fallback: PeerCopy) -> Self {
+    pub(super) fn new(reader: Box<dyn blob_store::BlobReader>, size_bytes: u64, fallback: PeerCopy) -> Self {
         Self {
             reader,
             size_bytes,

@@ -12,12 +12,12 @@ use oci::{Digest, ImageReference, MANIFEST_SIZE_BYTES_MAX, Repository, SourceHos
 use super::Blobs;
 use super::copy_rate::LimitedCopy;
 use super::fetch_plan::AllowedSources;
+use crate::blob_store::disk::Thresholds;
+use crate::blob_store::{BlobKey, BlobStat, BlobStore, Space, WriteError};
 use crate::error::PullError;
 use crate::fill::{FillReader, FillStatus, Sharing};
 use crate::peers::{Ordinal, Owner};
 use crate::request::RequestScope;
-use crate::store::disk::Thresholds;
-use crate::store::{BlobKey, BlobStat, BlobStore, Space, WriteError};
 
 /// The answer of this node when it is asked to store a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

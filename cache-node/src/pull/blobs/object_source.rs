@@ -11,9 +11,9 @@ use metrics::counter;
 use tokio::time::{Instant, timeout};
 
 use super::copy_rate::LimitedCopy;
-use crate::bucket::{Activity, Bucket, BucketError, ErrorKind, ObjectStream, checksums};
 use crate::error::PullError;
 use crate::fill::{Source, SourceStream};
+use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind, ObjectStream, checksums};
 
 /// The store has this long for each chunk with a checksum, so that no pull waits for three seconds.
 const STEP_MAX: Duration = Duration::from_millis(2500);

@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use oci::{Digest, MANIFEST_SIZE_BYTES_MAX};
 
 use super::Blobs;
-use crate::store::{BlobKey, BlobReader, BlobStat, ReadError};
+use crate::blob_store::{BlobKey, BlobReader, BlobStat, ReadError};
 
 impl Blobs {
     /// Finds a blob on this node's disk. If the disk fails, the blob counts as missing.

@@ -27,9 +27,8 @@ pub(super) enum Area {
 }
 
 /// The area that a change of a path concerns most. The first match counts.
-const PATHS: [(&str, Area); 16] = [
-    ("cache-node/src/bucket", Area::Store),
-    ("cache-node/src/background/objects", Area::Store),
+const PATHS: [(&str, Area); 15] = [
+    ("cache-node/src/object_store", Area::Store),
     ("proto/src/object_store", Area::Store),
     ("tests/e2e/tests/it/object_store", Area::Store),
     ("charts/", Area::Kubernetes),
@@ -164,7 +163,7 @@ mod tests {
 
     use super::super::label::Label;
     use super::*;
-    use crate::metadata::workspace_root;
+    use crate::workspace::workspace_root;
 
     fn catalogue() -> Vec<Test> {
         let test = |(program, name, seconds): (&str, &str, Option<u32>)| Test {

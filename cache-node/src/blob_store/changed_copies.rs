@@ -1,0 +1,62 @@
+//! Blobs whose copies in a store were added or removed. [`crate::replicas::repair`] checks them.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use oci::Digest;
+
+/// Limit of waiting blobs, a few megabytes. They are taken every second; beyond it, all blobs are checked.
+const WAITING_MAX: usize = 50_000;
+
+/// Takes note of changed copies.
+#[derive(Debug, Default)]
+pub(super) struct ChangedCopies {
+    waiting: Mutex<Waiting>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    digests: BTreeSet<Digest>,
+    has_overflowed: bool,
+}
+
+impl ChangedCopies {
+    /// Must be called after the change is visible.
+    pub(super) fn note(&self, digest: &Digest) {
+        let mut waiting = self.lock();
+        if waiting.digests.len() < WAITING_MAX {
+            waiting.digests.insert(digest.clone());
+        } else {
+            waiting.has_overflowed = true;
+        }
+    }
+
+    /// Returns the blobs that were noted since the last call. `None` if there were too many, so that it may be any blob.
+    pub(super) fn take(&self) -> Option<BTreeSet<Digest>> {
+        let waiting = std::mem::take(&mut *self.lock());
+        (!waiting.has_overflowed).then_some(waiting.digests)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_blob_is_taken_once_and_too_many_count_as_all() {
+        let copies = ChangedCopies::default();
+        let digest = |number: usize| Digest::sha256(&number.to_le_bytes());
+        for number in [1, 2, 1] {
+            copies.note(&digest(number));
+        }
+        assert_eq!(copies.take(), Some([digest(1), digest(2)].into()));
+        assert_eq!(copies.take(), Some(BTreeSet::new()));
+        (0..=WAITING_MAX).for_each(|number| copies.note(&digest(number)));
+        assert_eq!(copies.take(), None);
+        assert_eq!(copies.take(), Some(BTreeSet::new()));
+    }
+}

@@ -1,0 +1,316 @@
+//! The loop that completes images and promotes their tags.
+//!
+//! It follows the changes of the state: each image waits for those of its own records.
+
+mod promotion;
+mod search;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::slice;
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use futures::future::join_all;
+use meta::{Change, Command, CompleteManifest, Link, Outcome, ReadError, view};
+use oci::{Digest, Repository};
+use raft::{ChangeFollower, Changes};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio_util::sync::CancellationToken;
+
+use self::promotion::PendingTag;
+use super::CompletionParts;
+use super::plan::{MissingBlob, NextStep, awaited, next_step};
+use super::waitlist::Waitlist;
+use super::walk::Walk;
+use crate::backoff::Backoff;
+use crate::peers::{Ordinal, Owner};
+use crate::pull::blobs::FetchOutcome;
+use crate::pull::completion_queue::{CompletionItems, ToComplete};
+
+/// Pause before a missing blob is requested again. It doubles up to the longest, as the source may not have the blob.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
+/// Images that get their blobs as soon as there is room for them, the newest first. Others retry at the longest pause.
+const FIRST_IN_LINE: usize = 16;
+/// Limit of blobs per image with a remembered backoff. Manifests that are stored name fewer.
+const RETRIES_MAX: usize = 16_384;
+/// Limit of blobs or manifests of one image that are requested in one step. Each arrival leads to another step.
+const REQUESTS_AT_ONCE_MAX: usize = 64;
+/// Pause before a proposal is repeated.
+const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// When an item is looked at without a change that concerns it: a safety net.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(15 * 60);
+/// Changes of the state within this time are processed together.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+/// How often items are looked at whose time has come.
+const TICK: Duration = Duration::from_secs(1);
+/// Pause between the pages of a walk over all tags, which limits it to about a tenth of a core.
+const PAGE_PAUSE: Duration = Duration::from_millis(200);
+/// Limit of indexes that are updated for a complete child. A walk finds the others.
+const PARENTS_MAX: usize = 64;
+
+pub(super) struct Worker {
+    parts: CompletionParts,
+    stop: CancellationToken,
+    changes: ChangeFollower,
+    images: Waitlist<PendingImage, Backoff<Digest>>,
+    tags: Waitlist<PendingTag, Backoff<Digest>>,
+    /// The images of which no missing blob fits on its disk.
+    without_room: HashSet<PendingImage>,
+    walk: Walk,
+    /// The nodes that own images now.
+    owners: BTreeSet<Ordinal>,
+}
+
+/// A manifest that is to be complete in a repository.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct PendingImage {
+    repository: Repository,
+    digest: Digest,
+}
+
+/// How the fetch of an image's blobs stands.
+enum Fetching {
+    /// Some are being fetched, or wait for a retry.
+    UnderWay,
+    NoRoom,
+}
+
+impl Worker {
+    pub(super) fn new(parts: CompletionParts) -> Self {
+        let is_followed = |change: &Change| {
+            matches!(
+                change,
+                Change::Tag(..) | Change::Manifest(_) | Change::Blob(_) | Change::Link(..)
+            )
+        };
+        Self {
+            changes: parts.metadata.follow_changes(is_followed),
+            stop: parts.tasks.stop_token(),
+            parts,
+            images: Waitlist::default(),
+            tags: Waitlist::default(),
+            without_room: HashSet::new(),
+            walk: Walk::new(),
+            owners: BTreeSet::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self, mut queue: CompletionItems) {
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let mut arrived = Changes::default();
+            tokio::select! {
+                () = self.stop.cancelled() => return,
+                item = queue.receiver.recv() => match item {
+                    Some(item) => self.add(item),
+                    None => return,
+                },
+                changes = self.changes.next() => arrived = changes,
+                _ = ticks.tick() => {
+                    if queue.has_overflowed() {
+                        self.walk.request_later(Instant::now());
+                    }
+                    self.use_room().await;
+                    self.continue_walk();
+                    if self.walk.is_under_way() {
+                        ticks.reset_after(PAGE_PAUSE);
+                    }
+                }
+            }
+            sleep(DEBOUNCE).await;
+            while let Ok(item) = queue.receiver.try_recv() {
+                self.add(item);
+            }
+            let mut changed = self.note(arrived);
+            let later = self.changes.take();
+            changed.extend(self.note(later));
+            self.process(&changed).await;
+        }
+    }
+
+    fn add(&mut self, item: ToComplete) {
+        let now = Instant::now();
+        let retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, RETRIES_MAX);
+        let has_room = match item {
+            ToComplete::Manifest { repository, digest } => {
+                self.images.add(PendingImage { repository, digest }, retries, now)
+            }
+            ToComplete::Tag {
+                repository,
+                tag,
+                candidate,
+            } => {
+                let pending = PendingTag {
+                    repository,
+                    tag,
+                    candidate,
+                };
+                self.tags.add(pending, retries, now)
+            }
+        };
+        if !has_room {
+            self.walk.request_later(now);
+        }
+    }
+
+    /// Looks at the items that are due, or wait for a `changed` manifest or blob.
+    async fn process(&mut self, changed: &[Digest]) {
+        let mut due: Vec<PendingImage> = self.images.due(changed, Instant::now()).into_iter().collect();
+        while let Some(image) = due.pop() {
+            match self.advance(&image).await {
+                Ok(parents) => due.extend(parents),
+                Err(error) => {
+                    tracing::error!(digest = %image.digest, error = one_line(&error), "replicated state unreadable");
+                    self.images.wait(&image, Vec::new(), Instant::now() + RETRY_AFTER);
+                }
+            }
+        }
+        for key in self.tags.due(changed, Instant::now()) {
+            if let Err(error) = self.promote(&key).await {
+                let PendingTag { repository, tag, .. } = &key;
+                tracing::error!(%repository, %tag, error = one_line(&error), "replicated state unreadable");
+                self.tags.wait(&key, Vec::new(), Instant::now() + RETRY_AFTER);
+            }
+        }
+    }
+
+    /// Gives room that was made to the newest image that fits. The next one waits a tick, until this one has taken its part.
+    async fn use_room(&mut self) {
+        let (images, now) = (&self.images, Instant::now());
+        self.without_room.retain(|image| images.age(image, now).is_some());
+        let mut line: Vec<PendingImage> = self.without_room.iter().cloned().collect();
+        line.sort_by_key(|image| images.age(image, now));
+        for image in line.iter().take(FIRST_IN_LINE) {
+            if let Err(error) = self.advance(image).await {
+                tracing::error!(digest = %image.digest, error = one_line(&error), "replicated state unreadable");
+            }
+            if !self.without_room.contains(image) {
+                return;
+            }
+        }
+    }
+
+    /// Takes the next step of an image. Once it is complete, returns the indexes that have to be updated for it.
+    async fn advance(&mut self, image: &PendingImage) -> Result<Vec<PendingImage>, ReadError> {
+        let PendingImage { repository, digest } = image.clone();
+        self.without_room.remove(image);
+        let state = self.parts.metadata.local();
+        let step = next_step(&state, &repository, &digest)?;
+        let awaited = awaited(&state, &digest, &step)?;
+        drop(state);
+        let look_again_after = match step {
+            NextStep::AwaitManifest | NextStep::AwaitChildren(_) => LOOK_AGAIN_AFTER,
+            NextStep::Fetch(blobs) => match self.fetch(image, blobs).await {
+                Fetching::NoRoom => {
+                    self.without_room.insert(image.clone());
+                    RETRY_AFTER_MAX
+                }
+                Fetching::UnderWay => RETRY_AFTER,
+            },
+            NextStep::Link => {
+                self.propose(Command::Link(Link { repository, digest })).await;
+                PROPOSE_AGAIN_AFTER
+            }
+            NextStep::Complete(children) => {
+                self.propose(Command::CompleteManifest(CompleteManifest { digest, children }))
+                    .await;
+                PROPOSE_AGAIN_AFTER
+            }
+            NextStep::Done => {
+                let parents = self.add_parents(image)?;
+                self.images.remove(image);
+                return Ok(parents);
+            }
+        };
+        self.images.wait(image, awaited, Instant::now() + look_again_after);
+        Ok(Vec::new())
+    }
+
+    /// Adds the indexes that are not complete for this child yet, and returns them.
+    fn add_parents(&mut self, child: &PendingImage) -> Result<Vec<PendingImage>, ReadError> {
+        let state = self.parts.metadata.local();
+        let parents = view::list_parents(&state, &child.digest, PARENTS_MAX)?;
+        if parents.len() == PARENTS_MAX {
+            self.walk.request_later(Instant::now());
+        }
+        let mut outdated = Vec::new();
+        for parent in &parents {
+            let record = view::manifest(&state, parent)?;
+            if record.is_some_and(|record| !record.is_complete_for(slice::from_ref(&child.digest))) {
+                let (repository, digest) = (child.repository.clone(), parent.clone());
+                outdated.push(PendingImage { repository, digest });
+            }
+        }
+        for PendingImage { repository, digest } in outdated.clone() {
+            self.add(ToComplete::Manifest { repository, digest });
+        }
+        Ok(outdated)
+    }
+
+    async fn fetch(&mut self, image: &PendingImage, blobs: Vec<MissingBlob>) -> Fetching {
+        let Some(retries) = self.images.get_mut(image) else {
+            return Fetching::UnderWay;
+        };
+        let due = blobs
+            .into_iter()
+            .filter(|blob| retries.try_now(&blob.digest, Instant::now()));
+        let due: Vec<MissingBlob> = due.take(REQUESTS_AT_ONCE_MAX).collect();
+        let mut by_owner: HashMap<Owner, Vec<(Digest, Option<u64>)>> = HashMap::new();
+        for blob in &due {
+            let owner = self.parts.peers.view().owner(blob.digest.as_str());
+            let wanted = (blob.digest.clone(), Some(blob.size_bytes));
+            by_owner.entry(owner).or_default().push(wanted);
+        }
+        let mut n_without_room = 0;
+        for (owner, blobs) in by_owner {
+            n_without_room += self.request(owner, &image.repository, blobs).await;
+        }
+        match self.images.get_mut(image) {
+            // The source was not asked, so it needs no pause.
+            Some(retries) if n_without_room > 0 && n_without_room == due.len() => {
+                due.iter().for_each(|blob| retries.forget(&blob.digest));
+                Fetching::NoRoom
+            }
+            _ => Fetching::UnderWay,
+        }
+    }
+
+    /// Has blobs fetched, and returns for how many of them there is no room.
+    async fn request(&self, owner: Owner, repository: &Repository, blobs: Vec<(Digest, Option<u64>)>) -> usize {
+        if let Owner::Peer(peer) = owner {
+            match self.parts.peers.keep(peer, repository, &blobs).await {
+                Ok(reply) => return reply.no_room as usize,
+                Err(error) => {
+                    let error = one_line(&error);
+                    tracing::debug!(peer, error, "peer request failed, fetching its blobs here");
+                }
+            }
+        }
+        let own = &self.parts.blobs;
+        let fetches = blobs
+            .iter()
+            .map(|(digest, size_bytes)| own.fetch_if_missing(repository, digest, *size_bytes));
+        let outcomes = join_all(fetches).await;
+        outcomes
+            .iter()
+            .filter(|outcome| **outcome == FetchOutcome::NoRoom)
+            .count()
+    }
+
+    async fn propose(&self, command: Command) -> bool {
+        let name = command.name();
+        match self.parts.metadata.write(command).await {
+            Ok(Outcome::Rejected(reason)) => {
+                tracing::debug!(command = name, reason = %reason, "proposal rejected");
+                false
+            }
+            Ok(_) => true,
+            Err(error) => {
+                tracing::debug!(command = name, error = one_line(&error), "proposal failed");
+                false
+            }
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Keeps the status of every desired image up to date, has the copies counted, and passes the images that this node owns
+//! to the filler.
+//!
+//! All desired images are read at the start, and after a snapshot. Then an image is looked at when one of these changes,
+//! on which its status and the filler's next step depend:
+//!
+//! | input | followed by |
+//! |---|---|
+//! | the image's own record, its tag, who may read its repository | changes of the state |
+//! | the manifests and blobs that it needs | changes of the records that were read for it ([`noted_reads`](super::noted_reads)) |
+//! | platforms, number of copies, configured registries, the node that owns its name, problems of its source | comparison in each round ([`surroundings`](super::status_inputs)) |
+//! | the copies of its blobs | results of the [`CopyCounter`] |
+//!
+//! Fetches, the pauses after their errors, known hosts and links of repositories are not followed. They matter only until
+//! an image is settled, and unsettled images are looked at again and again, a limited number per round.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use daemon::task::TaskSet;
+use meta::{Read, ReadError, Visibility, view};
+use oci::{Digest, ImageReference};
+use proto::v1::{ImagePhase, ImageState};
+use raft::{ChangeFollower, Changes, MetaHandle};
+use tokio::task::yield_now;
+use tokio::time::{sleep, timeout};
+
+use super::assess::{Assessment, RequiredBlob};
+use super::filler::Filler;
+use super::images::{DesiredImage, DesiredImages, ImageName, Look};
+use super::recorded::RecordedImage;
+use super::replica_count::{CopyCounter, CounterParts, DesiredBlob};
+use super::state::{Facts, image_state};
+use super::status_inputs::Surroundings;
+use super::status_log::ImageStatusLog;
+use crate::access::hosts::{HostsWithPort, PathMeaning};
+use crate::peers::{Owner, Peers};
+use crate::proposals::Proposals;
+use crate::pull::blobs::Blobs;
+use crate::sources::Sources;
+
+/// How often unsettled images are looked at without a change.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Changes of the state within this time are processed together.
+const DEBOUNCE: Duration = Duration::from_millis(200);
+/// Desired images per read of the state.
+const DESIRED_PAGE: usize = 1000;
+/// Limit of grants per repository whose changes are detected.
+const GRANTS_MAX: usize = 64;
+
+/// Dependencies of the observer.
+pub(crate) struct ObserverParts {
+    pub metadata: MetaHandle,
+    pub peers: Peers,
+    pub blobs: Arc<Blobs>,
+    pub proposals: Proposals,
+    /// Learns the hosts of images that were fetched.
+    pub hosts: Arc<HostsWithPort>,
+    pub sources: Arc<Sources>,
+    pub filler: Filler,
+    pub status_log: Arc<ImageStatusLog>,
+}
+
+/// Starts the observer in `tasks`.
+pub(crate) fn start(parts: ObserverParts, tasks: &TaskSet) {
+    let stop = tasks.stop_token();
+    let counter = CopyCounter::new(CounterParts {
+        metadata: parts.metadata.clone(),
+        peers: parts.peers.clone(),
+        blobs: Arc::clone(&parts.blobs),
+        proposals: parts.proposals.clone(),
+    });
+    let observer = Observer {
+        changes: parts.metadata.follow_changes(|_| true),
+        parts,
+        counter,
+        images: DesiredImages::default(),
+        surroundings: Surroundings::default(),
+    };
+    tasks.spawn_critical("desired images", async move {
+        stop.run_until_cancelled_owned(observer.run()).await;
+    });
+}
+
+struct Observer {
+    parts: ObserverParts,
+    changes: ChangeFollower,
+    counter: CopyCounter,
+    images: DesiredImages,
+    /// As they were in the last round.
+    surroundings: Surroundings,
+}
+
+impl Observer {
+    async fn run(mut self) {
+        let mut changes = Changes::Everything;
+        loop {
+            if let Err(error) = self.update(changes).await {
+                tracing::error!(error = one_line(&error), "replicated state unreadable");
+                // Some changes were not processed.
+                changes = Changes::Everything;
+                sleep(CHECK_EVERY).await;
+                continue;
+            }
+            self.parts.status_log.set_number(self.images.len());
+            for blob in self.counter.update().await {
+                self.images.concern_content(&blob);
+            }
+            if self.images.has_concerned() {
+                changes = Changes::default();
+                yield_now().await;
+                continue;
+            }
+            changes = timeout(CHECK_EVERY, self.changes.next()).await.unwrap_or_default();
+            sleep(DEBOUNCE).await;
+        }
+    }
+
+    /// Processes `changes` and those since, and looks at the next images.
+    async fn update(&mut self, changes: Changes) -> Result<(), ReadError> {
+        for changes in [changes, self.changes.take()] {
+            match changes {
+                Changes::Everything => self.read_desired().await?,
+                Changes::Records(records) => {
+                    let state = self.parts.metadata.local();
+                    for change in &records {
+                        if let Some(dropped) = self.images.follow(change, &state)? {
+                            self.remove(&dropped.to_string());
+                        }
+                    }
+                }
+            }
+        }
+        self.update_images()
+    }
+
+    async fn read_desired(&mut self) -> Result<(), ReadError> {
+        let mut dropped = self.images.names();
+        let mut after: Option<ImageReference> = None;
+        loop {
+            let page = view::list_desired(&self.parts.metadata.local(), after.as_ref(), DESIRED_PAGE)?;
+            let is_last = page.len() < DESIRED_PAGE;
+            after = page.last().map(|(reference, _)| reference.clone());
+            for (reference, record) in page {
+                dropped.remove(&self.images.put(reference, record));
+            }
+            if is_last {
+                break;
+            }
+            yield_now().await;
+        }
+        dropped.iter().for_each(|name| self.remove(name));
+        self.images.concern_all();
+        Ok(())
+    }
+
+    fn remove(&mut self, name: &str) {
+        if let Some(image) = self.images.remove(name) {
+            self.counter.replace(&image.last_look.blobs, Vec::new());
+            self.parts.filler.remove(&image.reference);
+            self.parts.status_log.remove(name);
+        }
+    }
+
+    fn update_images(&mut self) -> Result<(), ReadError> {
+        let state = self.parts.metadata.local();
+        let (nodes, sources) = (self.parts.peers.view(), self.parts.sources.client());
+        let surroundings = Surroundings::read(&state, &nodes, sources)?;
+        let is_own = |name: &str| nodes.owner(name) == Owner::ThisNode;
+        surroundings.compare(&self.surroundings, &mut self.images, is_own);
+        self.surroundings = surroundings;
+
+        let round = self.images.next_round();
+        if round.is_empty() {
+            return Ok(());
+        }
+        let fills = self.parts.blobs.fills().into_iter();
+        let in_flight = fills.map(|fill| (fill.digest, fill.done_bytes)).collect();
+        for name in round {
+            if let Some(image) = self.images.get(&name) {
+                let (look, blobs, status) = self.look_at(&state, &name, image, &in_flight)?;
+                let before = self.images.note(&name, look);
+                self.counter.replace(&before.blobs, blobs);
+                self.parts.status_log.put(status);
+            }
+        }
+        Ok(())
+    }
+
+    /// Determines the status of an image and the blobs whose copies are counted. Passes the image to the filler if this
+    /// node owns it.
+    fn look_at(
+        &self,
+        state: &impl Read,
+        name: &ImageName,
+        image: &DesiredImage,
+        in_flight: &HashMap<Digest, u64>,
+    ) -> Result<(Look, Vec<DesiredBlob>, ImageState), ReadError> {
+        let (reference, record) = (&image.reference, &image.record);
+        let recorded = RecordedImage::read(state, reference, &self.surroundings.platforms)?;
+        let (is_outdated, visibility) = (recorded.is_outdated(), recorded.visibility);
+        let blobs = blobs_of(reference, &recorded.served);
+        let is_lost = |digest: &Digest| self.counter.is_lost(digest);
+        let target = recorded.target.without_lost_blobs(is_lost);
+        let served = recorded.served.without_lost_blobs(is_lost);
+        let is_own = self.parts.peers.view().owner(name) == Owner::ThisNode;
+        let mut has_work = false;
+        if is_own {
+            let access = access_fingerprint(state, reference, visibility)?;
+            self.parts
+                .filler
+                .update(reference, record, &recorded.resolved, &target, access);
+            let is_recorded = record.completed_at_ms.is_some() && record.error.is_none();
+            let is_host_missing = !target.manifests.is_empty()
+                && self.parts.hosts.learn(&reference.repository.host)? == PathMeaning::NotRecorded;
+            has_work = !is_recorded || is_host_missing;
+        }
+        let copies_wanted = u32::try_from(self.surroundings.copies_wanted).unwrap_or(u32::MAX);
+        let in_store = served
+            .blobs
+            .values()
+            .filter(|blob| blob.has_object)
+            .map(|_| copies_wanted);
+        let copies = blobs
+            .iter()
+            .map(|blob| self.counter.copies(&blob.digest))
+            .chain(in_store)
+            .min();
+        let status = image_state(&Facts {
+            reference: name.to_string(),
+            record,
+            resolved: &recorded.resolved,
+            assessment: &served,
+            in_flight,
+            copies: copies.unwrap_or(0),
+            copies_wanted,
+            private: matches!(visibility, Some(Visibility::Private { .. })),
+            source_error: self.parts.sources.client().trouble(&reference.repository),
+        });
+        let is_cached = matches!(status.phase(), ImagePhase::Complete | ImagePhase::Ready);
+        let look = Look {
+            contents: recorded.contents,
+            blobs: blobs.iter().map(|blob| blob.digest.clone()).collect(),
+            is_own,
+            is_settled: is_cached && !is_outdated && !has_work,
+            shows_trouble: status.stale && record.error.is_none(),
+        };
+        Ok((look, blobs, status))
+    }
+}
+
+/// Returns the blobs whose copies are counted: the present ones of a complete image, unless they are in the object store.
+fn blobs_of(reference: &ImageReference, assessment: &Assessment) -> Vec<DesiredBlob> {
+    if !assessment.is_complete {
+        return Vec::new();
+    }
+    let desired_blob = |(digest, blob): (&Digest, &RequiredBlob)| {
+        Some(DesiredBlob {
+            digest: digest.clone(),
+            size_bytes: blob.size_bytes,
+            generation: blob.present.filter(|_| !blob.has_object)?,
+            repository: reference.repository.clone(),
+        })
+    };
+    assessment.blobs.iter().filter_map(desired_blob).collect()
+}
+
+/// Returns a hash that changes when the read permissions of an image change.
+fn access_fingerprint(
+    state: &impl Read,
+    reference: &ImageReference,
+    visibility: Option<Visibility>,
+) -> Result<u64, ReadError> {
+    let mut hasher = DefaultHasher::new();
+    matches!(visibility, Some(Visibility::Private { .. })).hash(&mut hasher);
+    for grant in view::grants_of(state, &reference.repository, GRANTS_MAX)? {
+        (grant.namespace, grant.record.credential, grant.record.verified_at_ms).hash(&mut hasher);
+    }
+    Ok(hasher.finish())
+}

@@ -1,0 +1,178 @@
+//! Everything outside the replicated records that the status of an image depends on. It is small, and compared as a whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use meta::{Platform, Read, ReadError};
+use oci::{Repository, RepositoryName, SourceHost};
+use upstream::{Met, RegistryClient};
+
+use super::images::DesiredImages;
+use super::platforms;
+use crate::peers::{Ordinal, PeerView};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Surroundings {
+    /// The platforms that images are cached for.
+    pub(super) platforms: Vec<Platform>,
+    pub(super) copies_wanted: usize,
+    /// The configured source registries, which need not be recorded.
+    pub(super) configured_hosts: BTreeSet<SourceHost>,
+    /// The nodes that can own names: those that are up, and whether they are leaving.
+    pub(super) nodes: BTreeMap<Ordinal, bool>,
+    pub(super) troubles: Troubles,
+}
+
+/// The current problems of source registries and their repositories.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Troubles {
+    registries: BTreeMap<SourceHost, Arc<str>>,
+    repositories: BTreeMap<(SourceHost, RepositoryName), Arc<str>>,
+}
+
+impl Surroundings {
+    /// # Errors
+    /// [`ReadError`] if the state cannot be read.
+    pub(super) fn read(state: &impl Read, nodes: &PeerView, sources: &RegistryClient) -> Result<Self, ReadError> {
+        let others = nodes.others().map(|peer| peer.ordinal);
+        let up = others.filter(|ordinal| nodes.is_up(*ordinal)).chain([nodes.own()]);
+        Ok(Self {
+            platforms: platforms::wanted(state)?,
+            copies_wanted: nodes.copies(),
+            configured_hosts: sources.configured_hosts(),
+            nodes: up.map(|ordinal| (ordinal, nodes.is_leaving(ordinal))).collect(),
+            troubles: Troubles::new(sources.troubles()),
+        })
+    }
+
+    /// Finds the images that the changes since `before` concern. `is_own` returns whether this node owns a name now.
+    pub(super) fn compare(&self, before: &Self, images: &mut DesiredImages, is_own: impl Fn(&str) -> bool) {
+        let of_all_images = |surroundings: &Self| {
+            let hosts = surroundings.configured_hosts.clone();
+            (surroundings.platforms.clone(), surroundings.copies_wanted, hosts)
+        };
+        if of_all_images(self) != of_all_images(before) {
+            images.concern_all();
+            return;
+        }
+        if self.nodes != before.nodes {
+            images.concern_changed_owners(is_own);
+        }
+        if self.troubles != before.troubles {
+            images.concern_showing_trouble(|repository| self.troubles.of(repository) != before.troubles.of(repository));
+        }
+    }
+}
+
+impl Troubles {
+    fn new(troubles: Vec<Met>) -> Self {
+        let mut current = Self::default();
+        let (registries, repositories): (Vec<Met>, Vec<Met>) =
+            troubles.into_iter().partition(|trouble| trouble.name.is_none());
+        let ages: BTreeMap<SourceHost, Duration> = registries
+            .iter()
+            .map(|trouble| (trouble.host.clone(), trouble.ago))
+            .collect();
+        for Met {
+            host, name, cause, ago, ..
+        } in repositories
+        {
+            // The last failure counts, as in [`RegistryClient::trouble`].
+            if let Some(name) = name
+                && ages.get(&host).is_none_or(|of_registry| ago <= *of_registry)
+            {
+                current.repositories.insert((host, name), cause);
+            }
+        }
+        current.registries = registries
+            .into_iter()
+            .map(|trouble| (trouble.host, trouble.cause))
+            .collect();
+        current
+    }
+
+    fn of(&self, repository: &Repository) -> Option<&Arc<str>> {
+        let key = (repository.host.clone(), repository.name.clone());
+        let of_repository = self.repositories.get(&key);
+        of_repository.or_else(|| self.registries.get(&repository.host))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meta::DesiredRecord;
+
+    use super::*;
+    use crate::images::desired::images::Look;
+
+    const RECORD: DesiredRecord = DesiredRecord {
+        is_inherited: false,
+        retain: false,
+        since_ms: 1,
+        list: 0,
+        completed_at_ms: None,
+        error: None,
+    };
+
+    /// Returns settled images. Those of `b.test` show the problem of their source, and this node owns `own`.
+    fn images(own: &str) -> DesiredImages {
+        let mut images = DesiredImages::default();
+        for name in ["a.test/app:1", "b.test/app:1", "b.test/other:1"] {
+            let name = images.put(name.parse().unwrap(), RECORD);
+            let look = Look {
+                is_own: &*name == own,
+                is_settled: true,
+                shows_trouble: name.starts_with("b."),
+                ..Look::default()
+            };
+            images.note(&name, look);
+        }
+        images.next_round();
+        assert!(!images.has_concerned());
+        images
+    }
+
+    /// Returns the images that a change of the surroundings concerns.
+    fn concerned(change: impl FnOnce(&mut Surroundings)) -> Vec<String> {
+        let (mut images, before) = (images("a.test/app:1"), Surroundings::default());
+        let mut now = before.clone();
+        change(&mut now);
+        now.compare(&before, &mut images, |name| name == "b.test/app:1");
+        images.next_round().iter().map(ToString::to_string).collect()
+    }
+
+    fn met(name: Option<&str>, cause: &str, ago: u64) -> Met {
+        Met {
+            host: "b.test".parse().unwrap(),
+            name: name.map(|name| name.parse().unwrap()),
+            cause: cause.into(),
+            asked_for: None,
+            ago: Duration::from_secs(ago),
+        }
+    }
+
+    #[test]
+    fn each_change_concerns_the_images_whose_status_depends_on_it() {
+        let all = ["a.test/app:1", "b.test/app:1", "b.test/other:1"];
+        assert!(concerned(|_| {}).is_empty());
+        assert_eq!(concerned(|now| now.platforms = vec![platforms::own()]), all);
+        assert_eq!(concerned(|now| now.copies_wanted = 3), all);
+        let hosts = |now: &mut Surroundings| now.configured_hosts = ["c.test".parse().unwrap()].into();
+        assert_eq!(concerned(hosts), all);
+        assert_eq!(concerned(|now| now.nodes = [(1, false)].into()), all[..2]);
+        let registry = |now: &mut Surroundings| now.troubles = Troubles::new(vec![met(None, "refused", 1)]);
+        assert_eq!(concerned(registry), all[1..]);
+        let repository = |now: &mut Surroundings| now.troubles = Troubles::new(vec![met(Some("app"), "denied", 1)]);
+        assert_eq!(concerned(repository), all[1..2]);
+    }
+
+    #[test]
+    fn last_failure_of_a_registry_or_its_repository_counts() {
+        let cause = |of_repository| {
+            let troubles = Troubles::new(vec![met(None, "refused", 5), met(Some("app"), "denied", of_repository)]);
+            troubles.of(&"b.test/app".parse().unwrap()).unwrap().to_string()
+        };
+        assert_eq!([cause(1), cause(9)], ["denied", "refused"]);
+    }
+}

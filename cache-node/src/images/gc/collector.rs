@@ -1,0 +1,315 @@
+//! Lets the leader remove unused images from the replicated state, and measure the time by which they are unused.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use daemon::task::TaskSet;
+use meta::{
+    CollectGarbage, Command, FeatureLevel, Outcome, ReadError, RemovalReason, USAGE_AT_ONCE_MAX, UnusedImage, Usage,
+    view,
+};
+use metrics::counter;
+use oci::ImageReference;
+use raft::MetaHandle;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::eviction;
+pub(crate) use super::eviction::RoomRequest;
+pub(crate) use super::expiry::Retention;
+use super::expiry::{FOUND_MAX, Found, Selection};
+use super::requests::Collected;
+pub(crate) use super::requests::CollectionRequests;
+
+/// Time between two collections. Each is a small entry in the log.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// Time between two collections after images were removed. Nodes delete the copies of an image after the next one.
+const URGENT_INTERVAL: Duration = Duration::from_secs(2);
+/// Urgent collections after images were removed, until all nodes have deleted their copies.
+const URGENT_COLLECTIONS: u32 = 4;
+/// Pause between two collections while records of an earlier version are indexed: about 2 % of a core.
+const INDEXING_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a node looks whether it is the leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Looking at all images takes at most this part of the time: a hundredth, or a fifth while that makes needed room.
+const SEARCH_SHARE: u32 = 100;
+const URGENT_SEARCH_SHARE: u32 = 5;
+/// Images read at a time.
+const PAGE: usize = 1000;
+/// Time between two removals that make room. Until then the nodes have deleted the copies of the last images, and have
+/// noticed whether they still need room.
+const ROOM_INTERVAL: Duration = Duration::from_secs(35);
+
+/// Starts the collector in `tasks`. It does nothing while another node is the leader.
+pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: CollectionRequests, tasks: &TaskSet) {
+    let stop = tasks.stop_token();
+    let collector = Collector {
+        metadata,
+        retention,
+        requests,
+        last: None,
+        remove_now: false,
+        collected: Collected::default(),
+        n_urgent: 0,
+        made_room_at: None,
+        searched: None,
+        next_search_at_s: 0,
+        n_released: 0,
+        n_images: 0,
+        has_found_no_room: false,
+    };
+    tasks.spawn_critical("garbage collection", async move {
+        stop.run_until_cancelled_owned(collector.run()).await;
+    });
+}
+
+struct Collector {
+    metadata: MetaHandle,
+    retention: Retention,
+    requests: CollectionRequests,
+    /// Time of the last collection, or since when this node is the leader.
+    last: Option<Instant>,
+    /// Whether removed images go without their grace. Reset once they are gone.
+    remove_now: bool,
+    /// The images that went since then.
+    collected: Collected,
+    /// Urgent collections that are left.
+    n_urgent: u32,
+    /// When images were last removed to make room for others.
+    made_room_at: Option<Instant>,
+    /// When all images were last looked at, and how long it took.
+    searched: Option<(Instant, Duration)>,
+    /// The uptime before which no image is due.
+    next_search_at_s: u64,
+    /// The state's count of removed images before the last search. After further ones they may be the majority.
+    n_released: u64,
+    /// Number of images in the last search.
+    n_images: u64,
+    /// Whether the last search was for room, and found no image that can go.
+    has_found_no_room: bool,
+}
+
+impl Collector {
+    async fn run(mut self) {
+        loop {
+            // A request ends the wait.
+            timeout(CHECK_INTERVAL, self.requests.changed.notified()).await.ok();
+            while let Err(error) = self.collect_if_due().await {
+                tracing::debug!(error = one_line(&error), "garbage not collected, retrying");
+                sleep(CHECK_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn collect_if_due(&mut self) -> Result<(), CollectionError> {
+        if !self.metadata.status().borrow().is_leader() {
+            // Requests are for the leader of their time.
+            self.requests.take(0);
+            self.requests.n_kept_longer.store(0, Ordering::Relaxed);
+            (self.last, self.remove_now, self.next_search_at_s) = (None, false, 0);
+            return Ok(());
+        }
+        // Until a new leader's first collection, uses are dated as if the time without a leader counted.
+        let is_new_leader = self.last.is_none();
+        let last = *self.last.get_or_insert_with(Instant::now);
+        let n_nodes = view::layout(&self.metadata.local())?.slots.len();
+        let (remove_now, room) = self.requests.take(n_nodes);
+        let room = room.filter(|_| self.made_room_at.is_none_or(|at| at.elapsed() >= ROOM_INTERVAL));
+        let is_short = room.is_some();
+        self.remove_now |= remove_now;
+        let remove_now = self.remove_now;
+        if remove_now {
+            self.n_urgent = URGENT_COLLECTIONS;
+        }
+        let state = self.metadata.local();
+        if view::feature_level(&state)? < FeatureLevel::COLLECTION {
+            return Ok(());
+        }
+        let interval = if self.n_urgent > 0 { URGENT_INTERVAL } else { INTERVAL };
+        let is_requested = remove_now || is_short || is_new_leader;
+        // The records of an earlier version are indexed first.
+        if last.elapsed() >= interval || is_requested || !view::collection(&state)?.is_indexed() {
+            self.n_urgent = self.n_urgent.saturating_sub(1);
+            self.collect_all(Vec::new()).await?;
+        }
+        let share = if is_short && !self.has_found_no_room {
+            URGENT_SEARCH_SHARE
+        } else {
+            SEARCH_SHARE
+        };
+        let is_search_due = self.searched.is_none_or(|(at, lasted)| at.elapsed() >= lasted * share);
+        let n_released = view::collection(&state)?.n_released.unwrap_or(0);
+        let may_find_any = is_short || n_released != self.n_released || self.uptime_s()? >= self.next_search_at_s;
+        // The day of grace must be recorded before somebody brings a part of the images back.
+        let may_be_most = n_released.saturating_sub(self.n_released) * 2 > self.n_images;
+        if remove_now || may_be_most || (is_search_due && may_find_any) {
+            self.remove_unused(room).await?;
+            self.n_released = n_released;
+        }
+        Ok(())
+    }
+
+    /// Removes the images that are due, and further ones for the requested `room`.
+    async fn remove_unused(&mut self, room: Option<RoomRequest>) -> Result<(), CollectionError> {
+        let began_at = Instant::now();
+        let found = self.search(room.is_some()).await?;
+        self.searched = Some((Instant::now(), began_at.elapsed()));
+        self.n_images = found.n_images as u64;
+        let state = self.metadata.local();
+        if found.delayed_through_s > view::collection(&state)?.delayed_through_s
+            && view::feature_level(&state)? >= FeatureLevel::KEEPING
+        {
+            self.collect(Vec::new(), found.delayed_through_s).await?;
+        }
+        let n_images = found.n_kept_longer as u64;
+        if self.requests.n_kept_longer.swap(n_images, Ordering::Relaxed) == 0 && n_images > 0 {
+            tracing::warn!(
+                n_images,
+                "most images were removed at once, they stay for a day unless kuik gc is run"
+            );
+        }
+        let (next_at_s, has_more) = (found.next_at_s, found.due.len() >= FOUND_MAX);
+        if self.remove_now {
+            let freed = eviction::freed_bytes(&state, &found.due, u64::MAX).await?;
+            self.collected.n_images += found.due.len() as u64;
+            self.collected.bytes += freed.last().unwrap_or(&0);
+        }
+        let unused = match room {
+            Some(room) => eviction::choose(state, room, found).await?,
+            None => found.due,
+        };
+        self.has_found_no_room = room.is_some() && unused.is_empty();
+        if !unused.is_empty() {
+            self.n_urgent = URGENT_COLLECTIONS;
+            if room.is_some() {
+                self.made_room_at = Some(Instant::now());
+            }
+            self.collect_all(unused).await?;
+        }
+        if self.remove_now && !has_more {
+            self.requests
+                .collected
+                .send_replace(std::mem::take(&mut self.collected));
+        }
+        (self.next_search_at_s, self.remove_now) = (next_at_s, self.remove_now && has_more);
+        Ok(())
+    }
+
+    /// Returns the cluster's uptime now.
+    fn uptime_s(&self) -> Result<u64, ReadError> {
+        let since_last = self.last.map_or(Duration::ZERO, |last| last.elapsed());
+        Ok(view::collection(&self.metadata.local())?.uptime_s + since_last.as_secs())
+    }
+
+    /// Removes these images, and all that was not needed before.
+    async fn collect_all(&mut self, mut unused: Vec<UnusedImage>) -> Result<(), CollectionError> {
+        loop {
+            let images = unused.split_off(unused.len().saturating_sub(USAGE_AT_ONCE_MAX));
+            let is_pending = self.collect(images, None).await?;
+            if (!is_pending && unused.is_empty()) || !self.metadata.status().borrow().is_leader() {
+                return Ok(());
+            }
+            sleep(INDEXING_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether there is more to do.
+    async fn collect(
+        &mut self,
+        images: Vec<UnusedImage>,
+        delayed_through_s: Option<u64>,
+    ) -> Result<bool, CollectionError> {
+        let last = self.last.unwrap_or_else(Instant::now);
+        let elapsed_s = last.elapsed().as_secs();
+        let mut recorded = images.clone();
+        if view::feature_level(&self.metadata.local())? < FeatureLevel::KEEPING {
+            recorded.iter_mut().for_each(|image| image.reason = None);
+        }
+        let command = Command::CollectGarbage(CollectGarbage {
+            elapsed_s,
+            images: recorded,
+            delayed_through_s,
+        });
+        let outcome = self.metadata.write(command).await?;
+        self.last = Some(last + Duration::from_secs(elapsed_s));
+        for UnusedImage {
+            reference,
+            reason,
+            usage,
+        } in images
+        {
+            // An image stays if it was pulled or pinned since the search.
+            let state = self.metadata.local();
+            let stays = |now: Usage| reference.tag.is_some() || (now.by_digest && now != usage);
+            if view::desired(&state, &reference)?.is_some() || view::usage(&state, &reference)?.is_some_and(stays) {
+                continue;
+            }
+            let reason = reason.map_or("", RemovalReason::name);
+            tracing::info!(image = %reference, reason, "image removed");
+            counter!("kube_image_keeper_node_images_removed_total", "reason" => reason).increment(1);
+        }
+        match outcome {
+            Outcome::GarbageCollected { pending } => Ok(pending),
+            outcome => Err(CollectionError::Refused(outcome)),
+        }
+    }
+
+    /// Looks at all images, a page at a time.
+    async fn search(&self, needs_room: bool) -> Result<Found, ReadError> {
+        let state = self.metadata.local();
+        let retention = Retention {
+            removed: if self.remove_now {
+                Duration::ZERO
+            } else {
+                self.retention.removed
+            },
+            ..self.retention
+        };
+        let delayed_through_s = view::collection(&state)?.delayed_through_s;
+        let mut selection = Selection::new(retention, self.uptime_s()?, delayed_through_s, needs_room);
+        let mut add = |image: &ImageReference, usage| {
+            let is_kept = view::desired(&state, image)?.is_some()
+                || (selection.may_go_unasked(usage) && view::is_attached(&state, image)?);
+            selection.add(image, usage, is_kept);
+            Ok::<_, ReadError>(())
+        };
+        let mut after = None;
+        loop {
+            let page = view::list_images(&state, after.as_ref(), PAGE)?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.cursor.clone());
+            for image in page {
+                let reference = ImageReference {
+                    repository: image.repository,
+                    tag: Some(image.tag),
+                    digest: None,
+                };
+                add(&reference, image.record.usage.unwrap_or_default())?;
+            }
+            yield_now().await;
+        }
+        let mut after = None;
+        loop {
+            let page = view::list_digest_images(&state, after.as_ref(), PAGE)?;
+            for (reference, usage) in page.images {
+                add(&reference, usage)?;
+            }
+            let Some(next) = page.next else { break };
+            after = Some(next);
+            yield_now().await;
+        }
+        Ok(selection.end())
+    }
+}
+
+/// Why no garbage was collected.
+#[derive(Debug, thiserror::Error)]
+enum CollectionError {
+    #[error("read the replicated state")]
+    State(#[from] ReadError),
+    #[error("record the collection")]
+    Write(#[from] raft::WriteError),
+    #[error("unexpected outcome {0:?}")]
+    Refused(Outcome),
+}

@@ -1,0 +1,140 @@
+//! Adds the images of a backup or a saved state to the running cluster (ADR 32).
+
+use std::io;
+use std::panic::resume_unwind;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use meta::merge::{Missing, Plan};
+use meta::{BlobHome, Command, Gen, Merge, MergeStep, MergedObject, ObjectName, ReadError, Rejected, view};
+use raft::{MetaHandle, RestoreError, Unpacked};
+use tokio::sync::mpsc;
+use tokio::task::{spawn_blocking, yield_now};
+use tokio::time::timeout;
+
+use crate::object_store_client::{Bucket, BucketError};
+use crate::pipe::{PIECES_MAX, PipeReader};
+
+/// Objects that the store is asked about at once.
+const REQUESTS_AT_ONCE: usize = 32;
+/// Timeout between two pieces of a backup. A node unpacks one at a time, so a sender that hangs would block all merges.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+/// Why a merge has stopped. It has removed nothing, and can be repeated.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MergeError {
+    #[error("ask the object store for the blobs")]
+    Bucket(#[from] BucketError),
+    #[error("read the state")]
+    State(#[from] ReadError),
+    #[error("no quorum")]
+    NoQuorum(#[from] raft::ReadError),
+    #[error("record the images")]
+    Write(#[from] raft::WriteError),
+    #[error("record the images")]
+    Rejected(#[from] Rejected),
+}
+
+/// Where the other state comes from, and so how far its objects can be relied on.
+#[derive(Clone, Copy)]
+pub(crate) enum Origin<'a> {
+    /// The store that this cluster owns. Nobody else deletes its objects.
+    Store(&'a Bucket),
+    /// A backup, of any age and cluster. Its objects are only used for blobs that this cluster does not have.
+    Backup(Option<&'a Bucket>),
+}
+
+/// Unpacks the backup that arrives in `pieces` in the data directory.
+///
+/// # Errors
+/// [`RestoreError`].
+pub(crate) async fn unpack(
+    data_dir: &Path,
+    mut pieces: impl Stream<Item = io::Result<Bytes>> + Unpin,
+) -> Result<Unpacked, RestoreError> {
+    let ((sender, receiver), path) = (mpsc::channel(PIECES_MAX), data_dir.to_owned());
+    let unpacking = spawn_blocking(move || Unpacked::read(&path, &mut PipeReader::new(receiver)));
+    let silent = |_| Some(Err(io::Error::new(io::ErrorKind::TimedOut, "its sender is silent")));
+    // Nobody receives the rest of an invalid backup, or anything after an error.
+    while let Some(piece) = timeout(SILENCE_MAX, pieces.next()).await.unwrap_or_else(silent) {
+        let has_failed = piece.is_err();
+        if sender.send(piece).await.is_err() || has_failed {
+            break;
+        }
+    }
+    drop(sender);
+    unpacking.await.map_err(io::Error::other)?
+}
+
+/// Merges `other` into the replicated state. Returns the number of images that are new to it.
+///
+/// # Errors
+/// [`MergeError`].
+pub(crate) async fn merge(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>) -> Result<u64, MergeError> {
+    metadata.linearizable().await?;
+    let n_new = n_missing(metadata, other).await?;
+    // A collection may remove an image that both states have, before its turn has come. Another round brings it back.
+    let mut n_before = u64::MAX;
+    loop {
+        merge_once(metadata, other, origin).await?;
+        match n_missing(metadata, other).await? {
+            n_left if n_left == 0 || n_left >= n_before => return Ok(n_new),
+            n_left => n_before = n_left,
+        }
+    }
+}
+
+async fn n_missing(metadata: &MetaHandle, other: &Unpacked) -> Result<u64, ReadError> {
+    let (theirs, ours) = (other.state(), metadata.local());
+    let counted = spawn_blocking(move || Missing::of(&theirs, &ours)).await;
+    Ok(counted.unwrap_or_else(|error| resume_unwind(error.into_panic()))?.count)
+}
+
+async fn merge_once(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>) -> Result<(), MergeError> {
+    let mut plan = Plan::new(&metadata.local())?;
+    while let Some(planned) = plan.next(&other.state(), &metadata.local())? {
+        let checked = stream::iter(planned.steps).map(|step| checked(metadata, step, origin));
+        let steps: Vec<_> = checked.buffered(REQUESTS_AT_ONCE).try_collect().await?;
+        let steps: Vec<_> = steps.into_iter().flatten().collect();
+        if !steps.is_empty() {
+            metadata.write(Command::Merge(Merge { steps })).await?.accepted()?;
+            metadata.linearizable().await?;
+        }
+        yield_now().await;
+    }
+    Ok(())
+}
+
+/// Leaves out the step for an object that is gone or not needed.
+async fn checked(metadata: &MetaHandle, step: MergeStep, origin: Origin<'_>) -> Result<Option<MergeStep>, MergeError> {
+    let MergeStep::Object(object) = &step else {
+        return Ok(Some(step));
+    };
+    let bucket = match origin {
+        Origin::Store(bucket) => bucket,
+        Origin::Backup(Some(bucket)) if bucket.health.responds() && is_wanted(metadata, object)? => bucket,
+        Origin::Backup(_) => return Ok(None),
+    };
+    if let Some(ours) = object.replaces
+        && exists(bucket, object, ours).await?
+    {
+        return Ok(None);
+    }
+    Ok(exists(bucket, object, object.generation).await?.then_some(step))
+}
+
+fn is_wanted(metadata: &MetaHandle, object: &MergedObject) -> Result<bool, ReadError> {
+    let state = metadata.local();
+    let is_present = view::blob(&state, &object.digest)?.is_some_and(|blob| blob.present().is_some());
+    Ok(!is_present && view::blob_home(&state)? != BlobHome::Nodes)
+}
+
+async fn exists(bucket: &Bucket, object: &MergedObject, generation: Gen) -> Result<bool, BucketError> {
+    let digest = object.digest.clone();
+    let size = bucket
+        .size(&bucket.layout.blob(&ObjectName { digest, generation }))
+        .await?;
+    Ok(size == Some(object.size))
+}

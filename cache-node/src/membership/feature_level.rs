@@ -1,0 +1,115 @@
+//! Raises the cluster's feature level once every node supports it and a rollback is no longer expected.
+//!
+//! A program that is too old for its cluster's level does not start, so raising the level rules out a rollback. The
+//! level rises when the new version has been on trial for long enough, or at once on request (`settle`). A new cluster
+//! begins with the highest level of its founder.
+
+mod choice;
+mod rollback_window;
+
+use std::path::Path;
+
+use daemon::runtime::one_line;
+use daemon::task::TaskSet;
+use meta::{FeatureLevel, NodeId, Outcome, ReadError, view};
+use raft::{MetaHandle, RaftStatus, WriteError};
+
+use choice::{TooOld, next_command, supported_by_all};
+use rollback_window::Trial;
+
+/// Why the level was not raised.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotRaised {
+    #[error("this node is not the leader")]
+    NotLeader,
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
+    #[error("read the replicated state")]
+    Read(#[from] ReadError),
+    #[error("raise the feature level")]
+    Write(#[from] WriteError),
+    #[error("the feature level was not raised: {0:?}")]
+    Refused(Outcome),
+}
+
+/// Starts the task in `tasks`. The progress of the trial is saved in `data_dir`.
+pub(crate) fn start(metadata: MetaHandle, data_dir: &Path, tasks: &TaskSet) {
+    let (stop, data_dir) = (tasks.stop_token(), data_dir.to_owned());
+    let raising = async move {
+        let mut trial = Trial::resume(&data_dir, metadata.boot_count()).await;
+        loop {
+            let level = trial.end(|| next_level(&metadata)).await;
+            match raise(&metadata, level).await {
+                Ok(()) => tracing::info!(%level, "feature level raised"),
+                // Expected on every node but the leader. It is retried.
+                Err(error) => tracing::debug!(error = one_line(&error), "feature level not raised"),
+            }
+        }
+    };
+    tasks.spawn("feature level", async move {
+        stop.run_until_cancelled_owned(raising).await;
+    });
+}
+
+fn next_level(metadata: &MetaHandle) -> Option<FeatureLevel> {
+    let state = metadata.local();
+    let level = view::cluster(&state).and_then(|cluster| match cluster {
+        Some(cluster) => {
+            let left = view::layout(&state)?.left;
+            let mut nodes = view::nodes(&state)?;
+            nodes.retain(|(id, _)| !left.contains_key(id));
+            Ok(supported_by_all(cluster.feature_level, &nodes))
+        }
+        None => Ok(None),
+    });
+    level.unwrap_or_else(|error| {
+        tracing::error!(error = one_line(&error), "replicated state unreadable");
+        None
+    })
+}
+
+/// Raises the cluster's level to `level`, on the leader.
+///
+/// # Errors
+/// [`NotRaised`], also if a node does not support it.
+pub(crate) async fn raise(metadata: &MetaHandle, level: FeatureLevel) -> Result<(), NotRaised> {
+    raise_without(metadata, level, |_| false).await
+}
+
+/// Raises the cluster's level like [`raise`], whatever level the nodes that `is_removed` names support.
+///
+/// # Errors
+/// [`NotRaised`], also if another node does not support it.
+pub(crate) async fn raise_without(
+    metadata: &MetaHandle,
+    level: FeatureLevel,
+    is_removed: impl Fn(NodeId) -> bool,
+) -> Result<(), NotRaised> {
+    loop {
+        let status = metadata.status().borrow().clone();
+        if !status.is_leader() {
+            return Err(NotRaised::NotLeader);
+        }
+        let command = {
+            let state = metadata.local();
+            if view::cluster(&state)?.is_some_and(|cluster| cluster.feature_level >= level) {
+                return Ok(());
+            }
+            let left = view::layout(&state)?.left;
+            let has_left = |id| is_removed(id) || left.contains_key(&id) && !status.members.contains_key(&id);
+            next_command(level, &view::nodes(&state)?, has_left, |id| match_index(&status, id))?
+        };
+        match metadata.write(command).await? {
+            Outcome::NodeRegistered { .. } | Outcome::FeatureLevelSet => {}
+            outcome => return Err(NotRaised::Refused(outcome)),
+        }
+    }
+}
+
+/// Returns the last log index that a node has replicated. `status` must be the leader's.
+fn match_index(status: &RaftStatus, id: NodeId) -> Option<u64> {
+    if id == status.node {
+        return Some(status.last_log_index);
+    }
+    status.matched.get(&id).copied()
+}

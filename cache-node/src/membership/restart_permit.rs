@@ -1,0 +1,180 @@
+//! Lets a node that was told to stop wait for its turn, if others restart at the same time.
+//!
+//! It serves on while it waits. The leader decides ([`super::restart_order`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::shutdown::GRACE_DEFAULT;
+use proto::v1::MayStopRequest;
+use raft::MetaHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::membership::restart_order::{Answer, Question, StopTurns, TRANSFER_MAX};
+use crate::peers::{Ordinal, Peers};
+
+/// Interval between questions.
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+/// Without a leader nobody can say that others restart. An election takes less.
+const NO_LEADER_MAX: Duration = Duration::from_secs(3);
+/// The same if others were restarting at the last answer. One of them may have been the leader, and an election takes
+/// longer on busy machines. If this node stopped too, the cluster would lose its quorum.
+const NO_LEADER_MAX_DURING_RESTARTS: Duration = Duration::from_secs(15);
+/// Longest wait of a node that keeps its disk, since its stop costs only a part of the cache for seconds: enough for two
+/// others that restart before it.
+const WAIT_MAX_WITH_DISK: Duration = Duration::from_secs(60);
+/// Time that remains after the longest wait, to give up the vote, which costs the others their quorum otherwise: the node may
+/// have the only one, or learn at the end that it is removed.
+const LEAVE_MIN: Duration = Duration::from_secs(5);
+
+/// The parts that a node needs to wait for its turn.
+pub(crate) struct StopTurn {
+    pub(crate) ordinal: Ordinal,
+    /// Whether its disk is still there when it returns.
+    pub(crate) keeps_disk: bool,
+    pub(crate) metadata: MetaHandle,
+    pub(crate) peers: Peers,
+    pub(crate) turns: Arc<StopTurns>,
+    /// Longest time that it would take to leave ([`Config::leave_max`](crate::Config::leave_max)).
+    pub(crate) leave_max: Duration,
+}
+
+/// Returns the part of `leave_max` that the shutdown does not need. Leaving may take half of a short grace period, but a
+/// process that is killed does not finish its responses.
+fn time_before_shutdown(leave_max: Duration) -> Duration {
+    leave_max.saturating_sub(GRACE_DEFAULT.saturating_sub(leave_max))
+}
+
+/// Returns how long a node may wait for its turn if so much time is `left` before its shutdown. It may still have to leave
+/// afterwards.
+fn wait_max(left: Duration, keeps_disk: bool) -> Duration {
+    let time_max = left.saturating_sub(LEAVE_MIN);
+    match keeps_disk {
+        true => time_max.min(WAIT_MAX_WITH_DISK),
+        false => time_max,
+    }
+}
+
+/// Returns how long a node waits without a leader.
+fn no_leader_max(do_others_restart: bool) -> Duration {
+    match do_others_restart {
+        true => NO_LEADER_MAX_DURING_RESTARTS,
+        false => NO_LEADER_MAX,
+    }
+}
+
+impl StopTurn {
+    /// Waits until this node may stop, which it was told at `told_at`. The others do not rely on it any more then, nor on its
+    /// vote. Dropping the future before the end, and waiting again later, is fine.
+    pub(crate) async fn wait(&self, told_at: Instant) {
+        let end = told_at + time_before_shutdown(self.leave_max);
+        let left = || end.saturating_duration_since(Instant::now());
+        let time_max = wait_max(left(), self.keeps_disk);
+        if !time_max.is_zero() {
+            self.wait_at_most(time_max).await;
+        }
+        self.turns.note_stop();
+        if left() >= TRANSFER_MAX {
+            self.turns.transfer_only_vote().await;
+        }
+    }
+
+    async fn wait_at_most(&self, time_max: Duration) {
+        let started = Instant::now();
+        let mut waited_for = Vec::new();
+        let is_late = timeout(time_max, self.ask_until_allowed(&mut waited_for))
+            .await
+            .is_err();
+        if waited_for.is_empty() {
+            return;
+        }
+        if is_late {
+            tracing::warn!(after = ?time_max, ?waited_for, "stopping, other cache nodes did not return in time");
+        } else {
+            tracing::info!(waited = ?started.elapsed(), "it is this node's turn to stop");
+        }
+    }
+
+    /// Sets `waits_for` to the nodes that must return or stop first.
+    async fn ask_until_allowed(&self, waits_for: &mut Vec<Ordinal>) {
+        let started = Instant::now();
+        let mut answered_at = started;
+        while answered_at.elapsed() < no_leader_max(!waits_for.is_empty()) {
+            match self.ask(started.elapsed()).await {
+                Some(Answer::Go) => return,
+                Some(Answer::Wait(nodes)) => {
+                    answered_at = Instant::now();
+                    if waits_for.is_empty() && !nodes.is_empty() {
+                        tracing::info!(
+                            waits_for = ?nodes,
+                            "told to stop while other cache nodes restart or stop, waiting for them"
+                        );
+                    }
+                    if !nodes.is_empty() {
+                        *waits_for = nodes;
+                    }
+                }
+                None if self.is_needed_by(waits_for).await => answered_at = Instant::now(),
+                None => {}
+            }
+            sleep(ASK_INTERVAL).await;
+        }
+        tracing::info!("no leader says whether other cache nodes restart, stopping");
+    }
+
+    /// Whether one of these nodes may still copy blobs from this one, whose disk will be lost. It does so without a leader,
+    /// too.
+    async fn is_needed_by(&self, others: &[Ordinal]) -> bool {
+        !self.keeps_disk && self.turns.is_ready() && self.turns.is_any_unready(others).await
+    }
+
+    /// Asks the leader; `None` without one. `waited`: how long this node has waited for its turn.
+    async fn ask(&self, waited: Duration) -> Option<Answer> {
+        let question = Question {
+            ordinal: self.ordinal,
+            boot: self.turns.own_boot(),
+            keeps_disk: self.keeps_disk,
+            waited,
+        };
+        let leader = self.peers.leader(&self.metadata)?;
+        if leader == self.ordinal {
+            return self.turns.answer(&question).await.ok();
+        }
+        let request = MayStopRequest {
+            ordinal: question.ordinal,
+            node_id: question.boot.node_id,
+            boot_count: question.boot.count,
+            keeps_disk: question.keeps_disk,
+            waited_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
+        };
+        match self.peers.may_stop(leader, request).await {
+            Ok(reply) if !reply.may_stop => Some(Answer::Wait(reply.waits_for)),
+            Ok(_) => Some(Answer::Go),
+            Err(error) if error.is_unimplemented() => Some(Answer::Go),
+            Err(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wait_leaves_the_time_to_leave_and_to_shut_down_in_any_grace_period() {
+        for (grace, expected) in [(10_u64, 0), (25, 0), (30, 0), (40, 10), (60, 25), (90, 40), (600, 550)] {
+            // As in the chart.
+            let leave_seconds = grace.saturating_sub(45).max(grace / 2).max(1);
+            let left = time_before_shutdown(Duration::from_secs(leave_seconds));
+            let wait = wait_max(left, false);
+            assert_eq!(wait.as_secs(), expected, "{grace} s");
+            assert_eq!(
+                left - wait >= TRANSFER_MAX,
+                grace >= 30,
+                "{grace} s, for the transfer of the only vote"
+            );
+            assert!(wait.is_zero() || wait + LEAVE_MIN + GRACE_DEFAULT <= Duration::from_secs(grace));
+        }
+        assert_eq!(wait_max(Duration::from_secs(555), true), WAIT_MAX_WITH_DISK);
+    }
+}

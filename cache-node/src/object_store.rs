@@ -1,0 +1,269 @@
+//! Keeps the object store in line with the replicated state (ADR 28).
+//!
+//! [`ownership`] makes sure that only one cluster writes to the store. [`uploader`] puts blobs there, and [`eviction`] then
+//! deletes their copies from a full disk. The leader saves the state and deletes garbage ([`upkeep`]), and gives up objects
+//! whose blobs are back on the nodes ([`release`]). [`search`] finds missing objects, and [`repair`] fetches the blobs of
+//! those and of corrupt ones.
+
+mod affected;
+mod delete;
+mod eviction;
+mod lease;
+mod lease_file;
+mod maintenance;
+mod move_to_nodes;
+mod repair;
+mod saved_state;
+mod scan;
+mod upload;
+mod upload_queue;
+mod writers;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use daemon::task::TaskSet;
+use meta::{BlobHome, Command, ReadError, Rejected, StoreClaim, view};
+use proto::object_store::{Home, ObjectStoreStatus, StoreProblem};
+use proto::report::BlobCount;
+use raft::MetaHandle;
+use tokio::sync::watch;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout};
+
+use self::affected::AffectedImages;
+use self::lease::Ownership;
+use crate::blob_store::disk::Thresholds;
+use crate::blob_store::generations::Generations;
+use crate::blob_store::provenance::Provenance;
+use crate::blob_store::read_times::ReadTimes;
+use crate::blob_store::{BlobStore, StoreError};
+use crate::images::merge::MergeError;
+use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind};
+use crate::peers::Peers;
+use crate::pull::blobs::Blobs;
+use crate::replicas::extra::{ExtraCopies, OwnCopies};
+pub(crate) use lease::{OtherOwner, claim_if_new};
+
+/// A node that has just started reads the owner file within this time.
+const FIRST_READ_MAX: Duration = Duration::from_secs(5);
+
+/// Dependencies of the tasks.
+pub(crate) struct ObjectParts {
+    pub bucket: Arc<Bucket>,
+    /// Time without a write of this cluster after which another one may take over the store.
+    pub owner_timeout: Duration,
+    pub metadata: MetaHandle,
+    pub peers: Peers,
+    pub blobs: Arc<Blobs>,
+    pub store: Arc<dyn BlobStore>,
+    pub provenance: Arc<Provenance>,
+    pub read_times: Arc<ReadTimes>,
+    pub generations: Arc<Generations>,
+    pub own_copies: Arc<OwnCopies>,
+    pub extra_copies: Arc<ExtraCopies>,
+    /// A saved state is unpacked there for its merge.
+    pub data_dir: PathBuf,
+}
+
+/// The tasks' dependencies, and what they tell each other.
+pub(crate) struct Objects {
+    parts: ObjectParts,
+    /// Blobs that wait for their upload.
+    n_waiting: AtomicU64,
+    /// The time of the state that this node saved last.
+    saved_at: watch::Sender<Option<Instant>>,
+    ownership: watch::Sender<Ownership>,
+    affected: AffectedImages,
+}
+
+/// Why a task could not do its work now.
+#[derive(Debug, thiserror::Error)]
+enum ObjectError {
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    #[error("read the replicated state")]
+    State(#[from] ReadError),
+    #[error("no quorum")]
+    NoQuorum(#[from] raft::ReadError),
+    #[error("record a change")]
+    Write(#[from] raft::WriteError),
+    #[error("record a change")]
+    Rejected(#[from] Rejected),
+    #[error("look for copies on this disk")]
+    Disk(#[from] StoreError),
+    #[error("read a copy on this disk")]
+    Copy(#[from] crate::blob_store::ReadError),
+    #[error("write the state")]
+    Save(#[source] io::Error),
+    #[error("unpack the saved state on this node")]
+    Unpack(#[source] raft::RestoreError),
+    #[error("merge the saved state")]
+    Merge(#[from] MergeError),
+    #[error("no longer the leader")]
+    Deposed,
+}
+
+/// Starts the tasks in `tasks`.
+pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
+    let objects = Arc::new(Objects {
+        parts,
+        n_waiting: AtomicU64::new(0),
+        saved_at: watch::Sender::new(None),
+        ownership: watch::Sender::default(),
+        affected: AffectedImages::default(),
+    });
+    spawn("store ownership", lease::run(Arc::clone(&objects)), tasks);
+    spawn("uploads", upload::run(Arc::clone(&objects)), tasks);
+    spawn("eviction", eviction::run(Arc::clone(&objects)), tasks);
+    spawn("object repair", repair::run(Arc::clone(&objects)), tasks);
+    spawn("object search", scan::run(Arc::clone(&objects)), tasks);
+    spawn("store upkeep", maintenance::run(Arc::clone(&objects)), tasks);
+    spawn("object release", move_to_nodes::run(Arc::clone(&objects)), tasks);
+    objects
+}
+
+fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static, tasks: &TaskSet) {
+    let stop = tasks.stop_token();
+    tasks.spawn_critical(name, async move {
+        stop.run_until_cancelled_owned(task).await;
+    });
+}
+
+impl Objects {
+    /// Returns some of the images with a blob whose object this node has lately found missing or corrupt.
+    pub(crate) fn images_with_bad_objects(&self) -> Vec<String> {
+        self.affected.list()
+    }
+
+    pub(crate) fn bucket(&self) -> &Bucket {
+        &self.parts.bucket
+    }
+
+    /// Returns the other cluster that owns the store, if there is one. Fails unless the owner file has just been read.
+    pub(crate) async fn other_owner(&self) -> Result<Option<OtherOwner>, Elapsed> {
+        let mut ownership = self.ownership.subscribe();
+        let read = timeout(FIRST_READ_MAX, ownership.wait_for(|ownership| ownership.is_read)).await?;
+        Ok(read.ok().and_then(|ownership| ownership.other_owner.clone()))
+    }
+
+    /// Returns the bytes of copies that the objects would put on each disk, and how many this disk has room for.
+    pub(crate) async fn bytes_per_disk(&self, object_bytes: u64) -> Result<(u64, u64), StoreError> {
+        let (peers, store) = (self.parts.peers.view(), &self.parts.store);
+        let (n_nodes, space) = (peers.others().count() as u64 + 1, store.space().await?);
+        let needed = object_bytes.saturating_mul(n_nodes.min(peers.copies_max().get().into())) / n_nodes;
+        let reserve = Thresholds::of(space.total_bytes).low_bytes;
+        // The copies on this disk are a part of those, unless they still wait for their upload.
+        let reusable_bytes = if self.may_lack_uploads() {
+            0
+        } else {
+            store.total().bytes
+        };
+        Ok((needed, (reusable_bytes + space.free_bytes).saturating_sub(reserve / 2)))
+    }
+
+    /// Whether some blobs on this disk may not be in the store yet.
+    pub(crate) fn may_lack_uploads(&self) -> bool {
+        self.n_waiting.load(Ordering::Relaxed) > 0 || self.parts.bucket.health.problem().is_some()
+    }
+
+    /// Whether this node has been the only writer of the owner file for a while. A clone of the cluster would be another.
+    fn may_delete(&self) -> bool {
+        self.parts.bucket.health.is_owned() && self.ownership.borrow().is_sole_writer
+    }
+
+    /// Whether this node leads a cluster that has a quorum.
+    fn leads(&self) -> bool {
+        let status = self.parts.metadata.status();
+        let status = status.borrow();
+        status.is_leader() && status.has_quorum
+    }
+
+    /// Whether the store is this cluster's, and this node's state says which objects it should have.
+    fn holds_store(&self) -> bool {
+        let metadata = &self.parts.metadata;
+        let store = view::object_store(&metadata.local()).ok().flatten();
+        let is_held = store.is_some_and(|store| store.claim == StoreClaim::Held) && self.parts.bucket.health.is_owned();
+        let status = metadata.status();
+        let status = status.borrow();
+        is_held && status.has_quorum && !status.state_differs
+    }
+
+    fn hour_of_uptime(&self) -> Result<u64, ReadError> {
+        Ok(view::collection(&self.parts.metadata.local())?.uptime_s / 3600)
+    }
+
+    async fn write(&self, command: Command) -> Result<(), ObjectError> {
+        self.parts.metadata.write(command).await?.accepted()?;
+        Ok(())
+    }
+
+    /// Notes what the result of an activity says about the store. Other problems have their own reports.
+    fn note<T>(&self, activity: Activity, result: &Result<T, ObjectError>) {
+        match result {
+            Ok(_) => self.parts.bucket.health.note(activity, None),
+            Err(ObjectError::Bucket(problem) | ObjectError::Merge(MergeError::Bucket(problem))) => {
+                self.parts.bucket.health.note(activity, Some(problem))
+            }
+            Err(error @ (ObjectError::Save(_) | ObjectError::Unpack(_) | ObjectError::Merge(_))) => {
+                let problem = BucketError::new(ErrorKind::Failing, one_line(error));
+                self.parts.bucket.health.note(activity, Some(&problem));
+            }
+            Err(error) => tracing::debug!(?activity, error = one_line(error), "object store task failed, retrying"),
+        }
+    }
+}
+
+/// Returns the status of the store on a node with these `objects`, or without a store in its configuration.
+pub(crate) fn status(objects: Option<&Objects>, metadata: &MetaHandle) -> Option<ObjectStoreStatus> {
+    let record = view::object_store(&metadata.local()).ok().flatten();
+    let home = record.map_or(BlobHome::Nodes, |record| record.home);
+    let stored = record.map_or_else(BlobCount::default, |record| BlobCount {
+        count: record.n_objects,
+        bytes: record.object_bytes,
+    });
+    let problem = match objects {
+        Some(objects) => objects.parts.bucket.health.problem(),
+        None if home == BlobHome::Nodes && stored.count == 0 => return None,
+        None => Some(BucketError::new(
+            ErrorKind::Misconfigured,
+            "the cluster uses one, but this node has none; configure it again. It can be removed after kuik blobs move \
+             --to nodes has ended",
+        )),
+    };
+    let saved_at = objects.and_then(|objects| *objects.saved_at.borrow());
+    Some(ObjectStoreStatus {
+        url: objects.map(|objects| objects.parts.bucket.url().location()),
+        home: reported_home(home),
+        objects: stored,
+        bootstrap: record.map_or(0, |record| record.n_bootstrap),
+        has_loose_objects: view::list_loose_objects(&metadata.local(), None, 1).is_ok_and(|loose| !loose.is_empty()),
+        waiting: objects.map_or(0, |objects| objects.n_waiting.load(Ordering::Relaxed)),
+        saved_ms_ago: saved_at.and_then(|at| at.elapsed().as_millis().try_into().ok()),
+        problem: problem.map(|problem| StoreProblem {
+            kind: problem.kind.name().to_owned(),
+            message: problem.to_string(),
+        }),
+    })
+}
+
+fn reported_home(home: BlobHome) -> Home {
+    match home {
+        BlobHome::Nodes => Home::Nodes,
+        BlobHome::Store => Home::Store,
+        BlobHome::Both => Home::Both,
+    }
+}
+
+/// Returns the form of a setting in the replicated state.
+pub(crate) fn recorded_home(home: Home) -> BlobHome {
+    match home {
+        Home::Nodes => BlobHome::Nodes,
+        Home::Store => BlobHome::Store,
+        Home::Both => BlobHome::Both,
+    }
+}

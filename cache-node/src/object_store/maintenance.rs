@@ -1,0 +1,140 @@
+//! The leader's chores for the store: merges a saved state that the cluster lacks, saves its own, and then deletes the
+//! garbage that the saved state no longer needs.
+//!
+//! A full store takes no state, so there the garbage is deleted without a save. The current state needs none of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::policy_timer::scaled;
+use meta::{BlobHome, view};
+use raft::ChangeFollower;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::{ObjectError, Objects, delete, saved_state};
+use crate::object_store_client::{Activity, ErrorKind};
+
+/// The pause after a save is a second for so many bytes of the state, within these bounds. The longest leaves five minutes for
+/// the save, if the saved state is to be at most 15 minutes old.
+const STATE_BYTES_PER_SECOND: u64 = 500_000;
+const PAUSE_MIN: Duration = Duration::from_secs(10);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// A store that serves the owner file, but has refused each save for so long, may be full. SeaweedFS reports that as a server
+/// error.
+const FULL_AFTER: Duration = Duration::from_secs(60);
+/// How often a node looks whether it has become responsible.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+struct Upkeep {
+    objects: Arc<Objects>,
+    changes: ChangeFollower,
+    /// Whether the store may have an older state.
+    has_changed: bool,
+    saved_home: Option<BlobHome>,
+    /// The hour of uptime in which orphans were last deleted.
+    cleaned_hour: Option<u64>,
+    pause: Duration,
+    /// The end of the last save, or of the decision against one. Deletions take place within the pause.
+    paused_at: Instant,
+    /// Since when the store has refused each save.
+    refused_since: Option<Instant>,
+}
+
+/// Never returns.
+pub(super) async fn run(objects: Arc<Objects>) {
+    let mut upkeep = Upkeep {
+        changes: objects.parts.metadata.follow_changes(|_| true),
+        objects,
+        has_changed: true,
+        saved_home: None,
+        cleaned_hour: None,
+        pause: PAUSE_MIN,
+        paused_at: Instant::now(),
+        refused_since: None,
+    };
+    loop {
+        upkeep.has_changed |= !upkeep.changes.take().is_empty();
+        if upkeep.is_responsible() {
+            let result = upkeep.round().await;
+            upkeep.objects.note(Activity::Upkeep, &result);
+            sleep_until(upkeep.paused_at + upkeep.pause).await;
+        } else {
+            upkeep.objects.saved_at.send_if_modified(|at| at.take().is_some());
+            upkeep.objects.parts.bucket.health.note(Activity::Upkeep, None);
+            (upkeep.has_changed, upkeep.refused_since) = (true, None);
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+impl Upkeep {
+    fn is_responsible(&self) -> bool {
+        self.objects.holds_store() && self.objects.leads()
+    }
+
+    async fn round(&mut self) -> Result<(), ObjectError> {
+        let (objects, began_at) = (&*self.objects, Instant::now());
+        self.paused_at = began_at;
+        let garbage = delete::find(objects).await?;
+        // Not all changes can be followed, such as those of the cluster's settings.
+        let home = Some(view::blob_home(&objects.parts.metadata.local())?);
+        let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
+        // A clone that had stopped by now has made its last save, so this round merges it.
+        let (may_delete, hour) = (objects.may_delete(), objects.hour_of_uptime()?);
+        let has_orphans_due = may_delete && self.cleaned_hour != Some(hour);
+        if !(self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() || has_orphans_due) {
+            return Ok(());
+        }
+        let caught_up = saved_state::catch_up(objects).await;
+        // Each attempt may download a whole state.
+        self.paused_at = Instant::now() + began_at.elapsed();
+        caught_up?;
+        let saved = saved_state::save(objects).await;
+        self.paused_at = Instant::now();
+        let is_refused = matches!(saved, Err(ObjectError::Bucket(_)));
+        self.refused_since = is_refused.then(|| self.refused_since.unwrap_or(began_at));
+        let may_be_full = self
+            .refused_since
+            .is_some_and(|since| since.elapsed() >= scaled(FULL_AFTER));
+        match &saved {
+            Ok(size_bytes) => {
+                objects.saved_at.send_replace(Some(began_at));
+                (self.has_changed, self.saved_home) = (false, home);
+                self.pause = Duration::from_secs(size_bytes / STATE_BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
+            }
+            // Only deletions can make room for the state.
+            Err(ObjectError::Bucket(problem)) if problem.kind == ErrorKind::Full || may_be_full => {
+                self.pause = (self.pause / 2).max(PAUSE_MIN);
+            }
+            Err(_) => {
+                self.pause = (self.pause / 2).max(PAUSE_MIN);
+                return saved.map(drop);
+            }
+        }
+        if !may_delete {
+            return saved.map(drop);
+        }
+        let deletions = async {
+            let deleted = delete::delete(&self.objects, garbage).await;
+            match saved {
+                Ok(_) => deleted.and(self.delete_orphans(hour).await),
+                Err(full) => deleted.and(Err(full)),
+            }
+        };
+        until_next_save(deletions).await
+    }
+
+    /// Cleans one of the store's 256 shards per hour.
+    async fn delete_orphans(&mut self, hour: u64) -> Result<(), ObjectError> {
+        // A failed listing is not repeated within its hour, since each attempt needs a save.
+        if self.cleaned_hour.replace(hour) != Some(hour) {
+            delete::delete_orphans(&self.objects, hour.to_le_bytes()[0]).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Ends deletions after the longest pause, so that a slow store does not delay the next save. The next round continues them.
+async fn until_next_save(deletions: impl Future<Output = Result<(), ObjectError>>) -> Result<(), ObjectError> {
+    timeout(PAUSE_MAX, deletions).await.unwrap_or(Ok(()))
+}

@@ -1,0 +1,56 @@
+//! Ends the move of blobs back to the nodes: gives up each object once all nodes that should have a copy confirm theirs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use meta::{BlobHome, Command, OBJECTS_AT_ONCE_MAX, ObjectName, ReleaseObjects, view};
+use oci::Digest;
+use tokio::time::{Instant, sleep};
+
+use super::{ObjectError, Objects};
+use crate::replicas::extra::confirmed_by_all_holders;
+
+/// The pause after a walk over all blobs is as long as the walk, but at least this.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// Pause between its pages.
+const PAGE_PAUSE: Duration = Duration::from_millis(20);
+
+/// Never returns. Does nothing while another node is the leader.
+pub(super) async fn run(objects: Arc<Objects>) {
+    loop {
+        let began_at = Instant::now();
+        if let Err(error) = walk(&objects).await {
+            tracing::debug!(error = one_line(&error), "objects not released, retrying");
+        }
+        sleep(began_at.elapsed().max(PAUSE_MIN)).await;
+    }
+}
+
+async fn walk(objects: &Objects) -> Result<(), ObjectError> {
+    let (parts, mut after) = (&objects.parts, None);
+    loop {
+        let state = parts.metadata.local();
+        let is_moving =
+            view::object_store(&state)?.is_some_and(|store| store.home == BlobHome::Nodes && store.n_objects > 0);
+        if !is_moving || !objects.leads() {
+            return Ok(());
+        }
+        let page = view::list_blobs(&state, after.as_ref(), OBJECTS_AT_ONCE_MAX)?;
+        let Some((last, _)) = page.last() else { return Ok(()) };
+        after = Some(last.clone());
+        let stored = page.into_iter().filter_map(|(digest, blob)| {
+            let generation = blob.object?;
+            Some(ObjectName { digest, generation })
+        });
+        let mut stored: Vec<ObjectName> = stored.collect();
+        let digests: Vec<Digest> = stored.iter().map(|object| object.digest.clone()).collect();
+        let confirmed = confirmed_by_all_holders(&parts.metadata, &parts.peers, &digests).await?;
+        stored.retain(|object| confirmed.contains(&object.digest));
+        if !stored.is_empty() {
+            let command = Command::ReleaseObjects(ReleaseObjects { objects: stored });
+            objects.write(command).await?;
+        }
+        sleep(PAGE_PAUSE).await;
+    }
+}

@@ -1,0 +1,113 @@
+//! Fetches the blobs of bad objects, which the uploader then replaces.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::runtime::one_line;
+use meta::{ObjectName, ReadError, view};
+use oci::{Digest, Repository};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep};
+
+use super::Objects;
+use crate::backoff::Backoff;
+use crate::object_store_client::Health;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Pause before a blob is fetched once more. It doubles up to the longest, as the source may have lost it too.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// Fetches that begin per check, so that an emptied bucket does not flood the source registries.
+const FETCHES_MAX: usize = 4;
+const REMEMBERED_MAX: usize = 20_000;
+
+/// Never returns.
+pub(super) async fn run(objects: Arc<Objects>) {
+    let mut retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, REMEMBERED_MAX);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        for digest in objects.parts.bucket.health.take_newly_bad() {
+            note_affected(&objects, &digest);
+            yield_now().await;
+        }
+        for object in due(&objects.parts.bucket.health, &mut retries, Instant::now()) {
+            note_affected(&objects, &object.digest);
+            match source_of(&objects, &object.digest) {
+                Ok(Some((repository, size_bytes))) => {
+                    let blobs = &objects.parts.blobs;
+                    blobs
+                        .fetch_if_missing(&repository, &object.digest, Some(size_bytes))
+                        .await;
+                }
+                Ok(None) => {}
+                Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
+            }
+        }
+    }
+}
+
+/// Returns the bad objects whose blobs are to be fetched now. Those that seem lost make room for the findings of the search.
+fn due(health: &Health, retries: &mut Backoff<ObjectName>, now: Instant) -> Vec<ObjectName> {
+    let due = health
+        .bad_objects()
+        .into_iter()
+        .filter(|object| retries.try_now(object, now));
+    let due: Vec<ObjectName> = due.take(FETCHES_MAX).collect();
+    for object in &due {
+        if retries.has_longest_pause(object) && !health.has_room_for_bad() {
+            health.forget_bad(object);
+            retries.forget(object);
+        }
+    }
+    due
+}
+
+fn note_affected(objects: &Objects, digest: &Digest) {
+    match view::images_of_blob(&objects.parts.metadata.local(), digest) {
+        Ok(images) => images.iter().for_each(|image| objects.affected.add(image.canonical())),
+        Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
+    }
+}
+
+/// Returns a repository with the blob, and its size. Any may have lost it, so the choice is random.
+fn source_of(objects: &Objects, digest: &Digest) -> Result<Option<(Repository, u64)>, ReadError> {
+    let state = objects.parts.metadata.local();
+    let repository = fastrand::choice(view::repositories_of_blob(&state, digest)?);
+    Ok(repository.zip(view::blob(&state, digest)?.map(|blob| blob.size)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(number: u32) -> ObjectName {
+        format!("{}/1-1-1-1", Digest::sha256(&number.to_le_bytes()))
+            .parse()
+            .unwrap()
+    }
+
+    /// Returns the number of bad objects after each of so many attempts to repair the first ones.
+    fn n_bad_after_attempts(health: &Health, n_attempts: u32) -> Vec<usize> {
+        let (mut retries, now) = (
+            Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, REMEMBERED_MAX),
+            Instant::now(),
+        );
+        let attempt = |number| {
+            assert!(!due(health, &mut retries, now + RETRY_AFTER_MAX * number).is_empty());
+            health.bad_objects().len()
+        };
+        (0..n_attempts).map(attempt).collect()
+    }
+
+    #[test]
+    fn blobs_that_stay_lost_are_forgotten_only_to_let_the_search_go_on() {
+        let health = Health::default();
+        health.note_bad(&object(0));
+        assert_eq!(n_bad_after_attempts(&health, 12), [1; 12]);
+
+        let numbers = (1..).take_while(|_| health.has_room_for_bad());
+        numbers.for_each(|number| health.note_bad(&object(number)));
+        let n_bad = n_bad_after_attempts(&health, 12);
+        assert!(n_bad[0] == n_bad[8] && health.has_room_for_bad(), "{n_bad:?}");
+    }
+}

@@ -1,0 +1,298 @@
+//! Uploads the blobs on this disk that should be in the store, and are not.
+//!
+//! The owner of a blob begins at once. Other nodes with a copy wait for their turn, and for uploads that are under way. If two
+//! upload the same blob all the same, one object is garbage.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use daemon::kill_point;
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryStreamExt};
+use meta::{BeginUpload, BlobHome, BlobRecord, Change, Command, EndUpload, Gen, ObjectName, Read, ReadError, view};
+use metrics::counter;
+use oci::Digest;
+use raft::{ChangeFollower, Changes};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::upload_queue::UploadQueue;
+use super::{ObjectError, Objects};
+use crate::blob_store::{BlobKey, BlobStat};
+use crate::object_store_client::checksums::Checksums;
+use crate::object_store_client::{Activity, ErrorKind};
+
+const TICK: Duration = Duration::from_millis(500);
+/// Uploads at once. Small blobs wait for round trips, and large ones for the memory budget.
+const UPLOADS_MAX: usize = 8;
+/// Each node in the ranking of a blob waits so much longer than the one before it.
+const TURN: Duration = Duration::from_secs(20);
+/// Pause before a blob is tried again.
+const RETRY_AFTER: Duration = Duration::from_secs(5);
+/// After a failure, there is one upload at a time, after a pause that doubles up to the longest.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Copies that a sweep reads per tick, and the time between two sweeps without another reason.
+const PAGE: usize = 1000;
+const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
+/// Bad objects that are looked up per tick. Those whose blobs are lost stay bad for long.
+const BAD_PAGE: usize = 200;
+
+/// The end of an attempt that did not fail.
+enum Attempt {
+    Uploaded,
+    /// This node has nothing to do for the blob.
+    Unneeded,
+    /// The copy has not arrived yet, or another node is uploading the blob.
+    Later,
+}
+
+struct Uploader {
+    objects: Arc<Objects>,
+    queue: UploadQueue,
+    changes: ChangeFollower,
+    home: BlobHome,
+    /// The last copy that the sweep under way has read, if any.
+    sweep: Option<Option<BlobKey>>,
+    next_sweep_at: Instant,
+    /// The last bad object that was looked up, if more may follow it.
+    last_bad: Option<ObjectName>,
+    /// The pause after the last failure, and its end. `None` after a success.
+    paused: Option<(Duration, Instant)>,
+    /// The blob of the last failure, while that is reported.
+    failed: Option<Digest>,
+}
+
+/// Never returns.
+pub(super) async fn run(objects: Arc<Objects>) {
+    let changes = objects
+        .parts
+        .metadata
+        .follow_changes(|change| matches!(change, Change::Blob(_)));
+    let mut uploader = Uploader {
+        objects: Arc::clone(&objects),
+        queue: UploadQueue::default(),
+        changes,
+        home: BlobHome::Nodes,
+        sweep: None,
+        next_sweep_at: Instant::now(),
+        last_bad: None,
+        paused: None,
+        failed: None,
+    };
+    let (objects, mut uploads, mut ticks) = (&*objects, FuturesUnordered::new(), interval(TICK));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            Some((digest, attempt)) = uploads.next() => uploader.end(digest, attempt),
+            _ = ticks.tick() => if let Err(error) = uploader.find().await {
+                objects.note::<()>(Activity::Upload, &Err(error));
+                uploader.next_sweep_at = Instant::now();
+            },
+        }
+        while let Some(digest) = uploader.next(uploads.len()) {
+            uploads.push(async move {
+                let attempt = attempt(objects, &digest).await;
+                (digest, attempt)
+            });
+        }
+        objects.n_waiting.store(uploader.queue.len() as u64, Ordering::Relaxed);
+    }
+}
+
+impl Uploader {
+    /// Brings the queue up to date.
+    async fn find(&mut self) -> Result<(), ObjectError> {
+        let objects = Arc::clone(&self.objects);
+        let (changes, state, now) = (self.changes.take(), objects.parts.metadata.local(), Instant::now());
+        let home = view::blob_home(&state)?;
+        let is_other_home = std::mem::replace(&mut self.home, home) != home;
+        let changed: BTreeSet<Digest> = match changes {
+            Changes::Records(records) if !is_other_home => records.into_iter().filter_map(blob_of).collect(),
+            _ => {
+                self.queue.retain(|_| home != BlobHome::Nodes);
+                (self.sweep, self.next_sweep_at) = (None, now);
+                BTreeSet::new()
+            }
+        };
+        let (mut unneeded, bad) = (BTreeSet::new(), self.bad_blobs(&state)?);
+        for digest in changed.into_iter().chain(bad) {
+            match blob_to_upload(&objects, &state, &digest)? {
+                Some(blob) => self.enqueue(&digest, &blob),
+                None => drop(unneeded.insert(digest)),
+            }
+        }
+        if !unneeded.is_empty() {
+            self.queue.retain(|digest| !unneeded.contains(digest));
+        }
+        if !self.failed.as_ref().is_some_and(|failed| self.queue.contains(failed)) {
+            objects.parts.bucket.health.note(Activity::Upload, None);
+        }
+        if self.sweep.is_none() && now >= self.next_sweep_at && home != BlobHome::Nodes {
+            (self.sweep, self.next_sweep_at) = (Some(None), now + SWEEP_EVERY);
+        }
+        self.sweep_page(&state).await
+    }
+
+    /// Returns the next blobs whose objects are missing or corrupt, and forgets the objects that were replaced.
+    fn bad_blobs(&mut self, state: &impl Read) -> Result<Vec<Digest>, ReadError> {
+        let (health, mut blobs) = (&self.objects.parts.bucket.health, Vec::new());
+        let page = health.list_bad(self.last_bad.as_ref(), BAD_PAGE);
+        self.last_bad = page.get(BAD_PAGE - 1).cloned();
+        for object in page {
+            match view::blob(state, &object.digest)?.and_then(|blob| blob.object) {
+                Some(generation) if generation == object.generation => blobs.push(object.digest),
+                _ => health.forget_bad(&object),
+            }
+        }
+        Ok(blobs)
+    }
+
+    async fn sweep_page(&mut self, state: &(impl Read + Sync)) -> Result<(), ObjectError> {
+        let Some(after) = self.sweep.as_ref().filter(|_| self.queue.has_room(PAGE)) else {
+            return Ok(());
+        };
+        let page = self.objects.parts.store.list(after.as_ref(), PAGE).await?;
+        self.sweep = page.last().map(|copy| Some(copy.key.clone()));
+        for BlobStat { key, .. } in page {
+            if let Some(blob) = blob_to_upload(&self.objects, state, &key.digest)? {
+                self.enqueue(&key.digest, &blob);
+            }
+        }
+        Ok(())
+    }
+
+    fn enqueue(&mut self, digest: &Digest, blob: &BlobRecord) {
+        let (peers, now) = (self.objects.parts.peers.view(), Instant::now());
+        let ranking = peers.ranking(digest.as_str()).into_iter();
+        let before = ranking.take_while(|ordinal| *ordinal != peers.own());
+        // Only this node knows that an object is bad.
+        let n_before = before.filter(|ordinal| peers.is_up(*ordinal) && blob.object.is_none());
+        let due_at = now + TURN * u32::try_from(n_before.count()).unwrap_or(0);
+        if !self.queue.add(digest, due_at) {
+            self.next_sweep_at = now;
+        }
+    }
+
+    fn next(&mut self, n_running: usize) -> Option<Digest> {
+        let (parts, now) = (&self.objects.parts, Instant::now());
+        let has_turn = match self.paused {
+            Some((_, until)) => n_running == 0 && now >= until,
+            None => n_running < UPLOADS_MAX,
+        };
+        let can_upload = parts.bucket.health.is_owned() && parts.metadata.status().borrow().has_quorum;
+        (has_turn && can_upload).then(|| self.queue.take(now))?
+    }
+
+    fn end(&mut self, digest: Digest, attempt: Result<Attempt, ObjectError>) {
+        let now = Instant::now();
+        let is_done = matches!(attempt, Ok(Attempt::Uploaded | Attempt::Unneeded));
+        match attempt.is_err() {
+            true => self.failed = Some(digest.clone()),
+            false => drop(self.failed.take_if(|failed| *failed == digest)),
+        }
+        let retry_after = match &attempt {
+            // Other kinds concern all blobs, whose uploads should resume as soon as the store works.
+            Err(ObjectError::Bucket(problem)) if problem.kind == ErrorKind::Failing => {
+                let pause = self.queue.note_rejection(&digest);
+                tracing::warn!(%digest, error = %problem, pause_s = pause.as_secs(), "object store rejected a blob");
+                pause
+            }
+            _ => RETRY_AFTER,
+        };
+        self.queue.end(digest, (!is_done).then_some(now + retry_after));
+        self.paused = match &attempt {
+            Ok(Attempt::Unneeded | Attempt::Later) => return,
+            Ok(Attempt::Uploaded) => None,
+            Err(_) => {
+                let pause = self.paused.map_or(PAUSE_MIN, |(pause, _)| PAUSE_MAX.min(pause * 2));
+                Some((pause, now + pause))
+            }
+        };
+        self.objects.note(Activity::Upload, &attempt);
+    }
+}
+
+fn blob_of(change: Change) -> Option<Digest> {
+    match change {
+        Change::Blob(digest) => Some(digest),
+        _ => None,
+    }
+}
+
+/// Returns the record of a blob if the store should have it, and has no good object of it.
+fn blob_to_upload(objects: &Objects, state: &impl Read, digest: &Digest) -> Result<Option<BlobRecord>, ReadError> {
+    if view::blob_home(state)? == BlobHome::Nodes {
+        return Ok(None);
+    }
+    let is_bad = |generation| {
+        let digest = digest.clone();
+        objects.parts.bucket.health.is_bad(&ObjectName { digest, generation })
+    };
+    Ok(view::blob(state, digest)?.filter(|blob| blob.present().is_some() && blob.object.is_none_or(is_bad)))
+}
+
+async fn attempt(objects: &Objects, digest: &Digest) -> Result<Attempt, ObjectError> {
+    let state = objects.parts.metadata.local();
+    let (Some(blob), Some(cluster)) = (blob_to_upload(objects, &state, digest)?, view::cluster(&state)?) else {
+        return Ok(Attempt::Unneeded);
+    };
+    let Some(copy) = objects.parts.store.find(digest).await? else {
+        let will_arrive = blob.object.is_some() || objects.parts.peers.view().is_holder(digest.as_str());
+        return Ok(if will_arrive { Attempt::Later } else { Attempt::Unneeded });
+    };
+    if is_uploaded_elsewhere(objects, &state, digest)? {
+        return Ok(Attempt::Later);
+    }
+    // A view keeps old records on the disk.
+    drop(state);
+    let generation = Gen {
+        epoch: cluster.epoch,
+        ..objects.parts.generations.next()
+    };
+    let digest = digest.clone();
+    upload(objects, &copy, ObjectName { digest, generation }, blob.object).await?;
+    Ok(Attempt::Uploaded)
+}
+
+fn is_uploaded_elsewhere(objects: &Objects, state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
+    let (uploads, peers) = (view::uploads_of(state, digest)?, objects.parts.peers.view());
+    let others = view::layout(state)?.slots.into_iter();
+    let mut others = others.filter(|(ordinal, _)| *ordinal != peers.own() && peers.is_up(*ordinal));
+    Ok(others.any(|(_, node)| uploads.iter().any(|upload| upload.generation.node == node)))
+}
+
+async fn upload(
+    objects: &Objects,
+    copy: &BlobStat,
+    object: ObjectName,
+    replaces: Option<Gen>,
+) -> Result<(), ObjectError> {
+    let bucket = &objects.parts.bucket;
+    let reader = objects.parts.store.open(&copy.key).await?;
+    let upload = bucket.begin_upload(bucket.layout.blob(&object), Some(copy.size_bytes));
+    let upload = upload.await?;
+    let begin = Command::BeginUpload(BeginUpload {
+        object: object.clone(),
+        upload_id: upload.id.clone(),
+    });
+    if let Err(error) = objects.write(begin).await {
+        upload.abort().await;
+        return Err(error);
+    }
+    let mut sums = Checksums::default();
+    let content = reader.read(0..copy.size_bytes).inspect_ok(|piece| sums.add(piece));
+    let sent = upload.send(content.err_into::<ObjectError>().boxed()).await;
+    kill_point!("object-uploaded");
+    let end = Command::EndUpload(EndUpload {
+        object,
+        is_complete: sent.is_ok(),
+        replaces,
+        sums: sums.finish(),
+    });
+    let ended = objects.write(end).await;
+    sent.and(ended)?;
+    counter!("kube_image_keeper_node_store_uploaded_bytes_total").increment(copy.size_bytes);
+    Ok(())
+}

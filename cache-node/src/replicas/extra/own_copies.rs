@@ -1,0 +1,378 @@
+//! The copies on this node: confirms them to other nodes, and deletes those that it need not have.
+//!
+//! A node must never delete a copy that it has just confirmed. So it confirms and deletes under one lock, and looks at
+//! the layout anew each time. A layout that is applied between two of these steps is seen by the second.
+
+use std::collections::BTreeSet;
+use std::slice;
+use std::sync::Arc;
+
+use daemon::runtime::one_line;
+use meta::{ReadError, view};
+use oci::Digest;
+use raft::MetaHandle;
+use tokio::sync::Mutex;
+
+use crate::blob_store::{BlobKey, BlobStore, StoreError};
+use crate::peers::Peers;
+use crate::proposals::StoredCopies;
+use crate::replicas::delete::{self, BlobStatus, Evidence};
+use crate::replicas::placement::{Confirmation, LayoutId, Placement};
+
+/// The replicated state that this node has applied.
+pub(super) trait AppliedState: Send + Sync + 'static {
+    /// Returns what the state says about these blobs. `None` if it cannot be trusted.
+    fn read(&self, digests: &[Digest]) -> Result<Option<Applied>, ReadError>;
+}
+
+/// The part of the replicated state that decides about some blobs.
+#[derive(Clone)]
+pub(super) struct Applied {
+    pub(super) placement: Placement,
+    /// Number of the last collection. After another one, a blob that is recorded as present may be so anew, with copies on
+    /// other nodes.
+    pub(super) collection: u64,
+    pub(super) statuses: Vec<BlobStatus>,
+}
+
+/// The state of a member of the cluster.
+struct MemberState {
+    metadata: MetaHandle,
+    peers: Peers,
+}
+
+/// Confirms and deletes copies on this node.
+pub(crate) struct OwnCopies {
+    state: Box<dyn AppliedState>,
+    store: Arc<dyn BlobStore>,
+    /// The copies that may be deleted because nobody seems to need them.
+    unneeded: Arc<dyn StoredCopies>,
+    /// The blobs whose copies may be deleted, since the other nodes are asked to confirm theirs. Locked while the layout is
+    /// read, and copies are confirmed or deleted under it.
+    candidates: Mutex<BTreeSet<Digest>>,
+}
+
+/// A copy could not be deleted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DeletionError {
+    #[error("read the layout")]
+    State(#[from] ReadError),
+    #[error("delete an extra copy")]
+    Disk(#[from] StoreError),
+}
+
+impl AppliedState for MemberState {
+    fn read(&self, digests: &[Digest]) -> Result<Option<Applied>, ReadError> {
+        if self.metadata.status().borrow().state_differs {
+            return Ok(None);
+        }
+        let state = self.metadata.local();
+        let (node, copies_max) = (self.metadata.member().node, self.peers.view().copies_max());
+        let Some(placement) = Placement::read(&state, node, copies_max)? else {
+            return Ok(None);
+        };
+        let statuses = digests.iter().map(|digest| BlobStatus::of(&state, digest));
+        Ok(Some(Applied {
+            placement,
+            collection: view::collection(&state)?.number,
+            statuses: statuses.collect::<Result<_, _>>()?,
+        }))
+    }
+}
+
+impl OwnCopies {
+    /// Confirms and deletes the copies in `store` of the member with this `metadata`.
+    pub(crate) fn new(
+        metadata: MetaHandle,
+        peers: Peers,
+        store: Arc<dyn BlobStore>,
+        unneeded: Arc<dyn StoredCopies>,
+    ) -> Self {
+        Self::with_state(Box::new(MemberState { metadata, peers }), store, unneeded)
+    }
+
+    pub(super) fn with_state(
+        state: Box<dyn AppliedState>,
+        store: Arc<dyn BlobStore>,
+        unneeded: Arc<dyn StoredCopies>,
+    ) -> Self {
+        Self {
+            state,
+            store,
+            unneeded,
+            candidates: Mutex::default(),
+        }
+    }
+
+    /// Returns for each blob whether this node has a copy and keeps it under this layout, and until another `collection`. In
+    /// doubt, it does not.
+    pub(crate) async fn confirm(&self, digests: &[Digest], layout: LayoutId, collection: u64) -> Vec<bool> {
+        let _candidates = self.candidates.lock().await;
+        let Applied {
+            placement, statuses, ..
+        } = match self.state.read(digests) {
+            Ok(Some(applied)) if applied.collection == collection => applied,
+            Ok(_) => return vec![false; digests.len()],
+            Err(error) => {
+                tracing::error!(error = one_line(&error), "replicated state unreadable");
+                return vec![false; digests.len()];
+            }
+        };
+        let mut confirmed = Vec::with_capacity(digests.len());
+        for (digest, status) in digests.iter().zip(statuses) {
+            let is_kept = status == BlobStatus::OnNodes && placement.confirms(digest, layout);
+            confirmed.push(is_kept && self.is_readable(digest).await);
+        }
+        confirmed
+    }
+
+    /// Returns for each blob whether a node that leaves the cluster may count on the copy of this one. `without_it` is the
+    /// first layout without that node. Until this node has applied it and the blob's record, the answer is no.
+    pub(crate) async fn replace(&self, digests: &[Digest], without_it: LayoutId) -> Vec<bool> {
+        let candidates = self.candidates.lock().await;
+        let statuses = match self.state.read(digests) {
+            Ok(Some(applied)) if applied.placement.replaces(without_it) => applied.statuses,
+            Ok(_) => return vec![false; digests.len()],
+            Err(error) => {
+                tracing::error!(error = one_line(&error), "replicated state unreadable");
+                return vec![false; digests.len()];
+            }
+        };
+        let mut are_kept = Vec::with_capacity(digests.len());
+        for (digest, status) in digests.iter().zip(statuses) {
+            are_kept
+                .push(status == BlobStatus::OnNodes && !candidates.contains(digest) && self.is_readable(digest).await);
+        }
+        are_kept
+    }
+
+    /// Sets the blobs whose copies may be deleted. Must be called before the other nodes are asked to confirm theirs, and
+    /// again without blobs after the deletions.
+    pub(super) async fn set_candidates(&self, digests: BTreeSet<Digest>) {
+        *self.candidates.lock().await = digests;
+    }
+
+    /// Deletes the copy of a candidate, if the confirmation that the other nodes gave after this `collection` still allows it.
+    /// Returns whether it did.
+    ///
+    /// # Errors
+    /// [`DeletionError`]. The copy may be gone all the same.
+    pub(super) async fn delete(
+        &self,
+        copy: &BlobKey,
+        confirmation: &Confirmation,
+        collection: u64,
+    ) -> Result<bool, DeletionError> {
+        let candidates = self.candidates.lock().await;
+        let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
+            return Ok(false);
+        };
+        let is_confirmed = applied.collection == collection && applied.placement.may_delete(&copy.digest, confirmation);
+        if !is_confirmed || !candidates.contains(&copy.digest) {
+            return Ok(false);
+        }
+        Ok(delete::delete(&*self.store, copy, applied.statuses[0], Evidence::HoldersConfirmed).await?)
+    }
+
+    /// Deletes a copy if its blob is in the object store and needs none. Such a copy is confirmed to nobody. Returns whether it
+    /// did.
+    ///
+    /// # Errors
+    /// [`DeletionError`]. The copy may be gone all the same.
+    pub(crate) async fn evict(&self, copy: &BlobKey) -> Result<bool, DeletionError> {
+        let _candidates = self.candidates.lock().await;
+        let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
+            return Ok(false);
+        };
+        Ok(delete::delete(&*self.store, copy, applied.statuses[0], Evidence::ObjectConfirmed).await?)
+    }
+
+    /// Whether the disk has the blob's file, with its full length and its checksums. It is not deleted as unneeded then.
+    async fn is_readable(&self, digest: &Digest) -> bool {
+        if !self.unneeded.claim(digest).await {
+            return false;
+        }
+        match self.store.find(digest).await {
+            Ok(Some(copy)) => self.store.open(&copy.key).await.is_ok(),
+            Ok(None) | Err(_) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex as SyncMutex;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::blob_store::memory::MemoryBlobStore;
+    use crate::blob_store::suite::{key_of, put};
+    use crate::replicas::placement::tests::placement_of;
+    use crate::replicas::unneeded::UnneededCopies;
+
+    const CONTENT: &[u8] = b"blob";
+
+    /// The state that a node has applied. It has only one blob.
+    #[derive(Clone)]
+    struct State(Arc<SyncMutex<Applied>>);
+
+    impl AppliedState for State {
+        fn read(&self, digests: &[Digest]) -> Result<Option<Applied>, ReadError> {
+            let mut applied = self.0.lock().unwrap().clone();
+            applied.statuses.truncate(digests.len());
+            Ok(Some(applied))
+        }
+    }
+
+    struct Node {
+        copies: OwnCopies,
+        store: MemoryBlobStore,
+        state: State,
+        key: BlobKey,
+    }
+
+    impl Node {
+        /// Node 1 has a copy of the blob. The nodes in the slots from 0 are listed in `layout`.
+        async fn with_copy(layout: &[u64]) -> Self {
+            let (store, key) = (MemoryBlobStore::default(), key_of(CONTENT, 1));
+            put(&store, &key, &Bytes::from_static(CONTENT)).await;
+            let placement = placement_of(1, 1, 1, layout);
+            let state = State(Arc::new(SyncMutex::new(Applied {
+                placement,
+                collection: 1,
+                statuses: vec![BlobStatus::OnNodes],
+            })));
+            Self {
+                copies: OwnCopies::with_state(
+                    Box::new(state.clone()),
+                    Arc::new(store.clone()),
+                    Arc::new(UnneededCopies::new(Arc::new(store.clone()))),
+                ),
+                store,
+                state,
+                key,
+            }
+        }
+
+        fn change(&self, change: impl FnOnce(&mut Applied)) {
+            change(&mut self.state.0.lock().unwrap());
+        }
+
+        fn layout(&self) -> LayoutId {
+            self.state.0.lock().unwrap().placement.id()
+        }
+
+        async fn confirms(&self) -> bool {
+            let confirmed = self.copies.confirm(slice::from_ref(&self.key.digest), self.layout(), 1);
+            confirmed.await == [true]
+        }
+
+        /// Returns the confirmation of all other nodes.
+        fn confirmation(&self) -> Confirmation {
+            Confirmation {
+                layout: self.layout(),
+                holders: (0..9).collect(),
+            }
+        }
+
+        async fn deletes(&self, confirmation: &Confirmation) -> bool {
+            self.copies.set_candidates([self.key.digest.clone()].into()).await;
+            let is_deleted = self.copies.delete(&self.key, confirmation, 1).await.unwrap();
+            let is_stored = self.store.stat(&self.key).await.unwrap().is_some();
+            assert_eq!(is_stored, !is_deleted);
+            self.copies.set_candidates(BTreeSet::new()).await;
+            is_deleted
+        }
+
+        /// Whether a node that leaves may count on the copy. `version` is the layout without that node.
+        async fn replaces(&self, version: u64) -> bool {
+            let cluster = self.layout().cluster;
+            let digests = slice::from_ref(&self.key.digest);
+            self.copies.replace(digests, LayoutId { cluster, version }).await == [true]
+        }
+    }
+
+    /// Two layouts of nodes 1 and 2. Node 1 is the only holder in the first one, and node 2 in the second.
+    fn layouts() -> [[u64; 2]; 2] {
+        let (ours, theirs) = ([1, 2], [2, 1]);
+        let is_extra = |layout: &[u64]| placement_of(1, 1, 1, layout).is_extra(&Digest::sha256(CONTENT));
+        match is_extra(&ours) {
+            false => [ours, theirs],
+            true => [theirs, ours],
+        }
+    }
+
+    #[tokio::test]
+    async fn node_confirms_and_keeps_its_own_copy_and_deletes_an_extra_one() {
+        let [holder, extra] = layouts();
+        let node = Node::with_copy(&holder).await;
+        assert!(node.confirms().await && !node.deletes(&node.confirmation()).await);
+        let node = Node::with_copy(&extra).await;
+        assert!(!node.confirms().await && node.deletes(&node.confirmation()).await);
+    }
+
+    #[tokio::test]
+    async fn confirmations_are_void_after_a_change_of_the_layout() {
+        let [_, extra] = layouts();
+        let node = Node::with_copy(&extra).await;
+        let confirmation = node.confirmation();
+        node.change(|applied| applied.placement = placement_of(1, 1, 2, &extra));
+        assert!(!node.deletes(&confirmation).await);
+        assert!(node.deletes(&node.confirmation()).await);
+    }
+
+    #[tokio::test]
+    async fn leaving_node_may_count_on_a_copy_once_the_layout_without_it_is_applied() {
+        let [_, extra] = layouts();
+        let node = Node::with_copy(&extra).await;
+        let before = node.confirmation();
+        assert!(!node.replaces(2).await);
+        for version in [2, 3] {
+            node.change(|applied| applied.placement = placement_of(1, 1, version, &extra));
+            assert!(node.replaces(2).await, "layout {version}");
+            assert!(!node.deletes(&before).await);
+        }
+        node.change(|applied| applied.placement = placement_of(1, 1, 3, &[2]));
+        assert!(!node.replaces(2).await, "it leaves too");
+    }
+
+    #[tokio::test]
+    async fn leaving_node_does_not_count_on_a_copy_that_may_be_deleted() {
+        let node = Node::with_copy(&layouts()[1]).await;
+        assert!(node.replaces(1).await);
+        node.copies.set_candidates([node.key.digest.clone()].into()).await;
+        assert!(!node.replaces(1).await);
+        node.copies.set_candidates(BTreeSet::new()).await;
+        assert!(node.replaces(1).await);
+        let is_deleted = node.copies.delete(&node.key, &node.confirmation(), 1).await.unwrap();
+        assert!(!is_deleted, "it is no candidate any more");
+    }
+
+    #[tokio::test]
+    async fn copies_of_unrecorded_blobs_are_neither_confirmed_nor_deleted() {
+        for layout in layouts() {
+            let node = Node::with_copy(&layout).await;
+            node.change(|applied| applied.statuses = vec![BlobStatus::Missing]);
+            assert!(!node.confirms().await && !node.deletes(&node.confirmation()).await);
+            assert!(!node.replaces(1).await);
+        }
+    }
+
+    #[tokio::test]
+    async fn confirmations_are_void_after_another_collection() {
+        let [holder, extra] = layouts();
+        for layout in [holder, extra] {
+            let node = Node::with_copy(&layout).await;
+            node.change(|applied| applied.collection = 2);
+            assert!(!node.confirms().await && !node.deletes(&node.confirmation()).await);
+        }
+    }
+
+    #[tokio::test]
+    async fn missing_copy_is_not_confirmed() {
+        let node = Node::with_copy(&layouts()[0]).await;
+        node.store.delete(&node.key).await.unwrap();
+        assert!(!node.confirms().await);
+    }
+}

@@ -1,0 +1,229 @@
+//! Makes the copies that this node should have, and proposes blobs that are stored here but not recorded in the cluster.
+//!
+//! [`worker`] checks each changed blob by itself. A sweep over all blobs, which eventually repairs the effects of a crash,
+//! a lost proposal or an unavailable node, runs only if there is a reason ([`pace`]). [`copier`] fetches the missing copies
+//! from other nodes, those of the blobs with the fewest copies first ([`missing`]).
+
+mod copier;
+mod enqueuer;
+mod missing;
+mod node_comparison;
+mod node_copying;
+mod nodes;
+mod pace;
+mod worker;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use daemon::task::TaskSet;
+use oci::Digest;
+use proto::report::{BlobCount, CopyCount};
+use raft::MetaHandle;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use crate::blob_store::BlobStore;
+use crate::blob_store::provenance::Provenance;
+use crate::peers::Peers;
+use crate::proposals::Proposals;
+use crate::pull::blobs::Blobs;
+use crate::replicas::extra::ExtraCopies;
+use crate::replicas::unneeded::UnneededCopies;
+use copier::CopyQueue;
+use enqueuer::Enqueuer;
+pub(crate) use enqueuer::has_no_node_any;
+use node_comparison::NodeComparison;
+use node_copying::NodeCopying;
+
+/// How often progress is reported to those that wait for all copies.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Dependencies of the workers.
+#[derive(Clone)]
+pub(crate) struct CopyParts {
+    pub metadata: MetaHandle,
+    pub peers: Peers,
+    pub blobs: Arc<Blobs>,
+    pub store: Arc<dyn BlobStore>,
+    pub provenance: Arc<Provenance>,
+    /// Takes note of the copies that this node need not have.
+    pub extra_copies: Arc<ExtraCopies>,
+    /// Takes note of the copies that nobody needs.
+    pub unneeded_copies: Arc<UnneededCopies>,
+    pub proposals: Proposals,
+}
+
+/// The copies on this node.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Inventory {
+    /// Copies that this node should have.
+    pub copies: CopyCount,
+    /// Blobs that it has.
+    pub blobs: BlobCount,
+    /// Those of them that it need not have, because other nodes should.
+    pub extra_copies: BlobCount,
+    /// Whether the numbers are from before the start or a change of the nodes.
+    pub is_outdated: bool,
+}
+
+/// Results of the last complete sweep.
+#[derive(Debug, Clone, Copy, Default)]
+struct SweepResult {
+    /// Whether there was a complete sweep since the start.
+    is_known: bool,
+    /// Number of copies that this node should have.
+    n_expected: u64,
+    extra_copies: BlobCount,
+    /// When the sweep began. `None` if the nodes that share the blobs have changed since.
+    began_at: Option<Instant>,
+}
+
+/// Counts the copies on this node. Clones share the results of the sweeps.
+#[derive(Clone)]
+pub(crate) struct Sweeps {
+    results: watch::Receiver<SweepResult>,
+    is_requested: Arc<AtomicBool>,
+    queue: Arc<CopyQueue>,
+    extra_copies: Arc<ExtraCopies>,
+    store: Arc<dyn BlobStore>,
+}
+
+impl Sweeps {
+    /// Returns the present numbers of missing copies and of blobs. The others are those of the last complete sweep, without
+    /// the extra copies that were deleted since.
+    pub(crate) fn inventory(&self) -> Inventory {
+        let (result, missing) = (*self.results.borrow(), self.queue.total());
+        let deleted = self.extra_copies.deleted_since_last_sweep();
+        Inventory {
+            copies: CopyCount {
+                // The first sweep has not counted them yet.
+                expected: result.n_expected.max(missing.count),
+                missing: missing.count,
+                missing_bytes: missing.bytes,
+            },
+            blobs: self.store.total(),
+            is_outdated: result.began_at.is_none(),
+            extra_copies: BlobCount {
+                count: result.extra_copies.count.saturating_sub(deleted.count),
+                bytes: result.extra_copies.bytes.saturating_sub(deleted.bytes),
+            },
+        }
+    }
+
+    /// Whether this node has looked for missing copies since it started.
+    pub(crate) fn has_searched(&self) -> bool {
+        self.results.borrow().is_known
+    }
+
+    /// Waits until this node has had all its copies at some time after this call. `progress` gets the numbers every second.
+    ///
+    /// It does not wait for blobs that `are_lost`. The other nodes would wait for this one in turn, and stop at their deadline
+    /// with the last copies of all other blobs.
+    pub(crate) async fn wait_complete<F: Future<Output = bool>>(
+        &self,
+        progress: impl Fn(&Inventory),
+        are_lost: impl Fn(Vec<Digest>) -> F,
+    ) {
+        let since = Instant::now();
+        self.is_requested.store(true, Ordering::Relaxed);
+        loop {
+            let (inventory, began_at) = (self.inventory(), self.results.borrow().began_at);
+            progress(&inventory);
+            if began_at >= Some(since)
+                && let Some(missing) = self.queue.all_failed()
+            {
+                let n_lost = missing.len();
+                if n_lost == 0 {
+                    return;
+                }
+                if are_lost(missing).await {
+                    tracing::warn!(n_lost, "no cache node has these blobs, not waiting for their copies");
+                    return;
+                }
+            }
+            sleep(PROGRESS_INTERVAL).await;
+        }
+    }
+}
+
+/// Starts the workers in `tasks`.
+pub(crate) fn start(parts: CopyParts, tasks: &TaskSet) -> Sweeps {
+    let (tx, results) = watch::channel(SweepResult::default());
+    let enqueuer = Enqueuer {
+        queue: Arc::default(),
+        peers: parts.peers.clone(),
+    };
+    let sweeps = Sweeps {
+        results,
+        is_requested: Arc::default(),
+        queue: Arc::clone(&enqueuer.queue),
+        extra_copies: Arc::clone(&parts.extra_copies),
+        store: Arc::clone(&parts.store),
+    };
+    let (queue, copying) = (Arc::clone(&sweeps.queue), NodeCopying::new(&parts));
+    let copies = async move { copier::run(&queue, &copying).await };
+    let comparison = NodeComparison::new(parts, enqueuer, tx, Arc::clone(&sweeps.is_requested));
+    spawn("copies", copies, tasks);
+    spawn("copy comparison", worker::run(comparison), tasks);
+    sweeps
+}
+
+fn spawn(name: &'static str, worker: impl Future<Output = ()> + Send + 'static, tasks: &TaskSet) {
+    let stop = tasks.stop_token();
+    tasks.spawn_critical(name, async move {
+        stop.run_until_cancelled_owned(worker).await;
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{advance, timeout};
+
+    use super::missing::MissingBlob;
+    use super::*;
+    use crate::blob_store::memory::MemoryBlobStore;
+
+    #[tokio::test(start_paused = true)]
+    async fn copies_are_complete_after_a_later_sweep_once_none_is_missing() {
+        let (results, receiver) = watch::channel(SweepResult::default());
+        let sweeps = Sweeps {
+            results: receiver,
+            is_requested: Arc::default(),
+            queue: Arc::default(),
+            extra_copies: Arc::default(),
+            store: Arc::new(MemoryBlobStore::default()),
+        };
+        let sweep = |began_at| SweepResult {
+            n_expected: 5,
+            began_at,
+            ..SweepResult::default()
+        };
+        let earlier = sweep(Some(Instant::now()));
+        advance(PROGRESS_INTERVAL).await;
+        let complete = sweeps.wait_complete(|_| {}, |_| async { true });
+        tokio::pin!(complete);
+        for insufficient in [earlier, sweep(None)] {
+            results.send_replace(insufficient);
+            assert!(timeout(2 * PROGRESS_INTERVAL, &mut complete).await.is_err());
+        }
+        assert!(sweeps.is_requested.load(Ordering::Relaxed));
+        let digest = Digest::sha256(b"missing");
+        sweeps.queue.add([MissingBlob {
+            digest: digest.clone(),
+            size_bytes: 7,
+            n_copies: Some(1),
+        }]);
+        results.send_replace(sweep(Some(Instant::now())));
+        assert!(timeout(2 * PROGRESS_INTERVAL, &mut complete).await.is_err());
+        let CopyCount {
+            expected,
+            missing,
+            missing_bytes,
+        } = sweeps.inventory().copies;
+        assert_eq!((expected, missing, missing_bytes), (5, 1, 7));
+        sweeps.queue.remove(&digest);
+        complete.await;
+    }
+}

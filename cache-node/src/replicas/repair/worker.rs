@@ -1,0 +1,198 @@
+//! Follows the changes: checks each changed blob by itself, and compares all blobs with the disk if [`Pace`] has a
+//! reason. If nothing changes, no record is read.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use daemon::runtime::one_line;
+use meta::ReadError;
+use oci::Digest;
+use tokio::task::yield_now;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use super::pace::Pace;
+use crate::blob_store::StoreError;
+
+/// How often changes are noticed.
+const TICK: Duration = Duration::from_secs(1);
+/// Pause between the pages of a sweep, which limits it to about a tenth of a core.
+const PAGE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The state or the disk could not be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ComparisonError {
+    #[error("read the replicated state")]
+    State(#[from] ReadError),
+    #[error("list the copies on this disk")]
+    Disk(#[from] StoreError),
+}
+
+/// Compares the recorded blobs with the copies on this disk.
+#[async_trait]
+pub(super) trait Comparison: Send {
+    /// Returns whether any copy may be missing, or any figure wrong, for another reason than the changes of single blobs.
+    fn needs_sweep(&mut self) -> Result<bool, ComparisonError>;
+
+    /// Returns the blobs whose record or copy was changed since the last call. `None` if that may be any blob.
+    fn changed(&mut self) -> Option<BTreeSet<Digest>>;
+
+    /// Compares one blob.
+    async fn check(&mut self, digest: &Digest) -> Result<(), ComparisonError>;
+
+    /// Begins to compare all blobs.
+    fn begin_sweep(&mut self);
+
+    /// Compares the next page of them.
+    async fn read_page(&mut self) -> Result<Page, ComparisonError>;
+}
+
+/// A part of a sweep.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Page {
+    pub(super) n_records: usize,
+    pub(super) is_last: bool,
+}
+
+/// Keeps a comparison up to date. Never returns.
+pub(super) async fn run(mut comparison: impl Comparison) {
+    let mut pace = Pace::new(Instant::now());
+    let mut ticks = interval(TICK);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        if let Err(error) = step(&mut comparison, &mut pace).await {
+            tracing::warn!(error = one_line(&error), "copies not compared with the state, retrying");
+            pace.request();
+        } else if pace.is_under_way() {
+            ticks.reset_after(PAGE_PAUSE);
+        }
+    }
+}
+
+async fn step(comparison: &mut impl Comparison, pace: &mut Pace) -> Result<(), ComparisonError> {
+    if comparison.needs_sweep()? {
+        pace.request();
+    }
+    match comparison.changed() {
+        Some(changed) => {
+            pace.note_changes(changed.len(), Instant::now());
+            for digest in &changed {
+                comparison.check(digest).await?;
+                // There may be thousands after an outage, and a check seldom waits for anything.
+                yield_now().await;
+            }
+        }
+        None => pace.request(),
+    }
+    if !pace.is_page_due(Instant::now()) {
+        return Ok(());
+    }
+    if pace.begin_page(Instant::now()) {
+        comparison.begin_sweep();
+    }
+    let page = comparison.read_page().await?;
+    pace.end_page(page.n_records, page.is_last);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use meta::Family;
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// A cache that counts what is read.
+    #[derive(Default)]
+    struct Cache {
+        n_pages: usize,
+        changed: Option<BTreeSet<Digest>>,
+        fails: bool,
+        n_checks: usize,
+        next_page: usize,
+        n_pages_read: usize,
+    }
+
+    #[async_trait]
+    impl Comparison for Arc<Mutex<Cache>> {
+        fn needs_sweep(&mut self) -> Result<bool, ComparisonError> {
+            Ok(false)
+        }
+
+        fn changed(&mut self) -> Option<BTreeSet<Digest>> {
+            self.lock().unwrap().changed.replace(BTreeSet::new())
+        }
+
+        async fn check(&mut self, _digest: &Digest) -> Result<(), ComparisonError> {
+            let mut cache = self.lock().unwrap();
+            cache.n_checks += 1;
+            match std::mem::take(&mut cache.fails) {
+                true => Err(unreadable().into()),
+                false => Ok(()),
+            }
+        }
+
+        fn begin_sweep(&mut self) {
+            self.lock().unwrap().next_page = 0;
+        }
+
+        async fn read_page(&mut self) -> Result<Page, ComparisonError> {
+            let mut cache = self.lock().unwrap();
+            cache.next_page += 1;
+            cache.n_pages_read += 1;
+            Ok(Page {
+                n_records: 2000,
+                is_last: cache.next_page == cache.n_pages,
+            })
+        }
+    }
+
+    fn unreadable() -> ReadError {
+        ReadError::Storage {
+            family: Family::Blobs,
+            source: "disk failed".into(),
+        }
+    }
+
+    /// Follows the changes for an hour. Returns how many blobs were checked by themselves, and how many pages were read.
+    async fn read_in_an_hour(cache: &Arc<Mutex<Cache>>, changed: Option<&[&[u8]]>, fails: bool) -> (usize, usize) {
+        let changed = changed.map(|blobs| blobs.iter().map(|blob| Digest::sha256(blob)).collect());
+        {
+            let mut cache = cache.lock().unwrap();
+            (cache.changed, cache.fails) = (changed, fails);
+            (cache.n_checks, cache.n_pages_read) = (0, 0);
+        }
+        tokio::time::sleep(HOUR).await;
+        let cache = cache.lock().unwrap();
+        (cache.n_checks, cache.n_pages_read)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_changed_blobs_are_read_after_the_first_sweep() {
+        let cache = Arc::new(Mutex::new(Cache {
+            n_pages: 100,
+            ..Cache::default()
+        }));
+        let stories = async {
+            assert_eq!(read_in_an_hour(&cache, Some(&[]), false).await, (0, 100), "the start");
+            assert_eq!(read_in_an_hour(&cache, Some(&[]), false).await, (0, 0), "no change");
+            assert_eq!(read_in_an_hour(&cache, Some(&[b"new"]), false).await, (1, 0));
+            assert_eq!(
+                read_in_an_hour(&cache, Some(&[b"new", b"old"]), true).await,
+                (1, 100),
+                "an error"
+            );
+            assert_eq!(read_in_an_hour(&cache, None, false).await, (0, 100), "a snapshot");
+        };
+        let worker = run(Arc::clone(&cache));
+        tokio::select! {
+            biased;
+            () = stories => {}
+            () = worker => unreachable!("the worker never ends"),
+        }
+    }
+}
