@@ -1,5 +1,8 @@
 //! The arguments of the `kuik` program.
 
+pub(crate) mod explain;
+pub(crate) mod platform;
+
 use std::ffi::OsStr;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -12,8 +15,8 @@ use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 use oci::ImageReference;
 use proto::object_store::{Home, StoreUrl};
 
-use crate::explain::{Argument, ArgumentError};
-use crate::settings::UpstreamRule;
+use crate::args::explain::{Argument, ArgumentError};
+use crate::local::settings::UpstreamRule;
 
 /// Address at which container runtimes expect the proxy, as in kube-image-keeper v1.
 pub(crate) const LISTEN_DEFAULT: &str = "127.0.0.1:7439";

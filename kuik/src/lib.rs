@@ -5,42 +5,10 @@
 
 mod admin_client;
 mod args;
-mod ask;
-mod backup;
-mod banner;
-mod blobs;
-mod cached_images;
-mod certificates;
-mod child_log;
-mod children;
-mod cluster;
-mod configurations;
-mod console;
-mod data_dir;
-mod demo;
-mod explain;
-mod follow;
-mod formation;
-mod image_changes;
-mod images;
-mod kubectl;
-mod node_program;
-mod platform;
-mod port_owner;
-mod ports;
-mod programs;
-mod proxy_name;
-mod ready_file;
-mod recover;
-mod removal;
-mod settings;
-mod settle;
-mod size;
-mod status;
-mod supervisor;
-mod text;
-mod up;
-mod warm;
+mod commands;
+mod local;
+mod output;
+mod target;
 
 use std::process::ExitCode;
 
@@ -48,7 +16,9 @@ use clap::{CommandFactory, FromArgMatches};
 use daemon::runtime;
 
 use args::{Arguments, Command};
-use image_changes::Change;
+use commands::pin_and_remove::{self, Change};
+use commands::{backup, blobs, explain, finalize_upgrade, images, recover, status, up, warm};
+use local::demo;
 
 /// Parses the arguments of the process. If they are wrong, it prints the usage under the name that the program was
 /// called by, and exits.
@@ -73,17 +43,17 @@ pub fn main() -> ExitCode {
             Command::Status(arguments) => status::run(arguments).await,
             Command::Images(arguments) => images::run(arguments).await,
             Command::Explain(arguments) => explain::run(arguments).await,
-            Command::Settle(arguments) => settle::run(arguments).await,
-            Command::Pin(arguments) => image_changes::change(Change::Pin, arguments).await,
-            Command::Unpin(arguments) => image_changes::change(Change::Unpin, arguments).await,
-            Command::Remove(arguments) => image_changes::change(Change::Remove, arguments).await,
+            Command::Settle(arguments) => finalize_upgrade::run(arguments).await,
+            Command::Pin(arguments) => pin_and_remove::change(Change::Pin, arguments).await,
+            Command::Unpin(arguments) => pin_and_remove::change(Change::Unpin, arguments).await,
+            Command::Remove(arguments) => pin_and_remove::change(Change::Remove, arguments).await,
             Command::Warm(arguments) => warm::run(arguments).await,
-            Command::Gc(arguments) => image_changes::collect(arguments).await,
+            Command::Gc(arguments) => pin_and_remove::collect(arguments).await,
             Command::Blobs(command) => blobs::run(command).await,
             Command::Recover(arguments) => recover::run(arguments).await,
             Command::Backup(arguments) => backup::backup(arguments).await,
             Command::Restore { backup, force } => backup::restore(backup, force).await,
-            Command::DemoSource(arguments) => demo::serve(arguments).await,
+            Command::DemoSource(arguments) => demo::serve(arguments.listen, arguments.exit_with_stdin).await,
         }
     })
 }

@@ -1,0 +1,238 @@
+//! `kuik backup` and `kuik restore`: run the commands of the same names where a cache node runs, and connect their
+//! output or input to a file.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use daemon::runtime::Failure;
+use daemon::shutdown::Ended;
+use meta::snapshot::{self, SnapshotError, Summary};
+use proto::report::NodeStatus;
+
+use crate::args::{BackupArguments, ClusterArguments};
+use crate::output::console;
+use crate::target::node_command;
+use crate::target::query::{self, Answer, RunningCluster};
+
+/// A pod restarts within a minute, unless it has failed repeatedly before.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A backup names private images and those who may use them.
+const FILE_MODE: u32 = 0o600;
+
+#[derive(Debug, thiserror::Error)]
+enum BackupError {
+    #[error("cannot {action} {}", path.display())]
+    File {
+        action: &'static str,
+        path: PathBuf,
+        source: io::Error,
+    },
+    #[error("the backup is incomplete or damaged")]
+    Incomplete(#[from] SnapshotError),
+    #[error("no cache node has joined the cluster: check them with kuik status")]
+    NoNode,
+    #[error("nothing restored, because the present state cannot be saved first")]
+    NotSaved(#[source] Failure),
+    #[error(
+        "the node with the backup has not started within {RESTART_TIMEOUT:?}, so the restore has expired: check with kuik status"
+    )]
+    NotRestarted,
+}
+
+/// Writes the state of the node that has the latest one to a file. The file appears once it is complete.
+pub(crate) async fn backup(arguments: BackupArguments) -> Result<Ended, Failure> {
+    let BackupArguments { file, cluster } = arguments;
+    let (_, node) = latest_node(&cluster).await?;
+    let n_records = save(&cluster, &node, &file).await?;
+    let text = format!("{}: {n_records} records of {node}\n", file.display());
+    console::print(&text).map_err(Failure::failed)?;
+    Ok(query::done())
+}
+
+/// Writes the state of `node` to `file`, and returns the number of its records.
+async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64, Failure> {
+    let unfinished = with_suffix(file, ".tmp");
+    let output = create(&unfinished).map_err(Failure::failed)?;
+    let written = node_command::run(cluster, node, ("backup", &[]), (Stdio::null(), output.into())).await;
+    let verified = written.and_then(|()| verify(&unfinished).map_err(Failure::failed));
+    let published = verified.and_then(|summary| {
+        keep_if_of_another_cluster(file, &summary)?;
+        let renamed = fs::rename(&unfinished, file).map_err(|source| failed("write", file, source));
+        renamed.map(|()| summary.n_records).map_err(Failure::failed)
+    });
+    published.inspect_err(|_| {
+        // An incomplete backup is useless.
+        fs::remove_file(&unfinished).ok();
+    })
+}
+
+/// Moves the backup of another cluster out of the way of the `new` one. After the loss of all disks it has the only state.
+fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure> {
+    let id = |summary: &Summary| summary.cluster.as_ref().map(|cluster| cluster.cluster_id);
+    let old = File::open(file).map(|file| snapshot::summarize(&mut BufReader::new(file)));
+    if !matches!(old, Ok(Ok(old)) if id(&old) != id(new)) {
+        return Ok(());
+    }
+    let kept = unused_name(file);
+    fs::rename(file, &kept).map_err(|source| Failure::failed(failed("write", &kept, source)))?;
+    let text = format!("{}: the earlier backup, which is of another cluster\n", kept.display());
+    console::print(&text).map_err(Failure::failed)
+}
+
+/// Restores a backup through one node. First saves the present state, in case this is the wrong backup or the wrong cluster.
+pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<Ended, Failure> {
+    let BackupArguments { file, cluster } = arguments;
+    verify(&file).map_err(Failure::failed)?;
+    let input = File::open(&file).map_err(|source| Failure::failed(failed("read", &file, source)))?;
+    let (epoch, node) = latest_node(&cluster).await?;
+    let present = unused_name(&file);
+    let saved = save(&cluster, &node, &present).await;
+    let n_records = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
+    let text = format!(
+        "{}: {n_records} records of {node}, to undo this with kuik restore --force\n",
+        present.display()
+    );
+    console::print(&text).map_err(Failure::failed)?;
+    let command = ("restore", node_command::forced(force));
+    node_command::run(&cluster, &node, command, (input.into(), Stdio::inherit())).await?;
+    if force {
+        wait_for_epoch_after(&cluster, epoch).await?;
+    }
+    Ok(query::done())
+}
+
+/// Waits until a node continues with the backup, so that the next command no longer sees the replaced state.
+async fn wait_for_epoch_after(cluster: &ClusterArguments, epoch: Option<u64>) -> Result<(), Failure> {
+    let restarted = async {
+        // Until then, the node restarts, and may not respond.
+        while !latest_node(cluster).await.is_ok_and(|(latest, _)| latest > epoch) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let waited = tokio::time::timeout(RESTART_TIMEOUT, restarted).await;
+    waited.map_err(|_elapsed| Failure::failed(BackupError::NotRestarted))
+}
+
+/// Returns the node with the latest state, and its epoch.
+async fn latest_node(arguments: &ClusterArguments) -> Result<(Option<u64>, String), Failure> {
+    let cluster = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
+    let answers = cluster.ask("/status").await.map_err(Failure::failed)?;
+    latest(&answers).ok_or_else(|| Failure::failed(BackupError::NoNode))
+}
+
+/// Returns the member that has applied the most log entries of the latest epoch, the first among equals.
+fn latest(answers: &[Answer<NodeStatus>]) -> Option<(Option<u64>, String)> {
+    let members = answers.iter().rev().filter_map(|answer| {
+        let status = answer.result.as_ref().ok()?;
+        status
+            .node_id
+            .map(|_| ((status.epoch, status.applied_index), &answer.node))
+    });
+    members
+        .max_by_key(|(applied, _)| *applied)
+        .map(|((epoch, _), node)| (epoch, node.clone()))
+}
+
+/// Returns a free name beside `backup` for the state that it replaces. Earlier ones are kept, since one of them may be
+/// the state to return to.
+fn unused_name(backup: &Path) -> PathBuf {
+    let mut names = (1_u64..).map(|number| with_suffix(backup, &format!(".replaced-{number}")));
+    names
+        .find(|name| !name.exists())
+        .expect("there are more numbers than files")
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    PathBuf::from(name)
+}
+
+/// Creates a file that only its owner may read, in place of one that an interrupted backup left.
+fn create(path: &Path) -> Result<File, BackupError> {
+    let removed = match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    };
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true).mode(FILE_MODE);
+    let created = removed.and_then(|()| options.open(path));
+    created.map_err(|source| failed("create", path, source))
+}
+
+/// Checks that a backup is complete and durable.
+fn verify(path: &Path) -> Result<Summary, BackupError> {
+    let file = File::open(path).map_err(|source| failed("read", path, source))?;
+    file.sync_all().map_err(|source| failed("write", path, source))?;
+    Ok(snapshot::summarize(&mut BufReader::new(file))?)
+}
+
+fn failed(action: &'static str, path: &Path, source: io::Error) -> BackupError {
+    let path = path.to_owned();
+    BackupError::File { action, path, source }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use crate::admin_client::RequestError;
+    use crate::commands::status::tests::node_status;
+
+    #[test]
+    fn backup_is_that_of_the_node_with_the_latest_state() {
+        let answer = |ordinal: u32, node_id, applied_index| Answer {
+            node: format!("node-{ordinal}"),
+            result: Ok(NodeStatus {
+                node_id,
+                applied_index,
+                ..node_status(ordinal)
+            }),
+        };
+        let silent = Answer {
+            node: "node-3".to_owned(),
+            result: Err(RequestError::NotFound),
+        };
+        let members = [
+            answer(0, Some(1), 8),
+            answer(1, Some(2), 9),
+            answer(2, Some(3), 9),
+            silent,
+        ];
+        assert_eq!(latest(&members), Some((Some(1), "node-1".to_owned())));
+        assert_eq!(latest(&[answer(0, None, 9)]), None);
+        let mut restored = answer(1, Some(4), 1);
+        restored.result.as_mut().unwrap().epoch = Some(2);
+        assert_eq!(
+            latest(&[answer(0, Some(1), 9), restored]),
+            Some((Some(2), "node-1".to_owned()))
+        );
+    }
+
+    #[test]
+    fn only_the_owner_may_read_a_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("kuik.backup.tmp");
+        fs::write(&path, "interrupted").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        let metadata = create(&path).unwrap().metadata().unwrap();
+        assert_eq!((metadata.permissions().mode() & 0o777, metadata.len()), (FILE_MODE, 0));
+    }
+
+    #[test]
+    fn truncated_backup_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut bytes = Vec::new();
+        snapshot::write(&meta::MemoryState::new(), &mut bytes).unwrap();
+        fs::write(file.path(), &bytes).unwrap();
+        assert_eq!(verify(file.path()).unwrap().n_records, 0);
+        fs::write(file.path(), &bytes[..bytes.len() - 1]).unwrap();
+        assert!(matches!(verify(file.path()), Err(BackupError::Incomplete(_))));
+    }
+}

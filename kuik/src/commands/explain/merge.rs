@@ -1,0 +1,213 @@
+//! Merges the reports of all nodes about an image into one explanation. Pure.
+
+use std::cmp::Reverse;
+
+use oci::Repository;
+use proto::report::{ExplainReport, ManifestHeld, NodeStatus, SourceTrouble};
+
+use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
+use crate::args::platform::PlatformFilter;
+use crate::commands::status;
+use crate::output::text::Environment;
+use crate::target::query::Answer;
+
+/// A report and the name of the node it is from.
+#[derive(Clone, Copy)]
+struct Report<'answer> {
+    node: &'answer str,
+    report: &'answer ExplainReport,
+}
+
+/// Merges the nodes' answers about `image`. Copies on nodes that did not respond do not count.
+pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<ExplainReport>]) -> Explanation {
+    let reports: Vec<Report<'_>> = answers.iter().filter_map(Report::of).collect();
+    // A node that lags behind may still report the previous image of the tag.
+    let named = reports.iter().filter(|report| report.report.digest.is_some());
+    let newest = named
+        .max_by_key(|report| report.report.applied_index)
+        .map(|report| report.report);
+    let manifests = newest.map_or_else(Vec::new, |newest| explain_manifests(newest, platform, &reports));
+    let (cached, reason) = verdict(&manifests, platform);
+    let unreachable = answers.iter().filter(|answer| !answer.is_reachable());
+    let checked = last_checked(&reports);
+    let digest = newest.and_then(|newest| newest.digest.clone());
+    Explanation {
+        image: newest.map_or_else(|| image.to_owned(), |newest| newest.image.clone()),
+        platform: platform.to_string(),
+        cached,
+        reason,
+        checked_at_ms: checked.and_then(|checked| checked.checked_at_ms),
+        source_digest: checked
+            .and_then(|checked| checked.source_digest.as_ref().or(checked.digest.as_ref()))
+            .filter(|source_digest| digest.as_ref() != Some(source_digest))
+            .cloned(),
+        missing_at_ms: None,
+        removal: None,
+        digest,
+        stale: newest.is_some_and(|newest| newest.stale) && checked.is_none_or(|checked| checked.stale),
+        desired: newest.is_some_and(|newest| newest.desired),
+        private: newest.is_some_and(|newest| newest.private),
+        manifests,
+        source_trouble: None,
+        source_failed_ms_ago: None,
+        did_you_mean: Vec::new(),
+        unreachable: unreachable.map(|answer| answer.node.clone()).collect(),
+        environment: Environment::default(),
+    }
+}
+
+/// Returns the report of the node with the latest answer of the source registry.
+fn last_checked<'answer>(reports: &[Report<'answer>]) -> Option<&'answer ExplainReport> {
+    let checked = reports.iter().filter(|report| report.report.checked_at_ms.is_some());
+    checked
+        .max_by_key(|report| (report.report.checked_at_ms, report.report.applied_index))
+        .map(|report| report.report)
+}
+
+/// Returns why the last request for `repository` at its source registry failed, if it did.
+pub(super) fn trouble(repository: &Repository, answers: &[Answer<NodeStatus>]) -> Option<SourceTrouble> {
+    let (host, name) = (repository.host.to_string(), repository.to_string());
+    let of_it = status::troubles(answers)
+        .into_iter()
+        .filter(|source| match &source.repository {
+            Some(repository) => *repository == name,
+            None => source.registry == host,
+        });
+    // A problem with this repository comes before one with the registry, and a recent one before an old one.
+    of_it.max_by_key(|source| (source.repository.is_some(), Reverse(source.failed_ms_ago)))
+}
+
+impl<'answer> Report<'answer> {
+    fn of(answer: &'answer Answer<ExplainReport>) -> Option<Self> {
+        let report = answer.result.as_ref().ok()?;
+        let node = &answer.node;
+        Some(Self { node, report })
+    }
+
+    fn manifest(self, digest: &str) -> Option<&'answer ManifestHeld> {
+        self.report.manifests.iter().find(|manifest| manifest.digest == digest)
+    }
+}
+
+fn explain_manifests(
+    newest: &ExplainReport,
+    requested: &PlatformFilter,
+    reports: &[Report<'_>],
+) -> Vec<ManifestExplained> {
+    // An image without an index is pulled on every platform.
+    let single = !newest.manifests.iter().any(|manifest| manifest.is_index);
+    let is_asked = |manifest: &ManifestHeld| match &manifest.platform {
+        _ if single || manifest.is_index => true,
+        Some(platform) => requested.matches(platform),
+        None => *requested == PlatformFilter::All,
+    };
+    let explain = |manifest: &ManifestHeld| explain_manifest(manifest, is_asked(manifest), reports);
+    newest.manifests.iter().map(explain).collect()
+}
+
+fn explain_manifest(manifest: &ManifestHeld, asked: bool, reports: &[Report<'_>]) -> ManifestExplained {
+    let same: Vec<_> = reports
+        .iter()
+        .filter_map(|report| Some((report.node, report.manifest(&manifest.digest)?)))
+        .collect();
+    let held_by = names(
+        same.iter()
+            .filter(|(_node, manifest)| manifest.here)
+            .map(|(node, _)| *node),
+    );
+    // Each node that has the manifest lists its blobs, and the same digest has the same blobs on every node.
+    let blobs = same
+        .iter()
+        .find(|(_node, manifest)| manifest.here && !manifest.blobs.is_empty());
+    let blobs: Vec<_> = blobs
+        .map_or(&[][..], |(_node, manifest)| &manifest.blobs)
+        .iter()
+        .collect();
+    let blobs: Vec<BlobExplained> = blobs
+        .into_iter()
+        .map(|blob| explain_blob(&blob.digest, blob.size_bytes, &same))
+        .collect();
+    // Every image has at least a configuration, so an empty list means that no node knows the blobs.
+    let has_blobs = manifest.is_index || !blobs.is_empty();
+    ManifestExplained {
+        digest: manifest.digest.clone(),
+        media_type: manifest.media_type.clone(),
+        platform: manifest.platform.clone(),
+        is_index: manifest.is_index,
+        asked,
+        cached: has_blobs && !held_by.is_empty() && blobs.iter().all(|blob| !blob.held_by.is_empty()),
+        held_by,
+        blobs,
+    }
+}
+
+/// The name of the object store among those of the nodes.
+pub(super) const STORE: &str = "store";
+
+fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld)]) -> BlobExplained {
+    let on_node = |(node, manifest): &(&str, &ManifestHeld)| {
+        let blob = manifest.blobs.iter().find(|blob| blob.digest == digest)?;
+        Some(BlobOnNode {
+            node: (*node).to_owned(),
+            here: blob.here,
+            source: blob.source.clone(),
+            fetched_at_ms: blob.fetched_at_ms,
+            reason: blob.reason.clone(),
+        })
+    };
+    let nodes: Vec<BlobOnNode> = manifests.iter().filter_map(on_node).collect();
+    let reported = || {
+        manifests
+            .iter()
+            .flat_map(|(_, manifest)| &manifest.blobs)
+            .filter(|blob| blob.digest == digest)
+    };
+    let is_stored = reported().any(|blob| blob.in_store) && !reported().any(|blob| blob.is_object_bad);
+    let store = is_stored.then_some(STORE);
+    let holders = nodes.iter().filter(|blob| blob.here).map(|blob| blob.node.as_str());
+    BlobExplained {
+        digest: digest.to_owned(),
+        size_bytes,
+        held_by: names(holders.chain(store)),
+        nodes,
+    }
+}
+
+fn names<'name>(names: impl Iterator<Item = &'name str>) -> Vec<String> {
+    names.map(str::to_owned).collect()
+}
+
+/// Returns whether everything for the requested platform is cached, and the reason.
+fn verdict(manifests: &[ManifestExplained], platform: &PlatformFilter) -> (bool, String) {
+    if manifests.is_empty() {
+        return (false, "no node that answers knows it".to_owned());
+    }
+    let requested: Vec<_> = manifests.iter().filter(|manifest| manifest.asked).collect();
+    let images: Vec<_> = requested.iter().filter(|manifest| !manifest.is_index).collect();
+    if images.is_empty() {
+        return (false, format!("it has no manifest for {platform}"));
+    }
+    if requested.iter().any(|manifest| manifest.held_by.is_empty()) {
+        return (false, "a manifest is held by no node that answers".to_owned());
+    }
+    let blobs = images.iter().flat_map(|image| &image.blobs);
+    let missing = blobs.clone().filter(|blob| blob.held_by.is_empty()).count();
+    if missing > 0 {
+        let all = blobs.count();
+        return (
+            false,
+            format!("{missing} of {all} blobs are held by no node that answers"),
+        );
+    }
+    if !requested.iter().all(|manifest| manifest.cached) {
+        return (false, "no node that answers lists the blobs of a manifest".to_owned());
+    }
+    let or_store = match blobs.clone().any(|blob| blob.held_by == [STORE]) {
+        true => ", or by the object store",
+        false => "",
+    };
+    (true, format!("every blob is held by a node that answers{or_store}"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,155 @@
+//! The text output of `kuik explain`.
+
+use std::fmt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::merge::STORE;
+use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
+use crate::output::text::{Table, advice, age, failure, fold, list, short_digest, size};
+
+impl fmt::Display for Explanation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text)?;
+        f.write_str(&fold(&text))
+    }
+}
+
+impl Explanation {
+    fn write(&self, f: &mut impl fmt::Write) -> fmt::Result {
+        let image = match self.image.split_once('@').filter(|_| self.is_known()) {
+            // A later line has all of it.
+            Some((name, digest)) => format!("{name}@{}", short_digest(digest)),
+            None => self.image.clone(),
+        };
+        let verdict = if self.cached { "is cached" } else { "is NOT cached" };
+        writeln!(f, "{image} {verdict} for {}: {}", self.platform, self.reason)?;
+        if let Some(removal) = &self.removal {
+            let why = match removal.reason.as_str() {
+                "expired" => "it expired, as nobody had used it",
+                "removed" => "it was removed by name, or its CachedImage was deleted",
+                "evicted" => "it was evicted to make room for other images",
+                other => other,
+            };
+            writeln!(f, "removed  {} ago: {why}", since(removal.at_ms))?;
+        }
+        if let Some(trouble) = &self.source_trouble {
+            writeln!(f, "source   {}", failure(trouble, self.source_failed_ms_ago))?;
+            for advice in advice(&[trouble], self.environment) {
+                writeln!(f, "         {advice}")?;
+            }
+        }
+        if let Some(missing) = self.missing_at_ms {
+            writeln!(
+                f,
+                "source   its registry reported {} ago that the image does not exist",
+                since(missing)
+            )?;
+        }
+        if !self.did_you_mean.is_empty() {
+            writeln!(f, "did you mean {}?", self.did_you_mean.join(" or "))?;
+        }
+        if let Some(digest) = &self.digest {
+            writeln!(f, "digest   {digest}")?;
+        }
+        if let Some(checked) = self.checked_at_ms {
+            let moved = self.source_digest.as_ref().map(|digest| {
+                let digest = short_digest(digest);
+                format!("; the tag has moved to {digest}, which is not completely cached yet")
+            });
+            let stale = if self.stale && self.missing_at_ms.is_none() {
+                "; the source did not respond when the tag was last requested"
+            } else {
+                ""
+            };
+            writeln!(
+                f,
+                "checked  with its source {} ago{}{stale}",
+                since(checked),
+                moved.unwrap_or_default()
+            )?;
+        }
+        if self.desired {
+            writeln!(
+                f,
+                "desired  it stays cached: fetched before the first pull, and again if it is lost"
+            )?;
+        }
+        if self.private {
+            writeln!(f, "private  only namespaces with a grant for its repository may use it")?;
+        }
+        for manifest in &self.manifests {
+            write!(f, "{manifest}")?;
+        }
+        match self.unreachable.as_slice() {
+            [] => Ok(()),
+            nodes => writeln!(f, "\nnodes that did not respond: {}", node_list(nodes)),
+        }
+    }
+}
+
+impl fmt::Display for ManifestExplained {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = match (&self.platform, self.is_index) {
+            (_, true) => "index",
+            (Some(platform), false) => platform,
+            (None, false) => "image",
+        };
+        let state = if self.cached { "cached" } else { "not cached" };
+        let (digest, held_by) = (short_digest(&self.digest), node_list(&self.held_by));
+        writeln!(f, "\n{kind}  {digest}  {state}, manifest on {held_by}")?;
+        if self.blobs.is_empty() {
+            return Ok(());
+        }
+        let mut table = Table::folded(["  BLOB", "SIZE", "ON", "CACHED", "FROM", "WHY"]);
+        self.blobs.iter().for_each(|blob| blob.add_to(&mut table));
+        write!(f, "{table}")
+    }
+}
+
+impl BlobExplained {
+    /// Adds a row for each node, and one for the object store if it has the blob.
+    fn add_to(&self, table: &mut Table) {
+        let in_store = self.held_by.iter().any(|holder| holder == STORE);
+        let store = in_store.then(|| [STORE, "yes", "-", "-"].map(str::to_owned));
+        let mut blob = [format!("  {}", short_digest(&self.digest)), size(self.size_bytes)];
+        for [on, cached, from, why] in self.nodes.iter().map(BlobOnNode::cells).chain(store) {
+            let [digest, size] = std::mem::take(&mut blob);
+            table.row([digest, size, on, cached, from, why]);
+        }
+    }
+}
+
+impl BlobOnNode {
+    fn cells(&self) -> [String; 4] {
+        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        let cached = if self.here { "yes" } else { "no" };
+        [
+            node_name(&self.node),
+            cached.to_owned(),
+            or_dash(self.origin()),
+            or_dash(self.reason.clone()),
+        ]
+    }
+
+    fn origin(&self) -> Option<String> {
+        let source = self.source.as_ref().filter(|_source| self.here)?;
+        let fetched = self.fetched_at_ms.map(|at| format!(" {} ago", since(at)));
+        Some(format!("{source}{}", fetched.unwrap_or_default()))
+    }
+}
+
+/// Returns the name by which the nodes know each other: `node-1` for the pod `kuik-registry-1`.
+fn node_name(name: &str) -> String {
+    name.rsplit_once('-')
+        .map_or_else(|| name.to_owned(), |(_, ordinal)| format!("node-{ordinal}"))
+}
+
+fn node_list(names: &[String]) -> String {
+    list(&names.iter().map(|name| node_name(name)).collect::<Vec<_>>())
+}
+
+fn since(ms_since_1970: u64) -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    age(now.saturating_sub(Duration::from_millis(ms_since_1970)))
+}

@@ -1,0 +1,83 @@
+//! `kuik recover`: shows why a cluster has no quorum, and continues it without the disks that are lost.
+//!
+//! Only a cache node may request this from the others. So this command runs that of the same name where a node runs.
+
+use std::process::Stdio;
+
+use daemon::runtime::Failure;
+use daemon::shutdown::Ended;
+use proto::report::{NO_QUORUM, NodeStatus};
+
+use crate::args::{ClusterArguments, RecoverArguments};
+use crate::target::node_command;
+use crate::target::query::{self, Answer, RunningCluster};
+
+pub(crate) async fn run(arguments: RecoverArguments) -> Result<Ended, Failure> {
+    let RecoverArguments { apply, lost, cluster } = arguments;
+    let node = running_node(&cluster).await?;
+    let lost = ordinals(&lost);
+    let options: &[&str] = match apply {
+        true => &["--apply", "--lost", &lost],
+        false => &[],
+    };
+    let streams = (Stdio::null(), Stdio::inherit());
+    node_command::run(&cluster, &node, ("recover", options), streams).await?;
+    Ok(query::done())
+}
+
+/// Returns the value of the node's `--lost`. People also use the names that `kuik status` shows.
+fn ordinals(nodes: &[String]) -> String {
+    let ordinals = nodes.iter().map(|node| {
+        let ordinal = node.rsplit_once('-').map(|(_, ordinal)| ordinal);
+        ordinal.filter(|ordinal| ordinal.parse::<u32>().is_ok()).unwrap_or(node)
+    });
+    ordinals.collect::<Vec<_>>().join(",")
+}
+
+/// Returns a node that responds, whether or not it has joined the cluster.
+async fn running_node(arguments: &ClusterArguments) -> Result<String, Failure> {
+    let cluster = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
+    let answers = cluster.ask("/status").await.map_err(Failure::failed)?;
+    Ok(choose(&answers).expect("an error if no node responds").to_owned())
+}
+
+/// Prefers a node that has a quorum. Others may be cut off from it, and would recover a cluster that works.
+fn choose(answers: &[Answer<NodeStatus>]) -> Option<&str> {
+    let has_quorum = |answer: &&Answer<NodeStatus>| {
+        let status = answer.result.as_ref();
+        status.is_ok_and(|status| !status.degraded.iter().any(|reason| reason == NO_QUORUM))
+    };
+    let with_quorum = answers.iter().find(has_quorum);
+    let running = with_quorum.or_else(|| answers.iter().find(|answer| answer.is_reachable()));
+    running.map(|answer| answer.node.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin_client::RequestError;
+    use crate::commands::status::tests::node_status;
+
+    #[test]
+    fn lost_nodes_may_be_given_by_name() {
+        let nodes = ["0", "node-1", "kuik-registry-12", "cache-3:7443"].map(str::to_owned);
+        assert_eq!(ordinals(&nodes), "0,1,12,cache-3:7443");
+    }
+
+    #[test]
+    fn node_with_a_quorum_is_asked_first() {
+        let mut answers: Vec<_> = (0..3)
+            .map(|ordinal| Answer {
+                node: format!("node-{ordinal}"),
+                result: Ok(node_status(ordinal)),
+            })
+            .collect();
+        answers[0].result = Err(RequestError::Unreachable("down".to_owned()));
+        answers[1].result.as_mut().unwrap().degraded = vec![NO_QUORUM.to_owned()];
+        assert_eq!(choose(&answers), Some("node-2"));
+        answers.pop();
+        assert_eq!(choose(&answers), Some("node-1"));
+        answers.pop();
+        assert_eq!(choose(&answers), None);
+    }
+}

@@ -1,0 +1,247 @@
+//! The text output of `kuik status`.
+
+use std::fmt;
+use std::time::Duration;
+
+use proto::report::{LostVolume, NO_QUORUM, NodeStatus, Role};
+
+use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, object_store};
+use crate::output::text::{Table, advice, age, failure, short_digest, size};
+
+impl fmt::Display for ClusterStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let unknown = || "unknown".to_owned();
+        let cluster = self.cluster_id.clone().unwrap_or_else(unknown);
+        let leader = self.leader.map_or_else(unknown, |id| self.name_of(id));
+        let quorum = if self.quorum {
+            String::new()
+        } else {
+            format!("; {NO_QUORUM}")
+        };
+        writeln!(f, "cluster {cluster}, leader {leader}{quorum}{}", self.losses_text())?;
+        let desired = self.desired_images;
+        let images = if desired == 1 { "image" } else { "images" };
+        writeln!(f, "copies  {}, {desired} {images} desired", self.copies_text())?;
+        if let Some(store) = &self.object_store {
+            writeln!(f, "store   {}", object_store::text(store))?;
+        }
+        let disks: Vec<String> = self.nodes.iter().filter_map(disk_text).collect();
+        if !disks.is_empty() {
+            writeln!(f, "disks   {}", disks.join("; "))?;
+        }
+        let shortages = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.status.as_ref()?.shortage.as_ref());
+        if let Some(shortage) = shortages.max_by_key(|shortage| shortage.missing_bytes) {
+            writeln!(f, "space   images in use do not fit: {shortage}")?;
+        }
+        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        if let Some(n_images) = statuses.find_map(|status| status.kept_removed_images) {
+            writeln!(
+                f,
+                "space   {n_images} removed images stay for a day, since they are the majority; kuik gc removes them now"
+            )?;
+        }
+        let mut nodes = Table::new([
+            "NODE",
+            "PID",
+            "RAFT ID",
+            "STATE",
+            "ROLE",
+            "LAG",
+            "BLOBS",
+            "SIZE",
+            "COPIES",
+            "DISK FREE",
+            "SCRUB",
+            "",
+        ]);
+        self.nodes.iter().for_each(|node| node.add_to(&mut nodes));
+        write!(f, "\n{nodes}")?;
+        if !self.sources.is_empty() {
+            writeln!(f, "\nSOURCE REGISTRIES")?;
+        }
+        for source in &self.sources {
+            let of = source.repository.as_ref().map(|repository| format!("{repository}: "));
+            writeln!(
+                f,
+                "{}{}",
+                of.unwrap_or_default(),
+                failure(&source.cause, source.failed_ms_ago)
+            )?;
+        }
+        let causes: Vec<_> = self.sources.iter().map(|source| source.cause.as_str()).collect();
+        for advice in advice(&causes, self.environment) {
+            writeln!(f, "{advice}")?;
+        }
+        if !self.warnings.is_empty() {
+            writeln!(f, "\nWARNINGS")?;
+        }
+        for warning in &self.warnings {
+            writeln!(f, "{warning}")?;
+        }
+        if self.fills.is_empty() {
+            return Ok(());
+        }
+        let mut fills = Table::new(["FILL", "REPOSITORY", "NODE", "FROM", "PROGRESS", "SINCE"]);
+        self.fills.iter().for_each(|fill| fill.add_to(&mut fills));
+        write!(f, "\n{fills}")
+    }
+}
+
+impl ClusterStatus {
+    fn name_of(&self, id: u64) -> String {
+        let has_id = |node: &&MemberStatus| node.status.as_ref().is_some_and(|status| status.node_id == Some(id));
+        self.nodes
+            .iter()
+            .find(has_id)
+            .map_or_else(|| format!("with Raft id {id}"), |node| node.name.clone())
+    }
+
+    /// Returns how many nodes can still be lost. That of a single node, or without a quorum, is no news.
+    fn losses_text(&self) -> String {
+        if let Some(shared) = &self.shared_machine {
+            return format!("; cannot lose machine {}", shared.machine);
+        }
+        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        let has_one_copy = statuses.any(|status| status.copies_per_blob == Some(1));
+        match self.failure_tolerance {
+            Some(0) if self.quorum && self.nodes.len() > 1 && has_one_copy => {
+                "; cannot lose a node: each blob has one copy".to_owned()
+            }
+            Some(0) if self.quorum && self.nodes.len() > 1 => "; cannot lose another node now".to_owned(),
+            Some(1) if self.quorum => "; can lose 1 more node".to_owned(),
+            Some(n) if self.quorum && n > 1 => format!("; can lose {n} more nodes"),
+            _ => String::new(),
+        }
+    }
+
+    fn copies_text(&self) -> String {
+        let copies = self.copies;
+        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        if statuses.any(|status| status.is_counting) {
+            return match copies.missing_bytes {
+                0 => "being counted".to_owned(),
+                bytes => format!("being counted, at least {} missing", size(bytes)),
+            };
+        }
+        if copies.expected == 0 && self.object_store.as_ref().is_some_and(|store| store.objects.count > 0) {
+            return "none needed besides the store".to_owned();
+        }
+        let made = copies.expected.saturating_sub(copies.missing);
+        let left = match copies.missing_bytes {
+            0 => String::new(),
+            bytes => format!(", {} missing", size(bytes)),
+        };
+        let n_missing = self.nodes.iter().filter(|node| node.status.is_none()).count();
+        let missing = if n_missing == 0 {
+            String::new()
+        } else {
+            format!(", not counting {n_missing} of the nodes")
+        };
+        format!("{made} of {} made{left}{missing}", copies.expected)
+    }
+}
+
+impl MemberStatus {
+    fn add_to(&self, table: &mut Table) {
+        let state = match self.state {
+            MemberState::Ok => "ok",
+            MemberState::Degraded => "degraded",
+            MemberState::Failing => "failing",
+            MemberState::Unreachable => "unreachable",
+        };
+        let cell = |of: &dyn Fn(&NodeStatus) -> String| self.status.as_ref().map_or_else(|| "-".to_owned(), of);
+        let volume = self.lost_volume.as_ref().map(lost_volume);
+        let remarks = volume.or_else(|| self.status.as_ref().map(|status| status.degraded.join("; ")));
+        table.row([
+            self.name.clone(),
+            self.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
+            cell(&|status| status.node_id.map_or_else(|| "-".to_owned(), |id| id.to_string())),
+            state.to_owned(),
+            cell(&|status| role(status.role).to_owned()),
+            self.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
+            cell(&|status| status.blobs.count.to_string()),
+            cell(&|status| size(status.blobs.bytes)),
+            cell(&|status| {
+                let copies = status.copies;
+                match status.is_counting {
+                    true => "counting".to_owned(),
+                    false => format!("{}/{}", copies.expected.saturating_sub(copies.missing), copies.expected),
+                }
+            }),
+            cell(&|status| size(status.disk.free_bytes)),
+            cell(&|status| {
+                status
+                    .scrub
+                    .map_or_else(|| "-".to_owned(), |scrub| format!("{} %", scrub.percent))
+            }),
+            remarks.or_else(|| self.error.clone()).unwrap_or_default(),
+        ]);
+    }
+}
+
+/// Returns the news of the regular check of a node's disk, if there is any.
+fn disk_text(node: &MemberStatus) -> Option<String> {
+    let scrub = node.status.as_ref()?.scrub?;
+    let found = scrub.bad_copy_found_ms_ago.map(|found_ms_ago| {
+        let blobs = if scrub.bad_copies == 1 {
+            "blob was"
+        } else {
+            "blobs were"
+        };
+        let ago = age(Duration::from_millis(found_ms_ago));
+        format!("{} {blobs} corrupt or missing, found {ago} ago", scrub.bad_copies)
+    });
+    let overdue = scrub.overdue.then(|| {
+        let ago = age(Duration::from_millis(scrub.began_ms_ago));
+        format!("only {} % checked in {ago}", scrub.percent)
+    });
+    let news: Vec<String> = found.into_iter().chain(overdue).collect();
+    (!news.is_empty()).then(|| format!("{}: {}", node.name, news.join(", ")))
+}
+
+fn lost_volume(lost: &LostVolume) -> String {
+    let LostVolume {
+        volume,
+        machine,
+        replacement,
+        ..
+    } = lost;
+    format!(
+        "its volume {volume} is on {machine}, which has left the cluster; if it does not return, replace the volume: \
+         {replacement}"
+    )
+}
+
+fn role(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Candidate => "candidate",
+        Role::Learner => "learner",
+        Role::None => "none",
+    }
+}
+
+impl FillStatus {
+    fn add_to(&self, table: &mut Table) {
+        let fill = &self.progress;
+        let progress = match fill.bytes_total {
+            Some(total) => {
+                let percent = fill.bytes_done.saturating_mul(100).checked_div(total).unwrap_or(100);
+                format!("{} of {} ({percent} %)", size(fill.bytes_done), size(total))
+            }
+            None => size(fill.bytes_done),
+        };
+        table.row([
+            short_digest(&fill.digest).to_owned(),
+            fill.repository.clone(),
+            self.node.clone(),
+            fill.source.clone(),
+            progress,
+            age(Duration::from_millis(fill.started_ms_ago)),
+        ]);
+    }
+}

@@ -1,0 +1,407 @@
+//! `kuik up`: a cluster of cache nodes and a proxy on this machine, each a process of its own.
+//!
+//! Steps: lock the data directory, check arguments and settings, choose addresses, write the children's configuration,
+//! start them, remove nodes that are not wanted any more, wait until pulls work, print the banner, and on a signal stop
+//! the children in order.
+
+use std::path::Path;
+use std::time::Duration;
+
+use daemon::runtime::{Failure, one_line};
+use daemon::shutdown::{Cause, Ended, Phase, Shutdown};
+
+use crate::args::{NODES_DEFAULT, Output, UpArguments};
+use crate::local::banner;
+use crate::local::binaries::{ProgramError, Programs};
+use crate::local::child_config::NodeOptions;
+use crate::local::cluster::{Cluster, ClusterError, NodeAddresses};
+use crate::local::config_files::{ConfigurationError, Configurations, PROXY_NAME};
+use crate::local::config_reload::{FollowedFile, Writing};
+use crate::local::data_dir::{DataDir, DataDirError, remove_if_there};
+use crate::local::demo::{Demo, DemoError};
+use crate::local::ports::{self, PortError};
+use crate::local::readiness::{self, Children, FormedCluster};
+use crate::local::ready_file::Ready;
+use crate::local::scale_down::Removal;
+use crate::local::settings::{Settings, SettingsError};
+use crate::local::size::Size;
+use crate::local::supervisor::{self, ChildProgram, Restart, Supervised};
+use crate::output::console::{self, Console};
+
+/// Timeout of the shutdown: the children stop in two phases, each with the supervisor's own timeout.
+const STOP_GRACE: Duration = Duration::from_secs(60);
+/// Default number of copies of each blob: any two nodes may fail.
+const COPIES_DEFAULT: u8 = 3;
+/// Children of a killed `kuik up` exit by themselves once they have finished their responses.
+const ORPHANS_TIMEOUT: Duration = Duration::from_secs(10);
+const ORPHANS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between attempts to write the ready file after a failure.
+const READY_FILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A mistake in the arguments or settings, or a problem of this machine, found before anything starts.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpError {
+    #[error("--copies {copies} needs at least {copies} nodes, but there are {nodes}")]
+    Copies { copies: u8, nodes: u8 },
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    #[error(transparent)]
+    Programs(#[from] ProgramError),
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Ports(#[from] PortError),
+    #[error(transparent)]
+    Demo(#[from] DemoError),
+    #[error(transparent)]
+    Configuration(#[from] ConfigurationError),
+}
+
+/// Everything that is checked and chosen before the first process starts.
+struct Prepared {
+    data: DataDir,
+    programs: Programs,
+    /// All nodes that start.
+    cluster: Cluster,
+    /// The first ones, which stay. The others are removed.
+    n_staying: usize,
+    configurations: Configurations,
+    demo: Option<Demo>,
+    followed: Option<FollowedFile>,
+}
+
+/// Runs the cluster until a signal ends it.
+pub(crate) async fn run(arguments: UpArguments) -> Result<Ended, Failure> {
+    let shutdown = Shutdown::new();
+    shutdown.begin_on_signals().map_err(Failure::failed)?;
+    let data = DataDir::find(arguments.data.clone()).map_err(Failure::bad_start)?;
+    let _lock = data.open().map_err(Failure::bad_start)?;
+    let mut prepared = prepare(&arguments, data).await.map_err(Failure::bad_start)?;
+    let console = Console::new();
+    let mut children = start(&prepared, &arguments, &shutdown, &console);
+    let forming = form(&mut prepared, &mut children, arguments.force, &shutdown, &console);
+    let formed = shutdown.begun_token().run_until_cancelled_owned(forming).await;
+    console.settled();
+    let served = match formed {
+        Some(Ok(formed)) => serve(prepared, &arguments, formed, children, &shutdown, &console).await,
+        Some(Err(failure)) => Err(failure),
+        // A signal arrived before the cluster was up.
+        None => Ok(()),
+    };
+    shutdown.begin(Cause::Requested("stopped"));
+    console.note("stopping");
+    let ended = shutdown.run(STOP_GRACE).await;
+    served.map(|()| ended)
+}
+
+/// Waits until pulls work. Before that, nodes that are not wanted any more leave the cluster.
+async fn form(
+    prepared: &mut Prepared,
+    children: &mut Children,
+    force: bool,
+    shutdown: &Shutdown,
+    console: &Console,
+) -> Result<FormedCluster, Failure> {
+    if prepared.n_staying < prepared.cluster.nodes.len() {
+        remove_surplus(prepared, children, force, console).await?;
+    } else if prepared.cluster.cluster_id.is_some() {
+        // An earlier run may have recorded another number.
+        prepared
+            .size()
+            .map_err(Failure::failed)?
+            .start(shutdown.tasks(Phase::Work));
+    }
+    if let Some(followed) = prepared.followed.take() {
+        followed.start(shutdown.tasks(Phase::Work), console);
+    }
+    let formed = readiness::wait(&prepared.cluster, &prepared.data, children, console).await;
+    formed.map_err(Failure::failed)
+}
+
+async fn remove_surplus(
+    prepared: &mut Prepared,
+    children: &mut Children,
+    force: bool,
+    console: &Console,
+) -> Result<(), Failure> {
+    let (data, n_nodes) = (&prepared.data, prepared.cluster.nodes.len());
+    let formed = readiness::wait_for_removal(&prepared.cluster, data, children, console).await;
+    let formed = formed.map_err(Failure::failed)?;
+    let removal = Removal {
+        cluster: &prepared.cluster,
+        children,
+        n_staying: prepared.n_staying,
+        force,
+        console,
+    };
+    let size = prepared.size().map_err(Failure::failed)?;
+    removal.run(&formed, &size).await.map_err(Failure::failed)?;
+    let (names, missing) = (removal.names(), removal.missing_copies().await);
+    children.nodes.truncate(prepared.n_staying);
+    prepared
+        .keep_staying(formed.members.cluster_id)
+        .map_err(Failure::failed)?;
+    let root = prepared.data.root().display();
+    let advice = match missing {
+        0 => "Delete those subdirectories if you need the space".to_owned(),
+        _ => format!("Keep them: {missing} copies are missing, and only they may have those blobs"),
+    };
+    console.note(&format!(
+        "removed {names}. Their data stays in subdirectories of these names in {root}, and kuik up --nodes {n_nodes} uses it \
+         again. {advice}"
+    ));
+    Ok(())
+}
+
+impl Prepared {
+    fn size(&self) -> Result<Size, UpError> {
+        let n_nodes = u32::try_from(self.n_staying).unwrap_or(u32::MAX);
+        let size = Size::new(n_nodes, &self.cluster, &self.data);
+        size.map_err(|error| ConfigurationError::from(error).into())
+    }
+
+    /// Forgets the nodes that have left the cluster.
+    fn keep_staying(&mut self, cluster_id: String) -> Result<(), UpError> {
+        self.cluster.cluster_id = Some(cluster_id);
+        self.cluster.remove_surplus(self.n_staying);
+        self.cluster.save(&self.data)?;
+        self.configurations.keep_nodes(self.n_staying, &self.data)?;
+        if let Some(followed) = &mut self.followed {
+            followed.configurations = self.configurations.clone();
+        }
+        Ok(())
+    }
+}
+
+async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpError> {
+    if let Some(stale) = &arguments.ready_file {
+        remove_if_there(stale)?;
+    }
+    remove_if_there(&data.refused_file())?;
+    let programs = Programs::find()?;
+    let mut settings = Settings::load(arguments.config.as_deref(), &arguments.upstream)?;
+    for warning in &settings.warnings {
+        eprintln!("warning: {warning}");
+    }
+    let before = Cluster::load(&data)?;
+    if let Some(before) = &before {
+        wait_for_orphans(before).await;
+    }
+    let previous = before.as_ref().and_then(|before| u8::try_from(before.nodes.len()).ok());
+    let nodes = arguments.nodes.or(previous).unwrap_or(NODES_DEFAULT);
+    let copies = copies(arguments.copies, nodes)?;
+    // Nodes can only leave a cluster that runs.
+    let leaving_from = previous.filter(|_| before.as_ref().is_some_and(|before| before.has_data(&data)));
+    let n_started = nodes.max(leaving_from.unwrap_or(0));
+    let mut cluster = ports::plan(
+        arguments.listen,
+        arguments.ports.clone(),
+        n_started.into(),
+        before.as_ref(),
+    )?;
+    if let Some(before) = &before {
+        ports::check_moved(before, &cluster, |node| data.node_data(&node.name()).exists())?;
+    }
+    let demo = arguments
+        .demo
+        .then(|| Demo::plan(&cluster, arguments.ports.clone(), &mut settings))
+        .transpose()?;
+    if !cluster.has_data(&data) {
+        // All data of the old cluster is deleted, so the nodes may form a new one.
+        cluster.cluster_id = None;
+    }
+    cluster.save(&data)?;
+    let options = NodeOptions {
+        copies,
+        n_staying: nodes.into(),
+        settings: &settings.with_store(arguments.blobs.as_ref())?,
+    };
+    let configurations = Configurations::new(&cluster, &data, &options)?;
+    configurations.write(&data)?;
+    // A pipe can be read only once.
+    let followed = arguments.config.clone().filter(|file| file.is_file());
+    let followed = followed.map(|file| FollowedFile {
+        file,
+        rules: arguments.upstream.clone(),
+        demo: demo.as_ref().map(Demo::rule),
+        at_start: settings.clone(),
+        current: settings,
+        configurations: configurations.clone(),
+        data: data.clone(),
+        writing: Writing::Done,
+    });
+    Ok(Prepared {
+        data,
+        programs,
+        cluster,
+        n_staying: nodes.into(),
+        configurations,
+        demo,
+        followed,
+    })
+}
+
+fn copies(requested: Option<u8>, nodes: u8) -> Result<u8, UpError> {
+    match requested {
+        Some(copies) if copies > nodes => Err(UpError::Copies { copies, nodes }),
+        Some(copies) => Ok(copies),
+        None => Ok(COPIES_DEFAULT.min(nodes)),
+    }
+}
+
+async fn wait_for_orphans(before: &Cluster) {
+    let ended = async {
+        while ports::has_orphans(before) {
+            tokio::time::sleep(ORPHANS_POLL_INTERVAL).await;
+        }
+    };
+    // If they do not end, their addresses are reported as in use or replaced, as for any other process.
+    let _elapsed = tokio::time::timeout(ORPHANS_TIMEOUT, ended).await;
+}
+
+/// Starts all processes. The proxy depends on the nodes, so it stops first.
+fn start(prepared: &Prepared, arguments: &UpArguments, shutdown: &Shutdown, console: &Console) -> Children {
+    let restart = if arguments.no_restart {
+        Restart::Never
+    } else {
+        Restart::Always
+    };
+    let program = |name: &str, path: &Path| ChildProgram {
+        name: name.to_owned(),
+        path: path.to_owned(),
+        arguments: vec![
+            "--config".into(),
+            prepared.data.config_file(name).into(),
+            "--exit-with-stdin".into(),
+        ],
+        log: prepared.data.log_file(name),
+    };
+    let node = |node: &NodeAddresses| {
+        let program = program(&node.name(), &prepared.programs.cache_node);
+        supervisor::start(program, restart, shutdown.tasks(Phase::Work), console)
+    };
+    let nodes = prepared.cluster.nodes.iter().map(node).collect();
+    let proxy = program(PROXY_NAME, &prepared.programs.proxy);
+    let proxy = supervisor::start(proxy, restart, shutdown.tasks(Phase::Serve), console);
+    Children { nodes, proxy }
+}
+
+/// Prints the banner and keeps the ready file up to date until the cluster stops.
+async fn serve(
+    mut prepared: Prepared,
+    arguments: &UpArguments,
+    formed: FormedCluster,
+    children: Children,
+    shutdown: &Shutdown,
+    console: &Console,
+) -> Result<(), Failure> {
+    prepared.cluster.cluster_id = Some(formed.members.cluster_id.clone());
+    prepared.cluster.save(&prepared.data).map_err(Failure::failed)?;
+    let demo = match &prepared.demo {
+        Some(demo) => Some(
+            demo.run(&prepared.programs, &prepared.data, shutdown, console)
+                .await
+                .map_err(Failure::failed)?,
+        ),
+        None => None,
+    };
+    let mut ready = Ready::new(&prepared.cluster, &prepared.data, &formed.members);
+    update_pids(&mut ready, &children);
+    let file = arguments.ready_file.as_deref();
+    file.map_or(Ok(()), |file| ready.write(file)).map_err(Failure::failed)?;
+    for missing in &formed.missing {
+        console.note(&format!("pulls work, but part of the cluster is not ready: {missing}"));
+    }
+    let text = match arguments.output {
+        Output::Json => format!("{}\n", ready.to_json()),
+        Output::Text => {
+            let mut sources: Vec<_> = arguments.upstream.iter().map(|rule| rule.host.clone()).collect();
+            sources.dedup();
+            banner::text(&ready, &prepared.data, demo.as_ref(), &sources, &called_as())
+        }
+    };
+    console::print(&text).map_err(Failure::failed)?;
+    if formed.lacks_store {
+        console.note("warning: this cluster keeps blobs in an object store, and cannot serve them without --blobs URL");
+    }
+    if let Some(url) = arguments.blobs.as_ref().filter(|_| arguments.output == Output::Text) {
+        console.note(&format!(
+            "pulls do not wait for {}: kuik status shows whether it works",
+            url.location()
+        ));
+    }
+    let stopping = shutdown.begun_token();
+    let Some(file) = file else {
+        stopping.cancelled().await;
+        return Ok(());
+    };
+    let keeping = keep_ready_file(ready, file, children, console);
+    stopping.run_until_cancelled(keeping).await;
+    // Pulls are about to stop working.
+    remove_if_there(file).map_err(Failure::failed)
+}
+
+/// Returns the name that this program was called by, for the commands in the banner.
+fn called_as() -> String {
+    std::env::args().next().unwrap_or_else(|| "kuik".to_owned())
+}
+
+/// Rewrites the ready file whenever a process id changes. Runs until it is dropped. Pulls work without the file, so a
+/// failure to write it is only printed, and retried.
+async fn keep_ready_file(mut ready: Ready, file: &Path, mut children: Children, console: &Console) {
+    let mut is_current = true;
+    loop {
+        let timeout = if is_current {
+            Duration::MAX
+        } else {
+            READY_FILE_RETRY_INTERVAL
+        };
+        let _elapsed = tokio::time::timeout(timeout, children.changed()).await;
+        let before = ready.clone();
+        update_pids(&mut ready, &children);
+        if is_current && ready == before {
+            continue;
+        }
+        match ready.write(file) {
+            Ok(()) => is_current = true,
+            Err(error) if std::mem::take(&mut is_current) => {
+                console.note(&format!("ready file not updated, retrying: {}", one_line(&error)));
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+/// Copies the children's process ids. The id of a process that ended stays until its replacement runs.
+fn update_pids(ready: &mut Ready, children: &Children) {
+    ready.proxy.pid = children.proxy.pid().or(ready.proxy.pid);
+    for (node, child) in ready.nodes.iter_mut().zip(&children.nodes) {
+        node.pid = child.pid().or(node.pid);
+    }
+}
+
+impl Children {
+    /// Waits until any child's state changes. Cancel safe.
+    async fn changed(&mut self) {
+        let children = self.nodes.iter_mut().chain([&mut self.proxy]);
+        let changes = children.map(|child| Box::pin(Supervised::changed(child)));
+        futures::future::select_all(changes).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_fit_the_nodes() {
+        assert_eq!(copies(None, 3).unwrap(), 3);
+        assert_eq!(copies(None, 1).unwrap(), 1);
+        assert_eq!(copies(None, 5).unwrap(), 3);
+        assert_eq!(copies(Some(2), 3).unwrap(), 2);
+        let error = copies(Some(4), 3).unwrap_err();
+        assert_eq!(error.to_string(), "--copies 4 needs at least 4 nodes, but there are 3");
+    }
+}

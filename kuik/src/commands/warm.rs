@@ -1,0 +1,182 @@
+//! `kuik warm`: has images fetched, and waits until they can be pulled without their source registries.
+//!
+//! On one machine it pulls their manifests through the proxy, after which the cache nodes fetch the blobs. On Kubernetes it
+//! creates CachedImages. Nothing has to be undone if it is interrupted.
+
+use std::time::Duration;
+
+use daemon::runtime::{Failure, one_line};
+use daemon::shutdown::Ended;
+use futures::{StreamExt, stream};
+use oci::{Digest, ImageReference, Repository, RepositoryName};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use proto::report::NodeStatus;
+use proto::shortage::NO_SPACE;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::admin_client::{self, RequestError};
+use crate::args::platform::PlatformFilter;
+use crate::args::{ImagesArguments, WarmArguments};
+use crate::commands::explain::explain_copies;
+use crate::output::console;
+use crate::target::cached_images::{CachedImage, CachedImages};
+use crate::target::kubectl::KubectlError;
+use crate::target::proxy_name;
+use crate::target::query::{self, QueryError, RunningCluster};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of the request for a manifest; longer than the proxy waits for a source registry.
+const MANIFEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// Every image gets this long, even after the timeout, so that one that is cached already is reported as such.
+const CHECK_MIN: Duration = Duration::from_secs(10);
+/// The result of a check at the source registry is in the status of the CachedImage by then.
+const STATUS_DELAY: Duration = Duration::from_secs(3);
+/// Images that are waited for at the same time. The cache fetches only a few at once anyway.
+const CONCURRENT_MAX: usize = 8;
+
+/// Why an image is not cached.
+#[derive(Debug, thiserror::Error)]
+enum WarmError {
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    #[error(transparent)]
+    Kubectl(#[from] KubectlError),
+    #[error(transparent)]
+    Proxy(#[from] RequestError),
+    #[error("{0}")]
+    Failed(String),
+    #[error("timed out; kuik explain shows what is missing, and why")]
+    Timeout,
+}
+
+pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
+    let ImagesArguments { images, cluster } = arguments.images;
+    if !cluster.is_on_kubernetes() {
+        let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
+        // Its error says how to start a cluster that does not run.
+        running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
+        let images = images
+            .into_iter()
+            .map(|image| proxy_name::without_proxy(image, running.proxy()));
+        return report(
+            images.map(|image| (image.clone(), pull(&running, image))),
+            arguments.timeout,
+        )
+        .await;
+    }
+    let mut all = CachedImages::list(&cluster).await.map_err(Failure::failed)?;
+    let mut objects = Vec::new();
+    for image in images.into_iter().map(|image| proxy_name::without_proxy(image, &[])) {
+        let object = match all.of(&image).pop() {
+            Some(object) => all.renew(&object).await.map_err(Failure::failed)?,
+            None => all.create(&image, false).await.map_err(Failure::failed)?,
+        };
+        objects.push((image, object));
+    }
+    let waits = objects
+        .into_iter()
+        .map(|(image, object)| (image, wait_cached(&all, object)));
+    report(waits, arguments.timeout).await
+}
+
+/// Prints a line for each image as soon as its result is known. Fails if any is not cached.
+async fn report(
+    waits: impl ExactSizeIterator<Item = (ImageReference, impl Future<Output = Result<(), WarmError>>)>,
+    time_max: Duration,
+) -> Result<Ended, Failure> {
+    let (began_at, n_images, mut n_failed) = (Instant::now(), waits.len(), 0);
+    let results = stream::iter(waits).map(|(image, wait)| async move {
+        let result = timeout(time_max.saturating_sub(began_at.elapsed()).max(CHECK_MIN), wait).await;
+        (image.canonical(), result.unwrap_or(Err(WarmError::Timeout)))
+    });
+    let mut results = results.buffer_unordered(CONCURRENT_MAX);
+    while let Some((image, result)) = results.next().await {
+        n_failed += usize::from(result.is_err());
+        let line = match result {
+            Ok(()) => format!("{image} is cached\n"),
+            Err(error) => format!("{image} is not cached: {}\n", one_line(&error)),
+        };
+        console::print(&line).map_err(Failure::failed)?;
+    }
+    match n_failed {
+        0 => Ok(query::done()),
+        _ => Err(Failure::failed(format!("{n_failed} of {n_images} images not cached"))),
+    }
+}
+
+async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<(), WarmError> {
+    while object.is_being_checked() {
+        sleep(POLL_INTERVAL).await;
+        object = all.reload(&object).await?;
+        if !object.is_being_checked() {
+            sleep(STATUS_DELAY).await;
+            object = all.reload(&object).await?;
+        }
+    }
+    while !object.is_current() {
+        // Unused images may still make room.
+        if let Some(error) = object.error().filter(|error| !error.contains(NO_SPACE)) {
+            let name = object.name();
+            return Err(WarmError::Failed(format!(
+                "{error}; it is retried while CachedImage {name} exists"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+        object = all.reload(&object).await?;
+    }
+    Ok(())
+}
+
+/// Requests the manifests of an image for this machine's platform, and waits until the nodes have their blobs.
+async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), WarmError> {
+    let platform = PlatformFilter::of_this_machine();
+    let received = request_manifest(cluster, &image, &image.manifest().to_string()).await?;
+    // The tag may still serve its previous image.
+    let exact = ImageReference {
+        repository: image.repository.clone(),
+        tag: None,
+        digest: image.digest.clone().or(Some(received)),
+    };
+    loop {
+        let explained = explain_copies(cluster, &exact, &platform).await?;
+        if explained.cached && explain_copies(cluster, &image, &platform).await?.cached {
+            return Ok(());
+        }
+        let needed = || explained.manifests.iter().filter(|manifest| manifest.asked);
+        if needed().count() > 0 && needed().all(|manifest| manifest.is_index) {
+            return Err(WarmError::Failed(explained.reason));
+        }
+        for manifest in needed().filter(|manifest| manifest.held_by.is_empty()) {
+            request_manifest(cluster, &image, &manifest.digest).await?;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Requests a tag or digest in the repository of `image`, and returns the manifest's digest.
+async fn request_manifest(
+    cluster: &RunningCluster,
+    image: &ImageReference,
+    reference: &str,
+) -> Result<Digest, WarmError> {
+    let proxy = cluster.proxy().first();
+    let proxy = proxy.ok_or_else(|| WarmError::Failed("the proxy has no address".to_owned()))?;
+    let path = manifest_path(&image.repository, reference);
+    Ok(Digest::sha256(
+        &admin_client::manifest(MANIFEST_TIMEOUT, *proxy, &path).await?,
+    ))
+}
+
+/// Returns the path of a manifest at the proxy. The proxy waits only seconds for a request that names its registry in
+/// `?ns=`, so that form is only for hosts that a path cannot name without doubt.
+fn manifest_path(repository: &Repository, reference: &str) -> String {
+    let is_plain = |name: RepositoryName| {
+        let read = Repository::from_path(&name, None, |_| false);
+        Repository::host_with_port(&name).is_none() && read.is_ok_and(|read| read == *repository)
+    };
+    if repository.to_string().parse().is_ok_and(is_plain) {
+        return format!("/v2/{repository}/manifests/{reference}");
+    }
+    let host = utf8_percent_encode(repository.host.as_str(), NON_ALPHANUMERIC);
+    format!("/v2/{}/manifests/{reference}?ns={host}", repository.name)
+}

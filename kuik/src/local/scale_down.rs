@@ -1,0 +1,292 @@
+//! Removes nodes from a running cluster, for `kuik up --nodes N` with fewer nodes than before.
+//!
+//! A node leaves by itself when it stops: it waits until the others have copies of its blobs, and gives up its vote.
+//! `cluster.toml` and the data directories do not change meanwhile. So after an interruption the next `kuik up` starts
+//! all nodes again, and either continues or keeps them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::object_store::Home;
+use proto::report::{NO_QUORUM, NodeStatus};
+use tokio::time::Instant;
+
+use crate::admin_client::{RequestError, ask};
+use crate::local::cluster::{Cluster, NodeAddresses};
+use crate::local::readiness::{Children, FormedCluster};
+use crate::local::size::{Size, SizeError};
+use crate::local::supervisor::{ChildState, Supervised};
+use crate::output::console::Console;
+use crate::output::text;
+
+/// Copies are made at 50 MB/s, so this is enough for 180 GB. The next run continues.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3600);
+/// A node that was down catches up within seconds, and one that had left is a member again after half a minute.
+const CURRENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node has images removed when less than this part of its disk is free for blobs, or less than so many bytes.
+const KEPT_FREE_SHARE: u64 = 20;
+const KEPT_FREE_BYTES_MAX: u64 = 1 << 30;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval of the notes about progress, which are also printed without a terminal.
+const NOTE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Why the nodes were not removed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RemovalError {
+    #[error("nodes can be removed once the others are ready: {missing}; start kuik up without --nodes until they are")]
+    NotReady { missing: String },
+    #[error(
+        "the blobs need {} on each remaining node, and there is room for {}, so images would be removed. Start kuik up \
+         without --nodes, and remove images or raise the quota; or add --force",
+        text::size(*needed),
+        text::size(*room)
+    )]
+    NoRoom { needed: u64, room: u64 },
+    #[error(transparent)]
+    Size(#[from] SizeError),
+    #[error(
+        "{name} ended before the other nodes had all its copies: {reason}; see its log {log}, then start kuik up again: \
+         no data is lost"
+    )]
+    Ended { name: String, reason: String, log: String },
+    #[error(
+        "{names} did not leave the cluster in {after:?}{progress}: start kuik up with --nodes {n_staying} again to \
+         continue, or without --nodes to keep all nodes; no data is lost"
+    )]
+    Timeout {
+        names: String,
+        after: Duration,
+        progress: String,
+        n_staying: usize,
+    },
+}
+
+/// The nodes of a cluster, of which the first `n_staying` stay.
+pub(crate) struct Removal<'run> {
+    pub(crate) cluster: &'run Cluster,
+    pub(crate) children: &'run Children,
+    pub(crate) n_staying: usize,
+    /// Whether to go on although images would be removed for room.
+    pub(crate) force: bool,
+    pub(crate) console: &'run Console,
+}
+
+impl Removal<'_> {
+    /// Removes the other nodes. They have stopped when it returns. Cancel safe.
+    pub(crate) async fn run(&self, formed: &FormedCluster, size: &Size) -> Result<(), RemovalError> {
+        if formed.members.node_ids.iter().take(self.n_staying).any(Option::is_none) {
+            let missing = formed.missing.join("; ");
+            return Err(RemovalError::NotReady { missing });
+        }
+        if !self.force {
+            check_room(&self.counted().await, self.n_staying)?;
+        }
+        let (names, n_staying) = (self.names(), self.n_staying);
+        self.console.note(&format!(
+            "removing {names}: the other nodes copy their blobs first, for up to {}. After Ctrl-C, kuik up --nodes \
+             {n_staying} continues, and kuik up keeps all nodes",
+            text::age(REMOVAL_TIMEOUT)
+        ));
+        size.record().await?;
+        self.wait_until_current().await;
+        // A node that does not run has nothing to hand over. The leader removes it after a minute.
+        let surplus = &self.children.nodes[n_staying..];
+        let leaving: Vec<_> = surplus.iter().filter(|child| child.pid().is_some()).collect();
+        surplus.iter().for_each(Supervised::leave);
+        self.wait(&leaving).await
+    }
+
+    /// Returns the status of the nodes that respond, once they have counted their copies.
+    async fn counted(&self) -> Vec<NodeStatus> {
+        let began_at = Instant::now();
+        loop {
+            let statuses = join_all(self.cluster.nodes.iter().map(|node| ask(node.listen.admin, "/status"))).await;
+            let statuses: Vec<NodeStatus> = statuses.into_iter().flatten().collect();
+            if statuses.iter().all(|status| !status.is_counting) || began_at.elapsed() >= CURRENT_TIMEOUT {
+                return statuses;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until the nodes that are removed follow the others. One that does not know the new number would stop without
+    /// leaving. After a minute it has probably no part in the cluster.
+    async fn wait_until_current(&self) {
+        let current = async {
+            while !self.surplus_is_current().await {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _elapsed = tokio::time::timeout(CURRENT_TIMEOUT, current).await;
+    }
+
+    async fn surplus_is_current(&self) -> bool {
+        let running = self.surplus().iter().zip(&self.children.nodes[self.n_staying..]);
+        let running = running.filter(|(_, child)| child.pid().is_some());
+        let statuses = join_all(running.map(|(node, _)| ask::<NodeStatus>(node.listen.admin, "/status"))).await;
+        let lacks_quorum = |status: &NodeStatus| status.degraded.iter().any(|reason| reason == NO_QUORUM);
+        statuses.iter().flatten().all(|status| !lacks_quorum(status))
+    }
+
+    /// Returns the names of the nodes that are removed.
+    pub(crate) fn names(&self) -> String {
+        let names: Vec<_> = self.surplus().iter().map(NodeAddresses::name).collect();
+        names.join(", ")
+    }
+
+    /// Returns how many copies the remaining nodes lack, as when a removed node had lost its disk.
+    pub(crate) async fn missing_copies(&self) -> u64 {
+        self.counted().await.iter().map(|node| node.copies.missing).sum()
+    }
+
+    fn surplus(&self) -> &[NodeAddresses] {
+        &self.cluster.nodes[self.n_staying..]
+    }
+
+    async fn wait(&self, leaving: &[&Supervised]) -> Result<(), RemovalError> {
+        let (started, mut noted) = (Instant::now(), Instant::now());
+        loop {
+            if let Some(error) = leaving.iter().find_map(|child| ended_early(child)) {
+                return Err(error);
+            }
+            let staying = self.staying().await;
+            let have_stopped = self.children.nodes[self.n_staying..].iter().all(Supervised::has_ended);
+            if have_stopped && staying.as_ref().is_ok_and(|staying| have_all_votes(staying)) {
+                return Ok(());
+            }
+            let (names, progress) = (
+                self.names(),
+                staying.map(|staying| progress(&staying)).unwrap_or_default(),
+            );
+            if started.elapsed() >= REMOVAL_TIMEOUT {
+                return Err(RemovalError::Timeout {
+                    names,
+                    after: REMOVAL_TIMEOUT,
+                    progress,
+                    n_staying: self.n_staying,
+                });
+            }
+            let message = format!("removing {names}{progress}");
+            if noted.elapsed() >= NOTE_INTERVAL {
+                noted = Instant::now();
+                self.console.note(&format!("still {message}"));
+            }
+            self.console.awaiting(&message);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn staying(&self) -> Result<Vec<NodeStatus>, RequestError> {
+        let nodes = self.cluster.nodes[..self.n_staying].iter();
+        let statuses = join_all(nodes.map(|node| ask(node.listen.admin, "/status"))).await;
+        statuses.into_iter().collect()
+    }
+}
+
+/// Checks that the copies of all `nodes` fit on the first `n_staying`, besides the space that a node wants to keep free.
+fn check_room(nodes: &[NodeStatus], n_staying: usize) -> Result<(), RemovalError> {
+    let own_bytes = |node: &NodeStatus| {
+        let is_only_a_cache = node
+            .object_store
+            .as_ref()
+            .is_some_and(|store| store.home == Home::Store);
+        let extra_bytes = node.extra_copies.map_or(node.blobs.bytes, |extra| extra.bytes);
+        (node.blobs.bytes + node.copies.missing_bytes).saturating_sub(extra_bytes) * u64::from(!is_only_a_cache)
+    };
+    let needed = nodes.iter().map(own_bytes).sum::<u64>() / n_staying as u64;
+    let staying = nodes.iter().filter(|node| (node.ordinal as usize) < n_staying);
+    let kept_free = |node: &NodeStatus| (node.disk.total_bytes / KEPT_FREE_SHARE).min(KEPT_FREE_BYTES_MAX);
+    let room = |node: &NodeStatus| {
+        (node.blobs.bytes + node.disk.free_bytes)
+            .saturating_sub(kept_free(node))
+            .max(own_bytes(node))
+    };
+    match staying.map(room).min() {
+        Some(room) if room < needed => Err(RemovalError::NoRoom { needed, room }),
+        _ => Ok(()),
+    }
+}
+
+fn ended_early(child: &Supervised) -> Option<RemovalError> {
+    let ChildState::Ended { reason } = child.state() else {
+        return None;
+    };
+    Some(RemovalError::Ended {
+        name: child.name.clone(),
+        reason,
+        log: child.log.display().to_string(),
+    })
+}
+
+/// Whether all of these nodes know that no other node votes. Without the others there would be no quorum before that.
+fn have_all_votes(nodes: &[NodeStatus]) -> bool {
+    let ids: BTreeSet<u64> = nodes.iter().filter_map(|node| node.node_id).collect();
+    let mut voters = nodes.iter().map(|node| &node.voters);
+    voters.all(|voters| !voters.is_empty() && voters.iter().all(|voter| ids.contains(voter)))
+}
+
+fn progress(staying: &[NodeStatus]) -> String {
+    let missing: u64 = staying.iter().map(|node| node.copies.missing).sum();
+    let bytes = staying.iter().map(|node| node.copies.missing_bytes).sum();
+    match missing {
+        0 => String::new(),
+        _ => format!(", {missing} copies ({}) are still to be made", text::size(bytes)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::status::tests::node_status;
+
+    #[test]
+    fn nodes_are_removed_once_all_others_know_that_their_votes_are_gone() {
+        let with_voters = |ordinal, voters: &[u64]| NodeStatus {
+            node_id: Some(u64::from(ordinal) + 1),
+            voters: voters.to_vec(),
+            ..node_status(ordinal)
+        };
+        let three = [1, 2, 3];
+        assert!(have_all_votes(&[with_voters(0, &[1])]));
+        assert!(!have_all_votes(&[with_voters(0, &three)]));
+        assert!(!have_all_votes(&[with_voters(0, &[])]), "it has not joined");
+        let behind = [
+            with_voters(0, &three),
+            with_voters(1, &three),
+            with_voters(2, &[1, 2, 3, 4, 5]),
+        ];
+        assert!(!have_all_votes(&behind));
+    }
+
+    #[test]
+    fn nodes_are_not_removed_if_their_copies_do_not_fit_on_the_others() {
+        let node = |ordinal| {
+            let mut node = node_status(ordinal);
+            (
+                node.blobs.bytes,
+                node.copies.missing_bytes,
+                node.disk.free_bytes,
+                node.disk.total_bytes,
+            ) = (150, 0, 30, 200);
+            node.extra_copies = Some(proto::report::BlobCount { count: 1, bytes: 70 });
+            node
+        };
+        let nodes = [0, 1, 2].map(node);
+        assert!(check_room(&nodes, 2).is_ok());
+        let refused = check_room(&nodes, 1);
+        assert!(
+            matches!(refused, Err(RemovalError::NoRoom { needed: 240, room: 170 })),
+            "{refused:?}"
+        );
+    }
+
+    #[test]
+    fn progress_names_the_missing_copies() {
+        let mut node = node_status(0);
+        node.copies.missing = 0;
+        assert_eq!(progress(std::slice::from_ref(&node)), "");
+        (node.copies.missing, node.copies.missing_bytes) = (2, 1024 * 1024);
+        assert_eq!(progress(&[node]), ", 2 copies (1.0 MiB) are still to be made");
+    }
+}

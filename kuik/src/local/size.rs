@@ -1,0 +1,122 @@
+//! Records in the running cluster how many nodes it should have, as the controllers do on Kubernetes.
+//!
+//! A node beyond that number leaves the cluster when it stops, and one that left before returns only when the number
+//! includes it.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use daemon::task::TaskSet;
+use proto::v1::SetSizeRequest;
+use proto::v1::control_client::ControlClient;
+use tonic::transport::{ClientTlsConfig, Endpoint};
+use tonic::{Code, Status};
+
+use crate::local::certificates::{CertificateAuthority, CertificateError};
+use crate::local::cluster::Cluster;
+use crate::local::data_dir::DataDir;
+
+/// Timeout of one call. It is answered once the change is committed.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A cluster with a quorum elects a new leader within seconds.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The cluster did not record its number of nodes.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster did not record that it should have {n_nodes} nodes: {reason}; start kuik up again: no data is lost"
+)]
+pub(crate) struct SizeError {
+    n_nodes: u32,
+    reason: String,
+}
+
+/// The wanted number of nodes, and the nodes that can record it.
+pub(crate) struct Size {
+    n_nodes: u32,
+    /// The gRPC ports of all nodes.
+    urls: Vec<String>,
+    tls: ClientTlsConfig,
+}
+
+impl Size {
+    pub(crate) fn new(n_nodes: u32, cluster: &Cluster, data: &DataDir) -> Result<Self, CertificateError> {
+        let url = |node: &crate::local::cluster::NodeAddresses| format!("https://{}", node.listen.grpc);
+        Ok(Self {
+            n_nodes,
+            urls: cluster.nodes.iter().map(url).collect(),
+            tls: CertificateAuthority::open(&data.tls_dir())?.controller()?,
+        })
+    }
+
+    /// Records the number.
+    ///
+    /// # Errors
+    /// If no node does so within a minute.
+    pub(crate) async fn record(&self) -> Result<(), SizeError> {
+        let mut reason = "no response".to_owned();
+        let recorded = async {
+            while let Err(refused) = self.record_once().await {
+                refused.message().clone_into(&mut reason);
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        };
+        let recorded = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
+        recorded.map_err(|_elapsed| SizeError {
+            n_nodes: self.n_nodes,
+            reason,
+        })
+    }
+
+    /// Records the number as soon as there is a quorum, in `tasks`. A cluster that refuses it has never recorded one, and
+    /// needs none.
+    pub(crate) fn start(self, tasks: &TaskSet) {
+        let stop = tasks.stop_token();
+        let recording = async move {
+            while let Err(refused) = self.record_once().await {
+                if refused.code() == Code::FailedPrecondition {
+                    return;
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        };
+        tasks.spawn("cluster size", async move {
+            stop.run_until_cancelled_owned(recording).await;
+        });
+    }
+
+    /// Asks each node once. Only the leader can record a smaller number during an upgrade.
+    async fn record_once(&self) -> Result<(), Status> {
+        let mut refused = Status::unavailable("no nodes");
+        for url in &self.urls {
+            match self.record_at(url).await {
+                Ok(()) => return Ok(()),
+                // The answer of a node that is up says more than that of one that is down.
+                Err(status) if refused.code() != Code::FailedPrecondition => refused = status,
+                Err(_) => {}
+            }
+        }
+        Err(refused)
+    }
+
+    async fn record_at(&self, url: &str) -> Result<(), Status> {
+        let unreachable = |error: tonic::transport::Error| Status::unavailable(daemon::runtime::one_line(&error));
+        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(unreachable)?;
+        let endpoint = endpoint.tls_config(self.tls.clone()).map_err(unreachable)?;
+        let endpoint = endpoint.connect_timeout(CALL_TIMEOUT).timeout(CALL_TIMEOUT);
+        let channel = endpoint.connect().await.map_err(unreachable)?;
+        ControlClient::new(channel).set_size(self.request_now()).await?;
+        Ok(())
+    }
+
+    /// The cluster keeps the newest number, so each request has the current time.
+    fn request_now(&self) -> SetSizeRequest {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        SetSizeRequest {
+            replicas: self.n_nodes,
+            created_at: since_1970.as_secs(),
+            generation: u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX),
+            lost_volumes: None,
+        }
+    }
+}

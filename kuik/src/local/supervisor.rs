@@ -1,0 +1,295 @@
+//! Runs one child process: starts it, restarts it when it ends, and stops it gracefully.
+//!
+//! Each child has its own process group, so that the terminal's Ctrl-C does not reach it directly and the supervisor
+//! can stop the children in order. Its standard input is a pipe from this process: when this process ends, even if it
+//! is killed, the pipe closes and the child exits.
+
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use daemon::task::TaskSet;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+use tokio::time::{Instant, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
+
+use crate::local::child_log;
+use crate::output::console::Console;
+
+/// Delay of the first restart; it doubles with each one.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+/// Maximum delay of a restart. Short, so that the child is soon back after its problem is fixed.
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// A child that ran for this long had started successfully, so the delay is reset.
+const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// A little more than the children's own shutdown timeout.
+const STOP_GRACE: Duration = Duration::from_secs(27);
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The exit code of a program with a wrong configuration (`daemon::runtime`).
+const EXIT_BAD_START: i32 = 2;
+
+/// The program of a child, and its name and log file.
+#[derive(Clone, Debug)]
+pub(crate) struct ChildProgram {
+    /// The name in notes, such as `node-0`.
+    pub(crate) name: String,
+    pub(crate) path: PathBuf,
+    pub(crate) arguments: Vec<OsString>,
+    pub(crate) log: PathBuf,
+}
+
+/// Whether a child that ends by itself is restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Restart {
+    /// Restart it, unless it reports a wrong configuration.
+    Always,
+    Never,
+}
+
+/// The state of a child.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ChildState {
+    Starting,
+    Running {
+        pid: u32,
+    },
+    /// It ended by itself and will be restarted.
+    Restarting {
+        reason: String,
+    },
+    /// It ended and will not be restarted.
+    Ended {
+        reason: String,
+    },
+    /// It ended without an error after [`Supervised::leave`].
+    Left,
+}
+
+/// A handle to a supervised child.
+#[derive(Clone, Debug)]
+pub(crate) struct Supervised {
+    pub(crate) name: String,
+    pub(crate) log: PathBuf,
+    state: watch::Receiver<ChildState>,
+    leave: CancellationToken,
+}
+
+impl Supervised {
+    /// A child without a process, for tests that only need its state.
+    #[cfg(test)]
+    pub(crate) fn in_state(name: String, state: ChildState) -> Self {
+        let (_, state) = watch::channel(state);
+        let log = PathBuf::from("log");
+        let leave = CancellationToken::new();
+        Self {
+            name,
+            log,
+            state,
+            leave,
+        }
+    }
+
+    /// Stops this child alone, however long that takes. It is not restarted.
+    pub(crate) fn leave(&self) {
+        self.leave.cancel();
+    }
+
+    pub(crate) fn state(&self) -> ChildState {
+        self.state.borrow().clone()
+    }
+
+    /// Whether it ended and will not be restarted.
+    pub(crate) fn has_ended(&self) -> bool {
+        matches!(*self.state.borrow(), ChildState::Ended { .. } | ChildState::Left)
+    }
+
+    /// Its process id while it runs.
+    pub(crate) fn pid(&self) -> Option<u32> {
+        match *self.state.borrow() {
+            ChildState::Running { pid } => Some(pid),
+            ChildState::Starting | ChildState::Restarting { .. } | ChildState::Ended { .. } | ChildState::Left => None,
+        }
+    }
+
+    /// Waits until the state changes. Never returns once the child is no longer supervised. Cancel safe.
+    pub(crate) async fn changed(&mut self) {
+        if self.state.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+}
+
+/// Starts `program`, restarts it according to `restart`, and stops it when `tasks` stop.
+pub(crate) fn start(program: ChildProgram, restart: Restart, tasks: &TaskSet, console: &Console) -> Supervised {
+    let (state, watched) = watch::channel(ChildState::Starting);
+    let leave = CancellationToken::new();
+    let supervised = Supervised {
+        name: program.name.clone(),
+        log: program.log.clone(),
+        state: watched,
+        leave: leave.clone(),
+    };
+    let supervisor = Supervisor {
+        program,
+        restart,
+        state,
+        stop: tasks.stop_token(),
+        leave,
+        console: console.clone(),
+    };
+    tasks.spawn("supervisor", supervisor.run());
+    supervised
+}
+
+struct Supervisor {
+    program: ChildProgram,
+    restart: Restart,
+    state: watch::Sender<ChildState>,
+    stop: CancellationToken,
+    leave: CancellationToken,
+    console: Console,
+}
+
+/// How one run of the program ended.
+enum RunResult {
+    Stopped,
+    Left,
+    Ended { reason: String, may_restart: bool },
+}
+
+impl Supervisor {
+    async fn run(self) {
+        let mut backoff = BACKOFF_MIN;
+        while !self.stop.is_cancelled() {
+            let started = Instant::now();
+            let (reason, may_restart) = match self.run_once().await {
+                RunResult::Stopped => return,
+                RunResult::Left => return self.end(ChildState::Left).await,
+                RunResult::Ended { reason, may_restart } => (reason, may_restart),
+            };
+            if !may_restart || self.leave.is_cancelled() {
+                self.console.note(&format!("{}: {reason}", self.program.name));
+                return self.end(ChildState::Ended { reason }).await;
+            }
+            if started.elapsed() >= STABLE_AFTER {
+                backoff = BACKOFF_MIN;
+            }
+            self.console
+                .note(&format!("{}: {reason}; restarting in {backoff:?}", self.program.name));
+            let restarting = ChildState::Restarting { reason: reason.clone() };
+            self.state.send_replace(restarting);
+            let delay = self.leave.run_until_cancelled(tokio::time::sleep(backoff));
+            self.stop.run_until_cancelled(delay).await;
+            if self.leave.is_cancelled() {
+                return self.end(ChildState::Ended { reason }).await;
+            }
+            backoff = (backoff * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    async fn end(&self, state: ChildState) {
+        self.state.send_replace(state);
+        // Keeps the state readable until the cluster stops.
+        self.stop.cancelled().await;
+    }
+
+    /// Runs the program once.
+    async fn run_once(&self) -> RunResult {
+        let (mut child, pid) = match self.spawn() {
+            Ok(spawned) => spawned,
+            Err(error) => {
+                let reason = format!("cannot start {}: {error}", self.program.path.display());
+                return self.ended(reason, true);
+            }
+        };
+        // `Child::wait` would close its standard input, and the child would exit.
+        let _stdin = child.stdin.take();
+        self.state.send_replace(ChildState::Running {
+            pid: pid.as_raw_pid().unsigned_abs(),
+        });
+        let leaving = async {
+            self.leave.cancelled().await;
+            // Nothing has waited for the child yet, so its process id cannot have been reused.
+            let _ended = kill_process(pid, Signal::TERM);
+            std::future::pending::<Infallible>().await
+        };
+        let status = tokio::select! {
+            status = child.wait() => status,
+            never = leaving => match never {},
+            () = self.stop.cancelled() => {
+                self.terminate(&mut child, pid).await;
+                return RunResult::Stopped;
+            }
+            () = self.limit_log() => return RunResult::Stopped,
+        };
+        match status {
+            Ok(status) if status.success() && self.leave.is_cancelled() => RunResult::Left,
+            Ok(status) => self.ended(self.describe(status, pid), status.code() != Some(EXIT_BAD_START)),
+            Err(error) => self.ended(format!("cannot wait for the process: {error}"), true),
+        }
+    }
+
+    fn describe(&self, status: ExitStatus, pid: Pid) -> String {
+        let pid = pid.as_raw_pid();
+        let Some(code) = status.code() else {
+            return format!("process {pid} killed by {status}");
+        };
+        let cause = child_log::last_error(&self.program.log).filter(|_error| code != 0);
+        let cause = cause.map(|error| format!(": {error}")).unwrap_or_default();
+        format!("process {pid} exited with code {code}{cause}")
+    }
+
+    fn ended(&self, reason: String, may_restart: bool) -> RunResult {
+        let may_restart = may_restart && self.restart == Restart::Always;
+        RunResult::Ended { reason, may_restart }
+    }
+
+    fn spawn(&self) -> io::Result<(Child, Pid)> {
+        let log = child_log::open(&self.program.log)?;
+        let child = Command::new(&self.program.path)
+            .args(&self.program.arguments)
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .process_group(0)
+            .kill_on_drop(true)
+            .spawn()?;
+        let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let pid = pid.ok_or_else(|| io::Error::other("it exited immediately"))?;
+        Ok((child, pid))
+    }
+
+    async fn terminate(&self, child: &mut Child, pid: Pid) {
+        // Nothing has waited for the child yet, so its process id cannot have been reused.
+        let signalled = kill_process(pid, Signal::TERM);
+        let ended = tokio::time::timeout(STOP_GRACE, child.wait()).await;
+        if signalled.is_err() || ended.is_err() {
+            self.console.note(&format!(
+                "{}: did not stop in {STOP_GRACE:?}, killed",
+                self.program.name
+            ));
+            // Fails only if the child has ended already.
+            let _ended = child.kill().await;
+        }
+    }
+
+    async fn limit_log(&self) {
+        let mut ticks = tokio::time::interval(LOG_CHECK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            if let Err(error) = child_log::rotate(&self.program.log) {
+                self.console
+                    .note(&format!("{}: log rotation failed: {error}", self.program.name));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,95 @@
+//! Runs a command of the cache node's program where a node runs: on this machine, or in the node's pod.
+
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+
+use daemon::runtime::Failure;
+use proto::report::NodeStatus;
+use tokio::process::Command;
+
+use crate::args::ClusterArguments;
+use crate::local::binaries::Programs;
+use crate::local::data_dir::DataDir;
+use crate::target::kubectl;
+use crate::target::query::RunningCluster;
+
+/// Long enough for gigabytes through a slow API server.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, thiserror::Error)]
+enum ProgramError {
+    #[error("cannot start {program}")]
+    Start { program: String, source: io::Error },
+    #[error("no end after {TIMEOUT:?}")]
+    Timeout,
+    #[error("failed on {node}")]
+    Failed { node: String },
+}
+
+/// Returns the options for `--force`. Without it there are none, as cache nodes of earlier versions expect.
+pub(crate) fn forced(force: bool) -> &'static [&'static str] {
+    if force { &["--force"] } else { &[] }
+}
+
+/// Runs `command` with these options, as `node` of the cluster.
+///
+/// # Errors
+/// If it cannot be started or fails. It has then printed the reason.
+pub(crate) async fn run(
+    arguments: &ClusterArguments,
+    node: &str,
+    (command, options): (&str, &[&str]),
+    (input, output): (Stdio, Stdio),
+) -> Result<(), Failure> {
+    let mut program = match arguments.is_on_kubernetes() {
+        true => {
+            let installation = kubectl::Installation::find(arguments).await.map_err(Failure::failed)?;
+            let program = ["kuik-cache-node", command, "--config", CONFIG_IN_POD];
+            installation.program_in(arguments, node, &program)
+        }
+        false => {
+            let data = DataDir::find(arguments.data.clone()).map_err(Failure::failed)?;
+            let mut program = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
+            program.arg(command).arg("--config").arg(data.config_file(node));
+            program
+        }
+    };
+    program.args(options).stdin(input).stdout(output);
+    wait_for(program, node).await
+}
+
+/// Runs `command` with these options on a node that responds, and shows its output.
+///
+/// # Errors
+/// If no node responds, or as [`run`].
+pub(crate) async fn run_on_any_node(
+    arguments: &ClusterArguments,
+    command: &str,
+    options: &[&str],
+) -> Result<(), Failure> {
+    let running = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
+    let answers = running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
+    let node = answers.iter().find(|answer| answer.is_reachable());
+    let node = &node.expect("an error if no node responds").node;
+    run(arguments, node, (command, options), (Stdio::null(), Stdio::inherit())).await
+}
+
+/// Runs `program` to its end. `node` says where it runs.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) async fn wait_for(mut program: Command, node: &str) -> Result<(), Failure> {
+    let name = program.as_std().get_program().display().to_string();
+    let status = program.kill_on_drop(true).status();
+    let status = tokio::time::timeout(TIMEOUT, status).await;
+    let status = status.map_err(|_elapsed| Failure::failed(ProgramError::Timeout))?;
+    let status = status.map_err(|source| Failure::failed(ProgramError::Start { program: name, source }))?;
+    let node = node.to_owned();
+    // The program has printed its error.
+    let failed = || Failure::failed(ProgramError::Failed { node });
+    status.success().then_some(()).ok_or_else(failed)
+}
+
+/// Path of a cache node's configuration in the chart's pods.
+pub(crate) const CONFIG_IN_POD: &str = "/etc/kuik/config/cache-node.toml";
