@@ -1,24 +1,12 @@
 //! Client for the cache nodes: calls one node after the other until one responds.
 
-pub(crate) mod availability;
 pub(crate) mod bootstrap;
 mod channels;
-mod condition;
 pub(crate) mod connections;
-mod copies;
-mod corrupt_disks;
 #[cfg(test)]
 pub(crate) mod fake;
 pub(crate) mod heartbeat;
 mod image_watch;
-pub(crate) mod lost_volumes;
-mod object_store;
-mod problem;
-pub(crate) mod room;
-mod scrub_progress;
-pub(crate) mod size;
-pub(crate) mod stateful_set;
-pub(crate) mod volumes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,7 +57,7 @@ pub(crate) enum CacheNodesError {
 /// Calls the cache nodes. Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct CacheNodes {
-    channels: watch::Receiver<Arc<Channels>>,
+    pub(crate) channels: watch::Receiver<Arc<Channels>>,
     /// Whether the nodes kept something in memory only, because there was no quorum.
     has_unrecorded: Arc<AtomicBool>,
 }
@@ -250,7 +238,7 @@ impl CacheNodes {
     }
 }
 
-fn with_deadline<T>(message: T) -> Request<T> {
+pub(crate) fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CALL_DEADLINE);
     request

@@ -8,7 +8,8 @@
 //! |---|---|
 //! | `run`, `cleanup`, `self_test` | the commands: run the controller, clean up before an uninstall, check an install |
 //! | `reconciler` | the main loop, and the executor of actions |
-//! | `cache_nodes` | client for the cache nodes: requests, heartbeat, watch of image states; their number, health and space |
+//! | `statefulset` | the StatefulSet of the cache nodes: scaling, lost volumes, events and conditions about health and space |
+//! | `cache_nodes` | client for the cache nodes: requests, heartbeat, watch of image states |
 //! | `pki` | certificates of all components, and their renewal |
 //! | `plan` | pure decisions: state in, actions out |
 //! | `watches`, `metrics` | changes of Kubernetes objects, sent to the state; metrics of the state |
@@ -29,6 +30,7 @@ mod reconciler;
 mod run;
 mod self_test;
 mod state;
+mod statefulset;
 mod watches;
 
 pub use cleanup::{CleanupError, CleanupReport, clean_up};

@@ -24,13 +24,13 @@ use self::executor::{ActionError, Executor, Outcome};
 use self::pending_events::PendingEvents;
 use self::removals::Removals;
 use self::schedule::Schedule;
-use crate::cache_nodes::room::Room;
 use crate::kubernetes::pod::PodKey;
 use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
 use crate::plan::action::{Action, ActionKey};
 use crate::plan::{Plan, Policy, for_new_pods, plan};
 use crate::state::{Change, State, WatchEvent};
+use crate::statefulset::free_space::Room;
 
 /// Changes come in bursts. One plan covers all changes within this time.
 const BURST: Duration = Duration::from_millis(50);

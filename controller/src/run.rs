@@ -14,10 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cache_nodes::connections::maintain;
 use crate::cache_nodes::heartbeat::{Liveness, send_heartbeats};
-use crate::cache_nodes::room::Room;
-use crate::cache_nodes::{
-    CacheNodes, Channels, availability, bootstrap, follow_images, lost_volumes, size, stateful_set, volumes,
-};
+use crate::cache_nodes::{CacheNodes, Channels, bootstrap, follow_images};
 use crate::config::{Certificates, Config};
 use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
@@ -27,6 +24,8 @@ use crate::pki::{Identity, Keeper};
 use crate::plan::Policy;
 use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
+use crate::statefulset::free_space::Room;
+use crate::statefulset::{availability, lost_volumes, missing_volumes, observed, scale};
 use crate::watches;
 
 /// Capacity of the channel to the reconciler. When it is full, the watches wait.
@@ -120,7 +119,7 @@ fn start_stateful_set(
 ) -> watch::Receiver<Option<Room>> {
     let (found, sets) = watch::channel(None);
     let (reported, needs_room) = watch::channel(None);
-    let watching = stateful_set::follow(client.clone(), config.install.clone(), config.watch_lasts, found);
+    let watching = observed::follow(client.clone(), config.install.clone(), config.watch_lasts, found);
     spawn(tasks, "watch-stateful-set", watching);
     let checking = availability::watch(
         client.clone(),
@@ -136,10 +135,14 @@ fn start_stateful_set(
         cache_nodes.clone(),
         config.replace_lost_volumes,
     );
-    let sizes = size::keep_sending(cache_nodes.clone(), sets.clone(), lost_volumes.found(), reported);
+    let sizes = scale::keep_sending(cache_nodes.clone(), sets.clone(), lost_volumes.found(), reported);
     spawn(tasks, "size", sizes);
     spawn(tasks, "lost-volumes", lost_volumes.run(sets));
-    spawn(tasks, "volumes", volumes::watch(client.clone(), config.install.clone()));
+    spawn(
+        tasks,
+        "volumes",
+        missing_volumes::watch(client.clone(), config.install.clone()),
+    );
     needs_room
 }
 

@@ -110,7 +110,7 @@ impl Nodes {
 }
 
 /// Queries a node. `None` if it does not answer, or is of a release without this call.
-pub(super) async fn list_nodes(channel: Channel) -> Option<ListNodesReply> {
+pub(crate) async fn list_nodes(channel: Channel) -> Option<ListNodesReply> {
     let mut client = ControlClient::new(channel);
     let reply = timeout(LIST_DEADLINE, client.list_nodes(ListNodesRequest {})).await;
     Some(reply.ok()?.ok()?.into_inner())

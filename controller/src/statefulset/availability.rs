@@ -12,16 +12,16 @@ use proto::v1::{BadCopies, ListNodesReply, MissingCopies, ScrubProgress};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::CacheNodes;
-use super::condition::PodConditions;
-use super::connections::list_nodes;
-use super::copies::{self, CopyProgress};
+use super::conditions::PodConditions;
 use super::corrupt_disks::CorruptDisks;
+use super::free_space::{Fullness, Room};
 use super::object_store::StoreReports;
+use super::observed::CacheNodeSet;
 use super::problem::{Problem, Report};
-use super::room::{Fullness, Room};
+use super::replica_progress::{self, CopyProgress};
 use super::scrub_progress::ScrubReports;
-use super::stateful_set::CacheNodeSet;
+use crate::cache_nodes::CacheNodes;
+use crate::cache_nodes::connections::list_nodes;
 use crate::kubernetes::events::{Events, Notice};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -113,7 +113,7 @@ impl CacheNodes {
                 .flatten()
                 .flat_map(|reply| reply.images_with_bad_objects.iter().cloned())
                 .collect(),
-            missing_copies: copies::missing(&replies),
+            missing_copies: replica_progress::missing(&replies),
             availability: Availability::of(&replies.into_iter().flatten().collect::<Vec<_>>()),
         }
     }
@@ -226,7 +226,7 @@ mod tests {
 
     use super::*;
     use crate::cache_nodes::fake::FakeNode;
-    use crate::cache_nodes::size::Size;
+    use crate::statefulset::scale::Size;
 
     fn reply(has_quorum: impl Into<Option<bool>>, failure_tolerance: impl Into<Option<u32>>) -> ListNodesReply {
         ListNodesReply {

@@ -16,9 +16,9 @@ use proto::v1::{LostVolumes, SetSizeReply, SetSizeRequest};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::room::{self, Room};
-use super::stateful_set::CacheNodeSet;
-use super::{CacheNodes, CacheNodesError, with_deadline};
+use super::free_space::{self, Room};
+use super::observed::CacheNodeSet;
+use crate::cache_nodes::{CacheNodes, CacheNodesError, with_deadline};
 
 /// Head start of a node before the next one is called too. A node that works responds sooner.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -105,7 +105,7 @@ async fn send_repeatedly(
         let request = size.request(lost_volumes.borrow().clone());
         let sent = cache_nodes.set_size(&request).await;
         let replies = sent.as_deref().unwrap_or_default();
-        needs_room.send_replace(room::of(replies, size.replicas));
+        needs_room.send_replace(free_space::of(replies, size.replicas));
         if sent.is_ok() && !is_accepted {
             tracing::info!(replicas = size.replicas, "cache nodes know how many there should be");
         }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::cache_nodes::fake::FakeNode;
-use crate::cache_nodes::size::Size;
+use crate::statefulset::scale::Size;
 
 /// A fake API server with three cache nodes. The pods of the first ones wait for volumes on a machine `gone`; the others
 /// are ready.

@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::search::{Findings, LostVolume, Search};
-use super::CacheNodes;
 use super::availability::Availability;
+use super::observed::CacheNodeSet;
 use super::problem::Problem;
-use super::stateful_set::CacheNodeSet;
+use crate::cache_nodes::CacheNodes;
 use crate::config::Install;
 use crate::kubernetes::events::{Events, Notice};
 use crate::metrics;

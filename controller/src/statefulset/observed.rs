@@ -12,7 +12,7 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource};
 use tokio::sync::watch;
 
-use super::size::{Size, wanted_size};
+use super::scale::{Size, wanted_size};
 use crate::config::Install;
 use crate::kubernetes::events::{Events, Notice};
 

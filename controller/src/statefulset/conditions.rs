@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::availability::{Availability, REDUNDANT_FROM};
-use super::stateful_set::CacheNodeSet;
+use super::observed::CacheNodeSet;
 
 const REDUNDANT: &str = "kuik.enix.io/Redundant";
 const FULL: &str = "kuik.enix.io/CacheFull";

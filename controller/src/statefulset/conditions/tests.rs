@@ -12,10 +12,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::*;
-use crate::cache_nodes::availability;
 use crate::cache_nodes::fake::FakeNode;
-use crate::cache_nodes::room::Room;
-use crate::cache_nodes::size::Size;
+use crate::statefulset::availability;
+use crate::statefulset::free_space::Room;
+use crate::statefulset::scale::Size;
 
 /// A fake API server with the pods of the cache nodes.
 #[derive(Default)]
