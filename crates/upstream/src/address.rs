@@ -4,6 +4,8 @@
 //! server. Private networks are allowed, because most companies' registries are there. The connector checks after DNS
 //! resolution, on every hop. Contract: G-17.
 
+pub(crate) mod origin;
+
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -5,9 +5,8 @@
 //! trip. Any 401 forgets it, so a bad response never outlives its request. No other server, and no server under other
 //! settings, receives the authorization.
 
-mod credential_state;
-mod realm;
-mod timestamp;
+pub(crate) mod challenge;
+pub(crate) mod shared_wait;
 mod token;
 
 use std::collections::HashMap;
@@ -17,39 +16,23 @@ use docker_config::Scope;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared, select_all};
 use http::HeaderValue;
-use oci::Repository;
 use tokio::time::Instant;
 
-use crate::budget::Account;
-use crate::challenge::Challenge;
+use crate::address::origin::Origin;
+use crate::auth::challenge::Challenge;
+use crate::auth::shared_wait::SharedWait;
+use crate::config::credential_state::Access;
+use crate::config::realm;
 use crate::config::{Credential, Patience};
 use crate::error::{Shown, UpstreamError};
-use crate::origin::Origin;
-use crate::shared_wait::SharedWait;
+use crate::health::rate_limits::Account;
 use crate::transport::Transport;
-pub(crate) use credential_state::{CredentialStates, Rejection, Turn};
-pub(crate) use realm::Realm;
-pub(crate) use timestamp::parse_rfc3339;
 use token::{Token, TokenKey};
 
 /// Maximum number of cached tokens. Beyond it, the one that expires first is evicted.
 const TOKENS_MAX: usize = 2048;
 /// Maximum number of repositories whose authentication scheme is remembered.
 const REMEMBERED_MAX: usize = 4096;
-
-/// One client's access to one repository: the registry, and the credential for it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Access {
-    pub(crate) repository: Repository,
-    /// The repository's name as the registry knows it.
-    pub(crate) remote_name: String,
-    pub(crate) registry: Origin,
-    pub(crate) credential: Option<Arc<Credential>>,
-    /// The credential's entry in the credentials file. It is also set while the credential is held back.
-    pub(crate) entry: Option<Scope>,
-    /// Additional hosts whose token servers may receive the credential.
-    pub(crate) realms: Vec<String>,
-}
 
 impl Access {
     /// Returns the account to which the registry's rate limit applies.

@@ -8,12 +8,13 @@ mod authorization;
 mod blob;
 mod candidates;
 mod exchange;
+mod hedging;
 mod identity;
 mod listing;
 mod manifest;
 mod redirected;
 mod reload;
-mod second_request;
+pub(crate) mod retry;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -25,24 +26,25 @@ use http::{HeaderValue, Uri};
 use oci::{Endpoint, Repository, SourceHost};
 use tokio::time::Instant;
 
-use crate::auth::{Access, Authenticator};
-use crate::budget::{Budget, Budgets};
+use crate::address::origin::Origin;
+use crate::auth::Authenticator;
+use crate::client::retry::Verdict;
+use crate::config::credential_state::Access;
 use crate::config::{BaseUrl, ConfigError, Patience, UpstreamConfig};
 use crate::connector::Connector;
 use crate::error::{Phase, Shown, Target, UpstreamError};
-use crate::origin::Origin;
-use crate::retry::Verdict;
+use crate::health::failures::{Met, Troubles};
+use crate::health::rate_limits::{Budget, Budgets};
 use crate::transport::Transport;
-use crate::troubles::{Met, Troubles};
 use listing::{Cursors, NextTags, PageAddress};
 
 pub use authorization::Authorized;
 pub use blob::{BlobHead, BlobPart, BlobStream};
 pub(crate) use blob::{content_length, found, range_headers};
+use hedging::with_second_request;
 pub use identity::{GrantedCredentials, Identity};
 pub use listing::{ReferrersPage, TagsPage};
 pub use manifest::ManifestHead;
-use second_request::with_second_request;
 
 /// Maximum number of idle connections per registry: as many as one pull uses in parallel, so that the next object can
 /// reuse one.

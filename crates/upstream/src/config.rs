@@ -5,20 +5,24 @@
 //! that must start use [`RawUpstreamConfig::load_tolerantly`].
 
 mod base_url;
+pub(crate) mod credential_state;
 mod credentials;
 mod hosts;
 mod proxies;
 mod raw;
+pub(crate) mod realm;
+mod retry_policy;
 mod shown;
 mod timeouts;
 
+use crate::tls::ClientIdentity;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use oci::SourceHost;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 
 pub use base_url::{BaseUrl, BaseUrlError};
 pub use credentials::{Credential, Credentials, CredentialsError};
@@ -26,6 +30,7 @@ pub(crate) use hosts::find as find_host;
 pub(crate) use proxies::{Login, Protocol, Proxy};
 pub use proxies::{ProxyError, ProxyRules};
 pub use raw::{RawHostRule, RawUpstreamConfig, UpstreamSection};
+pub use retry_policy::RetryPolicy;
 pub(crate) use shown::without_secrets;
 pub use timeouts::{CONNECT_TIMEOUT, HEADER_TIMEOUT, NO_PROGRESS_TIMEOUT, Patience};
 
@@ -74,14 +79,6 @@ pub struct HostRule {
     pub missing_identity: Option<String>,
     /// Why the rule is invalid. No request is sent to this host then.
     pub unusable: Option<String>,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub struct ClientIdentity {
-    /// The chain, leaf first.
-    pub chain: Vec<CertificateDer<'static>>,
-    /// The key of the leaf.
-    pub key: PrivateKeyDer<'static>,
 }
 
 impl HostRule {

@@ -32,8 +32,8 @@ use tokio_rustls::TlsConnector;
 use tower::Service;
 
 use crate::address::AddressRules;
+use crate::address::origin::Origin;
 use crate::config::{Protocol, Proxy, ProxyRules, UpstreamConfig};
-use crate::origin::Origin;
 use crate::tls::{LazyTls, SystemRoots};
 pub use error::ConnectError;
 pub(crate) use error::is_ca_as_server;

@@ -7,7 +7,6 @@ mod explanation;
 
 use std::error::Error;
 use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +15,9 @@ use oci::ManifestError;
 use proto::node_http::NodeFailure;
 
 use crate::address::ForbiddenAddress;
+use crate::address::origin::Origin;
+use crate::cause::find_cause;
 use crate::connector::ConnectError;
-use crate::origin::Origin;
 
 /// The cause of an error, shared by all waiters of one response.
 pub type Cause = Arc<dyn Error + Send + Sync>;
@@ -301,24 +301,4 @@ impl fmt::Display for Phase {
             Self::RateLimit => "the end of a rate limit",
         })
     }
-}
-
-/// Joins an error and its causes into one line.
-pub(crate) fn one_line(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| (**error).source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
-/// Returns the outermost error of type `T` in a chain of causes.
-pub(crate) fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
-    let mut current = Some(error);
-    while let Some(error) = current {
-        if let Some(found) = error.downcast_ref() {
-            return Some(found);
-        }
-        // `source()` of an I/O error skips the error that it wraps, and returns the cause of that one.
-        let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        current = wrapped.map(|wrapped| wrapped as _).or_else(|| error.source());
-    }
-    None
 }

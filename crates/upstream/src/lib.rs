@@ -4,51 +4,55 @@
 //! and proxies, and refuses to connect to internal addresses that are not configured. [`NodeClient`] sends requests to
 //! cache nodes, with the headers that kuik's own components exchange, and checks whether a node that sends nothing is
 //! still alive ([`liveness`]). Neither caches content nor decides policy: errors are named for how the caller can react.
+//!
+//! A module imports only from the rows below its own.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`client`], [`node_client`] | requests for manifests, blobs and lists, with their retries |
+//! | [`auth`] | challenges and tokens |
+//! | [`health`] | the current failures and rate limits of registries |
+//! | [`transport`] | HTTP: connection pools, redirects, response bodies |
+//! | [`error`], [`liveness`] | failures and their explanations; whether a silent cache node is up |
+//! | [`connector`] | DNS, TCP, proxy tunnels and TLS handshakes |
+//! | [`config`] | hosts, credentials, proxies and timeouts |
+//! | [`tls`], [`address`] | certificates and their verification; origins and forbidden addresses |
 
 mod address;
 mod auth;
-mod body;
-mod budget;
-mod certificates;
-mod challenge;
+mod cause;
 mod client;
 mod config;
 mod connector;
-mod encoding;
 mod error;
-mod json;
+mod health;
 pub mod liveness;
 mod node_client;
-mod origin;
-mod redirect;
-mod retry;
-mod retry_after;
-mod secrets;
-mod shared_wait;
+mod timestamp;
 mod tls;
 mod transport;
-mod troubles;
 
 pub use address::{ForbiddenAddress, ForbiddenKind};
-pub use body::BodyStream;
-pub use budget::Budget;
+pub use auth::shared_wait::SharedWait;
+pub use client::retry::Verdict;
 pub use client::{
     Authorized, BlobHead, BlobPart, BlobStream, DelegatedAuthorizations, GrantedCredentials, Identity, ManifestHead,
     ReferrersPage, RegistryClient, TagsPage,
 };
 pub use config::{
-    BaseUrl, BaseUrlError, CONNECT_TIMEOUT, ClientIdentity, ConfigError, Credential, Credentials, CredentialsError,
-    HEADER_TIMEOUT, HostRule, NO_PROGRESS_TIMEOUT, Patience, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig,
+    BaseUrl, BaseUrlError, CONNECT_TIMEOUT, ConfigError, Credential, Credentials, CredentialsError, HEADER_TIMEOUT,
+    HostRule, NO_PROGRESS_TIMEOUT, Patience, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy,
     UpstreamConfig, UpstreamSection,
 };
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses};
 pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};
+pub use health::failures::Met;
+pub use health::rate_limits::Budget;
 pub use liveness::{Silence, SilencePolicy};
 pub use node_client::{
     NODE_CONNECT_TIMEOUT, NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError,
     node_failure, node_notes,
 };
-pub use retry::{RetryPolicy, Verdict};
-pub use shared_wait::SharedWait;
+pub use tls::ClientIdentity;
 pub use transport::ACCEPT_ANY;
-pub use troubles::Met;
+pub use transport::body::BodyStream;

@@ -22,15 +22,15 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
 
-use crate::body::{self, BodyStream};
 use crate::client::{BlobPart, BlobStream, content_length, found, range_headers};
 use crate::config::{Patience, USER_AGENT_DEFAULT};
 use crate::connector::{Connector, KnownAddresses};
 use crate::error::{Shown, Target, UpstreamError};
+use crate::health::failures::Troubles;
 use crate::liveness::{self, Silence, SilencePolicy};
-use crate::retry_after::retry_after;
+use crate::transport::body::{self, BodyStream};
+use crate::transport::retry_after::retry_after;
 use crate::transport::{Outgoing, Transport};
-use crate::troubles::Troubles;
 use notes::text;
 
 pub use node_url::{NodeUrl, NodeUrlError};

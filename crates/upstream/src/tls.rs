@@ -3,6 +3,7 @@
 //! The system's root certificates need memory and a blocking read. So they are loaded for the first `https` connection
 //! that needs them, and shared by all. ring is the only crypto provider, with a few more signature algorithms.
 
+pub(crate) mod certificates;
 mod roots;
 mod signatures;
 mod verifiers;
@@ -13,11 +14,10 @@ use rustls::ClientConfig;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, VerifierBuilderError, WebPkiServerVerifier};
 use rustls::crypto::ring;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use tokio::sync::OnceCell;
 
-use crate::config::{ClientIdentity, HostRule};
 use roots::Roots;
 pub(crate) use roots::SystemRoots;
 pub(crate) use verifiers::ShortKey;
@@ -50,12 +50,12 @@ pub(crate) enum TlsError {
 /// One host's TLS settings, created on first use.
 #[derive(Debug, Default)]
 pub(crate) struct LazyTls {
-    insecure: bool,
-    extra_roots: Vec<CertificateDer<'static>>,
-    identity: Option<Arc<ClientIdentity>>,
-    missing_identity: Option<String>,
-    missing_roots: Vec<String>,
-    config: OnceCell<Arc<ClientConfig>>,
+    pub(crate) insecure: bool,
+    pub(crate) extra_roots: Vec<CertificateDer<'static>>,
+    pub(crate) identity: Option<Arc<ClientIdentity>>,
+    pub(crate) missing_identity: Option<String>,
+    pub(crate) missing_roots: Vec<String>,
+    pub(crate) config: OnceCell<Arc<ClientConfig>>,
 }
 
 /// Checks that the key matches the certificate, and that both are of a supported kind.
@@ -65,17 +65,6 @@ pub(crate) fn check_identity(identity: &ClientIdentity) -> Result<(), rustls::Er
 }
 
 impl LazyTls {
-    pub(crate) fn of(rule: &HostRule) -> Self {
-        Self {
-            insecure: rule.insecure,
-            extra_roots: rule.extra_roots.clone(),
-            identity: rule.identity.clone(),
-            missing_identity: rule.missing_identity.clone(),
-            missing_roots: rule.missing_roots.clone(),
-            config: OnceCell::new(),
-        }
-    }
-
     /// Returns ready settings.
     pub(crate) fn ready(config: Arc<ClientConfig>) -> Self {
         Self {
@@ -155,4 +144,12 @@ impl LazyTls {
         config.resumption = Resumption::in_memory_sessions(SESSIONS_MAX);
         Ok(config)
     }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct ClientIdentity {
+    /// The chain, leaf first.
+    pub chain: Vec<CertificateDer<'static>>,
+    /// The key of the leaf.
+    pub key: PrivateKeyDer<'static>,
 }

@@ -2,6 +2,13 @@
 //!
 //! HTTP/1.1 only. Every request has `Accept-Encoding: identity`, and this module decompresses nothing.
 
+pub(crate) mod body;
+pub(crate) mod encoding;
+pub(crate) mod json;
+pub(crate) mod redirect;
+pub(crate) mod retry_after;
+pub(crate) mod secrets;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -17,13 +24,13 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use oci::SourceHost;
 use tokio::time::timeout;
 
-use crate::body;
+use crate::address::origin::Origin;
+use crate::cause::find_cause;
 use crate::config::{USER_AGENT_DEFAULT, UpstreamConfig};
 use crate::connector::{ConnectError, Connector};
-use crate::error::{Phase, Shown, Target, UpstreamError, find_cause};
-use crate::origin::Origin;
-use crate::redirect::{REDIRECTS_MAX, keeps_authorization, next_hop};
-use crate::secrets::Secrets;
+use crate::error::{Phase, Shown, Target, UpstreamError};
+use crate::transport::redirect::{REDIRECTS_MAX, keeps_authorization, next_hop};
+use crate::transport::secrets::Secrets;
 
 /// The default `Accept` header: every manifest type, since Docker Hub sends an outdated format otherwise, and anything
 /// else.

@@ -16,13 +16,13 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::timestamp::parse_rfc3339;
-use crate::body;
 use crate::config::{Credential, Patience};
-use crate::encoding::document;
 use crate::error::{FailureStatus, Shown, Target, UpstreamError};
-use crate::json;
-use crate::retry_after::retry_after;
+use crate::timestamp::parse_rfc3339;
+use crate::transport::body;
+use crate::transport::encoding::document;
+use crate::transport::json;
+use crate::transport::retry_after::retry_after;
 use crate::transport::{Outgoing, Transport};
 
 /// The specification's default and minimum. A shorter lifetime in a response is ignored.

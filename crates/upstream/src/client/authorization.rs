@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 use super::RegistryClient;
 use super::exchange::RegistryRequest;
-use crate::body;
 use crate::error::UpstreamError;
+use crate::transport::body;
 
 /// An `Authorization` header for reading one repository.
 #[derive(Clone, Debug)]

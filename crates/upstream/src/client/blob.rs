@@ -10,9 +10,9 @@ use oci::{ContentRange, Digest, Endpoint, Repository};
 
 use super::RegistryClient;
 use super::exchange::RegistryRequest;
-use crate::body::{self, BodyStream};
-use crate::encoding::{self, BLOB_BYTES_MAX, EncodedBlob, encoding};
 use crate::error::{Target, UpstreamError};
+use crate::transport::body::{self, BodyStream};
+use crate::transport::encoding::{self, BLOB_BYTES_MAX, EncodedBlob, encoding};
 
 /// The first byte, whose response contains the blob's length.
 const FIRST_BYTE: BlobPart = BlobPart { start: 0, end: Some(1) };

@@ -13,13 +13,14 @@ use tokio::time::Instant;
 
 use super::exchange::RegistryRequest;
 use super::{GrantedCredentials, Identity, RegistryClient, Remote};
-use crate::auth::{Access, Authorization, CredentialStates, Rejection, Scheme, Turn};
-use crate::body;
-use crate::budget::Budget;
+use crate::auth::{Authorization, Scheme};
 use crate::config::Credential;
+use crate::config::credential_state::{Access, CredentialStates, Rejection, Turn};
 use crate::error::{Shown, Target, UpstreamError};
-use crate::secrets::Secrets;
+use crate::health::rate_limits::Budget;
 use crate::transport::Answer;
+use crate::transport::body;
+use crate::transport::secrets::Secrets;
 
 /// Maximum number of configured credentials tried for one request. Rejected ones come last the next time, so the others
 /// get their turn.
@@ -97,7 +98,10 @@ impl RegistryClient {
             Ok((answer, authorization)) => {
                 let answer = Answer {
                     shown: access.shown_by(authorization.as_ref()),
-                    secrets: Secrets::of(access.credential.as_deref(), authorization.as_ref()),
+                    secrets: Secrets::of(
+                        access.credential.as_deref(),
+                        authorization.as_ref().map(|sent| &sent.header),
+                    ),
                     ..answer
                 };
                 Ok((answer, authorization))

@@ -11,13 +11,14 @@ use tokio::time::Instant;
 use super::candidates::Exchanged;
 use super::redirected::{anonymous_remote, is_from_cdn, other_registry};
 use super::{RegistryClient, Remote, target};
-use crate::auth::{Access, Authorization, Scheme};
-use crate::body;
-use crate::challenge::{Challenge, challenges};
+use crate::auth::challenge::{Challenge, challenges};
+use crate::auth::{Authorization, Scheme};
+use crate::config::credential_state::Access;
 use crate::error::{FailureStatus, Target, UpstreamError};
-use crate::redirect::keeps_authorization;
-use crate::retry_after::retry_after;
-use crate::secrets::Secrets;
+use crate::transport::body;
+use crate::transport::redirect::keeps_authorization;
+use crate::transport::retry_after::retry_after;
+use crate::transport::secrets::Secrets;
 use crate::transport::{Answer, Outgoing};
 
 /// Maximum number of attempts: without a token, with an expired or insufficient one, and with the right one.

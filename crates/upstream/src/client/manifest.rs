@@ -13,9 +13,9 @@ use serde::de::IgnoredAny;
 
 use super::exchange::RegistryRequest;
 use super::{RegistryClient, content_length};
-use crate::encoding::{document, encoding};
 use crate::error::{Target, UpstreamError};
 use crate::transport::Answer;
+use crate::transport::encoding::{document, encoding};
 
 /// The header that contains a manifest's digest.
 const DOCKER_CONTENT_DIGEST: &str = "docker-content-digest";

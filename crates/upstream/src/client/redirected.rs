@@ -8,9 +8,9 @@ use oci::{Endpoint, Repository};
 
 use super::Remote;
 use super::exchange::RegistryRequest;
-use crate::auth::Access;
-use crate::challenge::challenges;
-use crate::origin::Origin;
+use crate::address::origin::Origin;
+use crate::auth::challenge::challenges;
+use crate::config::credential_state::Access;
 use crate::transport::Answer;
 
 /// Returns true if the response for a blob is from a signed link, which expires, and not from a registry.

@@ -13,8 +13,8 @@ use std::time::Duration;
 use futures::future::{Either, select};
 
 use super::RegistryClient;
+use crate::cause::one_line;
 use crate::config::{ConfigError, RawUpstreamConfig};
-use crate::error::one_line;
 
 /// Time between two checks for changed files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);

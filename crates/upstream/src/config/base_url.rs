@@ -8,7 +8,7 @@ use http::uri::Authority;
 use oci::SourceHost;
 
 use super::shown::without_secrets;
-use crate::origin::Origin;
+use crate::address::origin::Origin;
 
 /// The host of Docker Hub's API, which differs from its name in image references.
 const DOCKER_HUB_API: &str = "registry-1.docker.io";

@@ -16,7 +16,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use docker_config::{Borders, Entry, Scope};
 use oci::{Repository, SourceHost};
 
-use crate::auth::CredentialStates;
+use crate::config::credential_state::CredentialStates;
 pub use docker_config::{Credential, ReadError as CredentialsError};
 use file::{FileContent, Problem};
 

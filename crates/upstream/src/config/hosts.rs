@@ -14,11 +14,12 @@ use rustls::pki_types::CertificateDer;
 
 use super::raw::RawHostRule;
 use super::shown::without_secrets;
-use super::{BaseUrl, ClientIdentity, ConfigError, HostRule};
-use crate::auth::Realm;
-use crate::certificates::{CertificateFile, read_key};
-use crate::error::one_line;
+use super::{BaseUrl, ConfigError, HostRule};
+use crate::cause::one_line;
+use crate::config::realm::Realm;
 use crate::tls;
+use crate::tls::ClientIdentity;
+use crate::tls::certificates::{CertificateFile, read_key};
 
 /// Maximum size of a certificate file. The bundle of all public CAs has 200 KB.
 const FILE_BYTES_MAX: u64 = 4 << 20;

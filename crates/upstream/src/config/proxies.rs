@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
-use crate::origin::Origin;
+use crate::address::origin::Origin;
 use nearby::Nearby;
 use no_proxy::NoProxy;
 

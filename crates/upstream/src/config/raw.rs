@@ -10,8 +10,8 @@ use oci::SourceHost;
 use serde::{Deserialize, Serialize};
 
 use super::hosts;
+use crate::cause::one_line;
 use crate::config::{ConfigError, Credentials, ProxyRules, UpstreamConfig};
-use crate::error::one_line;
 
 /// The variables with address and port of the API server's service, which the kubelet sets in every container.
 const API_SERVER: [&str; 2] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"];

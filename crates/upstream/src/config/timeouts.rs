@@ -6,9 +6,7 @@
 use std::time::Duration;
 
 use super::raw::{TIMEOUT_MS_MAX, duration};
-use super::{ConfigError, RawUpstreamConfig};
-use crate::error::UpstreamError;
-use crate::retry::{RetryPolicy, Verdict};
+use super::{ConfigError, RawUpstreamConfig, RetryPolicy};
 
 /// Timeout for DNS, TCP, proxy tunnel and TLS together. An address that drops packets looks the same as a slow one;
 /// containerd waits as long.
@@ -37,20 +35,6 @@ pub struct Patience {
 }
 
 impl Patience {
-    /// Returns [`RetryPolicy::verdict`], but waits for a rate limit with a known end as long as for a registry that
-    /// does not respond: for a client without a fallback, both are the same.
-    pub(crate) fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
-        let has_end = matches!(failure, UpstreamError::RateLimited { after: Some(_), .. });
-        let policy = match has_end && self.retry.awaits_end {
-            true => &RetryPolicy {
-                rate_limit_max: self.retry.rate_limit_max.max(self.headers),
-                ..self.retry.clone()
-            },
-            false => &self.retry,
-        };
-        policy.verdict(failure, attempt, elapsed, random)
-    }
-
     /// Returns the timeout for a complete manifest or list.
     pub fn document(&self) -> Duration {
         self.headers.saturating_add(DOCUMENT_TIME)
@@ -193,7 +177,6 @@ impl RawUpstreamConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Target;
 
     const S: Duration = Duration::from_secs(1);
 
@@ -262,38 +245,6 @@ mod tests {
         }
         let longest = written(None, None).before_fills(Some(Duration::MAX));
         assert!(longest.patience().is_ok(), "{longest:?}");
-    }
-
-    #[test]
-    fn a_rate_limit_with_a_known_end_is_awaited_up_to_the_header_timeout() {
-        let limited = |seconds: Option<u64>| UpstreamError::RateLimited {
-            target: Target::new("quay.io", "blob x"),
-            after: seconds.map(Duration::from_secs),
-        };
-        let patient = Patience::default();
-        let with = |retry| Patience {
-            retry,
-            ..patient.clone()
-        };
-        let background = with(patient.retry.without_long_waits());
-        let hasty = with(patient.retry.without_rate_limits());
-        // The policy, `Retry-After`, the time since the first attempt; then whether the client waits.
-        let table = [
-            (&patient, Some(31), 0, true),
-            (&patient, Some(60), 120, true),
-            (&patient, Some(240), 0, true),
-            (&patient, Some(241), 0, false),
-            (&patient, Some(60), 200, false),
-            (&patient, None, 20, true),
-            (&patient, None, 30, false),
-            (&background, Some(20), 0, true),
-            (&background, Some(31), 0, false),
-            (&hasty, Some(1), 0, false),
-        ];
-        for (patience, after, elapsed, waits) in table {
-            let verdict = patience.verdict(&limited(after), 1, elapsed * S, 0.0);
-            assert_eq!(verdict != Verdict::GiveUp, waits, "{after:?} {elapsed}");
-        }
     }
 
     #[test]

@@ -7,8 +7,8 @@ use std::time::Duration;
 use rustls::{CertificateError, OtherError};
 
 use crate::address::ForbiddenAddress;
+use crate::cause::find_cause;
 use crate::config::Proxy;
-use crate::error::find_cause;
 
 /// The reason why a connection failed, by step.
 #[derive(Debug, thiserror::Error)]

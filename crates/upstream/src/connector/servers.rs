@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use oci::SourceHost;
 
+use crate::address::origin::Origin;
 use crate::config::{HostRule, find_host};
-use crate::origin::Origin;
 use crate::tls::LazyTls;
 
 /// The servers of all configured hosts.
@@ -28,7 +28,7 @@ impl Servers {
         usable.sort_by_key(|(_, rule)| (rule.insecure, rule.problems().next().is_some()));
         let mut servers = Self::default();
         for (host, rule) in usable {
-            let own = servers.add(rule.url.origin(), LazyTls::of(rule));
+            let own = servers.add(rule.url.origin(), tls_of(rule));
             servers.hosts.insert(host.clone(), own);
         }
         servers
@@ -65,5 +65,16 @@ impl Servers {
 
     fn own(&self, host: &SourceHost) -> Option<&(Origin, LazyTls)> {
         find_host(&self.hosts, host)?.as_ref()
+    }
+}
+
+fn tls_of(rule: &HostRule) -> LazyTls {
+    LazyTls {
+        insecure: rule.insecure,
+        extra_roots: rule.extra_roots.clone(),
+        identity: rule.identity.clone(),
+        missing_identity: rule.missing_identity.clone(),
+        missing_roots: rule.missing_roots.clone(),
+        ..LazyTls::default()
     }
 }

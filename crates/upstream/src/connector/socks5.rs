@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use crate::address::origin::Origin;
 use crate::config::Login;
-use crate::origin::Origin;
 
 const VERSION: u8 = 5;
 const LOGIN_VERSION: u8 = 1;

@@ -11,7 +11,8 @@ use std::time::Duration;
 use oci::SourceHost;
 use rustls::{AlertDescription, CertificateError, OtherError};
 
-use super::{FailureStatus, Phase, Shown, Target, UpstreamError, find_cause};
+use super::{FailureStatus, Phase, Shown, Target, UpstreamError};
+use crate::cause::find_cause;
 use crate::config::BaseUrl;
 use crate::connector::{ConnectError, is_ca_as_server};
 use crate::tls::ShortKey;

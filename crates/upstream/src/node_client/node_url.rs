@@ -5,9 +5,9 @@ use std::str::FromStr;
 
 use http::Uri;
 
+use crate::address::origin::Origin;
 use crate::config::without_secrets;
 use crate::error::Target;
-use crate::origin::Origin;
 
 /// The base URL of a cache node: scheme, host, port and nothing else.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -18,7 +18,7 @@ use rustls_native_certs::CertificateResult;
 use tokio::sync::OnceCell;
 
 use super::TlsError;
-use crate::certificates::{CertificateFile, is_ca};
+use crate::tls::certificates::{CertificateFile, is_ca};
 
 const FILE: &str = "SSL_CERT_FILE";
 const DIRECTORIES: &str = "SSL_CERT_DIR";

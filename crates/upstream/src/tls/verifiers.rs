@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, OtherError, SignatureScheme};
 
-use crate::certificates;
+use crate::tls::certificates;
 
 /// Minimum length of RSA keys in ring.
 const RSA_BITS_MIN: usize = 2048;

@@ -6,7 +6,7 @@ use http::header::LINK;
 use http::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
 
-use crate::redirect::next_hop;
+use crate::transport::redirect::next_hop;
 
 /// Returns the address of the page that follows `current`.
 pub(super) fn next(headers: &HeaderMap, current: &Uri) -> Option<Uri> {

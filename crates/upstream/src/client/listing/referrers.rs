@@ -13,10 +13,10 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{PageAddress, as_broken_link, check_time};
-use crate::body;
 use crate::client::exchange::RegistryRequest;
 use crate::client::{RegistryClient, target};
 use crate::error::{Target, UpstreamError};
+use crate::transport::body;
 
 /// Maximum time for joining pages. After it, the result has the referrers found so far and says that there are more:
 /// clients that verify signatures do not wait much longer.

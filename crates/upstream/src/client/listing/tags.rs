@@ -9,9 +9,9 @@ use tokio::time::Instant;
 use super::{PageAddress, as_broken_link, check_time, link};
 use crate::client::exchange::RegistryRequest;
 use crate::client::{RegistryClient, target};
-use crate::encoding::document;
 use crate::error::{Target, UpstreamError};
-use crate::json;
+use crate::transport::encoding::document;
+use crate::transport::json;
 
 /// Maximum size of a page of tags. Some registries do not page, and some repositories have 100,000 tags.
 const TAGS_SIZE_BYTES_MAX: usize = 16 << 20;

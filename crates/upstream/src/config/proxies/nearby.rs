@@ -2,8 +2,8 @@
 //!
 //! A proxy would ask its own metadata service, and would see the token of the pod. It does not know the Services of a cluster.
 
+use crate::address::origin::Origin;
 use crate::address::{AddressRules, ForbiddenKind, parse_literal};
-use crate::origin::Origin;
 
 /// Link-local addresses and metadata services, and on Kubernetes also Services.
 #[derive(Clone, Copy, Debug)]

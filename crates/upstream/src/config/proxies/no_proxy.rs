@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
+use crate::address::origin::Origin;
 use crate::address::parse_literal;
-use crate::origin::Origin;
 
 /// The hosts and networks that `NO_PROXY` lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

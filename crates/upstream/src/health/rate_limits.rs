@@ -12,7 +12,7 @@ use oci::SourceHost;
 use tokio::time::Instant;
 
 use crate::config::Credential;
-use crate::retry_after::{RETRY_AFTER_MAX, retry_after};
+use crate::transport::retry_after::{RETRY_AFTER_MAX, retry_after};
 
 /// How long a host stays blocked after a 429 without `Retry-After`.
 const BLOCK_DEFAULT: Duration = Duration::from_secs(10);

@@ -5,32 +5,13 @@
 
 use std::time::Duration;
 
+use crate::config::{Patience, RetryPolicy};
 use crate::error::UpstreamError;
 
 /// The first pause after a 429 without a `Retry-After`: some registries allow one request a second.
 const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum pause after further 429s. Each pause is twice as long as the one before.
 const RATE_LIMIT_PAUSE_MAX: Duration = Duration::from_secs(8);
-
-/// The number and timing of retries.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RetryPolicy {
-    /// Maximum number of attempts, including the first.
-    pub attempts_max: u32,
-    /// Maximum length of the first pause; each further one may be twice as long.
-    pub pause_base: Duration,
-    /// Maximum length of any pause.
-    pub pause_max: Duration,
-    /// Maximum time between the first attempt and the start of the last.
-    pub total_max: Duration,
-    /// Maximum `Retry-After` to wait for. With a longer one, the failure goes to the caller at once.
-    pub retry_after_max: Duration,
-    /// Maximum total time to wait while the registry answers 429 (Too Many Requests), with any number of attempts.
-    pub rate_limit_max: Duration,
-    /// If true, a rate limit with a known end may last as long as the timeout for a registry that does not respond, if
-    /// that is longer.
-    pub awaits_end: bool,
-}
 
 /// The decision after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,33 +23,6 @@ pub enum Verdict {
 }
 
 impl RetryPolicy {
-    /// Only one attempt, for callers that have another source.
-    pub const NEVER: Self = Self {
-        attempts_max: 1,
-        pause_base: Duration::ZERO,
-        pause_max: Duration::ZERO,
-        total_max: Duration::ZERO,
-        retry_after_max: Duration::ZERO,
-        rate_limit_max: Duration::ZERO,
-        awaits_end: false,
-    };
-
-    /// Returns the policy for callers that have an alternative during a rate limit: they get a 429 at once.
-    pub fn without_rate_limits(&self) -> Self {
-        Self {
-            rate_limit_max: Duration::ZERO,
-            ..self.without_long_waits()
-        }
-    }
-
-    /// Returns the policy for background requests, for which no client waits.
-    pub fn without_long_waits(&self) -> Self {
-        Self {
-            awaits_end: false,
-            ..self.clone()
-        }
-    }
-
     /// Decides whether to retry after attempt number `attempt` (from 1) failed, `elapsed` after the start of the first.
     ///
     /// `random` is evenly distributed from 0 to 1. The pause has "full jitter", so that many clients of a failed
@@ -92,22 +46,6 @@ impl RetryPolicy {
     fn pause(&self, attempt: u32, random: f64) -> Duration {
         let doubled = self.pause_base.saturating_mul(1 << (attempt - 1).min(16));
         doubled.min(self.pause_max).mul_f64(random.clamp(0.0, 1.0))
-    }
-}
-
-impl Default for RetryPolicy {
-    /// Returns a policy of three attempts within five seconds: enough for a dropped connection or one bad backend, and
-    /// short compared to a pull. It waits for a rate limit without a known end as long as container runtimes do.
-    fn default() -> Self {
-        Self {
-            attempts_max: 3,
-            pause_base: Duration::from_millis(100),
-            pause_max: Duration::from_secs(1),
-            total_max: Duration::from_secs(5),
-            retry_after_max: Duration::from_secs(2),
-            rate_limit_max: Duration::from_secs(30),
-            awaits_end: true,
-        }
     }
 }
 
@@ -146,6 +84,22 @@ fn retry_after(failure: &UpstreamError) -> Option<Duration> {
     match failure {
         UpstreamError::Unavailable { after, .. } => *after,
         _ => None,
+    }
+}
+
+impl Patience {
+    /// Returns [`RetryPolicy::verdict`], but waits for a rate limit with a known end as long as for a registry that
+    /// does not respond: for a client without a fallback, both are the same.
+    pub(crate) fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
+        let has_end = matches!(failure, UpstreamError::RateLimited { after: Some(_), .. });
+        let policy = match has_end && self.retry.awaits_end {
+            true => &RetryPolicy {
+                rate_limit_max: self.retry.rate_limit_max.max(self.headers),
+                ..self.retry.clone()
+            },
+            false => &self.retry,
+        };
+        policy.verdict(failure, attempt, elapsed, random)
     }
 }
 
@@ -296,6 +250,38 @@ mod tests {
                 }
                 Verdict::GiveUp => prop_assert!(attempt >= attempts_max),
             }
+        }
+    }
+
+    #[test]
+    fn a_rate_limit_with_a_known_end_is_awaited_up_to_the_header_timeout() {
+        let limited = |seconds: Option<u64>| UpstreamError::RateLimited {
+            target: Target::new("quay.io", "blob x"),
+            after: seconds.map(Duration::from_secs),
+        };
+        let patient = Patience::default();
+        let with = |retry| Patience {
+            retry,
+            ..patient.clone()
+        };
+        let background = with(patient.retry.without_long_waits());
+        let hasty = with(patient.retry.without_rate_limits());
+        // The policy, `Retry-After`, the time since the first attempt; then whether the client waits.
+        let table = [
+            (&patient, Some(31), 0, true),
+            (&patient, Some(60), 120, true),
+            (&patient, Some(240), 0, true),
+            (&patient, Some(241), 0, false),
+            (&patient, Some(60), 200, false),
+            (&patient, None, 20, true),
+            (&patient, None, 30, false),
+            (&background, Some(20), 0, true),
+            (&background, Some(31), 0, false),
+            (&hasty, Some(1), 0, false),
+        ];
+        for (patience, after, elapsed, waits) in table {
+            let verdict = patience.verdict(&limited(after), 1, Duration::from_secs(elapsed), 0.0);
+            assert_eq!(verdict != Verdict::GiveUp, waits, "{after:?} {elapsed}");
         }
     }
 }

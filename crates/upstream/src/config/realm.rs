@@ -7,8 +7,8 @@
 
 use http::Uri;
 
+use crate::address::origin::Origin;
 use crate::address::parse_literal;
-use crate::origin::Origin;
 
 /// Registries whose token server is in another domain. A leading dot means all subdomains.
 const KNOWN_PAIRS: [(&str, &str); 3] = [
@@ -72,7 +72,7 @@ impl Realm {
 }
 
 /// Warns that `realm` receives no credentials for `registry`, and says how to change that.
-pub(super) fn warn_of_untrusted(registry: &Origin, realm: &Origin) {
+pub(crate) fn warn_of_untrusted(registry: &Origin, realm: &Origin) {
     let registry = registry.authority();
     if !realm.is_https() {
         tracing::warn!(%registry, %realm, "token server without TLS, credentials not sent");
@@ -85,7 +85,7 @@ pub(super) fn warn_of_untrusted(registry: &Origin, realm: &Origin) {
 }
 
 /// Returns true if the token server at `realm` may receive credentials for `registry`.
-pub(super) fn may_see_credentials(registry: &Origin, realm: &Origin, configured: &[String]) -> bool {
+pub(crate) fn may_see_credentials(registry: &Origin, realm: &Origin, configured: &[String]) -> bool {
     let no_downgrade = realm.is_https() || !registry.is_https();
     let is_configured = || {
         configured

@@ -5,7 +5,7 @@
 
 use http::Uri;
 
-use crate::origin::Origin;
+use crate::address::origin::Origin;
 
 /// Maximum number of redirects, the same as in container runtimes.
 pub(crate) const REDIRECTS_MAX: usize = 10;

@@ -4,7 +4,7 @@
 
 use std::time::SystemTime;
 
-use crate::auth::parse_rfc3339;
+use crate::timestamp::parse_rfc3339;
 
 /// The tag of a sequence, the outermost element of every certificate.
 pub(super) const SEQUENCE: u8 = 0x30;

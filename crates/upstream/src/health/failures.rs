@@ -14,8 +14,8 @@ use std::time::Duration;
 use oci::{Repository, RepositoryName, SourceHost};
 use tokio::time::Instant;
 
-use crate::auth::CredentialStates;
 use crate::config::Credentials;
+use crate::config::credential_state::CredentialStates;
 use crate::error::{Shown, UpstreamError};
 use answers::Answers;
 pub(crate) use waits::RunningRequest;

@@ -4,8 +4,8 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use http::HeaderValue;
 
-use crate::auth::Authorization;
 use crate::config::Credential;
 
 /// Number of consecutive bytes that identify part of a longer secret. Registries shorten the tokens that they quote.
@@ -19,14 +19,14 @@ pub(crate) struct Secrets(Vec<String>);
 
 impl Secrets {
     /// Returns the secrets of a configured credential, and of the header that was sent.
-    pub(crate) fn of(credential: Option<&Credential>, authorization: Option<&Authorization>) -> Self {
+    pub(crate) fn of(credential: Option<&Credential>, authorization: Option<&HeaderValue>) -> Self {
         let mut secrets = Self::default();
         match credential {
             Some(Credential::Basic { username, password }) => secrets.add_login(username, password),
             Some(Credential::IdentityToken(token) | Credential::RegistryToken(token)) => secrets.add(token),
             None => {}
         }
-        if let Some(header) = authorization.and_then(|sent| sent.header.to_str().ok()) {
+        if let Some(header) = authorization.and_then(|sent| sent.to_str().ok()) {
             secrets.add_header(header);
         }
         secrets
@@ -87,18 +87,10 @@ fn quotes(text: &str, secret: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
-
     use super::*;
-    use crate::auth::Scheme;
 
-    fn sent(header: &str) -> Authorization {
-        Authorization {
-            header: HeaderValue::from_str(header).unwrap(),
-            scheme: Scheme::Delegated,
-            is_rejected: false,
-            is_new: false,
-        }
+    fn sent(header: &str) -> HeaderValue {
+        HeaderValue::from_str(header).unwrap()
     }
 
     #[test]

@@ -10,13 +10,13 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use docker_config::Entry;
+use docker_config::{Entry, Scope};
+use oci::Repository;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout};
 
-use super::Access;
+use crate::address::origin::Origin;
 use crate::config::Credential;
-use crate::origin::Origin;
 
 /// How long a credential is held back after its first rejection. Each further rejection doubles it.
 const HELD_FOR_FIRST: Duration = Duration::from_secs(10);
@@ -206,6 +206,20 @@ fn make_room(known: &mut HashMap<Key, CredentialState>, key: &Key, now: Instant)
             known.clear();
         }
     }
+}
+
+/// One client's access to one repository: the registry, and the credential for it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Access {
+    pub(crate) repository: Repository,
+    /// The repository's name as the registry knows it.
+    pub(crate) remote_name: String,
+    pub(crate) registry: Origin,
+    pub(crate) credential: Option<Arc<Credential>>,
+    /// The credential's entry in the credentials file. It is also set while the credential is held back.
+    pub(crate) entry: Option<Scope>,
+    /// Additional hosts whose token servers may receive the credential.
+    pub(crate) realms: Vec<String>,
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use http::{HeaderMap, Response};
 use hyper::body::Incoming;
 use oci::Digest;
 
-use crate::body::{self, BodyStream};
 use crate::error::{Target, UpstreamError};
+use crate::transport::body::{self, BodyStream};
 
 /// Maximum size of a blob that may be decoded. Image configurations have some kilobytes.
 pub(crate) const BLOB_BYTES_MAX: usize = 4 << 20;
