@@ -9,7 +9,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::BlobCount;
 pub use url::{Provider, StoreUrl, StoreUrlError};
 
 /// The `[object_store]` section. `Url` is optional where an argument may give it.
@@ -119,4 +118,13 @@ pub struct StoreProblem {
     pub kind: String,
     /// The cause and the way out in one line, without secrets.
     pub message: String,
+}
+
+/// The number of blobs and their total size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlobCount {
+    /// Number of blobs.
+    pub count: u64,
+    /// Total size of the blobs.
+    pub bytes: u64,
 }

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::object_store::BlobCount;
 use crate::object_store::ObjectStoreStatus;
 use crate::shortage::Shortage;
 
@@ -192,15 +193,6 @@ pub enum Role {
     Learner,
     /// Is not a member yet, or is shutting down.
     None,
-}
-
-/// The number of blobs and their total size.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BlobCount {
-    /// Number of blobs.
-    pub count: u64,
-    /// Total size of the blobs.
-    pub bytes: u64,
 }
 
 /// The copies of blobs that one node should have. The sum over all nodes is the number of copies in the cluster.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::node::{Host, SharedRandom};
+use crate::node::Host;
+use crate::random::SharedRandom;
 
 /// Maximum time between two faults.
 const PAUSE_MAX_MS: u64 = 2_500;

@@ -12,6 +12,7 @@ mod journal;
 mod network;
 mod node;
 mod oracle;
+mod random;
 mod state;
 mod workload;
 mod world;

@@ -6,14 +6,15 @@ use std::time::Duration;
 use daemon::task::TaskSet;
 use meta::Addresses;
 use raft::{
-    Clock, Config, Dependencies, Driver, Entropy, LogDisk, MemoryIdentity, MetaHandle, Observed, Opened, Peer,
-    Retention, Storage,
+    Clock, Config, Dependencies, Driver, LogDisk, MemoryIdentity, MetaHandle, Observed, Opened, Peer, Retention,
+    Storage,
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::disk::SimulatedLog;
 use crate::network::{PORT, SimulatedConnect, incoming};
 use crate::oracle::Oracle;
+use crate::random::SharedRandom;
 use crate::state::SimulatedState;
 use crate::workload::Workload;
 
@@ -34,26 +35,6 @@ pub(crate) struct Host {
     running: Arc<Mutex<Option<MetaHandle>>>,
     random: SharedRandom,
     clock_skew_ms: u64,
-}
-
-/// A seeded random generator that several tasks of one simulation share.
-#[derive(Clone)]
-pub(crate) struct SharedRandom(Arc<Mutex<fastrand::Rng>>);
-
-impl SharedRandom {
-    pub(crate) fn new(seed: u64) -> Self {
-        SharedRandom(Arc::new(Mutex::new(fastrand::Rng::with_seed(seed))))
-    }
-
-    pub(crate) fn below(&self, end: u64) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).u64(0..end)
-    }
-}
-
-impl Entropy for SharedRandom {
-    fn draw(&self) -> u128 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).u128(..)
-    }
 }
 
 struct SimulatedClock {

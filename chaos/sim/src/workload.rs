@@ -8,8 +8,8 @@ use meta::{
 use oci::{Digest, MediaType, Repository, Tag};
 use raft::MetaHandle;
 
-use crate::node::SharedRandom;
 use crate::oracle::Oracle;
+use crate::random::SharedRandom;
 
 /// Number of blobs. There are few, so that nodes commit the same ones concurrently.
 const BLOBS: u64 = 40;

@@ -10,8 +10,9 @@ use crate::defect::Defect;
 use crate::faults::{Fault, Faults};
 use crate::invariants::{Invariants, Violation};
 use crate::journal::Journal;
-use crate::node::{Host, SharedRandom};
+use crate::node::Host;
 use crate::oracle::Oracle;
+use crate::random::SharedRandom;
 
 const NODES: u32 = 3;
 /// Timeout for the nodes to agree after all faults are repaired.

@@ -36,6 +36,7 @@ mod isolation;
 mod network;
 mod observer;
 pub mod operator;
+mod options;
 mod plan;
 mod prober;
 mod processes;
@@ -46,5 +47,6 @@ mod source;
 
 pub use fault::Kind;
 pub use isolation::{is_inside, obstacle, run_inside};
+pub use options::Options;
 pub use report::Report;
-pub use run::{Options, prepare, run};
+pub use run::{prepare, run};

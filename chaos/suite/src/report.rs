@@ -11,7 +11,7 @@ use crate::checks::Violation;
 use crate::fault::Kind;
 use crate::gaps::{longest_gap, longest_gaps};
 use crate::history::{History, Pull, PullResult};
-use crate::run::Options;
+use crate::options::Options;
 
 /// The result of a run.
 #[derive(Debug, Serialize)]

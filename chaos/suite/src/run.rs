@@ -19,6 +19,7 @@ use crate::history::{FailedStep, InjectedFault, Recorder};
 use crate::injection::{Injection, Targets};
 use crate::isolation;
 use crate::observer::Observer;
+use crate::options::Options;
 use crate::plan::{Plan, PlanOptions, Round};
 use crate::prober::Prober;
 use crate::processes::Processes;
@@ -30,26 +31,6 @@ const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Timeout for the first commit after all nodes are ready and know a leader, on a busy machine.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(30);
-
-/// The options of a run.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Determines the faults, the images and the order of pulls.
-    pub seed: u64,
-    /// Duration of the faults.
-    pub duration: Duration,
-    /// Number of cache nodes.
-    pub nodes: usize,
-    /// Whether the disks of a majority are replaced too. Each time takes more than five minutes.
-    pub lose_quorum: bool,
-    /// Whether rolling restarts alternate between this version and the first release. Disks are not replaced then,
-    /// because the first release gives a replaced one no vote.
-    pub upgrade: bool,
-    /// The only kinds of faults; empty for all.
-    pub faults: Vec<Kind>,
-    /// The directory for the logs of a failed run.
-    pub logs: PathBuf,
-}
 
 /// Checks that the programs exist, and builds those of the first release if they are needed, which takes the network.
 ///

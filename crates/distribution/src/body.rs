@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hyper::body::{Frame, SizeHint};
 
-use crate::connection::Busy;
+use crate::progress::Busy;
 use crate::registry::BlobStream;
 
 /// The body of a response.

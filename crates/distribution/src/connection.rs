@@ -1,6 +1,5 @@
 //! Serves one connection: HTTP/1.1 over a monitored socket, closed when it exceeds any of its limits.
 
-mod progress;
 mod watchdog;
 mod watched;
 
@@ -21,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-pub(crate) use progress::{Busy, Progress};
+use crate::progress::Progress;
 pub(crate) use watched::Watched;
 
 use crate::body::Body;

@@ -15,6 +15,7 @@ mod extra_routes;
 pub mod header;
 mod incoming;
 mod limits;
+mod progress;
 mod pulls;
 mod query;
 mod registry;

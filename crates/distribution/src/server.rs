@@ -15,10 +15,11 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
-use crate::connection::{self, Progress, Watched};
+use crate::connection::{self, Watched};
 use crate::extra_routes::{NoRoutes, Routes};
 use crate::incoming::Incoming;
 use crate::limits::Limits;
+use crate::progress::Progress;
 use crate::query::{Client, PeerCertificate};
 use crate::registry::Registry;
 use crate::response;

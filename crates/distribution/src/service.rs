@@ -18,11 +18,11 @@ use tracing::debug;
 
 use crate::body::Body;
 use crate::conditional::EntityTag;
-use crate::connection::{Busy, Progress};
 use crate::error::RegistryError;
 use crate::extra_routes::Routes;
 use crate::header::{KUIK_NODE, X_CACHE_INDEX, X_KUIK_CONTINUES, X_KUIK_HOP, X_KUIK_URGENCY};
 use crate::limits::Limits;
+use crate::progress::{Busy, Progress};
 use crate::pulls::Pulls;
 use crate::query::{BlobQuery, Client, ManifestQuery, PeerCertificate, ReferrersQuery, RequestContext, TagsQuery};
 use crate::registry::Registry;

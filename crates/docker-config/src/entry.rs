@@ -6,9 +6,10 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+use oci::SourceHost;
 
 use crate::object::{Object, Value};
-use crate::{Credential, Problem, Scope};
+use crate::{Borders, Credential, Problem, Scope};
 
 /// Decodes as leniently as Go, and also accepts missing padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -117,4 +118,16 @@ impl fmt::Debug for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} for {:?}", self.credential, self.scope)
     }
+}
+
+/// Returns the entries for a repository, in the order of `entries`.
+pub fn fitting<'e>(
+    entries: &'e [Entry],
+    host: &SourceHost,
+    name: &str,
+    borders: Borders,
+) -> impl Iterator<Item = &'e Entry> {
+    entries
+        .iter()
+        .filter(move |entry| entry.scope.is_for(host, name, borders))
 }

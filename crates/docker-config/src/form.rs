@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::decode_base64;
 use crate::manifest;
+use crate::manifest::SECRET_KEYS;
 use crate::object::{Object, Value};
 use crate::text::decode;
 use crate::{DockerConfig, Entry, Kind, Problem, ReadError, Scope, Warning};
 
-/// The keys for the two formats in a Kubernetes Secret: `config.json`, and the older `.dockercfg`.
-pub(crate) const SECRET_KEYS: [&str; 2] = [".dockerconfigjson", ".dockercfg"];
 /// Nesting limit. A file may be in base64, in a string, in a Secret as YAML: no mistake nests it deeper than this.
 const WRAPPINGS_MAX: u8 = 6;
 /// Messages show the names of credential helpers up to this length.

@@ -25,9 +25,9 @@ mod scope;
 mod text;
 
 pub use credential::Credential;
-pub use entry::Entry;
+pub use entry::{Entry, fitting};
 pub use error::{Kind, Problem, ReadError, Warning};
-pub use scope::{Borders, Scope, fitting};
+pub use scope::{Borders, Scope};
 
 /// The entries of a file, with warnings about the unusable ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

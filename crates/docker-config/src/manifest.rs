@@ -1,6 +1,7 @@
 //! Reads a Secret as `kubectl get secret -o yaml` prints it. Parses only as much YAML as it takes to find one value.
 
-use crate::form::SECRET_KEYS;
+/// The keys for the two formats in a Kubernetes Secret: `config.json`, and the older `.dockercfg`.
+pub(crate) const SECRET_KEYS: [&str; 2] = [".dockerconfigjson", ".dockercfg"];
 
 /// Returns the value of the Secret, in any of YAML's notations for strings.
 pub(crate) fn secret_value(text: &str) -> Option<String> {

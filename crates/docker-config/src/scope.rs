@@ -7,8 +7,6 @@ use std::fmt;
 
 use oci::SourceHost;
 
-use crate::Entry;
-
 /// The registries and repositories to which a key applies. The order is by specificity: greater scopes are more
 /// specific.
 ///
@@ -29,18 +27,6 @@ pub enum Borders {
     Components,
     /// Anywhere, as in the kubelet.
     Text,
-}
-
-/// Returns the entries for a repository, in the order of `entries`.
-pub fn fitting<'e>(
-    entries: &'e [Entry],
-    host: &SourceHost,
-    name: &str,
-    borders: Borders,
-) -> impl Iterator<Item = &'e Entry> {
-    entries
-        .iter()
-        .filter(move |entry| entry.scope.is_for(host, name, borders))
 }
 
 impl Scope {

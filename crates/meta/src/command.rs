@@ -26,9 +26,7 @@ pub use cluster::{InitCluster, SetFeatureLevel};
 pub use collection::{CollectGarbage, NoteUsage, USAGE_AT_ONCE_MAX, UnusedImage};
 pub use desired::{ChangeDesired, DESIRED_AT_ONCE_MAX, DESIRED_MAX, DesiredImage, NoteDesired, PLATFORMS_MAX};
 pub use lookups::{LOOKUPS_MAX, PutLookup};
-pub use manifests::{
-    Candidate, CompleteManifest, Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, references_max,
-};
+pub use manifests::{Candidate, CompleteManifest, Link, ManifestContent, PutManifest, references_max};
 pub use merge::{Merge, MergeStep, MergedLink, MergedObject, NoteSaves, SAVES_MAX};
 pub use nodes::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize};
 pub use objects::{

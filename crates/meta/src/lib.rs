@@ -41,11 +41,11 @@ pub use command::{
     ACCESS_AT_ONCE_MAX, AbandonGens, BOOTSTRAP_BLOBS_MAX, BeginUpload, BootNode, Candidate, ChangeBootstrapSet,
     ChangeDesired, CollectGarbage, Command, CommitBlob, CompleteManifest, DESIRED_AT_ONCE_MAX, DESIRED_MAX,
     DesiredImage, EndUpload, ForgetObjects, InitCluster, KNOWN_HOSTS_MAX, KnowHosts, LAYOUT_SLOTS_MAX, LOOKUPS_MAX,
-    Link, MANIFEST_INLINE_BYTES_MAX, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess, NoteDesired,
-    NoteUsage, OBJECT_SUMS_MAX, OBJECTS_AT_ONCE_MAX, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant,
-    PutLookup, PutManifest, RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants,
-    SEALED_BYTES_MAX, SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess, SetObjectStore, SetSize, SetVisibility,
-    TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage, references_max,
+    Link, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess, NoteDesired, NoteUsage, OBJECT_SUMS_MAX,
+    OBJECTS_AT_ONCE_MAX, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant, PutLookup, PutManifest,
+    RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants, SEALED_BYTES_MAX,
+    SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess, SetObjectStore, SetSize, SetVisibility, TagCheck,
+    TagChecked, USAGE_AT_ONCE_MAX, UnusedImage, references_max,
 };
 pub use command::{Merge, MergeStep, MergedLink, MergedObject, NoteSaves, SAVES_MAX};
 pub use envelope::Envelope;
@@ -55,7 +55,7 @@ pub use generation::{Gen, GenError};
 pub use id::{ClusterId, CredentialId, IdError, JoinNonce, LogPosition, NodeId, RepositoryId, RequestId, StorageId};
 pub use memory::MemoryState;
 pub use mutation::Mutation;
-pub use outcome::{Outcome, Rejected};
+pub use outcome::{MANIFEST_INLINE_BYTES_MAX, Outcome, Rejected};
 pub use overlay::Overlay;
 pub use read::{Entry, Read, ReadError};
 pub use record::{

@@ -8,6 +8,9 @@ use crate::feature_level::FeatureLevel;
 use crate::generation::Gen;
 use crate::id::{ClusterId, LogPosition, NodeId, RepositoryId};
 
+/// Largest manifest whose bytes are part of the state. Larger ones are stored as a blob with the same digest.
+pub const MANIFEST_INLINE_BYTES_MAX: usize = 64 << 10;
+
 /// The result of a command; the same on every replica and for every retry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
@@ -233,7 +236,7 @@ pub enum Rejected {
     #[n(11)]
     DigestMismatch,
     /// The manifest is too large for the log: store it as a blob.
-    #[error("the manifest is over {max} bytes", max = crate::MANIFEST_INLINE_BYTES_MAX)]
+    #[error("the manifest is over {max} bytes", max = MANIFEST_INLINE_BYTES_MAX)]
     #[n(12)]
     ManifestTooLarge,
     /// The bytes are not a manifest of their media type, or name too many blobs or children.

@@ -6,8 +6,6 @@ use std::str::FromStr;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::verifier::{UnsupportedAlgorithm, Verifier};
-
 /// Maximum length of a digest in bytes. `sha512:` and 128 hex digits have 135 bytes, and all registered algorithms need
 /// much less than this limit.
 const DIGEST_BYTES_MAX: usize = 255;
@@ -81,15 +79,6 @@ impl Digest {
     /// Returns the part after the colon.
     pub fn encoded(&self) -> &str {
         self.split().1
-    }
-
-    /// Creates a verifier that checks content against this digest.
-    ///
-    /// # Errors
-    /// [`UnsupportedAlgorithm`] unless the digest is `sha256` or `sha512`: a cache must not store what it cannot
-    /// verify.
-    pub fn verifier(&self) -> Result<Verifier, UnsupportedAlgorithm> {
-        Verifier::new(self)
     }
 
     fn split(&self) -> (&str, &str) {

@@ -90,6 +90,17 @@ impl fmt::Debug for Verifier {
     }
 }
 
+impl Digest {
+    /// Creates a verifier that checks content against this digest.
+    ///
+    /// # Errors
+    /// [`UnsupportedAlgorithm`] unless the digest is `sha256` or `sha512`: a cache must not store what it cannot
+    /// verify.
+    pub fn verifier(&self) -> Result<Verifier, UnsupportedAlgorithm> {
+        Verifier::new(self)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

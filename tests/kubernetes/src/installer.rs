@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 
 use crate::access::checkout;
 use crate::cluster::Cluster;
-use crate::kuik::{NAMESPACE, PROXY_NAMESPACE, RELEASE};
+use crate::names::{NAMESPACE, PROXY_NAMESPACE, RELEASE};
 use crate::wait;
 
 /// Path of the chart in a checkout.

@@ -12,16 +12,8 @@ use crate::access::{beside_this_test, checkout, with_env};
 use crate::cluster::Cluster;
 use crate::infrastructure::Infrastructure;
 use crate::installer::{CHART, Installer};
+use crate::names::{NAMESPACE, PROXY_NAMESPACE, RELEASE};
 use crate::{shell, wait};
-
-/// The Helm release.
-pub const RELEASE: &str = "kuik";
-
-/// The namespace of all unprivileged pods.
-pub const NAMESPACE: &str = "kuik-system";
-
-/// The namespace of the proxies.
-pub const PROXY_NAMESPACE: &str = "kuik-system-proxy";
 
 /// Environment variable with kuik's image, for clusters that the tests did not create.
 const IMAGE_VARIABLE: &str = "KUIK_E2E_IMAGE";

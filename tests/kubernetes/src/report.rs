@@ -1,7 +1,7 @@
 //! Prints the state of the cluster after a failed test.
 
 use crate::cluster::Cluster;
-use crate::kuik::{NAMESPACE, PROXY_NAMESPACE};
+use crate::names::{NAMESPACE, PROXY_NAMESPACE};
 
 /// Number of lines of each container's log.
 const LOG_LINES: &str = "--tail=40";

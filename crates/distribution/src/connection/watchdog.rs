@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::progress::{Activity, Progress};
 use crate::limits::Limits;
+use crate::progress::{Activity, Progress};
 
 /// Remembers the activity of a connection, and since when it has made no progress.
 #[derive(Debug)]
@@ -49,8 +49,8 @@ impl Watchdog {
 
 #[cfg(test)]
 mod tests {
-    use super::super::progress::Busy;
     use super::*;
+    use crate::progress::Busy;
     use std::sync::Arc;
 
     const SECOND: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
-use super::progress::Progress;
+use crate::progress::Progress;
 
 /// Time for a client to close its side after the server closed its own. Closing a socket with unread bytes resets the
 /// connection, and a reset can overtake the response: the client would lose an early error to a large upload.

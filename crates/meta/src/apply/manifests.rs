@@ -5,8 +5,9 @@ use oci::{ManifestError, RawManifest};
 
 use super::transaction::Transaction;
 use super::{Refusal, links, references, tags, usage};
-use crate::command::{MANIFEST_INLINE_BYTES_MAX, ManifestContent, PutManifest, references_max};
+use crate::command::{ManifestContent, PutManifest, references_max};
 use crate::family::Family;
+use crate::outcome::MANIFEST_INLINE_BYTES_MAX;
 use crate::outcome::{Outcome, Rejected};
 use crate::read::Read;
 use crate::record::{Completeness, LinkKind, ManifestRecord, ManifestReferences};

@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 use oci::{Digest, Repository};
 
-use super::MANIFEST_INLINE_BYTES_MAX;
+use crate::outcome::MANIFEST_INLINE_BYTES_MAX;
 use crate::record::{Lookup, LookupAnswer};
 
 /// Maximum number of lookups about one manifest in one repository. Clients know a handful of tags and artifact types.

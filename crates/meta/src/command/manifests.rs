@@ -6,9 +6,6 @@ use oci::{Digest, MediaType, Repository, Tag};
 use crate::feature_level::FeatureLevel;
 use crate::record::ManifestReferences;
 
-/// Largest manifest whose bytes are part of the state. Larger ones are stored as a blob with the same digest.
-pub const MANIFEST_INLINE_BYTES_MAX: usize = 64 << 10;
-
 /// Returns how many blobs and children one manifest may name in a cluster of this level. This bounds the records that one
 /// entry changes. Images have at most some 130 layers, but artifacts may have one for each file.
 pub fn references_max(level: FeatureLevel) -> usize {
@@ -40,7 +37,7 @@ pub struct PutManifest {
 /// The content of a manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum ManifestContent {
-    /// The exact bytes, at most [`MANIFEST_INLINE_BYTES_MAX`]; references are read from them.
+    /// The exact bytes, at most [`crate::MANIFEST_INLINE_BYTES_MAX`]; references are read from them.
     #[n(0)]
     Inline {
         /// The bytes the digest covers.

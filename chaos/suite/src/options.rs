@@ -1,0 +1,26 @@
+//! The options of a run with random faults.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::fault::Kind;
+
+/// The options of a run.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Determines the faults, the images and the order of pulls.
+    pub seed: u64,
+    /// Duration of the faults.
+    pub duration: Duration,
+    /// Number of cache nodes.
+    pub nodes: usize,
+    /// Whether the disks of a majority are replaced too. Each time takes more than five minutes.
+    pub lose_quorum: bool,
+    /// Whether rolling restarts alternate between this version and the first release. Disks are not replaced then,
+    /// because the first release gives a replaced one no vote.
+    pub upgrade: bool,
+    /// The only kinds of faults; empty for all.
+    pub faults: Vec<Kind>,
+    /// The directory for the logs of a failed run.
+    pub logs: PathBuf,
+}
