@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 
-use crate::metadata::workspace_root;
+use crate::workspace::workspace_root;
 
 /// Checks that the chart's README is up to date with its values.
 ///

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::step::{Step, cargo, run};
-use crate::{chart, deny, floors, wording};
+use crate::{chart, deny, layers};
 
 /// Returns the checks that run before the tests. They change no files.
 pub(crate) fn lint() -> Vec<Step> {
@@ -13,12 +13,8 @@ pub(crate) fn lint() -> Vec<Step> {
             run: || run(cargo(&["fmt", "--all", "--check"])),
         },
         Step {
-            name: "floors",
-            run: floors::check,
-        },
-        Step {
-            name: "wording",
-            run: wording::check,
+            name: "layers",
+            run: layers::check,
         },
         Step {
             name: "deny",

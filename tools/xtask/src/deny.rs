@@ -7,7 +7,8 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
 use crate::licence;
-use crate::metadata::{Graph, PATCHED, Package, workspace_root};
+use crate::metadata::{Graph, PATCHED, Package};
+use crate::workspace::workspace_root;
 
 #[derive(Deserialize)]
 struct Rules {

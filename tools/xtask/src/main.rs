@@ -5,14 +5,14 @@
 mod chart;
 mod check;
 mod deny;
-mod floors;
 mod image;
+mod layers;
 mod licence;
 mod metadata;
-mod module_levels;
+mod module_cycles;
 mod step;
 mod testing;
-mod wording;
+mod workspace;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -21,8 +21,8 @@ use testing::Group;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  lint     fmt, floors, wording, deny, chart, clippy, doc
-  fmt | floors | wording | deny | chart | clippy | doc      one part of it
+  lint     fmt, layers, deny, chart, clippy, doc
+  fmt | layers | deny | chart | clippy | doc      one part of it
   test           the tests that need only Rust and Debian's packages
   test-system    the tests that need root, Kubernetes or an object store
   e2e            the long tests

@@ -55,7 +55,7 @@ fn timed(Step { name, run }: &Step) -> bool {
 
 /// Returns a cargo command with the build's environment (`tools/with-env`), in the workspace's root.
 pub(crate) fn cargo(arguments: &[&str]) -> Command {
-    let root = crate::metadata::workspace_root();
+    let root = crate::workspace::workspace_root();
     let mut command = Command::new(root.join("tools/with-env"));
     command.arg("cargo").args(arguments).current_dir(root);
     // `cargo run` has set these for xtask. ring's build script watches them, so they would rebuild most of the workspace.

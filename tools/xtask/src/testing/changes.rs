@@ -4,8 +4,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::metadata::workspace_root;
 use crate::step::output;
+use crate::workspace::workspace_root;
 
 /// Returns the paths that changed since the commit in `KUIK_CI_BASE`, by default in the last commit. Returns none if
 /// the clone lacks that commit, as after a forced push.

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use anyhow::{Context, Error, Result};
 
-use crate::metadata::workspace_root;
+use crate::workspace::workspace_root;
 
 /// Names an existing cluster for the tests on Kubernetes.
 const KUBECONFIG_VARIABLE: &str = "KUIK_E2E_KUBECONFIG";

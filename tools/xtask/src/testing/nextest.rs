@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use super::catalogue::Test;
 use super::label::Group;
 use super::need::Need;
-use crate::metadata::workspace_root;
 use crate::step::cargo;
+use crate::workspace::workspace_root;
 
 /// Always the whole workspace: for some packages only, cargo would enable other features and build everything again.
 pub(super) const TARGETS: [&str; 3] = ["--locked", "--workspace", "--tests"];

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::helm::{Chart, scenarios};
 use super::{Objects, chart};
 use crate::chart::{read, readme};
-use crate::metadata::workspace_root;
+use crate::workspace::workspace_root;
 
 fn v1() -> Chart {
     chart().release("kube-image-keeper").file("ci/kuik-v1-values.yaml")

@@ -7,7 +7,7 @@ use std::process::Command;
 use daemon::telemetry::HELP;
 
 use crate::chart::{directory, read};
-use crate::metadata::workspace_root;
+use crate::workspace::workspace_root;
 
 const PREFIX: &str = "kube_image_keeper_";
 

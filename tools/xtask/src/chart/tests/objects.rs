@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::chart;
 use super::helm::NAMESPACE;
-use crate::metadata::workspace_root;
+use crate::workspace::workspace_root;
 
 #[test]
 #[ignore = "needs Helm"]

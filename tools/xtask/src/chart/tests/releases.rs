@@ -7,8 +7,8 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{Objects, chart};
-use crate::metadata::workspace_root;
 use crate::step::output;
+use crate::workspace::workspace_root;
 
 /// Returns the values files that a release had in `ci/`, and its rendered configuration for each: the output of `helm
 /// template kuik charts/kube-image-keeper --namespace kuik-system --kube-version 1.34.0 --values FILE --show-only

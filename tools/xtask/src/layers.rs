@@ -1,12 +1,14 @@
-//! Checks that crates only depend on crates of lower floors (docs/architecture.md has the diagram).
+//! Checks that crates only depend on crates of lower layers (docs/design/architecture.md has the diagram), and that no modules
+//! import each other.
 
 use anyhow::{Result, bail};
 
-use crate::metadata::{Graph, Kind, workspace_root};
-use crate::module_levels;
+use crate::metadata::{Graph, Kind};
+use crate::module_cycles;
+use crate::workspace::workspace_root;
 
-/// The floor of each crate. A crate may only depend on crates of lower floors.
-const FLOORS: &[(&str, u8)] = &[
+/// The layer of each crate. A crate may only depend on crates of lower layers.
+const LAYERS: &[(&str, u8)] = &[
     ("oci", 0),
     ("meta", 1),
     ("proto", 1),
@@ -54,7 +56,7 @@ const UNREACHABLE: &[(&str, &[&str])] = &[
 /// Names all forbidden dependencies.
 pub(crate) fn check() -> Result<()> {
     let graph = Graph::load()?;
-    let modules = module_levels::violations(workspace_root())?;
+    let modules = module_cycles::violations(workspace_root())?;
     let wrong: Vec<String> = direct(&graph)
         .into_iter()
         .chain(indirect(&graph))
@@ -69,15 +71,15 @@ pub(crate) fn check() -> Result<()> {
 fn direct(graph: &Graph) -> Vec<String> {
     let mut wrong = Vec::new();
     for member in graph.members() {
-        let Some(floor) = floor_of(&member.name) else {
+        let Some(layer) = layer_of(&member.name) else {
             wrong.push(format!(
-                "{} has no floor: add it to tools/xtask/src/floors.rs",
+                "{} has no layer: add it to tools/xtask/src/layers.rs",
                 member.name
             ));
             continue;
         };
         for (kind, target) in graph.member_dependencies(member) {
-            if let Some(error) = judge(&member.name, floor, kind, target) {
+            if let Some(error) = judge(&member.name, layer, kind, target) {
                 wrong.push(error);
             }
         }
@@ -86,15 +88,15 @@ fn direct(graph: &Graph) -> Vec<String> {
 }
 
 /// Returns why this dependency is forbidden, if it is.
-fn judge(from: &str, floor: u8, kind: Kind, target: &str) -> Option<String> {
+fn judge(from: &str, layer: u8, kind: Kind, target: &str) -> Option<String> {
     if target == TEST_ONLY {
-        let in_tests = kind == Kind::Dev || (floor >= 4 && !SHIPPED.contains(&from));
+        let in_tests = kind == Kind::Dev || (layer >= 4 && !SHIPPED.contains(&from));
         return (!in_tests).then(|| format!("{from} -> {target}: {target} is for tests only"));
     }
-    let target_floor = floor_of(target)?;
-    (target_floor >= floor && kind != Kind::Dev || target_floor > floor).then(|| {
+    let target_layer = layer_of(target)?;
+    (target_layer >= layer && kind != Kind::Dev || target_layer > layer).then(|| {
         format!(
-            "{from} (floor {floor}) -> {target} (floor {target_floor}): only dependencies on lower floors are allowed"
+            "{from} (layer {layer}) -> {target} (layer {target_layer}): only dependencies on lower layers are allowed"
         )
     })
 }
@@ -109,11 +111,11 @@ fn indirect(graph: &Graph) -> Vec<String> {
         .collect()
 }
 
-fn floor_of(name: &str) -> Option<u8> {
-    FLOORS
+fn layer_of(name: &str) -> Option<u8> {
+    LAYERS
         .iter()
         .find(|(member, _)| *member == name)
-        .map(|(_, floor)| *floor)
+        .map(|(_, layer)| *layer)
 }
 
 #[cfg(test)]
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_dependencies_on_lower_floors_are_allowed() {
+    fn only_dependencies_on_lower_layers_are_allowed() {
         assert_eq!(judge("proxy", 3, Kind::Normal, "oci"), None);
         assert!(judge("oci", 0, Kind::Normal, "meta").is_some());
         assert!(judge("proxy", 3, Kind::Normal, "cache-node").is_some());
