@@ -39,36 +39,37 @@ pub(crate) struct Arguments {
 pub(crate) enum Command {
     /// Run a cluster of cache nodes and a proxy on this machine
     Up(UpArguments),
-    /// Show members, leader, lag, copies and fills in progress of a running cluster
+    /// Show the nodes, the leader, missing replicas and current downloads of a running cluster
     Status(QueryArguments),
     /// List the cached images of a running cluster
     Images(QueryArguments),
     /// Show whether an image is cached, on which nodes, where each blob came from, and why
     Explain(ExplainArguments),
-    /// End the 15 minutes in which an upgrade can be rolled back, and use the new version's features now
-    Settle(ClusterArguments),
-    /// Show why a cluster has no quorum, and continue it without the disks that are lost
+    /// Finalize an upgrade: end its rollback window of 15 minutes, and use the features of the new version now
+    #[command(alias = "settle")]
+    FinalizeUpgrade(ClusterArguments),
+    /// Show why a cluster has no quorum, and recover it without the lost disks
     Recover(RecoverArguments),
     /// Fetch images now, and wait until they are cached; they then stay like any image that was pulled
     Warm(WarmArguments),
     /// Fetch images and keep them, whether or not they are used
     Pin(ImagesArguments),
-    /// Keep pinned images like any others again
+    /// Unpin images, so that they can expire
     Unpin(ImagesArguments),
-    /// Remove images that are not needed any more; they go after an hour without a pull, or with `kuik gc`
+    /// Remove images; they are deleted after an hour without a pull, or immediately with `kuik gc`
     Remove(ImagesArguments),
-    /// Give back the space of removed images now
+    /// Reclaim the space of removed images now
     Gc(ClusterArguments),
-    /// Try an object store, or move the blobs to or from it
+    /// Check an object store, or move the blobs to or from it
     #[command(subcommand)]
     Blobs(BlobsCommand),
-    /// Write manifests, tags, desired images, grants and encrypted credentials of a running cluster to a file
+    /// Back up the metadata of a running cluster: manifests, tags, pins, grants and encrypted credentials
     Backup(BackupArguments),
     /// Add the images of a backup to a running cluster
     Restore {
         #[command(flatten)]
         backup: BackupArguments,
-        /// Replace the cluster's images by those of the backup, and forget all others
+        /// Replace the cluster's images with the backup's images, and forget all other images
         #[arg(long)]
         force: bool,
     },
@@ -79,9 +80,9 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BlobsCommand {
-    /// Try an object store, and name what is wrong with it: keys, clock, region, bucket or rights
+    /// Check an object store, and name what is wrong: credentials, clock, region, bucket or permissions
     Check {
-        /// The store, such as s3://bucket/prefix?endpoint=URL [default: that of the cluster]
+        /// The object store, such as s3://bucket/prefix?endpoint=URL [default: the cluster's object store]
         #[arg(value_parser = StoreUrls)]
         url: Option<StoreUrl>,
         #[command(flatten)]
@@ -89,16 +90,16 @@ pub(crate) enum BlobsCommand {
     },
     /// Move the blobs of a running cluster to its object store, or back to the disks of its nodes
     Move {
-        /// Where blobs should be: store (the disks are a cache), nodes, or both
+        /// Where blobs should be: store (the object store, with the disks as a cache), nodes, or both
         #[arg(long, value_name = "HOME")]
         to: Home,
-        /// Move although the disks are too small, and images will be removed for room
+        /// Move although the disks are too small, so that images will be evicted
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         cluster: ClusterArguments,
     },
-    /// Make a running cluster the owner of its object store, instead of one that is gone for good, and add that one's images
+    /// Take over the object store from a cluster that is permanently gone, and add that cluster's images
     TakeOver {
         /// Replace an owner that may still run
         #[arg(long)]
@@ -122,7 +123,7 @@ pub(crate) struct UpArguments {
     /// Range from which all other loopback ports are chosen; a cluster keeps the ports of its last run
     #[arg(long, env = "KUIK_PORTS", value_name = "FIRST-LAST", default_value = PORTS_DEFAULT, value_parser = port_range)]
     pub(crate) ports: RangeInclusive<u16>,
-    /// Number of copies of each blob [default: 3, or the number of nodes if that is less]
+    /// Number of replicas of each blob [default: 3, or the number of nodes if that is less]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     pub(crate) copies: Option<u8>,
     /// Fetch the images of registry HOST from URL, which may be on this machine (repeatable)
@@ -140,10 +141,10 @@ pub(crate) struct UpArguments {
     /// Add a small source registry with two sample images
     #[arg(long)]
     pub(crate) demo: bool,
-    /// Remove nodes although the disks of the others are too small, and images will be removed for room
+    /// Remove nodes although the remaining disks are too small, so that images will be evicted
     #[arg(long)]
     pub(crate) force: bool,
-    /// Do not restart processes that end
+    /// Do not restart processes that exit
     #[arg(long)]
     pub(crate) no_restart: bool,
     /// Output format
@@ -228,7 +229,7 @@ pub(crate) struct ExplainArguments {
     /// Image as in a pod's spec, or as it is pulled through the proxy; also a digest, or the URL of a manifest
     #[arg(value_parser = image)]
     pub(crate) image: Argument,
-    /// Platform to check, such as linux/arm64, or `all` [default: that of the nodes that pull, or of this machine]
+    /// Platform to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this machine]
     #[arg(long)]
     pub(crate) platform: Option<String>,
     #[command(flatten)]
@@ -237,10 +238,10 @@ pub(crate) struct ExplainArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {
-    /// Make the best remaining node continue the cluster now
+    /// Recover the cluster now, from the best remaining node
     #[arg(long, requires = "lost")]
     pub(crate) apply: bool,
-    /// The nodes whose disks are lost for good, such as 1,2: exactly those that this command names without --apply
+    /// The nodes whose disks are permanently lost, such as 1,2: exactly the nodes that this command names without --apply
     #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "apply")]
     pub(crate) lost: Vec<String>,
     #[command(flatten)]
@@ -258,7 +259,7 @@ pub(crate) struct ImagesArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct WarmArguments {
-    /// How long to wait, such as 90s or 1h, but ten seconds at least; the cache goes on fetching afterwards
+    /// How long to wait, such as 90s or 1h, but at least ten seconds; the cache keeps fetching afterwards
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
     pub(crate) timeout: Duration,
     #[command(flatten)]
@@ -267,7 +268,7 @@ pub(crate) struct WarmArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArguments {
-    /// File of the backup
+    /// The backup file
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) cluster: ClusterArguments,

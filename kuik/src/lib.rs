@@ -43,7 +43,7 @@ pub fn main() -> ExitCode {
             Command::Status(arguments) => status::run(arguments).await,
             Command::Images(arguments) => images::run(arguments).await,
             Command::Explain(arguments) => explain::run(arguments).await,
-            Command::Settle(arguments) => finalize_upgrade::run(arguments).await,
+            Command::FinalizeUpgrade(arguments) => finalize_upgrade::run(arguments).await,
             Command::Pin(arguments) => pin_and_remove::change(Change::Pin, arguments).await,
             Command::Unpin(arguments) => pin_and_remove::change(Change::Unpin, arguments).await,
             Command::Remove(arguments) => pin_and_remove::change(Change::Remove, arguments).await,

@@ -33,7 +33,7 @@ pub(super) async fn change(
     let level = view::feature_level(&metadata.local()).map_err(|error| Status::internal(error.to_string()))?;
     if level < FeatureLevel::OBJECT_STORE {
         return Err(Status::failed_precondition(
-            "the upgrade can still be rolled back, and the object store is used only afterwards: run kuik settle, or try \
+            "the upgrade can still be rolled back, and the object store is used only afterwards: run kuik finalize-upgrade, or try \
              again 15 minutes after it",
         ));
     }

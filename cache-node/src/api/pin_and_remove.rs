@@ -23,7 +23,7 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
     let unreadable = |error: ReadError| Status::internal(error.to_string());
     if view::feature_level(&metadata.local()).map_err(unreadable)? < FeatureLevel::COLLECTION {
         return Err(Status::failed_precondition(
-            "the upgrade can still be rolled back, and images are removed only afterwards: run kuik settle, or try again 15 minutes after it",
+            "the upgrade can still be rolled back, and images are removed only afterwards: run kuik finalize-upgrade, or try again 15 minutes after it",
         ));
     }
     let has_controller = view::wanted(&metadata.local()).map_err(unreadable)?.list > 0;

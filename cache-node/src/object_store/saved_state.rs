@@ -59,7 +59,8 @@ async fn merge_and_note(objects: &Objects) -> Result<bool, ObjectError> {
                 has_merged = true;
             }
             false => {
-                let detail = format!("the images of {path} are added once the upgrade has ended: run kuik settle");
+                let detail =
+                    format!("the images of {path} are added once the upgrade has ended: run kuik finalize-upgrade");
                 return Err(BucketError::new(ErrorKind::Foreign, detail).into());
             }
         }

@@ -1,7 +1,8 @@
-//! `kuik settle`: ends the period in which an upgrade can be rolled back.
+//! `kuik finalize-upgrade`: ends the rollback window of an upgrade.
 //!
 //! Only a cache node may request this from the others. So this command runs the cache node's program, with the
-//! certificate and the configuration of the cluster's first node.
+//! certificate and the configuration of the cluster's first node. It uses the command's older name, `settle`, which every version
+//! of that program knows.
 
 use std::process::Command;
 

@@ -64,7 +64,7 @@ pub enum RestoreError {
         level: FeatureLevel,
     },
     /// Nodes of the previous version would not follow.
-    #[error("the last upgrade can still be rolled back: end that with kuik settle, then restore the backup")]
+    #[error("the last upgrade can still be rolled back: end that with kuik finalize-upgrade, then restore the backup")]
     NotSettled,
     /// Without a quorum, nobody knows all that the cluster would forget.
     #[error(
