@@ -10,7 +10,7 @@ QUICK = $(or $(CHOSEN),dev)
 OPTIMISED = $(or $(CHOSEN),release)
 
 .DEFAULT_GOAL := help
-.PHONY: help up install build image test test-system e2e ci lint fix bench chaos cluster cluster-down
+.PHONY: help up install build image test test-system e2e ci lint docs fix bench chaos cluster cluster-down
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -48,6 +48,11 @@ ci: ## Runs what CI runs
 lint: ## Runs all checks without the tests
 	@tools/setup build
 	@$(ENV) cargo xtask lint
+
+docs: ## Generates the reference pages of the manual, and the tables of the chart's README
+	@tools/setup test
+	@KUIK_WRITE_DOCS=1 $(ENV) cargo xtask test reference_page
+	@$(ENV) cargo xtask chart-readme
 
 fix: ## Formats the code and applies clippy's automatic fixes
 	@tools/setup build

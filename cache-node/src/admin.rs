@@ -103,3 +103,15 @@ fn done() -> Ended {
         still_running: Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reference_page_is_current() {
+        let program = AdminCommand::augment_subcommands(clap::Command::new("kuik-cache-node"));
+        let text = testkit::reference::commands(program, &["config"]);
+        testkit::reference::assert_current("docs/reference/cli-cache-node.md", &text);
+    }
+}

@@ -50,7 +50,7 @@ insecureRegistries: []
 rootCertificateAuthorities: {}
 
 upstream:
-  # -- Settings of source registries, by host: `url`, `insecure`, `realms` (docs/operations/configuration.md)
+  # -- Settings of source registries, by host: `url`, `insecure`, `realms` (docs/guides/source-registries.md)
   hosts: {}
   # -- Secret with the cache nodes' own credentials for source registries, such as a paid Docker Hub account or a company registry. Type `kubernetes.io/dockerconfigjson` (or the older `kubernetes.io/dockercfg`), in the release's namespace. Every namespace can use the images that these credentials give access to. Changes take effect within minutes
   credentialsSecret: ""
@@ -145,7 +145,7 @@ prometheusRule:
   create: false
   # -- Labels of the PrometheusRule
   extraLabels: {}
-  # -- URL of docs/operations/alerts.md; each alert then links to its section
+  # -- URL of docs/runbooks/alerts.md; each alert then links to its section
   runbookUrl: ""
 
 grafanaDashboard:
@@ -203,7 +203,7 @@ registry:
       whenScaled: Retain
     # -- Replaces the volume of a cache node if it is on a machine that left the cluster ten minutes ago. The controllers then delete its claim and its pod, one at a time, while the cache has a quorum and all other cache nodes are ready
     replaceLost: false
-    # -- Keeps blobs in S3 or a compatible store: `bucket`, `region`, `regionendpoint`, `secure`, `rootdirectory`, `forcepathstyle`, `encrypt`, `keyid`, `accesskey`, `secretkey`. See docs/operations/object-store.md
+    # -- Keeps blobs in S3 or a compatible store: `bucket`, `region`, `regionendpoint`, `secure`, `rootdirectory`, `forcepathstyle`, `encrypt`, `keyid`, `accesskey`, `secretkey`. See docs/guides/object-store/index.md
     s3: {}
     # -- Secret with the keys `accessKey` and `secretKey`
     s3ExistingSecret: ""

@@ -210,7 +210,7 @@ mod tests {
         );
         removed();
         let text = metrics.render();
-        // Names and labels are those of v1's docs/metrics.md. Only the build info has fewer labels, as there is no Go
+        // Names and labels are those of v1's documentation. Only the build info has fewer labels, as there is no Go
         // version.
         let v1: [(&str, &[&str]); 9] = [
             ("build_info", &["version"]),

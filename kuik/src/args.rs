@@ -395,4 +395,19 @@ mod tests {
         assert_eq!(up.upstream.len(), 2);
         assert_eq!(up.listen, LISTEN_DEFAULT.parse().unwrap());
     }
+
+    #[test]
+    fn reference_page_is_current() {
+        let common = ["data", "namespace", "context", "kubeconfig"];
+        let text = testkit::reference::commands(<Arguments as clap::CommandFactory>::command(), &common);
+        testkit::reference::assert_current("docs/reference/cli.md", &text);
+    }
+
+    #[test]
+    fn renamed_command_keeps_its_old_name() {
+        for name in ["finalize-upgrade", "settle"] {
+            let arguments = Arguments::try_parse_from(["kuik", name]).unwrap();
+            assert!(matches!(arguments.command, Command::FinalizeUpgrade(_)));
+        }
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Guarantees that [`TagTokens::judge`] never accepts an index older than one it accepted before for the same tag,
 //! while it remembers that tag; it remembers at least the [`TAGS_MAX`]/2 tags used last. Nothing is promised across
-//! two proxies or a restart, as `docs/consistency.md` says.
+//! two proxies or a restart, as `docs/design/consistency.md` says.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};

@@ -8,10 +8,10 @@ use crate::disk::data_dir::DataDirError;
 
 /// The way out for a node that could not join again by itself. Its blobs are still good.
 const JOINS_LATER: &str = "the node joins again by itself once the others have a quorum; a single node needs an empty \
-                           data directory (docs/operations/disks.md)";
+                           data directory (docs/runbooks/lost-disk.md)";
 /// Instructions for a disk that the node cannot give up by itself.
 pub(crate) const EMPTY_THE_DISK: &str =
-    "stop the node and empty its data directory, then it joins again (docs/operations/disks.md)";
+    "stop the node and empty its data directory, then it joins again (docs/runbooks/lost-disk.md)";
 
 /// Why a write has no outcome.
 #[derive(Debug, thiserror::Error)]
@@ -80,7 +80,7 @@ pub enum OpenError {
     /// The state is corrupt. The last snapshot and the log contain all of it.
     #[error(
         "the state is corrupt: stop the node and remove the directory \"state\" in its data directory, then it is \
-         rebuilt (docs/operations/disks.md)"
+         rebuilt (docs/runbooks/corruption.md)"
     )]
     CorruptState(#[source] io::Error),
     /// The cluster uses features that this program does not support.

@@ -15,7 +15,7 @@
         severity: critical
       annotations:
         summary: The state of a cache node differs from the others
-        description: "{{ $labels.pod }} no longer answers pulls by tag; the others do. Give it an empty disk as described in docs/operations/disks.md, and report this: it should never happen."
+        description: "{{ $labels.pod }} no longer answers pulls by tag; the others do. Give it an empty disk as described in docs/runbooks/corruption.md, and report this: it should never happen."
     - alert: KubeImageKeeperCacheNodeAway
       expr: max by (namespace) (kube_image_keeper_node_problems{kind="peer"}) > 0
       for: 15m

@@ -73,7 +73,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- if not (include "kuik.persistent" .) }}
 - registry.persistence: the cache nodes store data in emptyDirs, which are lost with their pods
 {{- if include "kuik.hasOnlyCopies" . }}. An upgrade would empty the cache, so it leaves the pod of the only cache node as it is. To update it, upgrade with registry.replicas=3; one node is enough again when all are ready
-{{- else if include "kuik.lacksVotes" . }}. Cache nodes of version 0.1.0 have lost one before, and with it a vote, so this upgrade replaces none of them: it would cost the quorum. See "Upgrade from 0.1.0 without volumes" in docs/operations/upgrades.md
+{{- else if include "kuik.lacksVotes" . }}. Cache nodes of version 0.1.0 have lost one before, and with it a vote, so this upgrade replaces none of them: it would cost the quorum. See "Upgrade from 0.1.0 without volumes" in docs/guides/upgrade-from-older-versions.md
 {{- else if eq (int .Values.registry.copies) 1 }}. There is only one copy of each blob, so every upgrade and drain loses blobs; set registry.copies to 2 or 3
 {{- else if gt $replicas 1 }}. An upgrade replaces one after the other, and each is ready when it has copied its blobs; with --wait, add --timeout 30m, and avoid --atomic. If most are lost at the same time, nothing new is cached for five minutes
 {{- end }}
@@ -84,7 +84,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 - registry: some cache nodes are not ready, and the cache would lose its quorum with one more, so this upgrade replaces none of them. Repeat the upgrade once all are ready, or set registry.updateStrategy.rollingUpdate.partition=0 to replace them anyway
 {{- end -}}
 {{- if include "kuik.onOpenShift" . }}
-- openshift: add localhost:{{ .Values.proxy.hostPort }} to spec.registrySources.insecureRegistries of image.config.openshift.io/cluster, because CRI-O expects TLS there. Until then pods pull directly, after a delay (docs/operations/platforms.md)
+- openshift: add localhost:{{ .Values.proxy.hostPort }} to spec.registrySources.insecureRegistries of image.config.openshift.io/cluster, because CRI-O expects TLS there. Until then pods pull directly, after a delay (docs/start/platforms.md)
 {{- end -}}
 {{- if kindIs "invalid" .Values.registry.replicas -}}
 {{- else if eq $replicas 1 }}

@@ -13,11 +13,11 @@
 {{- end }}
 {{- end }}
 {{- if $old }}
-{{- fail (printf "\n\nkube-image-keeper v1 is installed here, and Kubernetes cannot upgrade its workloads in place.\nThe cache is down until the upgrade is done, so build the new image first (make build) and log in to your registry.\nThen delete them:\n\n  kubectl --namespace %s delete %s\n\nRun the same command again with --take-ownership, because Helm does not own v1's CRDs yet.\nRunning pods are not affected. See docs/operations/kubernetes.md, \"Upgrade from v1\".\n" .Release.Namespace (join " " $old)) }}
+{{- fail (printf "\n\nkube-image-keeper v1 is installed here, and Kubernetes cannot upgrade its workloads in place.\nThe cache is down until the upgrade is done, so build the new image first (make build) and log in to your registry.\nThen delete them:\n\n  kubectl --namespace %s delete %s\n\nRun the same command again with --take-ownership, because Helm does not own v1's CRDs yet.\nRunning pods are not affected. See docs/start/migrate-from-v1.md.\n" .Release.Namespace (join " " $old)) }}
 {{- end }}
 
 {{- if include "kuik.onAutopilot" . }}
-{{- fail "\n\nGKE Autopilot does not allow the host network, which the proxies need: use a Standard cluster, or have Google allow the workload first (docs/operations/platforms.md)\n" }}
+{{- fail "\n\nGKE Autopilot does not allow the host network, which the proxies need: use a Standard cluster, or have Google allow the workload first (docs/start/platforms.md)\n" }}
 {{- end }}
 
 {{- if $existing }}

@@ -1,7 +1,7 @@
 //! CBOR with numbered fields: the encoding of commands, outcomes and records.
 //!
 //! Types of `oci` are encoded as their text and parsed again when decoded, so every decoded value is valid. The rules
-//! for changing an encoded type are in `docs/adr/0003-metadata-encoding.md`.
+//! for changing an encoded type are in `docs/design/adr/0003-metadata-encoding.md`.
 
 use minicbor::{Decode, Encode};
 

@@ -1,7 +1,7 @@
 //! The invariants of the state, one function each, as far as the state alone can tell.
 //!
 //! For property tests, the simulation and checks of a cluster on disk; they read everything. Numbers I1 to I5 are those
-//! of `docs/architecture.md`. Whether the bytes of a Present blob are really there (I2, I3) is checked by nodes on
+//! of `docs/design/architecture.md`. Whether the bytes of a Present blob are really there (I2, I3) is checked by nodes on
 //! their disks, and whether replicas agree (I6) by comparing [`StateHash`](crate::StateHash).
 
 mod access;

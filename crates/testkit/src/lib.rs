@@ -1,6 +1,6 @@
 //! Tools that the tests of several crates share: generated images, a source registry that misbehaves on demand, a
 //! client that verifies everything it receives, waiting for a condition, free ports, files that are replaced, programs,
-//! captured logs, and secrets to look for in them.
+//! captured logs, secrets to look for in them, and the generated pages of the manual.
 //!
 //! Never part of a release: crates list it only under `dev-dependencies`. It panics where a test would.
 
@@ -11,6 +11,7 @@ mod log;
 mod port;
 mod program;
 pub mod pull;
+pub mod reference;
 pub mod secrets;
 mod volume;
 mod wait;

@@ -94,7 +94,7 @@ pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<E
     let saved = save(&cluster, &node, &present).await;
     let n_records = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
     let text = format!(
-        "{}: {n_records} records of {node}, to undo this with kuik restore --force\n",
+        "{}: {n_records} records of {node}, the state before this restore\n",
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;

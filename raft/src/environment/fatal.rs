@@ -6,7 +6,7 @@ use meta::ClusterId;
 
 /// The consequence for a node whose disk lacks entries or votes that it has acknowledged.
 const LOST_DISK: &str = "this disk counts as lost: when the node restarts, it joins again as a new one \
-                                    (docs/operations/disks.md)";
+                                    (docs/runbooks/lost-disk.md)";
 
 /// `EX_TEMPFAIL`: whoever runs the node should start it again.
 const EXIT_RESTART: i32 = 75;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use crate::step::{Step, cargo, run};
-use crate::{chart, deny, layers};
+use crate::{chart, deny, layers, links};
 
 /// Returns the checks that run before the tests. They change no files.
 pub(crate) fn lint() -> Vec<Step> {
@@ -15,6 +15,10 @@ pub(crate) fn lint() -> Vec<Step> {
         Step {
             name: "layers",
             run: layers::check,
+        },
+        Step {
+            name: "links",
+            run: links::check,
         },
         Step {
             name: "deny",

@@ -1,7 +1,7 @@
 //! Checks licences, banned crates and sources of every dependency against `deny.toml`.
 //!
 //! The file has cargo-deny's format. cargo-deny also checks advisories, which this check does not, because they need an
-//! external database (docs/adr/0002-dependency-rules.md).
+//! external database (docs/design/adr/0002-dependency-rules.md).
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;

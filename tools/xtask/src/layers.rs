@@ -1,4 +1,4 @@
-//! Checks that crates only depend on crates of lower layers (docs/design/architecture.md has the diagram), and that no modules
+//! Checks that crates only depend on crates of lower layers (docs/develop/code-map.md has the diagram), and that no modules
 //! import each other.
 
 use anyhow::{Result, bail};

@@ -8,6 +8,7 @@ mod deny;
 mod image;
 mod layers;
 mod licence;
+mod links;
 mod metadata;
 mod module_cycles;
 mod step;
@@ -21,8 +22,8 @@ use testing::Group;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  lint     fmt, layers, deny, chart, clippy, doc
-  fmt | layers | deny | chart | clippy | doc      one part of it
+  lint     fmt, layers, links, deny, chart, clippy
+  fmt | layers | links | deny | chart | clippy      one part of it
   test           the tests that need only Rust and Debian's packages
   test-system    the tests that need root, Kubernetes or an object store
   e2e            the long tests

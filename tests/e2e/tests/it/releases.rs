@@ -1,4 +1,4 @@
-//! Tests of the compatibility in `docs/operations/upgrades.md`: with the data of earlier versions, and with their
+//! Tests of the compatibility in `docs/guides/upgrade.md`: with the data of earlier versions, and with their
 //! programs in the same cluster.
 
 use std::path::{Path, PathBuf};

@@ -57,7 +57,7 @@ fn leader(fixture: &Fixture) -> Result<u64> {
     bail!("no leader")
 }
 
-/// Deletes the volume claims and the pods of cache nodes, as docs/operations/disks.md says. Several get no time to stop in
+/// Deletes the volume claims and the pods of cache nodes, as docs/runbooks/lost-disk.md says. Several get no time to stop in
 /// turn.
 fn lose_volumes(fixture: &Fixture, ordinals: &[u64]) -> Result<()> {
     let cluster = fixture.cluster();

@@ -15,7 +15,7 @@ const OWN_S3: &str = "--set registry.persistence.s3.regionendpoint=store.default
 const NO_CLOUD: &str = "--set 'registry.env[0].name=HTTPS_PROXY,registry.env[0].value=http://source.kuik.test:9'";
 
 fn page(name: &str, title: &str, placeholders: &[(&str, &str)]) -> Result<String> {
-    let commands = block(&format!("docs/operations/object-store/{name}.md"), title, "sh")?;
+    let commands = block(&format!("docs/guides/object-store/{name}.md"), title, "sh")?;
     fill_in(&commands, &[placeholders, &[REGISTRY]].concat())
 }
 

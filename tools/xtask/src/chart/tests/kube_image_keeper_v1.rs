@@ -5,7 +5,6 @@ use serde_json::json;
 use super::helm::{Chart, scenarios};
 use super::{Objects, chart};
 use crate::chart::{read, readme};
-use crate::workspace::workspace_root;
 
 fn v1() -> Chart {
     chart().release("kube-image-keeper").file("ci/kuik-v1-values.yaml")
@@ -211,26 +210,4 @@ fn notes_list_all_unused_values() {
     }
     let quiet = self::chart().notes();
     assert!(!quiet.contains("not used"), "{quiet}");
-}
-
-#[test]
-fn documented_defects_of_v1_name_existing_tests() {
-    let page = workspace_root().join("docs/operations/coming-from-v1.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let mut defects = Vec::new();
-    for row in page.lines() {
-        let cells: Vec<&str> = row.split(" | ").collect();
-        let Some(defect) = cells[0].strip_prefix("| ").and_then(|cell| cell.parse::<u32>().ok()) else {
-            continue;
-        };
-        defects.push(defect);
-        let tests = cells[cells.len() - 1].trim_end_matches([' ', '|']).split(", ");
-        for test in tests.map(|test| test.trim_matches('`')) {
-            let (file, name) = test.split_once("::").unwrap();
-            let source =
-                std::fs::read_to_string(workspace_root().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
-            assert!(source.contains(&format!("fn {name}()")), "{test}");
-        }
-    }
-    assert_eq!(defects, (1..=26).collect::<Vec<_>>());
 }

@@ -126,21 +126,20 @@ fn alerts_fire_only_when_they_should() {
 
 /// The page that alerts link to needs a section for each alert, and the page of metrics a row for each metric.
 #[test]
-fn alerts_and_metrics_are_documented() {
-    let page = |name: &str| std::fs::read_to_string(workspace_root().join("docs/operations").join(name)).unwrap();
-    let page_of_alerts = page("alerts.md");
+fn alerts_have_a_runbook_and_metrics_a_reference_page() {
+    let page_of_alerts = std::fs::read_to_string(workspace_root().join("docs/runbooks/alerts.md")).unwrap();
     for alert in alerts() {
         let heading = format!("\n## {}\n", alert["alert"].as_str().unwrap());
         assert!(
             page_of_alerts.contains(&heading),
-            "missing in docs/operations/alerts.md:{heading}"
+            "missing in docs/runbooks/alerts.md:{heading}"
         );
     }
     let row = |(name, help): &(&str, &str)| format!("| `{name}` | {help} |\n");
     let rows: String = HELP.iter().map(row).collect();
-    assert!(
-        page("metrics.md").contains(&rows),
-        "the table in docs/operations/metrics.md must be:\n{rows}"
+    reference::assert_current(
+        "docs/reference/metrics.md",
+        &format!("| metric | meaning |\n|---|---|\n{rows}"),
     );
     let described: BTreeSet<String> = HELP.iter().map(|(name, _)| (*name).to_owned()).collect();
     let is_metric = |name: &&String| !name.ends_with('_') && !name.starts_with("kube_image_keeper_test_");

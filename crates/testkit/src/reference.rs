@@ -1,0 +1,91 @@
+//! Generates the reference pages of the manual, and checks that they are current.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::{Arg, Command};
+
+/// The line of a page after which its generated part begins.
+const MARK: &str = "<!-- The rest of this page is generated from the code by `make docs`. -->\n";
+/// `make docs` sets this variable.
+const WRITE_VARIABLE: &str = "KUIK_WRITE_DOCS";
+
+/// Checks that the generated part of `page` is `text`, or writes it for `make docs`. The test's name must contain `reference_page`.
+///
+/// # Panics
+/// If the page is out of date.
+pub fn assert_current(page: &str, text: &str) {
+    let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the test"));
+    let mut files = package.ancestors().map(|directory| directory.join(page));
+    let file = files.find(|file| file.exists()).expect("the page exists");
+    let written = std::fs::read_to_string(&file).expect("the page is readable");
+    let (introduction, _) = written.split_once(MARK).expect("the page has a generated part");
+    let current = format!("{introduction}{MARK}\n{text}");
+    match std::env::var_os(WRITE_VARIABLE) {
+        Some(_) => std::fs::write(file, current).expect("the page is writable"),
+        None => assert!(written == current, "{page} is out of date: run make docs"),
+    }
+}
+
+/// Returns a section for each subcommand of `program`. The `common` flags are described once, at the end.
+pub fn commands(mut program: Command, common: &[&str]) -> String {
+    program = program.disable_help_subcommand(true);
+    program.build();
+    let mut common_rows = BTreeSet::new();
+    let mut sections = Vec::new();
+    for command in leaves(&program) {
+        let own =
+            |argument: &&Arg| !argument.is_hide_set() && !matches!(argument.get_id().as_str(), "help" | "version");
+        let arguments: Vec<&Arg> = command.get_arguments().filter(own).collect();
+        let is_common = |argument: &&Arg| argument.get_long().is_some_and(|long| common.contains(&long));
+        let has_common = arguments.iter().copied().filter(is_common).count() == common.len();
+        let (shared, specific): (Vec<&Arg>, _) =
+            arguments.iter().partition(|argument| has_common && is_common(argument));
+        common_rows.extend(shared.into_iter().map(row));
+        let name = command.get_bin_name().expect("the command is built");
+        let about = command
+            .get_long_about()
+            .or(command.get_about())
+            .expect("each command has a help text");
+        let about = format!("{}.", about.to_string().trim_end_matches('.').replacen("\n\n", ". ", 1));
+        sections.push(format!(
+            "## `{name}`\n{about}\n{}",
+            table(specific.into_iter().map(row))
+        ));
+    }
+    sections.push(format!("## Common flags\n{}", table(common_rows.into_iter())));
+    sections.join("\n")
+}
+
+fn leaves(command: &Command) -> Vec<&Command> {
+    let shown = command
+        .get_subcommands()
+        .filter(|command| !command.is_hide_set() && command.get_name() != "help");
+    let nested = shown.flat_map(|command| match command.has_subcommands() {
+        true => leaves(command),
+        false => vec![command],
+    });
+    nested.collect()
+}
+
+fn table(rows: impl Iterator<Item = String>) -> String {
+    match rows.collect::<String>() {
+        rows if rows.is_empty() => rows,
+        rows => format!("\n| argument | meaning |\n|---|---|\n{rows}"),
+    }
+}
+
+fn row(argument: &Arg) -> String {
+    let mut meaning = argument.get_help().expect("each argument has a help text").to_string();
+    if argument.get_action().takes_values() {
+        let values = argument.get_possible_values();
+        let values: Vec<&str> = values.iter().map(|value| value.get_name()).collect();
+        if !values.is_empty() {
+            meaning = format!("{meaning}: {}", values.join(" or "));
+        }
+        if let Some(default) = argument.get_default_values().first() {
+            meaning = format!("{meaning} [default: {}]", default.display());
+        }
+    }
+    format!("| `{argument}` | {} |\n", meaning.replace('|', "\\|"))
+}
