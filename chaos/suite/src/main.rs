@@ -32,16 +32,16 @@ struct Arguments {
     /// Inject only faults of these kinds.
     #[arg(long, value_delimiter = ',', conflicts_with = "upgrade")]
     faults: Vec<Kind>,
-    /// Draw an operator's actions instead of faults, in stories of some minutes with consecutive seeds.
+    /// Draw an operator's actions instead of faults, in scenarios of some minutes with consecutive seeds.
     #[arg(long, conflicts_with_all = ["nodes", "lose_quorum", "upgrade", "faults"])]
     operator: bool,
     /// Draw only these actions, and those that prepare them.
     #[arg(long, value_delimiter = ',', requires = "operator")]
     actions: Vec<Action>,
-    /// Number of stories [default: as many as begin within the duration].
-    #[arg(long, requires = "operator", conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
-    stories: Option<u64>,
-    /// Number of stories that run at once.
+    /// Number of scenarios [default: as many as begin within the duration].
+    #[arg(long, alias = "stories", requires = "operator", conflicts_with = "duration", value_parser = clap::value_parser!(u64).range(1..))]
+    scenarios: Option<u64>,
+    /// Number of scenarios that run at once.
     #[arg(long, default_value_t = 4, requires = "operator", value_parser = clap::value_parser!(u8).range(1..100))]
     parallel: u8,
     /// JSON file for the report.
@@ -77,8 +77,8 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         let report = operator::run(&operator::Options {
             seed,
             length: arguments
-                .stories
-                .map_or(Length::Time(arguments.duration), Length::Stories),
+                .scenarios
+                .map_or(Length::Time(arguments.duration), Length::Scenarios),
             parallel: arguments.parallel,
             actions: arguments.actions,
             logs: arguments.logs,

@@ -1,4 +1,4 @@
-//! Shows that the stories of an operator find the defects that the second release is known to have, and that a wrong clock does no harm.
+//! Shows that the scenarios of an operator find the defects that the second release is known to have, and that a wrong clock does no harm.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
@@ -10,8 +10,8 @@ use suite::operator::{Action, Item, Part, Report, Rule, Shape, Violation};
 
 const N_FOUND_MIN: usize = 7;
 
-/// Runs stories side by side, and prints their log.
-fn run(chaos: &mut Command, n_stories: &str, arguments: &[&str]) -> (ExitStatus, Report) {
+/// Runs scenarios side by side, and prints their log.
+fn run(chaos: &mut Command, n_scenarios: &str, arguments: &[&str]) -> (ExitStatus, Report) {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("report.json");
     let output = chaos
@@ -19,10 +19,10 @@ fn run(chaos: &mut Command, n_stories: &str, arguments: &[&str]) -> (ExitStatus,
             "--operator",
             "--seed",
             "1",
-            "--stories",
-            n_stories,
+            "--scenarios",
+            n_scenarios,
             "--parallel",
-            n_stories,
+            n_scenarios,
         ])
         .args(arguments)
         .args(["--report".as_ref(), file.as_os_str()])
@@ -40,16 +40,16 @@ fn run(chaos: &mut Command, n_stories: &str, arguments: &[&str]) -> (ExitStatus,
 fn wrong_clock_freezes_no_tag_and_blocks_no_resizing() {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
     let (status, report) = run(&mut chaos, "3", &["--actions", "clock-jump,resize"]);
-    assert!(status.success() && report.stories.len() == 3);
+    assert!(status.success() && report.scenarios.len() == 3);
 }
 
 #[test]
 #[ignore = "long: 1200 s, needs namespaces and earlier releases"]
-fn stories_find_the_known_defects_of_the_second_release() {
+fn scenarios_find_the_known_defects_of_the_second_release() {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
     let (status, report) = run(chaos.env("KUIK_BIN_DIR", released(SECOND_RELEASE).unwrap()), "7", &[]);
     assert!(!status.success());
-    let violations = report.stories.iter().flat_map(|story| &story.violations);
+    let violations = report.scenarios.iter().flat_map(|scenario| &scenario.violations);
     let found: BTreeSet<&str> = violations.filter_map(known_defect).collect();
     println!("found: {found:#?}");
     assert!(found.len() >= N_FOUND_MIN);

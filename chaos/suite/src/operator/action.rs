@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 pub enum Action {
     /// Moves the blobs to the store, to the nodes or to both.
     MoveBlobs,
-    /// Restores a backup from earlier in the story.
+    /// Restores a backup from earlier in the scenario.
     Restore,
-    /// Restores all volumes from a snapshot from earlier in the story.
+    /// Restores all volumes from a snapshot from earlier in the scenario.
     RestoreVolumes,
     /// Starts a second install on the same prefix shortly before the first one stops for good.
     Overlap,

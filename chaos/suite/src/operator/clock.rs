@@ -1,4 +1,4 @@
-//! The wall clock that the programs of a story see, through libfaketime. Their monotonic clock stays right.
+//! The wall clock that the programs of a scenario see, through libfaketime. Their monotonic clock stays right.
 
 use std::ffi::OsString;
 use std::fs;

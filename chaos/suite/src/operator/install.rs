@@ -17,17 +17,17 @@ use crate::network::Host;
 
 pub(super) const PROXY_ADDRESS: &str = "127.0.0.1:7439";
 
-/// A quota in which all images of a story fit.
+/// A quota in which all images of a scenario fit.
 const ROOMY_QUOTA_BYTES: u64 = 640 << 20;
 /// Timeout of a command. A restore waits for a node to restart.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(180);
 
-/// The settings of all installs. The periods are short, so that a story sees their ends.
+/// The settings of all installs. The periods are short, so that a scenario sees their ends.
 const SETTINGS: &str = "[freshness]\ndefault = \"after: 2s\"\n[storage]\nunused_grace_seconds = 10\n";
 const EXPIRY: &str = "unused_expiry_seconds = 40\n";
 const OWNER_TIMEOUT: &str = "owner_timeout_seconds = 12\n";
 
-/// The surroundings that all installs of a story share.
+/// The surroundings that all installs of a scenario share.
 #[derive(Clone, Debug)]
 pub(super) struct Surroundings {
     pub(super) programs: PathBuf,
@@ -65,8 +65,8 @@ pub(super) enum Start {
 }
 
 impl<'host> Install<'host> {
-    pub(super) fn new(host: &'host Host, story: &Path, surroundings: Surroundings) -> Result<Self> {
-        let directory = story.join(&host.name);
+    pub(super) fn new(host: &'host Host, scenario: &Path, surroundings: Surroundings) -> Result<Self> {
+        let directory = scenario.join(&host.name);
         fs::create_dir_all(&directory).context("create the directory of an install")?;
         Ok(Self {
             host,

@@ -1,4 +1,4 @@
-//! The images of a story, and the ways in which clients pull them.
+//! The images of a scenario, and the ways in which clients pull them.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The record of a story: every step and the output of every command, with their times.
+//! The record of a scenario: every step and the output of every command, with their times.
 
 use std::fs::File;
 use std::io::Write;
@@ -18,7 +18,7 @@ impl Journal {
         Ok(Self {
             seed,
             began: Instant::now(),
-            file: File::create(logs.join("story.log")).context("create the journal")?,
+            file: File::create(logs.join("scenario.log")).context("create the journal")?,
         })
     }
 

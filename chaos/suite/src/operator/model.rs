@@ -1,7 +1,7 @@
 //! The reference model: which items the cache must serve without their source. Pure.
 //!
 //! kuik gives up the last copy or the record of an image only because it expired, was removed by name, or had to make room
-//! for a newly pulled image. Apart from these, an item leaves the model only if the story destroys every place that is
+//! for a newly pulled image. Apart from these, an item leaves the model only if the scenario destroys every place that is
 //! known to have it. Moves of blobs, restores, take-overs, quotas, sizes and clocks have no method here, because they must
 //! change nothing. In case of doubt the model demands less.
 

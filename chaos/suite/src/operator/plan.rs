@@ -1,4 +1,4 @@
-//! The actions of a story and their steps. They depend only on the seed and the options. Pure.
+//! The actions of a scenario and their steps. They depend only on the seed and the options. Pure.
 //!
 //! Each round begins with clients that pull, continues with one action, and ends with an audit. The cluster keeps
 //! everything from round to round, so later actions meet the effects of earlier ones.
@@ -14,10 +14,10 @@ use super::action::Action;
 use super::item::Image;
 use super::step::{Setup, Step};
 
-/// Actions that are drawn for a story. Those that prepare them come on top.
+/// Actions that are drawn for a scenario. Those that prepare them come on top.
 const N_ACTIONS: usize = 4;
 
-/// The plan of a story.
+/// The plan of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) setup: Setup,
@@ -45,7 +45,7 @@ struct Planner {
 }
 
 impl Plan {
-    /// Draws a story from these actions. Consecutive seeds take turns with one of them, so that a run covers all.
+    /// Draws a scenario from these actions. Consecutive seeds take turns with one of them, so that a run covers all.
     pub(super) fn new(seed: u64, choice: &[Action]) -> Self {
         let mut random = Rng::with_seed(seed);
         let mut actions = vec![choice[(seed % choice.len() as u64) as usize]];

@@ -8,17 +8,18 @@ use serde::{Deserialize, Serialize};
 use super::action::Action;
 use super::item::{Item, list};
 
-/// The results of all stories, in the order of their seeds.
+/// The results of all scenarios, in the order of their seeds.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Report {
-    pub stories: Vec<StoryReport>,
-    /// The actions that the stories were drawn from; empty for all.
+    #[serde(rename = "stories")]
+    pub scenarios: Vec<ScenarioReport>,
+    /// The actions that the scenarios were drawn from; empty for all.
     pub actions: Vec<Action>,
 }
 
-/// The result of one story.
+/// The result of one scenario.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct StoryReport {
+pub struct ScenarioReport {
     pub seed: u64,
     pub seconds: u64,
     /// The actions that were begun, in their order.
@@ -54,29 +55,29 @@ pub enum Rule {
     Stale,
     /// `kuik warm` calls an image cached that is not served.
     FalseClaim,
-    /// The story cannot go on, mostly because the cluster does not start.
+    /// The scenario cannot go on, mostly because the cluster does not start.
     Stuck,
 }
 
 impl Report {
     /// Whether no promise was broken.
     pub fn is_ok(&self) -> bool {
-        self.stories.iter().all(|story| story.violations.is_empty())
+        self.scenarios.iter().all(|scenario| scenario.violations.is_empty())
     }
 
-    fn command_for(&self, story: &StoryReport) -> String {
+    fn command_for(&self, scenario: &ScenarioReport) -> String {
         let actions = match self.actions.is_empty() {
             true => String::new(),
             false => format!(" --actions {}", list(&self.actions).replace(' ', "")),
         };
         format!(
-            "make chaos ARGS=\"--operator --seed {} --stories 1{actions}\"",
-            story.seed
+            "make chaos ARGS=\"--operator --seed {} --scenarios 1{actions}\"",
+            scenario.seed
         )
     }
 }
 
-impl StoryReport {
+impl ScenarioReport {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             seed,
@@ -92,22 +93,22 @@ impl StoryReport {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut counts = BTreeMap::new();
-        for action in self.stories.iter().flat_map(|story| &story.actions) {
+        for action in self.scenarios.iter().flat_map(|scenario| &scenario.actions) {
             *counts.entry(action).or_insert(0) += 1;
         }
         let counts: Vec<String> = counts.iter().map(|(action, n)| format!("{action} {n}")).collect();
-        let sum = |count: fn(&StoryReport) -> usize| self.stories.iter().map(count).sum::<usize>();
-        writeln!(f, "\nstories: {}\nactions: {}", self.stories.len(), list(&counts))?;
-        writeln!(f, "pulls in audits: {}", sum(|story| story.n_audited))?;
-        writeln!(f, "refused commands: {}", sum(|story| story.n_refused))?;
-        for story in self.stories.iter().filter(|story| !story.violations.is_empty()) {
-            writeln!(f, "\nseed {}: {}", story.seed, list(&story.actions))?;
-            for violation in &story.violations {
+        let sum = |count: fn(&ScenarioReport) -> usize| self.scenarios.iter().map(count).sum::<usize>();
+        writeln!(f, "\nscenarios: {}\nactions: {}", self.scenarios.len(), list(&counts))?;
+        writeln!(f, "pulls in audits: {}", sum(|scenario| scenario.n_audited))?;
+        writeln!(f, "refused commands: {}", sum(|scenario| scenario.n_refused))?;
+        for scenario in self.scenarios.iter().filter(|scenario| !scenario.violations.is_empty()) {
+            writeln!(f, "\nseed {}: {}", scenario.seed, list(&scenario.actions))?;
+            for violation in &scenario.violations {
                 writeln!(f, "  {violation}")?;
             }
-            writeln!(f, "  repeat it with: {}", self.command_for(story))?;
+            writeln!(f, "  repeat it with: {}", self.command_for(scenario))?;
         }
-        match sum(|story| story.violations.len()) {
+        match sum(|scenario| scenario.violations.len()) {
             0 => write!(f, "ok: no promise was broken"),
             n_violations => write!(f, "\nFAILED: {n_violations} violations"),
         }

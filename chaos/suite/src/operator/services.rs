@@ -1,4 +1,4 @@
-//! The source registry and the object store of a story, on a host of their own.
+//! The source registry and the object store of a scenario, on a host of their own.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

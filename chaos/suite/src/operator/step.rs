@@ -8,7 +8,7 @@ use super::item::{Image, Item};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Setup {
     pub(super) n_nodes: u8,
-    /// Whether the quota is the smallest that kuik accepts. Otherwise all images of a story fit.
+    /// Whether the quota is the smallest that kuik accepts. Otherwise all images of a scenario fit.
     pub(super) is_tight: bool,
     pub(super) has_store: bool,
     /// Whether unused images expire within a minute. Otherwise they never do.
@@ -24,7 +24,7 @@ pub(super) enum Change {
     Expiry(bool),
 }
 
-/// One step of a story.
+/// One step of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Pulls items while the source is up.

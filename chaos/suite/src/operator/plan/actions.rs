@@ -18,7 +18,7 @@ const GRACE_S: u64 = 25;
 const OUTAGE_S: u64 = 100;
 /// Large images that do not fit in the smallest quota.
 const N_LARGE: usize = 12;
-/// Small images that are most of a story's, and more than the few that get no longer grace.
+/// Small images that are most of a scenario's, and more than the few that get no longer grace.
 const N_MOST: usize = 30;
 const HOUR_S: i64 = 3600;
 const CLOCK_OFFSETS_S: [i64; 5] = [2 * HOUR_S, 24 * HOUR_S, 40 * 24 * HOUR_S, -2 * HOUR_S, -24 * HOUR_S];
@@ -213,7 +213,7 @@ impl Planner {
         self.restart(Change::Tight(!was_tight));
         self.steps
             .push(Step::Wait(if was_tight { OWNER_S } else { DELETION_S }));
-        // Nodes above their quota record nothing, so the story could not go on.
+        // Nodes above their quota record nothing, so the scenario could not go on.
         if self.is_filled && !was_tight {
             self.restart(Change::Tight(false));
         }

@@ -1,4 +1,4 @@
-//! One story: carries out the steps of a plan, and tells the model about them.
+//! One scenario: carries out the steps of a plan, and tells the model about them.
 
 mod checks;
 mod starts;
@@ -20,14 +20,14 @@ use super::item::{Image, Item};
 use super::journal::Journal;
 use super::model::{Model, Room};
 use super::plan::Plan;
-use super::report::{Rule, StoryReport, Violation};
+use super::report::{Rule, ScenarioReport, Violation};
 use super::services::{Source, Store};
 use super::step::{Setup, Step};
 
-/// The directory in that of a story that has all its logs.
+/// The directory in that of a scenario that has all its logs.
 pub(super) const LOGS: &str = "logs";
 
-pub(super) struct Story<'stage> {
+pub(super) struct Scenario<'stage> {
     /// The install that the model describes.
     first: Install<'stage>,
     second: Install<'stage>,
@@ -42,14 +42,14 @@ pub(super) struct Story<'stage> {
     room: Room,
     model: Model,
     journal: Journal,
-    report: StoryReport,
+    report: ScenarioReport,
 }
 
-impl<'stage> Story<'stage> {
+impl<'stage> Scenario<'stage> {
     /// Starts the source and the store, and keeps all files in `directory`.
     pub(super) fn new(seed: u64, plan: &Plan, stage: &'stage Stage, directory: &Path) -> Result<Self> {
         let logs = directory.join(LOGS);
-        fs::create_dir_all(&logs).context("create the directory of a story")?;
+        fs::create_dir_all(&logs).context("create the directory of a scenario")?;
         let (source, store) = (Source::start(&stage.services, seed)?, Store::start(&stage.services)?);
         let (clock, journal) = (Clock::create(directory)?, Journal::create(seed, &logs)?);
         let surroundings = Surroundings {
@@ -79,12 +79,12 @@ impl<'stage> Story<'stage> {
             },
             model: Model::default(),
             journal,
-            report: StoryReport::new(seed),
+            report: ScenarioReport::new(seed),
         })
     }
 
-    /// Follows the plan to its end, or to a step after which the story cannot go on.
-    pub(super) fn run(mut self, plan: &Plan) -> Result<StoryReport> {
+    /// Follows the plan to its end, or to a step after which the scenario cannot go on.
+    pub(super) fn run(mut self, plan: &Plan) -> Result<ScenarioReport> {
         let followed = self.follow(plan);
         if let Err(error) = followed.and(self.first.stop()).and(self.second.stop()) {
             self.violated(Rule::Stuck, Vec::new(), &format!("{error:#}"))?;

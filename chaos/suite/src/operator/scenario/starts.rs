@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use tokio::time::Instant;
 
-use super::{Story, run_noted};
+use super::{Scenario, run_noted};
 use crate::operator::install::{Install, Start};
 use crate::operator::journal::Journal;
 use crate::operator::status::recovery_advice;
@@ -19,7 +19,7 @@ const START_DEADLINE: Duration = Duration::from_secs(180);
 const SLOW_START: Duration = Duration::from_secs(20);
 const START_INTERVAL: Duration = Duration::from_millis(200);
 
-impl Story<'_> {
+impl Scenario<'_> {
     pub(super) fn start_first(&mut self) -> Result<()> {
         if let Some(output) = start(&mut self.first, &self.journal, self.setup)? {
             bail!("kuik up has ended: {output}");

@@ -8,7 +8,7 @@ use proto::object_store::Home;
 use tokio::time::Instant;
 
 use super::starts::recover;
-use super::{Story, run_noted};
+use super::{Scenario, run_noted};
 use crate::operator::model::Room;
 use crate::operator::status::{Status, store_advice};
 
@@ -20,7 +20,7 @@ const HOME_DEADLINE: Duration = Duration::from_secs(45);
 /// The leader saves the state ten seconds after a change; the rest is for a busy machine.
 const SAVE_TIME: Duration = Duration::from_secs(20);
 
-impl Story<'_> {
+impl Scenario<'_> {
     /// Reads the status, and tells the model where the blobs are kept.
     pub(super) fn observe(&mut self) -> Result<Option<Status>> {
         let status = self.first.status()?;

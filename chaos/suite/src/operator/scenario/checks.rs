@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::time::Instant;
 
-use super::{Story, run_noted};
+use super::{Scenario, run_noted};
 use crate::operator::client::{self, Failure, SourceIs};
 use crate::operator::item::{Image, Item, Part, list};
 use crate::operator::report::Rule;
@@ -26,7 +26,7 @@ const N_CLAIMS_PER_SHAPE: usize = 2;
 
 type Failures = BTreeMap<Item, Failure>;
 
-impl Story<'_> {
+impl Scenario<'_> {
     /// Pulls items while the source is up. From then on, the cache owes them.
     pub(super) fn pull(&mut self, items: &[Item]) -> Result<()> {
         let failures = self.pull_with_leader(items)?;
@@ -87,17 +87,17 @@ impl Story<'_> {
         let owed = self.model.owed();
         self.journal.note(&format!("the cache owes {}", list(&owed)))?;
         self.report.n_audited += owed.len();
-        self.without_source(|story| {
-            let mut failures = story.pull_patiently(&owed, SourceIs::Down)?;
+        self.without_source(|scenario| {
+            let mut failures = scenario.pull_patiently(&owed, SourceIs::Down)?;
             for _ in 0..N_ADVICES_MAX {
-                if failures.is_empty() || !story.may_improve()? {
+                if failures.is_empty() || !scenario.may_improve()? {
                     break;
                 }
                 let repeated = take_repeatable(&mut failures);
-                failures.extend(story.pull_patiently(&repeated, SourceIs::Down)?);
+                failures.extend(scenario.pull_patiently(&repeated, SourceIs::Down)?);
             }
-            story.model.audited();
-            story.report_failures(failures)
+            scenario.model.audited();
+            scenario.report_failures(failures)
         })
     }
 
@@ -112,11 +112,11 @@ impl Story<'_> {
     /// Stops the source, and keeps pulling one item if the cache owes it.
     pub(super) fn outage(&mut self, lasts: Duration, busy: Item) -> Result<()> {
         let began = Instant::now();
-        self.without_source(|story| {
+        self.without_source(|scenario| {
             while began.elapsed() < lasts {
-                if story.model.owed().contains(&busy) {
-                    let failures = story.pull_patiently(&[busy], SourceIs::Down)?;
-                    story.report_failures(failures)?;
+                if scenario.model.owed().contains(&busy) {
+                    let failures = scenario.pull_patiently(&[busy], SourceIs::Down)?;
+                    scenario.report_failures(failures)?;
                 }
                 sleep(BUSY_INTERVAL);
             }
@@ -136,19 +136,19 @@ impl Story<'_> {
         tags.sort();
         let shapes = tags.chunk_by(|a, b| a.image.shape == b.image.shape);
         let asked = shapes.flat_map(|tags| tags.iter().take(N_CLAIMS_PER_SHAPE));
-        self.without_source(|story| {
+        self.without_source(|scenario| {
             let mut claimed = Vec::new();
             for item in asked {
                 let warm = ["warm", "--timeout=10s", &item.image.reference()];
                 claimed.extend(
-                    run_noted(&story.first, &story.journal, &warm)?
+                    run_noted(&scenario.first, &scenario.journal, &warm)?
                         .is_success
                         .then_some(*item),
                 );
             }
-            let failures = story.pull_patiently(&claimed, SourceIs::Down)?;
+            let failures = scenario.pull_patiently(&claimed, SourceIs::Down)?;
             match failures.values().next() {
-                Some(first) => story.violated(Rule::FalseClaim, failures.keys().copied().collect(), &first.detail),
+                Some(first) => scenario.violated(Rule::FalseClaim, failures.keys().copied().collect(), &first.detail),
                 None => Ok(()),
             }
         })
