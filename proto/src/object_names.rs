@@ -95,7 +95,6 @@ mod tests {
         }
     }
 
-    // Defect 15 of v1.
     #[test]
     fn images_that_collided_in_v1_have_different_names() {
         for (one, other) in [

@@ -323,7 +323,7 @@ async fn wrong_media_type_from_one_registry_does_not_affect_others() {
     );
 }
 
-// Defect 8 of v1: anybody in the cluster could push to its registry, and delete from it.
+// In v1, anybody in the cluster could push to its registry, and delete from it.
 #[tokio::test(flavor = "multi_thread")]
 async fn pushes_and_deletes_are_rejected() {
     let mut source = FakeRegistry::start().await;

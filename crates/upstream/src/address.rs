@@ -2,7 +2,7 @@
 //!
 //! Loopback, link-local, unspecified, multicast and cloud metadata addresses are forbidden, and the cluster's API
 //! server. Private networks are allowed, because most companies' registries are there. The connector checks after DNS
-//! resolution, on every hop. Contract: G-17.
+//! resolution, on every hop.
 
 pub(crate) mod origin;
 

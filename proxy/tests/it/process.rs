@@ -97,7 +97,7 @@ fn first_lines(listener: TcpListener) -> mpsc::Receiver<String> {
     lines
 }
 
-// Defect 24 of v1: with an HTTP proxy for outgoing traffic, its proxies connected to the cache through it too, unless
+// In v1, with an HTTP proxy for outgoing traffic, its proxies connected to the cache through it too, unless
 // configured otherwise.
 #[test]
 fn cache_nodes_are_not_reached_through_an_http_proxy() {

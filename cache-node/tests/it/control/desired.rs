@@ -56,7 +56,7 @@ async fn desired_digest_is_cached_and_leaves_the_watch_when_removed() {
     }
 }
 
-// Defect 5 of v1: a node pulled an uncached image from its source, and the controller pulled it again.
+// In v1, a node pulled an uncached image from its source, and the controller pulled it again.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_pull_and_desired_image_share_one_fetch() {
     let (source, image) = (FakeRegistry::start().await, hello("1", 1));
@@ -75,7 +75,7 @@ async fn concurrent_pull_and_desired_image_share_one_fetch() {
     assert!(manifests <= image.manifests().len(), "{manifests}");
 }
 
-// Defect 9 of v1: an index lost its entries for other architectures, and always its attestations, which changed its
+// In v1, an index lost its entries for other architectures, and always its attestations, which changed its
 // digest.
 #[tokio::test(flavor = "multi_thread")]
 async fn index_is_served_unchanged_with_all_platforms() {
@@ -91,7 +91,7 @@ async fn index_is_served_unchanged_with_all_platforms() {
     assert_eq!(pulled.digests(), all.cloned().collect::<BTreeSet<_>>());
 }
 
-// Defect 21 of v1: when an image expired, all other tags with the same digest were removed as well.
+// In v1, when an image expired, all other tags with the same digest were removed as well.
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_tag_does_not_affect_other_tags_of_its_image() {
     let (mut source, removed, other) = (FakeRegistry::start().await, hello("1", 1), hello("2", 1));

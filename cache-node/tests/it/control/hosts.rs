@@ -41,7 +41,7 @@ async fn host_without_the_image_is_not_recorded() {
     assert!(facts.contains("[]"), "{facts}");
 }
 
-// Defect 11 of v1: images of a host that ends in `-443` were requested from port 443 of another host.
+// In v1, images of a host that ends in `-443` were requested from port 443 of another host.
 #[tokio::test(flavor = "multi_thread")]
 async fn first_of_two_hosts_with_the_same_path_keeps_it() {
     let (source, other) = (FakeRegistry::start().await, FakeRegistry::start().await);

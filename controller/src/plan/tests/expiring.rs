@@ -81,7 +81,7 @@ fn images_no_longer_retained_are_kept_for_the_full_delay() {
     assert_eq!(status.expires_at, Some(Time(now() + (30 * 24).hours())));
 }
 
-// Defect 25 of v1: a date that had passed unnoticed deleted an image that was in use or retained.
+// In v1, a date that had passed unnoticed deleted an image that was in use or retained.
 #[test]
 fn a_used_image_never_expires_whatever_date_its_object_holds() {
     let past = |object: &mut CachedImage| {
@@ -99,7 +99,7 @@ fn a_used_image_never_expires_whatever_date_its_object_holds() {
     assert!(retained.deleted().is_empty());
 }
 
-// Defect 20 of v1: the controller wrote spec.expiresAt, and users who applied the object removed it again.
+// In v1, the controller wrote spec.expiresAt, and users who applied the object removed it again.
 #[test]
 fn expiry_date_is_written_to_the_status_and_never_to_the_spec() {
     let cluster = Cluster::new().image("i", "nginx");

@@ -55,7 +55,7 @@ fn grant_request_after(cluster: &Cluster, hours: i64) -> Option<(Vec<String>, Ve
     })
 }
 
-// Defect 14 of v1: the pull secrets of the last pod replaced those of all others.
+// In v1, the pull secrets of the last pod replaced those of all others.
 #[test]
 fn secrets_of_all_pods_of_a_namespace_are_tried() {
     let cluster = pod_with_secret(Cluster::new(), "p", Some("one"));

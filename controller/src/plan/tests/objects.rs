@@ -64,7 +64,7 @@ fn v1_objects_may_name_images_behind_the_proxy_port_but_no_other() {
     assert_eq!(created("localhost:32000/nginx").len(), 1);
 }
 
-// Defect 15 of v1: two images shared one object and overwrote each other.
+// In v1, two images shared one object and overwrote each other.
 #[test]
 fn two_images_never_share_an_object() {
     let cluster = Cluster::new()

@@ -94,7 +94,7 @@ fn changed_pods_alone_are_written_once_a_minute() {
     assert_eq!(cluster.status("i").unwrap().0.used_by.unwrap().count, 0);
 }
 
-// Defect 6 of v1: after the cache was wiped, the object still said that the image was cached.
+// In v1, after the cache was wiped, the object still said that the image was cached.
 #[test]
 fn lost_content_shows_at_once() {
     let cluster = after_write(with(image_state(ImagePhase::Ready)));

@@ -367,7 +367,7 @@ async fn api_server_dates_each_renewal_of_the_lease() {
     cluster.end().await;
 }
 
-// Defect 17 of v1: its health endpoints always returned 200.
+// In v1, its health endpoints always returned 200.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an API server"]
 async fn a_controller_is_ready_only_while_the_api_server_lets_it_work() {

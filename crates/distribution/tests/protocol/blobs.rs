@@ -12,7 +12,6 @@ fn bytes(text: &'static str) -> Step {
     Step::Bytes(Bytes::from_static(text.as_bytes()))
 }
 
-// G-01
 #[tokio::test]
 async fn a_head_response_for_a_blob_has_its_length_and_digest() {
     let served = nginx().serve().await;
@@ -34,7 +33,6 @@ async fn a_blob_is_sent_completely() {
     assert_eq!(answer.body, blob_bytes());
 }
 
-// G-45
 #[tokio::test]
 async fn an_empty_blob_is_sent() {
     let served = MemoryRegistry::default().blob("").serve().await;
@@ -77,7 +75,6 @@ async fn an_http_1_0_client_gets_no_blob_of_unknown_length() {
     assert_eq!((answer.status, answer.error()), (503, ErrorCode::Unavailable));
 }
 
-// G-21, G-28
 #[tokio::test]
 async fn a_failure_before_the_first_byte_gets_its_own_status() {
     let cases = [
@@ -96,7 +93,6 @@ async fn a_failure_before_the_first_byte_gets_its_own_status() {
     }
 }
 
-// G-28
 #[tokio::test]
 async fn a_blob_without_any_byte_is_an_error_response() {
     let served = MemoryRegistry::default().script(b"x", Some(10), vec![]).serve().await;
@@ -113,7 +109,6 @@ async fn a_first_chunk_longer_than_the_blob_is_an_error_response() {
     assert_eq!(get(served.server.address(), &script_path(b"x")).await.status, 503);
 }
 
-// G-24, G-28
 #[tokio::test]
 async fn a_body_that_fails_is_truncated_and_closes_its_connection() {
     let endings = [
@@ -160,7 +155,6 @@ async fn a_blob_larger_than_any_buffer_arrives_completely() {
     assert!(answer.body.iter().all(|byte| *byte == 7));
 }
 
-// G-29
 #[tokio::test]
 async fn a_blob_digest_under_manifests_is_not_found() {
     let served = nginx().serve().await;

@@ -5,7 +5,6 @@ use oci::ErrorCode;
 use crate::memory::{MANIFEST, NAME, nginx};
 use crate::wire::{get, head, request};
 
-// G-39
 #[tokio::test]
 async fn each_failure_of_the_registry_has_its_status_and_code() {
     let served = nginx().serve().await;
@@ -31,7 +30,6 @@ async fn each_failure_of_the_registry_has_its_status_and_code() {
     }
 }
 
-// G-19, G-22, G-34
 #[tokio::test]
 async fn a_rate_limited_source_is_a_503_with_retry_after_rounded_up() {
     let served = nginx().serve().await;
@@ -40,7 +38,6 @@ async fn a_rate_limited_source_is_a_503_with_retry_after_rounded_up() {
     assert_eq!(answer.header("x-kuik-failure"), Some("source-failed"));
 }
 
-// G-22
 #[tokio::test]
 async fn no_response_has_a_challenge_for_credentials() {
     let served = nginx().serve().await;
@@ -55,7 +52,6 @@ async fn causes_of_internal_errors_are_not_shown() {
     assert!(!String::from_utf8(answer.body).unwrap().contains("secret"));
 }
 
-// G-54
 #[tokio::test]
 async fn malformed_targets_are_rejected_by_their_invalid_part() {
     let served = nginx().serve().await;

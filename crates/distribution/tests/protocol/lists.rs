@@ -5,7 +5,6 @@ use oci::{Digest, ErrorCode, MediaType};
 use crate::memory::{MANIFEST, MemoryRegistry, NAME, nginx};
 use crate::wire::{get, head};
 
-// G-10, G-32, G-38
 #[tokio::test]
 async fn the_base_endpoint_works_with_and_without_a_final_slash() {
     let served = nginx().serve().await;
@@ -17,7 +16,6 @@ async fn the_base_endpoint_works_with_and_without_a_final_slash() {
     }
 }
 
-// G-47
 #[tokio::test]
 async fn tags_are_listed_page_by_page() {
     let served = MemoryRegistry::default().tags(&["a", "b", "c"]).serve().await;
@@ -43,7 +41,6 @@ async fn a_list_without_tags_is_an_empty_list() {
     assert_eq!(answer.body, br#"{"name":"library/nginx","tags":[]}"#);
 }
 
-// G-41
 #[tokio::test]
 async fn referrers_of_nothing_are_an_empty_index() {
     let served = MemoryRegistry::default().serve().await;
@@ -61,7 +58,6 @@ async fn referrers_of_nothing_are_an_empty_index() {
     assert_eq!(filtered.header("oci-filters-applied"), Some("artifactType"));
 }
 
-// G-43
 #[tokio::test]
 async fn further_referrers_are_behind_a_link() {
     let served = MemoryRegistry::default().serve().await;

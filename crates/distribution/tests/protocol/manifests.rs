@@ -19,7 +19,6 @@ fn assert_manifest_headers(answer: &Answer) {
     assert_eq!(answer.header("docker-distribution-api-version"), Some("registry/2.0"));
 }
 
-// G-01
 #[tokio::test]
 async fn a_head_response_has_length_type_and_digest_and_no_body() {
     let served = nginx().serve().await;
@@ -29,7 +28,6 @@ async fn a_head_response_has_length_type_and_digest_and_no_body() {
     }
 }
 
-// G-05, G-06
 #[tokio::test]
 async fn manifest_bytes_and_type_are_served_exactly() {
     let served = nginx().serve().await;
@@ -38,7 +36,6 @@ async fn manifest_bytes_and_type_are_served_exactly() {
     assert_eq!(answer.body, MANIFEST);
 }
 
-// G-02
 #[tokio::test]
 async fn responses_have_no_content_encoding() {
     let served = nginx().serve().await;
@@ -55,7 +52,6 @@ async fn responses_have_no_content_encoding() {
     assert_eq!(answer.body, MANIFEST);
 }
 
-// G-03, G-04
 #[tokio::test]
 async fn accept_headers_are_ignored() {
     let served = nginx().serve().await;
@@ -73,7 +69,6 @@ async fn accept_headers_are_ignored() {
     assert_manifest_headers(&answer);
 }
 
-// G-08
 #[tokio::test]
 async fn repositories_may_be_named_like_routes() {
     let deep = vec!["d"; 20].join("/");
@@ -85,7 +80,6 @@ async fn repositories_may_be_named_like_routes() {
     }
 }
 
-// G-09
 #[tokio::test]
 async fn digests_may_be_percent_encoded() {
     let served = nginx().serve().await;
@@ -93,7 +87,6 @@ async fn digests_may_be_percent_encoded() {
     assert_manifest_headers(&get(served.server.address(), &format!("/v2/{NAME}/manifests/{encoded}")).await);
 }
 
-// G-15
 #[tokio::test]
 async fn the_namespace_is_passed_to_the_registry_and_returned() {
     let served = nginx().serve().await;
@@ -114,7 +107,6 @@ async fn the_namespace_is_passed_to_the_registry_and_returned() {
     );
 }
 
-// G-15
 #[tokio::test]
 async fn a_namespace_that_is_not_a_host_is_rejected() {
     let served = nginx().serve().await;

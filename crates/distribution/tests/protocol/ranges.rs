@@ -18,7 +18,6 @@ async fn range(range: &str) -> Answer {
     .await
 }
 
-// G-24, G-25
 #[tokio::test]
 async fn a_single_range_returns_that_part() {
     for (requested, start, end) in [
@@ -44,7 +43,6 @@ async fn a_single_range_returns_that_part() {
     }
 }
 
-// G-26
 #[tokio::test]
 async fn several_ranges_return_a_part_each() {
     for (requested, expected) in [
@@ -86,7 +84,6 @@ async fn too_many_ranges_return_the_complete_blob() {
     assert_eq!(answer.body, blob_bytes());
 }
 
-// G-27
 #[tokio::test]
 async fn an_unsatisfiable_range_is_a_416_with_the_length() {
     for requested in [
@@ -108,7 +105,6 @@ async fn an_unsatisfiable_range_is_a_416_with_the_length() {
     }
 }
 
-// G-27
 #[tokio::test]
 async fn any_range_of_an_empty_blob_is_unsatisfiable() {
     let served = MemoryRegistry::default().blob("").serve().await;

@@ -19,7 +19,6 @@ fn large() -> MemoryRegistry {
     MemoryRegistry::default().script(b"large", Some(SIZE as u64), steps)
 }
 
-// G-20
 #[tokio::test]
 async fn new_connections_are_refused_while_running_responses_finish() {
     let served = large().serve().await;

@@ -112,7 +112,6 @@ async fn a_client_without_certificate_is_anonymous() {
     assert_eq!(registry.requests().pop().unwrap().client, Client::TlsAnonymous);
 }
 
-// G-11
 #[tokio::test]
 async fn a_client_hello_on_the_http_port_gets_an_http_response() {
     let config = TestCa::new().client_config().with_no_client_auth();

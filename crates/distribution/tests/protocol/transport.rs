@@ -82,7 +82,6 @@ async fn an_incomplete_request_does_not_affect_others() {
     assert_eq!(get(served.server.address(), "/v2/").await.status, 200);
 }
 
-// G-12
 #[tokio::test]
 async fn a_small_unneeded_body_keeps_the_connection_open() {
     let served = nginx().serve().await;
@@ -103,7 +102,6 @@ async fn a_small_unneeded_body_keeps_the_connection_open() {
     assert_eq!(wire.answer().await.body, blob_bytes());
 }
 
-// G-12
 #[tokio::test]
 async fn a_large_unneeded_body_closes_the_connection_after_the_response() {
     let served = nginx().serve().await;
@@ -116,7 +114,6 @@ async fn a_large_unneeded_body_closes_the_connection_after_the_response() {
     assert!(wire.closed().await);
 }
 
-// G-13
 #[tokio::test]
 async fn an_upload_with_expect_continue_is_rejected_at_once() {
     let served = nginx().serve().await;

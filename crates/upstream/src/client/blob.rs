@@ -87,7 +87,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// [`UpstreamError`] until the headers arrive; then the stream's items, which end with an error if bytes are
-    /// missing or none arrive for [`crate::Patience::no_progress`]. Contract: G-24, G-58.
+    /// missing or none arrive for [`crate::Patience::no_progress`].
     pub async fn get_blob(
         &self,
         repository: &Repository,

@@ -43,7 +43,7 @@ impl RegistryClient {
     /// support only `GET`.
     ///
     /// # Errors
-    /// [`UpstreamError`]. Contract: G-60.
+    /// [`UpstreamError`].
     pub async fn head_manifest(
         &self,
         repository: &Repository,
@@ -242,8 +242,7 @@ fn media_type(headers: &HeaderMap) -> Option<MediaType> {
 }
 
 /// Returns the media type according to the manifest's own bytes, whatever type the registry's header has. The cache
-/// shares a manifest between all references with the same digest, and containerd does not pull unknown types. Contract:
-/// G-05.
+/// shares a manifest between all references with the same digest, and containerd does not pull unknown types.
 ///
 /// Only OCI's formats may omit `mediaType`. Returns `None` for unknown formats.
 fn type_in_content(bytes: &[u8]) -> Option<MediaType> {

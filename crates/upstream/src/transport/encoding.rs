@@ -1,5 +1,5 @@
 //! Decodes responses that are compressed although the request accepts only `identity`, as from an object store that
-//! stores them compressed. Contract: G-02.
+//! stores them compressed.
 //!
 //! Documents that are read completely are always decoded. For blobs the digest decides: some stores label layers that
 //! are themselves compressed as compressed in transfer, and these must stay as they are. Long blobs are passed on

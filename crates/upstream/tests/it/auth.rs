@@ -1,4 +1,4 @@
-//! Tests challenges, tokens and credentials with scripted registries. Contract: G-55 to G-57.
+//! Tests challenges, tokens and credentials with scripted registries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Tests fetching blobs from any offset, with all forms of responses. Contract: G-24, G-21, G-65.
+//! Tests fetching blobs from any offset, with all forms of responses.
 
 use std::io::Write;
 use std::time::Duration;

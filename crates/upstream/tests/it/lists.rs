@@ -1,4 +1,4 @@
-//! Tests that lists of tags and referrers are complete, however a registry pages them. Contract: G-41, G-43, G-47.
+//! Tests that lists of tags and referrers are complete, however a registry pages them.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Tests fetching manifests, and the errors of failed requests. Contract: G-02 to G-04, G-60 to G-62.
+//! Tests fetching manifests, and the errors of failed requests.
 
 mod failures;
 mod fetch;

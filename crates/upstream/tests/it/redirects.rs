@@ -1,4 +1,4 @@
-//! Tests redirects, and addresses that are blocked without configuration. Contract: G-17, G-58.
+//! Tests redirects, and addresses that are blocked without configuration.
 
 use std::collections::BTreeSet;
 

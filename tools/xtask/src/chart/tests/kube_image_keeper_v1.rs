@@ -144,7 +144,7 @@ fn probes_of_v1_keep_their_timing_and_lose_their_handler() {
     );
 }
 
-// Defect 23 of v1: each rendering generated new random secrets, so GitOps tools always found a difference.
+// In v1, each rendering generated new random secrets, so GitOps tools always found a difference.
 #[test]
 #[ignore = "needs Helm"]
 fn rendering_is_deterministic() {
@@ -162,7 +162,7 @@ fn rendering_is_deterministic() {
     }
 }
 
-// Defects 7 and 22 of v1: a job stopped the registry for garbage collection, or deleted its files while it was running.
+// In v1, a job stopped the registry for garbage collection, or deleted its files while it was running.
 #[test]
 #[ignore = "needs Helm"]
 fn nothing_stops_the_cache_or_shares_its_volume() {
