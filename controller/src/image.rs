@@ -60,7 +60,7 @@ mod tests {
                 "docker.io/library/nginx:latest".to_owned(),
             ),
             (format!("quay.io/a/b:1@{digest}"), format!("quay.io/a/b@{digest}")),
-            // v1 mistook the port's colon for a tag's (defect 16).
+            // v1 mistook the port's colon for a tag's.
             ("reg:5000/app".to_owned(), "reg:5000/app:latest".to_owned()),
         ];
         for (text, expected) in table {

@@ -25,7 +25,7 @@ fn columns_are_those_of_v1() {
         ("Status", "string", ".status.phase"),
         ("Cached", "boolean", ".status.isCached"),
         ("Retain", "boolean", ".spec.retain"),
-        // v1's controller wrote spec.expiresAt (defect 20). Here the same column shows the planned time from the
+        // v1's controller wrote spec.expiresAt. Here the same column shows the planned time from the
         // status.
         ("Expires at", "string", ".status.expiresAt"),
         ("Pods count", "integer", ".status.usedBy.count"),

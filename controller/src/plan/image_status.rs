@@ -131,7 +131,7 @@ fn copy_image_state(state: &ImageState, status: &mut CachedImageStatus) {
         (state.copies_wanted > 0).then(|| format!("{}/{}", state.copies.min(state.copies_wanted), state.copies_wanted));
 }
 
-/// The cache does not have the image. v1 continued to say that it did (defect 6).
+/// The cache does not have the image. v1 continued to say that it did.
 fn clear_image_state(status: &mut CachedImageStatus) {
     status.is_cached = Some(false);
     status.digest = None;

@@ -7,7 +7,7 @@ use crate::kubernetes::pod::{PodFacts, PodKey};
 use crate::kubernetes::workload::WorkloadKey;
 use crate::state::{Pods, Workloads};
 
-/// Maximum number of pods named in a status. v1 named all of them, and rewrote the list at every change (defect 19).
+/// Maximum number of pods named in a status. v1 named all of them, and rewrote the list at every change.
 pub(crate) const PODS_NAMED_MAX: usize = 10;
 /// Maximum number of workloads named in a status.
 pub(crate) const WORKLOADS_NAMED_MAX: usize = 10;
