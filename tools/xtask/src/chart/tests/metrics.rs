@@ -137,7 +137,7 @@ fn alerts_have_a_runbook_and_metrics_a_reference_page() {
     }
     let row = |(name, help): &(&str, &str)| format!("| `{name}` | {help} |\n");
     let rows: String = HELP.iter().map(row).collect();
-    reference::assert_current(
+    testkit::reference::assert_current(
         "docs/reference/metrics.md",
         &format!("| metric | meaning |\n|---|---|\n{rows}"),
     );
