@@ -48,7 +48,7 @@ pub enum AdminCommand {
         /// Recover the cluster now, from the best remaining node
         #[arg(long, requires = "lost")]
         apply: bool,
-        /// The nodes whose disks are permanently lost, such as 1,2: exactly those that this command names without --apply
+        /// The nodes whose disks are permanently lost, such as 1,2: exactly the nodes that this command names without --apply
         #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "apply")]
         lost: Vec<String>,
     },

@@ -47,7 +47,7 @@ pub enum Command {
         /// The present state is saved beside it first.
         #[arg(long, value_name = "PATH")]
         from: Option<PathBuf>,
-        /// Replace the state by the backup, and forget the images that the backup lacks
+        /// Replace the state with the backup, and forget the images that the backup lacks
         #[arg(long)]
         force: bool,
     },

@@ -17,12 +17,12 @@ use request::{move_blobs, take_over_store};
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Try an object store: write, read, list and delete one object
+    /// Check an object store: write, read, list and delete one object
     CheckStore {
-        /// Configuration file (TOML), for its store, its credentials and its proxies
+        /// Configuration file (TOML)
         #[arg(long, value_name = "FILE", required_unless_present = "url")]
         config: Option<PathBuf>,
-        /// The store, such as s3://bucket/prefix?endpoint=URL [default: the configured one]
+        /// The object store, such as s3://bucket/prefix?endpoint=URL [default: the configured one]
         // Text, since clap's message about a wrong value would repeat it.
         url: Option<String>,
     },
@@ -34,11 +34,11 @@ pub enum Command {
         /// Where blobs should be: store, nodes or both
         #[arg(long, value_name = "HOME")]
         to: Home,
-        /// Move although the disks are too small, and images will be removed for room
+        /// Move although the disks are too small, so that images will be evicted
         #[arg(long)]
         force: bool,
     },
-    /// Make this cluster the owner of its object store, instead of one that is gone for good
+    /// Take over the object store from a cluster that is permanently gone, and add that cluster's images
     TakeOverStore {
         /// Configuration file (TOML)
         #[arg(long, value_name = "FILE")]

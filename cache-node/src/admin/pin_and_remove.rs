@@ -17,13 +17,13 @@ use request::{ImageChange, UnchangedImages, change_images, collect_garbage};
 pub enum Command {
     /// Fetch images and keep them, whether or not they are used
     Pin(Images),
-    /// Keep pinned images like any others again
+    /// Unpin images, so that they can expire
     Unpin(Images),
     /// Remove images that are not needed any more
     ///
     /// They are still served for `storage.unused_grace_seconds`, an hour by default, and stay if they are pulled until then.
     Remove(Images),
-    /// Give back the space of removed images now
+    /// Reclaim the space of removed images now
     Gc {
         /// Configuration file (TOML)
         #[arg(long, value_name = "FILE")]
