@@ -18,7 +18,6 @@
 mod access;
 mod admin;
 mod api;
-mod backoff;
 mod blob_store;
 mod clock;
 mod config;
@@ -35,6 +34,7 @@ mod proposals;
 mod pull;
 mod replicas;
 mod request;
+mod retries;
 mod sources;
 
 pub use admin::AdminCommand;

@@ -1,4 +1,4 @@
-//! Exponential backoff for many keys.
+//! Remembers for many keys when each may be retried.
 //!
 //! Pure: the time is an argument.
 
@@ -6,13 +6,13 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use tokio::time::Instant;
 
 /// Tracks when each key may be retried.
 #[derive(Debug)]
-pub(crate) struct Backoff<K> {
-    first: Duration,
-    longest: Duration,
+pub(crate) struct Retries<K> {
+    backoff: Backoff,
     keys_max: usize,
     attempts: HashMap<K, Attempt>,
 }
@@ -23,12 +23,11 @@ struct Attempt {
     pause: Duration,
 }
 
-impl<K: Hash + Eq + Clone> Backoff<K> {
-    /// Pauses double from `first` to `longest`. Beyond `keys_max` keys, those whose pause is over are forgotten.
-    pub(crate) fn new(first: Duration, longest: Duration, keys_max: usize) -> Self {
+impl<K: Hash + Eq + Clone> Retries<K> {
+    /// Beyond `keys_max` keys, the keys whose pause is over are forgotten.
+    pub(crate) fn new(backoff: Backoff, keys_max: usize) -> Self {
         Self {
-            first,
-            longest,
+            backoff,
             keys_max,
             attempts: HashMap::new(),
         }
@@ -38,8 +37,8 @@ impl<K: Hash + Eq + Clone> Backoff<K> {
     pub(crate) fn try_now(&mut self, key: &K, now: Instant) -> bool {
         let pause = match self.attempts.get(key) {
             Some(last) if now < last.next_at => return false,
-            Some(last) => (last.pause * 2).min(self.longest),
-            None => self.first,
+            Some(last) => self.backoff.next(last.pause),
+            None => self.backoff.first,
         };
         if self.attempts.len() >= self.keys_max {
             self.attempts.retain(|_, last| now < last.next_at);
@@ -53,7 +52,9 @@ impl<K: Hash + Eq + Clone> Backoff<K> {
 
     /// Returns whether `key` has been tried so often that its pause no longer grows.
     pub(crate) fn has_longest_pause(&self, key: &K) -> bool {
-        self.attempts.get(key).is_some_and(|last| last.pause >= self.longest)
+        self.attempts
+            .get(key)
+            .is_some_and(|last| last.pause >= self.backoff.max)
     }
 
     /// Resets the pauses of a key after a success.
@@ -70,7 +71,7 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_longest_and_restart_after_success() {
-        let (mut backoff, start) = (Backoff::new(SECOND, 3 * SECOND, 8), Instant::now());
+        let (mut backoff, start) = (Retries::new(Backoff::new(SECOND, 3 * SECOND), 8), Instant::now());
         let tried: Vec<u32> = (0..=12)
             .filter(|second| backoff.try_now(&"a", start + *second * SECOND))
             .collect();
@@ -82,7 +83,7 @@ mod tests {
 
     #[test]
     fn number_of_keys_is_limited_and_unknown_keys_are_tried() {
-        let (mut backoff, start) = (Backoff::new(SECOND, SECOND, 2), Instant::now());
+        let (mut backoff, start) = (Retries::new(Backoff::new(SECOND, SECOND), 2), Instant::now());
         assert!([1, 2, 3, 3].iter().all(|key| backoff.try_now(key, start)));
         assert_eq!(backoff.attempts.len(), 2);
         assert!(backoff.try_now(&3, start + SECOND));

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use oci::{ManifestReference, Repository};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -19,11 +20,8 @@ const MISSED_MAX: usize = 1024;
 /// After this time a manifest is dropped from the list. A rate limit, such as Docker Hub's, renews itself within some
 /// hours.
 const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3600);
-/// Pause before the first request, so that the pull of the image starts to fetch its layers first.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
-/// The longest pause between two requests for one manifest. The first is [`FIRST_PAUSE`], and each further one is twice
-/// as long.
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// The pauses before the requests for one manifest. The first lets the pull of the image start to fetch its layers.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(3600));
 /// Pause before a second request after a success. Cache nodes that have just restarted may have no quorum yet, and then
 /// do not record what they answer.
 const CONFIRM_AFTER: Duration = Duration::from_secs(30);
@@ -73,8 +71,8 @@ impl MissedManifests {
             return;
         }
         let plan = Plan {
-            retry_at: now + FIRST_PAUSE,
-            pause: FIRST_PAUSE,
+            retry_at: now + BACKOFF.first,
+            pause: BACKOFF.first,
             forget_at: now + REMEMBERED_FOR,
             was_cached: false,
         };
@@ -135,7 +133,7 @@ impl MissedManifests {
             return;
         }
         plan.retry_at = now + plan.pause;
-        plan.pause = (plan.pause * 2).min(PAUSE_MAX);
+        plan.pause = BACKOFF.next(plan.pause);
         let (retry_at, pause) = (plan.retry_at, plan.pause);
         if outcome == CacheOutcome::TimedOut {
             // Each request to that source takes long, and the manifests of other sources would wait behind it.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use daemon::runtime::one_line;
 use meta::{ObjectName, ReadError, view};
 use oci::{Digest, Repository};
@@ -10,8 +11,8 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::Objects;
-use crate::backoff::Backoff;
 use crate::object_store_client::Health;
+use crate::retries::Retries;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause before a blob is fetched once more. It doubles up to the longest, as the source may have lost it too.
@@ -23,7 +24,7 @@ const REMEMBERED_MAX: usize = 20_000;
 
 /// Never returns.
 pub(super) async fn run(objects: Arc<Objects>) {
-    let mut retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, REMEMBERED_MAX);
+    let mut retries = Retries::new(Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX), REMEMBERED_MAX);
     loop {
         sleep(CHECK_INTERVAL).await;
         for digest in objects.parts.bucket.health.take_newly_bad() {
@@ -47,7 +48,7 @@ pub(super) async fn run(objects: Arc<Objects>) {
 }
 
 /// Returns the bad objects whose blobs are to be fetched now. Those that seem lost make room for the findings of the search.
-fn due(health: &Health, retries: &mut Backoff<ObjectName>, now: Instant) -> Vec<ObjectName> {
+fn due(health: &Health, retries: &mut Retries<ObjectName>, now: Instant) -> Vec<ObjectName> {
     let due = health
         .bad_objects()
         .into_iter()
@@ -89,7 +90,7 @@ mod tests {
     /// Returns the number of bad objects after each of so many attempts to repair the first ones.
     fn n_bad_after_attempts(health: &Health, n_attempts: u32) -> Vec<usize> {
         let (mut retries, now) = (
-            Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, REMEMBERED_MAX),
+            Retries::new(Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX), REMEMBERED_MAX),
             Instant::now(),
         );
         let attempt = |number| {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use daemon::kill_point;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
@@ -30,9 +31,8 @@ const UPLOADS_MAX: usize = 8;
 const TURN: Duration = Duration::from_secs(20);
 /// Pause before a blob is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
-/// After a failure, there is one upload at a time, after a pause that doubles up to the longest.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After a failure, there is one upload at a time, each after a pause.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Copies that a sweep reads per tick, and the time between two sweeps without another reason.
 const PAGE: usize = 1000;
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
@@ -206,7 +206,7 @@ impl Uploader {
             Ok(Attempt::Unneeded | Attempt::Later) => return,
             Ok(Attempt::Uploaded) => None,
             Err(_) => {
-                let pause = self.paused.map_or(PAUSE_MIN, |(pause, _)| PAUSE_MAX.min(pause * 2));
+                let pause = self.paused.map_or(BACKOFF.first, |(pause, _)| BACKOFF.next(pause));
                 Some((pause, now + pause))
             }
         };

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use oci::Digest;
 use tokio::time::Instant;
 
@@ -10,8 +11,7 @@ use tokio::time::Instant;
 const BLOBS_MAX: usize = 20_000;
 /// The pause of a blob that the store rejects doubles within these bounds. Each attempt may send gigabytes, but the
 /// cause may also be a mistake that the operator mends.
-const REJECTED_PAUSE_MIN: Duration = Duration::from_secs(60);
-const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(1800);
+const REJECTED_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(1800));
 
 /// Each blob is in it once, also while it is being uploaded.
 #[derive(Default)]
@@ -60,8 +60,8 @@ impl UploadQueue {
 
     /// Returns the pause of a blob that the store has rejected once more.
     pub(super) fn note_rejection(&mut self, digest: &Digest) -> Duration {
-        self.blobs.get_mut(digest).map_or(REJECTED_PAUSE_MIN, |pause| {
-            *pause = (*pause * 2).clamp(REJECTED_PAUSE_MIN, REJECTED_PAUSE_MAX);
+        self.blobs.get_mut(digest).map_or(REJECTED_BACKOFF.first, |pause| {
+            *pause = REJECTED_BACKOFF.next(*pause);
             *pause
         })
     }

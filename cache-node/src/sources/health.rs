@@ -7,13 +7,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use oci::{Digest, Repository, SourceHost, Tag};
 use tokio::time::Instant;
 
-/// First pause before a source that failed is probed.
-const PROBE_AFTER_MIN: Duration = Duration::from_secs(1);
-/// Longest pause between probes of a source that stays down.
-const PROBE_AFTER_MAX: Duration = Duration::from_secs(30);
+/// The pauses between the probes of a source that has failed.
+const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Longest pause between probes that a source can request. One probe a minute is no load, and a source may be healthy
 /// again before the time that it named, with tags that have moved.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -89,7 +88,7 @@ impl SourceHealth {
         if now < outage.next_probe_at {
             return Health::Down;
         }
-        outage.pause = (outage.pause * 2).min(PROBE_AFTER_MAX);
+        outage.pause = PROBE_BACKOFF.next(outage.pause);
         outage.next_probe_at = now + outage.pause;
         outage.last_probe_at = now;
         Health::ProbeDue
@@ -180,8 +179,8 @@ impl Outage {
     fn new(now: Instant) -> Self {
         Self {
             last_probe_at: now,
-            next_probe_at: now + PROBE_AFTER_MIN,
-            pause: PROBE_AFTER_MIN,
+            next_probe_at: now + PROBE_BACKOFF.first,
+            pause: PROBE_BACKOFF.first,
         }
     }
 
@@ -248,7 +247,7 @@ mod tests {
     fn one_caller_at_a_time_sends_the_probe() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
         fail(&mut health, &app(), None, now);
-        let due = now + PROBE_AFTER_MIN;
+        let due = now + PROBE_BACKOFF.first;
         assert_eq!(health.check(&app(), &tag("1"), due), Health::ProbeDue);
         assert_eq!(health.check(&app(), &tag("1"), due), Health::Down);
     }
@@ -258,11 +257,14 @@ mod tests {
         let (mut health, mut now) = (SourceHealth::default(), Instant::now());
         fail(&mut health, &app(), None, now);
         for _ in 0..20 {
-            now += PROBE_AFTER_MAX;
+            now += PROBE_BACKOFF.max;
             assert_eq!(health.check(&app(), &tag("1"), now), Health::ProbeDue);
             fail(&mut health, &app(), None, now);
         }
-        assert_eq!(health.check(&app(), &tag("1"), now + PROBE_AFTER_MAX), Health::ProbeDue);
+        assert_eq!(
+            health.check(&app(), &tag("1"), now + PROBE_BACKOFF.max),
+            Health::ProbeDue
+        );
     }
 
     #[test]
@@ -270,9 +272,12 @@ mod tests {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
         fail(&mut health, &app(), None, now);
         for _ in 0..100 {
-            fail(&mut health, &app(), None, now + PROBE_AFTER_MIN / 2);
+            fail(&mut health, &app(), None, now + PROBE_BACKOFF.first / 2);
         }
-        assert_eq!(health.check(&app(), &tag("1"), now + PROBE_AFTER_MIN), Health::ProbeDue);
+        assert_eq!(
+            health.check(&app(), &tag("1"), now + PROBE_BACKOFF.first),
+            Health::ProbeDue
+        );
     }
 
     #[test]
@@ -280,7 +285,7 @@ mod tests {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
         let pause = Duration::from_secs(45);
         fail(&mut health, &app(), Some(pause), now);
-        assert_eq!(health.check(&app(), &tag("1"), now + PROBE_AFTER_MAX), Health::Down);
+        assert_eq!(health.check(&app(), &tag("1"), now + PROBE_BACKOFF.max), Health::Down);
         assert_eq!(health.check(&app(), &tag("1"), now + pause), Health::ProbeDue);
         // Further requests fail, and the source requests the same pause each time.
         let last_probe_at = now + pause;
@@ -310,7 +315,7 @@ mod tests {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
         fail(&mut health, &app(), None, now);
         health.record_failure((&app(), None), Extent::Registry, None, now);
-        let later = now + PROBE_AFTER_MIN + FORGOTTEN_AFTER;
+        let later = now + PROBE_BACKOFF.first + FORGOTTEN_AFTER;
         assert_eq!(health.check(&app(), &tag("1"), later), Health::Up);
     }
 

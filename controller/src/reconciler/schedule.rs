@@ -7,16 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use tokio::time::Instant;
 
 use super::pending_events::PENDING_EVENTS_MAX;
 use crate::metrics;
 use crate::plan::action::{Action, ActionKey};
 
-const BACKOFF_FIRST: Duration = Duration::from_millis(500);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// Maximum back-off for actions that kubelets wait for: the cache may recover at any moment.
-const URGENT_BACKOFF_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
+/// The backoff for actions that kubelets wait for: the cache may recover at any moment.
+const URGENT_BACKOFF: Backoff = Backoff::new(BACKOFF.first, Duration::from_secs(5));
 /// Grants at once. Each may wait for a slow source; the cache nodes limit their own attempts.
 const GRANTS_MAX: usize = 4;
 /// Repositories and images that are checked at their sources at once. They may wait for slow sources, too.
@@ -69,7 +69,7 @@ impl Schedule {
 
     /// Replaces the old plan by a new one.
     pub(crate) fn replace(&mut self, actions: Vec<Action>, now: Instant) {
-        self.failing.retain(|_, failing| failing.until + BACKOFF_MAX > now);
+        self.failing.retain(|_, failing| failing.until + BACKOFF.max > now);
         self.queues.clear();
         let mut planned = BTreeSet::new();
         for action in actions {
@@ -140,12 +140,12 @@ impl Schedule {
             return;
         }
         let tries = self.failing.get(&key).map_or(0, |failing| failing.tries);
-        let max = match lane(&key) {
-            Lane::Urgent => URGENT_BACKOFF_MAX,
-            _ => BACKOFF_MAX,
+        let backoff = match lane(&key) {
+            Lane::Urgent => URGENT_BACKOFF,
+            _ => BACKOFF,
         };
-        let wait = BACKOFF_FIRST.saturating_mul(1 << tries.min(10)).min(max);
         let tries = tries.saturating_add(1);
+        let wait = backoff.pause(tries);
         self.failing.insert(
             key,
             Failing {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinError, JoinSet};
@@ -27,8 +28,7 @@ use crate::service::Service;
 
 /// First and longest pause after an accept that failed because of missing file descriptors or memory: other connections
 /// that end meanwhile free some.
-const ACCEPT_PAUSE_MIN: Duration = Duration::from_millis(10);
-const ACCEPT_PAUSE_MAX: Duration = Duration::from_secs(1);
+const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The response to a client beyond [`Limits::connections_max`].
 const FULL: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
@@ -178,19 +178,19 @@ struct Acceptor<R, H> {
 
 impl<R: Registry, H: Routes> Acceptor<R, H> {
     async fn accept_all(&self, incoming: &mut impl Incoming, connections: &mut JoinSet<()>) -> Never {
-        let mut pause = ACCEPT_PAUSE_MIN;
+        let mut pause = ACCEPT_BACKOFF.first;
         loop {
             tokio::select! {
                 accepted = incoming.accept() => match accepted {
                     Ok(stream) => {
-                        pause = ACCEPT_PAUSE_MIN;
+                        pause = ACCEPT_BACKOFF.first;
                         self.admit(stream, connections);
                     }
                     Err(err) if is_connection_error(&err) => (),
                     Err(err) => {
                         warn!(error = &err as &dyn Error, pause_ms = pause.as_millis() as u64, "accept failed");
                         sleep(pause).await;
-                        pause = (pause * 2).min(ACCEPT_PAUSE_MAX);
+                        pause = ACCEPT_BACKOFF.next(pause);
                     }
                 },
                 Some(ended) = connections.join_next() => report(ended),

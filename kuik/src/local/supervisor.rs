@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use daemon::task::TaskSet;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
@@ -21,10 +22,8 @@ use tokio_util::sync::CancellationToken;
 use crate::local::child_log;
 use crate::output::console::Console;
 
-/// Delay of the first restart; it doubles with each one.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-/// Maximum delay of a restart. Short, so that the child is soon back after its problem is fixed.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// The delays of restarts. They stay short, so that the child is back soon after its problem is fixed.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// A child that ran for this long had started successfully, so the delay is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// A little more than the children's own shutdown timeout.
@@ -164,7 +163,7 @@ enum RunResult {
 
 impl Supervisor {
     async fn run(self) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF.first;
         while !self.stop.is_cancelled() {
             let started = Instant::now();
             let (reason, may_restart) = match self.run_once().await {
@@ -177,7 +176,7 @@ impl Supervisor {
                 return self.end(ChildState::Ended { reason }).await;
             }
             if started.elapsed() >= STABLE_AFTER {
-                backoff = BACKOFF_MIN;
+                backoff = BACKOFF.first;
             }
             self.console
                 .note(&format!("{}: {reason}; restarting in {backoff:?}", self.program.name));
@@ -188,7 +187,7 @@ impl Supervisor {
             if self.leave.is_cancelled() {
                 return self.end(ChildState::Ended { reason }).await;
             }
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff = BACKOFF.next(backoff);
         }
     }
 

@@ -2,16 +2,16 @@
 //!
 //! Guarantees that an unresponsive source costs one timeout, not one per request. After a [`Fault::Dead`] the breaker
 //! opens at once, and only an answer to a probe or a request closes it again. The pause between probes doubles up to
-//! [`PAUSE_MAX`]. The caller decides how to probe.
+//! the maximum of [`PROBE_BACKOFF`]. The caller decides how to probe.
 
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use tokio::time::Instant;
 
-/// The pause before the first probe: a node that restarts is back in about a second.
-pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The longest pause between probes: after a long outage, a node is used again at most this long after it recovers.
-pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The pauses between probes. A node that restarts is back in about a second. After a long outage, a node is used again
+/// at most the longest pause after it recovers.
+pub(crate) const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
 /// Number of refusals in a row that open the breaker of a source that does answer; fewer are normal.
 pub(crate) const REFUSALS_MAX: u32 = 3;
 
@@ -49,7 +49,7 @@ impl Default for Breaker {
         Self {
             state: BreakerState::Closed,
             refusals: 0,
-            pause: PAUSE_MIN,
+            pause: PROBE_BACKOFF.first,
             probe_at: None,
         }
     }
@@ -111,7 +111,7 @@ impl Breaker {
 
     /// Records a failed probe: the breaker stays open, with twice the pause.
     pub(crate) fn probe_failed(&mut self, now: Instant) {
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.pause = PROBE_BACKOFF.next(self.pause);
         self.open(now);
     }
 
@@ -223,7 +223,7 @@ mod tests {
                 }
                 match breaker.state {
                     BreakerState::Closed => prop_assert!(breaker.probe_at().is_none()),
-                    _ => prop_assert!(breaker.probe_at().is_some_and(|at| at <= now + PAUSE_MAX)),
+                    _ => prop_assert!(breaker.probe_at().is_some_and(|at| at <= now + PROBE_BACKOFF.max)),
                 }
             }
         }

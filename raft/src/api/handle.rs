@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::backoff::Backoff;
 use meta::{Change, Command, NodeId, Outcome, RequestId, StateHash};
 use proto::v1 as pb;
 use tokio::sync::{Semaphore, watch};
@@ -24,9 +25,8 @@ use crate::status::RaftStatus;
 pub(crate) const COMMAND_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 /// Timeout of one attempt, after which another node is tried. Longer than an election, and than the sync of a slow disk.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
-/// Pause before the first retry. It doubles with each one, up to the longest.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
+/// The pauses before retries.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
 /// A member's access to the replicated state. Clones share it.
 #[derive(Clone)]
@@ -257,7 +257,7 @@ impl MetaHandle {
     where
         F: Future<Output = Result<T, ReplicaError>>,
     {
-        let mut pause = RETRY_PAUSE;
+        let mut pause = BACKOFF.first;
         let mut hint = None;
         loop {
             let leader = self.leader(hint.take());
@@ -272,7 +272,7 @@ impl MetaHandle {
                 Err(_) => tracing::debug!("request to the leader timed out, retrying"),
             }
             self.wait_for_status_change(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            pause = BACKOFF.next(pause);
         }
     }
 
@@ -283,7 +283,7 @@ impl MetaHandle {
         status.borrow_and_update();
         if tokio::time::timeout(pause, status.changed()).await.is_ok() {
             // Changes can come in bursts, and most of them do not concern leadership.
-            tokio::time::sleep_until(started + RETRY_PAUSE.min(pause)).await;
+            tokio::time::sleep_until(started + BACKOFF.first.min(pause)).await;
         }
     }
 

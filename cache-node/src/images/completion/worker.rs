@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::slice;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use daemon::runtime::one_line;
 use futures::future::join_all;
 use meta::{Change, Command, CompleteManifest, Link, Outcome, ReadError, view};
@@ -22,10 +23,10 @@ use super::CompletionParts;
 use super::plan::{MissingBlob, NextStep, awaited, next_step};
 use super::waitlist::Waitlist;
 use super::walk::Walk;
-use crate::backoff::Backoff;
 use crate::peers::{Ordinal, Owner};
 use crate::pull::blobs::FetchOutcome;
 use crate::pull::completion_queue::{CompletionItems, ToComplete};
+use crate::retries::Retries;
 
 /// Pause before a missing blob is requested again. It doubles up to the longest, as the source may not have the blob.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -53,8 +54,8 @@ pub(super) struct Worker {
     parts: CompletionParts,
     stop: CancellationToken,
     changes: ChangeFollower,
-    images: Waitlist<PendingImage, Backoff<Digest>>,
-    tags: Waitlist<PendingTag, Backoff<Digest>>,
+    images: Waitlist<PendingImage, Retries<Digest>>,
+    tags: Waitlist<PendingTag, Retries<Digest>>,
     /// The images of which no missing blob fits on its disk.
     without_room: HashSet<PendingImage>,
     walk: Walk,
@@ -132,7 +133,7 @@ impl Worker {
 
     fn add(&mut self, item: ToComplete) {
         let now = Instant::now();
-        let retries = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX, RETRIES_MAX);
+        let retries = Retries::new(Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX), RETRIES_MAX);
         let has_room = match item {
             ToComplete::Manifest { repository, digest } => {
                 self.images.add(PendingImage { repository, digest }, retries, now)

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use daemon::runtime::one_line;
 use futures::future::join_all;
 use meta::{Command, Gen, MarkLost};
@@ -26,10 +27,10 @@ use tokio::time::Instant;
 use self::counts::{Answers, COUNT_EVERY, COUNT_MISSING_EVERY, Counts};
 use self::nodes::NodeState;
 use self::tally::{Loss, NodeAnswer};
-use crate::backoff::Backoff;
 use crate::peers::{Ordinal, Owner, Peer, PeerView, Peers, nodes_with_blobs};
 use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
+use crate::retries::Retries;
 
 /// Blobs per query.
 const BATCH_MAX: usize = 2048;
@@ -63,7 +64,7 @@ pub(super) struct CopyCounter {
     counts: Counts,
     /// When the nodes were last asked whether copies may be gone.
     nodes_queried_at: Option<Instant>,
-    refetches: Backoff<Digest>,
+    refetches: Retries<Digest>,
 }
 
 impl CopyCounter {
@@ -72,7 +73,7 @@ impl CopyCounter {
             parts,
             counts: Counts::default(),
             nodes_queried_at: None,
-            refetches: Backoff::new(REFETCH_AFTER, REFETCH_AFTER_MAX, REFETCHES_MAX),
+            refetches: Retries::new(Backoff::new(REFETCH_AFTER, REFETCH_AFTER_MAX), REFETCHES_MAX),
         }
     }
 

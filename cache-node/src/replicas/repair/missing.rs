@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use oci::Digest;
 use proto::report::BlobCount;
 use tokio::time::Instant;
@@ -13,8 +14,7 @@ use tokio::time::Instant;
 const BLOBS_MAX: usize = 20_000;
 /// Pause before a failed copy is retried. It doubles up to the longest, as a full disk or a blob without an available
 /// copy usually stays so for a while.
-const RETRY_AFTER: Duration = Duration::from_secs(5);
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 /// The number of copies of a blob until the other nodes are asked: one of them has just recorded it.
 const COPIES_IF_UNKNOWN: u32 = 1;
 
@@ -238,7 +238,7 @@ impl MissingCopies {
         } else if let Some(entry) = self.blobs.get_mut(digest)
             && entry.state == State::InProgress
         {
-            entry.pause = (entry.pause * 2).clamp(RETRY_AFTER, RETRY_AFTER_MAX);
+            entry.pause = BACKOFF.next(entry.pause);
             let retry_at = now + entry.pause;
             entry.state = State::RetryAt(retry_at);
             self.failed.insert((retry_at, digest.clone()));

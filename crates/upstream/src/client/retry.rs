@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
+
 use crate::config::{Patience, RetryPolicy};
 use crate::error::UpstreamError;
 
-/// The first pause after a 429 without a `Retry-After`: some registries allow one request a second.
-const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum pause after further 429s. Each pause is twice as long as the one before.
-const RATE_LIMIT_PAUSE_MAX: Duration = Duration::from_secs(8);
+/// The pauses after a 429 without a `Retry-After`: some registries allow one request a second.
+const RATE_LIMIT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
 /// The decision after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,9 @@ impl RetryPolicy {
     /// registry do not retry at the same time.
     pub fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
         if let UpstreamError::RateLimited { after, .. } = failure {
-            let pause = after.unwrap_or_default().max(rate_limit_pause(attempt, random));
+            let pause = after
+                .unwrap_or_default()
+                .max(RATE_LIMIT_BACKOFF.jittered_pause(attempt, random));
             return retry_within(self.rate_limit_max, elapsed, pause);
         }
         if attempt >= self.attempts_max || !is_worth_retrying(failure) {
@@ -44,8 +46,8 @@ impl RetryPolicy {
     }
 
     fn pause(&self, attempt: u32, random: f64) -> Duration {
-        let doubled = self.pause_base.saturating_mul(1 << (attempt - 1).min(16));
-        doubled.min(self.pause_max).mul_f64(random.clamp(0.0, 1.0))
+        let doubled = Backoff::new(self.pause_base, self.pause_max).pause(attempt);
+        doubled.mul_f64(random.clamp(0.0, 1.0))
     }
 }
 
@@ -54,15 +56,6 @@ fn retry_within(total_max: Duration, elapsed: Duration, pause: Duration) -> Verd
         true => Verdict::After(pause),
         false => Verdict::GiveUp,
     }
-}
-
-/// Returns one second, two, four and so on, each up to half shorter, so that rate-limited clients do not retry at the
-/// same time.
-fn rate_limit_pause(attempt: u32, random: f64) -> Duration {
-    let doubled = RATE_LIMIT_PAUSE.saturating_mul(1 << attempt.saturating_sub(1).min(16));
-    doubled
-        .min(RATE_LIMIT_PAUSE_MAX)
-        .mul_f64(1.0 - random.clamp(0.0, 1.0) / 2.0)
 }
 
 /// Returns true for failures that may be temporary. A timeout has already taken all the allowed time; a denied, blocked

@@ -10,6 +10,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use docker_config::{Entry, Scope};
 use oci::Repository;
 use tokio::sync::OwnedMutexGuard;
@@ -18,10 +19,8 @@ use tokio::time::{Instant, timeout};
 use crate::address::origin::Origin;
 use crate::config::Credential;
 
-/// How long a credential is held back after its first rejection. Each further rejection doubles it.
-const HELD_FOR_FIRST: Duration = Duration::from_secs(10);
-/// Maximum time that a credential is held back.
-const HELD_FOR_MAX: Duration = Duration::from_secs(300);
+/// How long a credential is held back after its rejections.
+const HELD_FOR: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
 /// How long requests wait for the first one that sends a credential, so that many requests at once do not send a wrong
 /// password many times. The admission of a pod has to be decided within a second.
 const TURN_MAX: Duration = Duration::from_millis(500);
@@ -171,7 +170,7 @@ impl CredentialState {
                 now
             }
             Rejection::Earlier => {
-                self.held_until = Some(now + HELD_FOR_FIRST);
+                self.held_until = Some(now + HELD_FOR.first);
                 now
             }
             // At a registry without tokens, a 401 may mean the password or the repository. So other repositories are
@@ -191,7 +190,7 @@ impl CredentialState {
 
 /// Returns how long to hold back a credential after `n_before` earlier rejections.
 fn pause_after(n_before: u32) -> Duration {
-    (HELD_FOR_FIRST * (1 << n_before.min(8))).min(HELD_FOR_MAX)
+    HELD_FOR.pause(n_before.saturating_add(1))
 }
 
 fn key(access: &Access) -> Option<Key> {

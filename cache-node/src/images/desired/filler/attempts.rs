@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use daemon::backoff::Backoff;
 use daemon::policy_timer::scaled;
 use oci::ImageReference;
 use tokio::time::Instant;
 
 /// Pause after the first failure. It doubles up to the longest.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// The number of failures assumed for an image that had already failed before this node started, so that a restart does
 /// not make a misspelt image look new. It is tried once then, and again after a minute.
 pub(super) const FAILURES_BEFORE: u32 = 6;
@@ -91,11 +91,11 @@ impl Attempts {
         match succeeded {
             Some(true) => {
                 image.failures = 0;
-                image.not_before = Instant::now() + PAUSE_MIN;
+                image.not_before = Instant::now() + BACKOFF.first;
             }
             Some(false) => {
                 image.failures = image.failures.saturating_add(1);
-                image.not_before = Instant::now() + pause(image.failures, fastrand::f64());
+                image.not_before = Instant::now() + BACKOFF.jittered_pause(image.failures, fastrand::f64());
             }
             None => {}
         }
@@ -127,14 +127,6 @@ impl Attempts {
     }
 }
 
-/// Returns the pause after so many failures in a row. `random` is evenly distributed from 0 to 1.
-fn pause(failures: u32, random: f64) -> Duration {
-    let longest = PAUSE_MIN
-        .saturating_mul(1 << failures.saturating_sub(1).min(16))
-        .min(PAUSE_MAX);
-    longest.mul_f64(0.5 + random / 2.0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -161,12 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_the_longest_with_jitter() {
-        assert_eq!(pause(1, 1.0), PAUSE_MIN);
-        assert_eq!(pause(1, 0.0), PAUSE_MIN / 2);
-        assert_eq!(pause(3, 1.0), PAUSE_MIN * 4);
-        assert_eq!(pause(u32::MAX, 1.0), PAUSE_MAX);
-        // The first failure after a restart adds to the assumed ones.
-        assert!(pause(FAILURES_BEFORE + 1, 0.0) > PAUSE_MIN * 30);
+    fn first_failure_after_a_restart_adds_to_the_assumed_ones() {
+        assert!(BACKOFF.jittered_pause(FAILURES_BEFORE + 1, 1.0) > BACKOFF.first * 30);
     }
 }
