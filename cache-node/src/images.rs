@@ -1,6 +1,8 @@
-//! The images in the cache: completes them, caches desired ones in advance, merges those of a backup, and removes unused ones.
+//! The images in the cache: completes them, caches desired images in advance, merges the images of a backup, and
+//! removes unused images.
 //!
-//! These tasks change the replicated state. They delete no file: [`crate::replicas`] and [`crate::object_store`] do that.
+//! These tasks change the replicated state. They delete no file: [`crate::replicas`] and [`crate::object_store`] do
+//! that.
 
 pub(crate) mod completion;
 pub(crate) mod desired;

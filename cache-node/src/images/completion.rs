@@ -1,12 +1,12 @@
 //! Completes images: fetches every blob of the requested manifests in the background, and records complete images.
 //!
 //! Container runtimes skip layers they already have, so their requests alone may never complete an image. The owner of
-//! a manifest's digest requests each blob from its owner, waits until the state has all of them as present, and
-//! proposes that the manifest is Complete. Then it promotes the tags whose candidate became complete. A repository also
-//! needs its proofs, so an image is completed for each of its repositories.
+//! a manifest's digest requests each blob from the blob's owner, waits until the state records all blobs as present,
+//! and proposes that the manifest is Complete. Then it promotes the tags whose candidate became complete. A repository
+//! also needs its own proofs, so an image is completed once for each of its repositories.
 //!
-//! The [`worker`] follows the changes of tags, manifests, blobs and links. It reads all tags only for a reason ([`walk`]), such as
-//! a restart.
+//! The [`worker`] follows the changes of tags, manifests, blobs and links. It scans all tags ([`walk`]) only after an
+//! event such as a restart, and once a day.
 
 mod plan;
 mod waitlist;
@@ -28,7 +28,7 @@ pub(crate) struct CompletionParts {
     pub metadata: MetaHandle,
     pub peers: Peers,
     pub blobs: Arc<Blobs>,
-    /// Fetches the platforms that a tag needs before it moves.
+    /// Fetches the manifests of the platforms that a tag needs before it is promoted.
     pub manifests: Arc<Manifests>,
     pub tasks: TaskSet,
     /// Number of earlier versions of a tag that stay stored.

@@ -17,9 +17,10 @@ use tokio::time::timeout;
 use crate::object_store_client::{Bucket, BucketError};
 use crate::pipe::{PIECES_MAX, PipeReader};
 
-/// Objects that the store is asked about at once.
+/// Maximum number of concurrent requests to the object store.
 const REQUESTS_AT_ONCE: usize = 32;
-/// Timeout between two pieces of a backup. A node unpacks one at a time, so a sender that hangs would block all merges.
+/// Timeout between two pieces of a backup. A node unpacks one backup at a time, so a sender that hangs would block all
+/// merges.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Why a merge has stopped. It has removed nothing, and can be repeated.
@@ -40,13 +41,13 @@ pub(crate) enum MergeError {
 /// Where the other state comes from, and so how far its objects can be relied on.
 #[derive(Clone, Copy)]
 pub(crate) enum Origin<'a> {
-    /// The store that this cluster owns. Nobody else deletes its objects.
+    /// The object store for which this cluster holds the lease. Nobody else deletes its objects.
     Store(&'a Bucket),
     /// A backup, of any age and cluster. Its objects are only used for blobs that this cluster does not have.
     Backup(Option<&'a Bucket>),
 }
 
-/// Unpacks the backup that arrives in `pieces` in the data directory.
+/// Unpacks the backup that arrives in `pieces` into the data directory.
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -57,7 +58,7 @@ pub(crate) async fn unpack(
     let ((sender, receiver), path) = (mpsc::channel(PIECES_MAX), data_dir.to_owned());
     let unpacking = spawn_blocking(move || Unpacked::read(&path, &mut PipeReader::new(receiver)));
     let silent = |_| Some(Err(io::Error::new(io::ErrorKind::TimedOut, "its sender is silent")));
-    // Nobody receives the rest of an invalid backup, or anything after an error.
+    // Stop after an error, or when the unpacking task has rejected the backup and no longer receives.
     while let Some(piece) = timeout(SILENCE_MAX, pieces.next()).await.unwrap_or_else(silent) {
         let has_failed = piece.is_err();
         if sender.send(piece).await.is_err() || has_failed {
@@ -68,14 +69,14 @@ pub(crate) async fn unpack(
     unpacking.await.map_err(io::Error::other)?
 }
 
-/// Merges `other` into the replicated state. Returns the number of images that are new to it.
+/// Merges `other` into the replicated state. Returns the number of images that the replicated state did not have.
 ///
 /// # Errors
 /// [`MergeError`].
 pub(crate) async fn merge(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>) -> Result<u64, MergeError> {
     metadata.linearizable().await?;
     let n_new = n_missing(metadata, other).await?;
-    // A collection may remove an image that both states have, before its turn has come. Another round brings it back.
+    // A GC run may remove an image that both states have before the merge reaches it. Another round adds it again.
     let mut n_before = u64::MAX;
     loop {
         merge_once(metadata, other, origin).await?;

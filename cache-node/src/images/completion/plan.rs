@@ -9,7 +9,7 @@ use oci::{Digest, Repository};
 
 use crate::images::desired::platforms::serves;
 
-/// Most indexes of one image that are searched for platforms. Few images have more than one.
+/// Maximum number of indexes of one image that are searched for platforms. Few images have more than one.
 const INDEXES_MAX: usize = 64;
 
 /// The next step to complete an image.
@@ -23,7 +23,8 @@ pub(super) enum NextStep {
     Link,
     /// Wait until a client requests a child of the index, or until these children are Complete.
     AwaitChildren(Vec<Digest>),
-    /// Propose that it is Complete; an index for these children, as many as one log entry may contain.
+    /// Propose that the manifest is Complete. For an index, lists the newly complete children, as many as fit in one
+    /// log entry.
     Complete(Vec<Digest>),
     Done,
 }
@@ -38,7 +39,8 @@ pub(super) fn next_step(state: &impl Read, repository: &Repository, digest: &Dig
     let Some(record) = view::manifest(state, digest)? else {
         return Ok(NextStep::AwaitManifest);
     };
-    // The index of another repository is updated too when one of its children is complete. That needs no proofs.
+    // When a child becomes complete, its index is updated even if it belongs to another repository. That update needs
+    // no proofs.
     let links = Links::of(state, repository)?;
     let links = links.may_serve(digest)?.then_some(&links);
     let missing = missing_blobs(state, links, digest, &record)?;
@@ -87,7 +89,7 @@ pub(super) fn next_step(state: &impl Read, repository: &Repository, digest: &Dig
     })
 }
 
-/// Returns the manifests and blobs whose changes may lead from this step of an image to the next one.
+/// Returns the manifests and blobs whose changes may let an image advance beyond `step`.
 pub(super) fn awaited(state: &impl Read, digest: &Digest, step: &NextStep) -> Result<Vec<Digest>, ReadError> {
     let mut awaited = vec![digest.clone()];
     match step {
@@ -123,7 +125,8 @@ pub(super) fn served_platforms(
     Ok(served)
 }
 
-/// Returns the manifests that the index `root` offers for these platforms and is not complete for, or that may lead to them.
+/// Returns the manifests that the index `root` offers for these platforms but is not complete for, and the nested
+/// indexes that are not fetched yet and may list such manifests.
 pub(super) fn lacking_children(
     state: &impl Read,
     repository: &Repository,

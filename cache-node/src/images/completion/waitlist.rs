@@ -1,4 +1,4 @@
-//! Unfinished items, and the records whose changes may let each of them continue. Pure: the time is an argument.
+//! Unfinished items, and the records whose changes may let each item continue. Pure: the time is an argument.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
@@ -7,9 +7,9 @@ use std::time::Duration;
 use oci::Digest;
 use tokio::time::Instant;
 
-/// Limit of items.
+/// Maximum number of items.
 const LEN_MAX: usize = 10_000;
-/// How long an item keeps its place once there is no room for new ones.
+/// When the list is full, items of at least this age are dropped in favour of new items.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 
 /// Items with a value each.
@@ -36,8 +36,8 @@ impl<K, V> Default for Waitlist<K, V> {
 }
 
 impl<K: Clone + Eq + Hash, V> Waitlist<K, V> {
-    /// Adds an item that is due at once; one that is in the list becomes due, and keeps its value. Returns `false` if there
-    /// was no room, so that this or older items have no place any more.
+    /// Adds an item that is due immediately. An item that is already in the list becomes due, and keeps its value.
+    /// Returns `false` if the list was full, so that either this item or older items were dropped.
     pub(super) fn add(&mut self, key: K, value: V, now: Instant) -> bool {
         if self.wake(&key, now).is_some() {
             return true;
@@ -55,7 +55,7 @@ impl<K: Clone + Eq + Hash, V> Waitlist<K, V> {
         fits
     }
 
-    /// Removes the items that have had their time. Returns whether there were any.
+    /// Removes the items that are at least `KEPT_FOR` old. Returns whether there were any.
     fn make_room(&mut self, now: Instant) -> bool {
         let old = self.items.iter().filter(|(_, item)| now - item.added_at >= KEPT_FOR);
         let old: Vec<K> = old.map(|(key, _)| key.clone()).collect();
@@ -63,7 +63,7 @@ impl<K: Clone + Eq + Hash, V> Waitlist<K, V> {
         !old.is_empty()
     }
 
-    /// Returns the items whose time has come, and those that wait for a `changed` record.
+    /// Returns the items whose retry time has passed, and the items that wait for a `changed` record.
     pub(super) fn due<'a>(&self, changed: impl IntoIterator<Item = &'a Digest>, now: Instant) -> HashSet<K> {
         let by_time = self.items.iter().filter(|(_, item)| item.try_at <= now);
         let by_change = changed.into_iter().filter_map(|digest| self.waiting.get(digest));

@@ -1,35 +1,35 @@
-//! Decides when this node reads all tags, a page at a time. Pure: the time is an argument.
+//! Decides when this node scans all tags, a page at a time. Pure: the time is an argument.
 //!
-//! Changes of tags arrive by themselves. A walk finds the rest: images from before the start, those whose owner was another
-//! node, and those that lost a blob.
+//! The worker is notified of changed tags. A scan finds the other incomplete images: images from before this node
+//! started, images that another node owned, and images that lost a blob.
 
 use std::time::Duration;
 
 use meta::view::ImageCursor;
 use tokio::time::Instant;
 
-/// How long an image waits that had no place in the list.
+/// Delay of a scan that is not urgent, such as the scan for images that did not fit in the waitlist.
 const AGAIN_AFTER: Duration = Duration::from_secs(10 * 60);
-/// Interval between walks without a reason: a safety net.
+/// Interval between scans if nothing requests one: a safety net.
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A walk over all tags, while there is a reason.
+/// The schedule and progress of the scans of all tags.
 pub(super) struct Walk {
-    /// The page to read next; `None` between walks.
+    /// The page to read next; `None` between scans.
     next: Option<Page>,
-    /// Whether a complete walk is to begin now, or after the present one.
+    /// Whether a full scan is to begin now, or after the current scan.
     is_requested: bool,
     again_at: Option<Instant>,
 }
 
-/// A page of tags, by the last tag before it.
+/// A page of tags, identified by the last tag of the previous page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Page {
     pub(super) after: Option<ImageCursor>,
 }
 
 impl Walk {
-    /// Begins with a walk.
+    /// Creates a schedule in which the first scan is due immediately.
     pub(super) fn new() -> Self {
         Self {
             next: None,
@@ -38,12 +38,12 @@ impl Walk {
         }
     }
 
-    /// Requests a complete walk that begins after this call.
+    /// Requests a full scan that begins after this call.
     pub(super) fn request(&mut self) {
         self.is_requested = true;
     }
 
-    /// Requests a complete walk that begins in a few minutes.
+    /// Requests a full scan that begins in a few minutes.
     pub(super) fn request_later(&mut self, now: Instant) {
         self.begin_by(now + AGAIN_AFTER);
     }
@@ -52,7 +52,7 @@ impl Walk {
         self.again_at = Some(self.again_at.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// Returns the page to read now, if any. It stays the next one until [`end_page`](Self::end_page).
+    /// Returns the page to read now, if any. Returns the same page until [`end_page`](Self::end_page) is called.
     pub(super) fn page(&mut self, now: Instant) -> Option<&Page> {
         if self.again_at.is_some_and(|at| at <= now) {
             self.again_at = None;
@@ -65,12 +65,12 @@ impl Walk {
         self.next.as_ref()
     }
 
-    /// Whether a walk has begun and has pages left.
+    /// Whether a scan has begun and has pages left.
     pub(super) fn is_under_way(&self) -> bool {
         self.next.is_some()
     }
 
-    /// Notes that the page was read. `last` is its last tag, or `None` if there are no further ones.
+    /// Notes that the page was read. `last` is its last tag, or `None` if it was the last page.
     pub(super) fn end_page(&mut self, last: Option<ImageCursor>, now: Instant) {
         self.next = last.map(|last| Page { after: Some(last) });
         if self.next.is_none() {

@@ -1,6 +1,6 @@
 //! The loop that completes images and promotes their tags.
 //!
-//! It follows the changes of the state: each image waits for those of its own records.
+//! It follows the changes of the state: each image waits for changes of its own records.
 
 mod promotion;
 mod search;
@@ -28,26 +28,28 @@ use crate::pull::blobs::FetchOutcome;
 use crate::pull::completion_queue::{CompletionItems, ToComplete};
 use crate::retries::Retries;
 
-/// Pause before a missing blob is requested again. It doubles up to the longest, as the source may not have the blob.
+/// Pause before a missing blob is requested again. It doubles up to the maximum, as the source may not have the blob.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
-/// Images that get their blobs as soon as there is room for them, the newest first. Others retry at the longest pause.
+/// Number of images, newest first, that are retried on every tick while they wait for free space. Older images are
+/// retried after `RETRY_AFTER_MAX`.
 const FIRST_IN_LINE: usize = 16;
-/// Limit of blobs per image with a remembered backoff. Manifests that are stored name fewer.
+/// Maximum number of blobs per image with a remembered backoff. No stored manifest names this many.
 const RETRIES_MAX: usize = 16_384;
-/// Limit of blobs or manifests of one image that are requested in one step. Each arrival leads to another step.
+/// Maximum number of blobs or manifests of one image that are requested in one step. Each arrival leads to another
+/// step.
 const REQUESTS_AT_ONCE_MAX: usize = 64;
 /// Pause before a proposal is repeated.
 const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// When an item is looked at without a change that concerns it: a safety net.
+/// An item is rechecked after this time even if none of its records has changed: a safety net.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Changes of the state within this time are processed together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// How often items are looked at whose time has come.
+/// How often the worker checks for items that are due.
 const TICK: Duration = Duration::from_secs(1);
-/// Pause between the pages of a walk over all tags, which limits it to about a tenth of a core.
+/// Pause between the pages of a scan of all tags, which limits the scan to about a tenth of a core.
 const PAGE_PAUSE: Duration = Duration::from_millis(200);
-/// Limit of indexes that are updated for a complete child. A walk finds the others.
+/// Maximum number of indexes that are updated when a child becomes complete. A scan finds the remaining indexes.
 const PARENTS_MAX: usize = 64;
 
 pub(super) struct Worker {
@@ -56,10 +58,10 @@ pub(super) struct Worker {
     changes: ChangeFollower,
     images: Waitlist<PendingImage, Retries<Digest>>,
     tags: Waitlist<PendingTag, Retries<Digest>>,
-    /// The images of which no missing blob fits on its disk.
+    /// The images that wait for free space: none of their missing blobs fits on its owner's disk.
     without_room: HashSet<PendingImage>,
     walk: Walk,
-    /// The nodes that own images now.
+    /// The peers that can currently own images.
     owners: BTreeSet<Ordinal>,
 }
 
@@ -70,9 +72,9 @@ struct PendingImage {
     digest: Digest,
 }
 
-/// How the fetch of an image's blobs stands.
+/// The progress of fetching an image's blobs.
 enum Fetching {
-    /// Some are being fetched, or wait for a retry.
+    /// Some blobs are being fetched, or wait for a retry.
     UnderWay,
     NoRoom,
 }
@@ -156,7 +158,7 @@ impl Worker {
         }
     }
 
-    /// Looks at the items that are due, or wait for a `changed` manifest or blob.
+    /// Processes the items that are due, or that wait for a `changed` manifest or blob.
     async fn process(&mut self, changed: &[Digest]) {
         let mut due: Vec<PendingImage> = self.images.due(changed, Instant::now()).into_iter().collect();
         while let Some(image) = due.pop() {
@@ -177,7 +179,8 @@ impl Worker {
         }
     }
 
-    /// Gives room that was made to the newest image that fits. The next one waits a tick, until this one has taken its part.
+    /// Gives reclaimed space to the newest waiting image that fits. The next image waits for a tick, so that this image
+    /// can take its share first.
     async fn use_room(&mut self) {
         let (images, now) = (&self.images, Instant::now());
         self.without_room.retain(|image| images.age(image, now).is_some());
@@ -269,7 +272,7 @@ impl Worker {
             n_without_room += self.request(owner, &image.repository, blobs).await;
         }
         match self.images.get_mut(image) {
-            // The source was not asked, so it needs no pause.
+            // No request reached the source registry, so no backoff is needed.
             Some(retries) if n_without_room > 0 && n_without_room == due.len() => {
                 due.iter().for_each(|blob| retries.forget(&blob.digest));
                 Fetching::NoRoom
@@ -278,7 +281,7 @@ impl Worker {
         }
     }
 
-    /// Has blobs fetched, and returns for how many of them there is no room.
+    /// Asks `owner` to fetch blobs. Returns the number of blobs for which there is not enough free space.
     async fn request(&self, owner: Owner, repository: &Repository, blobs: Vec<(Digest, Option<u64>)>) -> usize {
         if let Owner::Peer(peer) = owner {
             match self.parts.peers.keep(peer, repository, &blobs).await {

@@ -8,7 +8,7 @@ use oci::{Digest, ImageReference, ManifestReference};
 use super::platforms;
 use meta::view::Links;
 
-/// Limit of nested indexes.
+/// Maximum nesting depth of indexes.
 const NESTING_MAX: u32 = 3;
 
 /// The recorded and the missing content of one image.
@@ -31,7 +31,7 @@ pub(super) struct RequiredBlob {
     pub(super) size_bytes: u64,
     /// Generation of the blob if it is Present, and the repository may serve it.
     pub(super) present: Option<Gen>,
-    /// Whether it is in the object store, so that it outlives all copies.
+    /// Whether the blob is in the object store, so that it survives the loss of all replicas.
     pub(super) has_object: bool,
 }
 
@@ -160,7 +160,8 @@ impl Assessment {
         self
     }
 
-    /// Returns the manifests to fetch: those never fetched, and lost ones that were too large for the state.
+    /// Returns the manifests to fetch: manifests that were never fetched, and lost manifests that were stored as blobs
+    /// because they were too large for the state.
     pub(super) fn manifests_to_fetch(&self) -> Vec<Digest> {
         let is_missing = |digest: &&Digest| self.blobs.get(*digest).is_some_and(|blob| blob.present.is_none());
         let lost = self.manifests.iter().filter(is_missing);

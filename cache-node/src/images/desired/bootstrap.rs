@@ -1,4 +1,5 @@
-//! Determines how the bootstrap set has to change to have the blobs of some images (ADR 28). Only reads the state.
+//! Determines how the bootstrap set must change to contain the blobs of the given images (ADR 28). Only reads the
+//! state.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use oci::{Digest, ImageReference};
 use super::platforms;
 use super::recorded::RecordedImage;
 
-/// Returns the commands, removals first. If the images have too many blobs, the last ones are left out.
+/// Returns the commands, removals first. Images whose blobs no longer fit in the set are left out.
 ///
 /// # Errors
 /// [`ReadError`] if the state cannot be read.

@@ -29,10 +29,10 @@ use crate::pull::tags::Tags;
 use crate::request::RequestScope;
 use crate::sources::Sources;
 
-/// Images that one node works on at the same time. The limit is low, as clients go first.
+/// Maximum number of images that one node works on concurrently. It is low because clients have priority.
 const CONCURRENT_MAX: usize = 8;
-/// Timeout of an attempt. It is shorter than for a client, so that a source that does not respond blocks none of the
-/// few attempts for long.
+/// Timeout of an attempt. It is shorter than a client's timeout, so that a hung registry cannot occupy one of the few
+/// permits for long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for checking whether a source has a blob.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,9 +72,10 @@ impl Filler {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Starts the next step for an image of this node, unless one is running or the pause after a failure is not over.
+    /// Starts the next step for an image that this node owns, unless a step is running or the image is backing off
+    /// after a failure.
     ///
-    /// `access` is a fingerprint of the read permissions. When it changes, a failed image is retried at once.
+    /// `access` is a fingerprint of the read permissions. When it changes, a failed image is retried immediately.
     pub(super) fn update(
         &self,
         reference: &ImageReference,
@@ -187,7 +188,7 @@ impl Inner {
         };
         self.check_format(&manifest.raw)?;
         // The node that fetched the manifest may have had no quorum to record it, so this node records it as well. If
-        // this node fetched it, it has already proposed that.
+        // this node fetched the manifest, it has already proposed the record.
         if manifest.source != Source::Local || self.parts.proposals.has_quorum() {
             manifests.store(repository, &manifest.raw, None);
         }
@@ -205,7 +206,7 @@ impl Inner {
             .map_err(|error| missing_part_error(error, repository, blob))
     }
 
-    /// Rejects manifests that are never recorded, as they would be fetched again and again.
+    /// Rejects manifests that cannot be recorded, as they would be fetched endlessly.
     fn check_format(&self, manifest: &RawManifest) -> Result<(), PullError> {
         let checked = self.parts.manifests.check_storable(manifest);
         checked.map_err(|why| PullError::unavailable(why.to_string()))

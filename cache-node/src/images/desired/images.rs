@@ -1,4 +1,4 @@
-//! The desired images, and which of them a change concerns. Pure.
+//! The desired images, and which images each change affects. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
@@ -10,9 +10,10 @@ use oci::{Digest, ImageReference, Repository};
 
 use super::noted_reads::ContentId;
 
-/// Images per round: some 20 ms of work.
+/// Maximum number of images per round: about 20 ms of work.
 const ROUND_MAX: usize = 500;
-/// Unsettled ones of them, which no change concerns. There may be thousands, for example with misspelt names.
+/// Maximum number of unfinished, unchanged images to recheck per round. There may be thousands, for example with
+/// misspelt names.
 const UNSETTLED_MAX: usize = 200;
 
 /// The reference of a desired image, as text.
@@ -21,14 +22,14 @@ pub(super) type ImageName = Arc<str>;
 #[derive(Debug, Default)]
 pub(super) struct DesiredImages {
     images: BTreeMap<ImageName, DesiredImage>,
-    /// The images for which the record of a manifest or blob was read.
+    /// For each manifest or blob, the images whose last check read its record.
     by_content: BTreeSet<(ContentId, ImageName)>,
-    /// The images that a change concerns, until they are looked at again.
+    /// The images that a change has affected since their last check.
     concerned: BTreeSet<ImageName>,
     unsettled: BTreeSet<ImageName>,
-    /// The images that show the current problem of their source registry.
+    /// The images whose status shows the current failure of their source registry.
     showing_trouble: BTreeSet<ImageName>,
-    /// The last unsettled image of the previous round.
+    /// The last unfinished image that the previous round rechecked.
     cursor: Option<ImageName>,
 }
 
@@ -39,18 +40,18 @@ pub(super) struct DesiredImage {
     pub(super) last_look: Look,
 }
 
-/// Findings about an image that decide when it is looked at again.
+/// The results of checking an image, which decide when it is checked again.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Look {
     /// The manifests and blobs whose records were read.
     pub(super) contents: BTreeSet<ContentId>,
-    /// The blobs whose copies are counted.
+    /// The blobs whose replicas are counted.
     pub(super) blobs: Vec<Digest>,
     /// Whether this node owns the image's name.
     pub(super) is_own: bool,
-    /// Whether nothing is left to do, so that only a change that is followed can change the image's status.
+    /// Whether no work is left, so that the image's status can change only through an input that the observer follows.
     pub(super) is_settled: bool,
-    /// Whether the status shows the current problem of the source registry.
+    /// Whether the status shows the current failure of the source registry.
     pub(super) shows_trouble: bool,
 }
 
@@ -59,7 +60,7 @@ impl DesiredImages {
     pub(super) fn put(&mut self, reference: ImageReference, record: DesiredRecord) -> ImageName {
         let name = ImageName::from(reference.to_string());
         if let Some(known) = self.images.get_mut(&name) {
-            // The other fields change with each list of the controller, and do not matter here.
+            // The other fields change whenever the controller sends its list, and do not matter here.
             let is_same =
                 (known.record.completed_at_ms, &known.record.error) == (record.completed_at_ms, &record.error);
             known.record = record;
@@ -103,8 +104,8 @@ impl DesiredImages {
         self.images.keys().cloned().collect()
     }
 
-    /// Finds the images that the change of a record concerns. Returns the image that is no longer desired, if that is the
-    /// change.
+    /// Marks the images that the change of a record affects. If the change is that an image is no longer desired,
+    /// returns that image.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
@@ -124,7 +125,8 @@ impl DesiredImages {
             Change::Manifest(digest) | Change::Blob(digest) => self.concern_content(digest),
             Change::Link(repository, digest) => self.concern_noted(ContentId::of_link(*repository, digest)),
             Change::Access(repository) => self.concern_repository(repository),
-            // The platforms are compared in each round, as this record changes with each list of the controller.
+            // This record changes whenever the controller sends its list, so the platforms are compared in each round
+            // instead.
             Change::Wanted => {}
         }
         Ok(None)
@@ -136,7 +138,7 @@ impl DesiredImages {
         }
     }
 
-    /// Finds the images that need a manifest or blob.
+    /// Marks the images that need a manifest or blob for a recheck.
     pub(super) fn concern_content(&mut self, digest: &Digest) {
         self.concern_noted(ContentId::of(digest));
     }
@@ -161,14 +163,15 @@ impl DesiredImages {
         self.concerned = self.names();
     }
 
-    /// Finds the images whose owner was another node, or is another one now.
+    /// Marks the images that this node has begun or ceased to own for a recheck.
     pub(super) fn concern_changed_owners(&mut self, is_own: impl Fn(&str) -> bool) {
         let changed = self.images.iter();
         let changed = changed.filter(|(name, image)| image.last_look.is_own != is_own(name));
         self.concerned.extend(changed.map(|(name, _)| Arc::clone(name)));
     }
 
-    /// Finds the images that show a problem of their source registry, among those for which `has_changed` is true.
+    /// Marks the images that show a failure of their source registry for a recheck, if `has_changed` is true for their
+    /// repository.
     pub(super) fn concern_showing_trouble(&mut self, has_changed: impl Fn(&Repository) -> bool) {
         let showing = self.showing_trouble.iter();
         let changed = showing.filter(|name| {
@@ -178,12 +181,13 @@ impl DesiredImages {
         self.concerned.extend(changed.cloned());
     }
 
-    /// Whether a change concerns images that were not looked at since.
+    /// Whether any image is marked for a recheck.
     pub(super) fn has_concerned(&self) -> bool {
         !self.concerned.is_empty()
     }
 
-    /// Returns the images to look at now: those that a change concerns, and if there is room, the next unsettled ones.
+    /// Returns the images to check now: first the images that a change has affected, then the next unfinished images if
+    /// the round is not full.
     pub(super) fn next_round(&mut self) -> Vec<ImageName> {
         let mut round: Vec<ImageName> = iter::from_fn(|| self.concerned.pop_first()).take(ROUND_MAX).collect();
         let room = UNSETTLED_MAX.min(ROUND_MAX - round.len());
@@ -199,7 +203,7 @@ impl DesiredImages {
         round
     }
 
-    /// Notes the findings of a look at an image. Returns those of the previous look.
+    /// Records the results of checking an image. Returns the results of the previous check.
     pub(super) fn note(&mut self, name: &ImageName, look: Look) -> Look {
         let Some(image) = self.images.get_mut(name) else {
             return look;

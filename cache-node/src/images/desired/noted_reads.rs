@@ -1,4 +1,5 @@
-//! Notes which manifests, blobs and links are looked up in the state, so that a change of one of them leads back to the image.
+//! Notes which manifests, blobs and links are read from the state for an image, so that a change of one of these
+//! records can be traced back to the image.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -7,8 +8,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use meta::{Change, Entry, Family, Mutation, Read, ReadError, RepositoryId};
 use oci::Digest;
 
-/// A short form of the digest of a manifest or blob, or of a link to it. Should two digests have the same one, an image is looked at without
-/// need.
+/// A hash of the digest of a manifest or blob, or of a link to it. A collision only causes a needless recheck of an
+/// image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ContentId(u64);
 

@@ -1,18 +1,19 @@
-//! Keeps the status of every desired image up to date, has the copies counted, and passes the images that this node owns
-//! to the filler.
+//! Keeps the status of every desired image up to date, has the replicas counted, and passes the images that this node
+//! owns to the filler.
 //!
-//! All desired images are read at the start, and after a snapshot. Then an image is looked at when one of these changes,
-//! on which its status and the filler's next step depend:
+//! All desired images are read at the start, and after a snapshot. After that, an image is rechecked when an input of
+//! its status or of the filler's next step changes. The inputs that are compared in each round are in
+//! [`status_inputs`](super::status_inputs).
 //!
 //! | input | followed by |
 //! |---|---|
 //! | the image's own record, its tag, who may read its repository | changes of the state |
 //! | the manifests and blobs that it needs | changes of the records that were read for it ([`noted_reads`](super::noted_reads)) |
-//! | platforms, number of copies, configured registries, the node that owns its name, problems of its source | comparison in each round ([`surroundings`](super::status_inputs)) |
-//! | the copies of its blobs | results of the [`CopyCounter`] |
+//! | platforms, replica count, configured registries, its owner, failures of its source | a comparison in each round |
+//! | the replicas of its blobs | results of the [`CopyCounter`] |
 //!
-//! Fetches, the pauses after their errors, known hosts and links of repositories are not followed. They matter only until
-//! an image is settled, and unsettled images are looked at again and again, a limited number per round.
+//! Fetches, the backoff after their errors, known hosts and links of repositories are not followed. They matter only
+//! while an image is unfinished, and unfinished images are rechecked continually, a limited number per round.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -42,13 +43,13 @@ use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
 use crate::sources::Sources;
 
-/// How often unsettled images are looked at without a change.
+/// How often unfinished images are rechecked without a change.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Changes of the state within this time are processed together.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Desired images per read of the state.
 const DESIRED_PAGE: usize = 1000;
-/// Limit of grants per repository whose changes are detected.
+/// Maximum number of grants per repository whose changes are detected.
 const GRANTS_MAX: usize = 64;
 
 /// Dependencies of the observer.
@@ -90,7 +91,7 @@ struct Observer {
     changes: ChangeFollower,
     counter: CopyCounter,
     images: DesiredImages,
-    /// As they were in the last round.
+    /// The status inputs of the last round.
     surroundings: Surroundings,
 }
 
@@ -119,7 +120,7 @@ impl Observer {
         }
     }
 
-    /// Processes `changes` and those since, and looks at the next images.
+    /// Processes `changes` and any later changes, and checks the next images.
     async fn update(&mut self, changes: Changes) -> Result<(), ReadError> {
         for changes in [changes, self.changes.take()] {
             match changes {
@@ -190,8 +191,8 @@ impl Observer {
         Ok(())
     }
 
-    /// Determines the status of an image and the blobs whose copies are counted. Passes the image to the filler if this
-    /// node owns it.
+    /// Determines the status of an image and the blobs whose replicas are counted. Passes the image to the filler if
+    /// this node owns it.
     fn look_at(
         &self,
         state: &impl Read,
@@ -252,7 +253,8 @@ impl Observer {
     }
 }
 
-/// Returns the blobs whose copies are counted: the present ones of a complete image, unless they are in the object store.
+/// Returns the blobs whose replicas are counted: the present blobs of a complete image that are not in the object
+/// store.
 fn blobs_of(reference: &ImageReference, assessment: &Assessment) -> Vec<DesiredBlob> {
     if !assessment.is_complete {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Parses platforms, and selects the children of an index for the wanted ones. Pure.
+//! Parses platforms, and selects the children of an index for the wanted platforms. Pure.
 
 use meta::{ChildReference, Platform, Read, ReadError, view};
 
@@ -53,8 +53,8 @@ fn platform(os: &str, architecture: &str, variant: Option<&str>) -> Platform {
     }
 }
 
-/// Returns the children to cache: those for a wanted platform, and those without a platform. If there are none, returns
-/// all but attestations, since the index is desired anyway.
+/// Returns the children to cache: the children for a wanted platform or without a platform. If there are none, returns
+/// all children except attestations, since the index is desired anyway.
 pub(super) fn children<'a>(listed: &'a [ChildReference], wanted: &[Platform]) -> Vec<&'a ChildReference> {
     let fits = |child: &&ChildReference| match &child.platform {
         Some(platform) => wanted.iter().any(|wanted| serves(platform, wanted)),

@@ -1,12 +1,12 @@
 //! Counts how many nodes actually store each blob of the desired images.
 //!
-//! Every node is asked regularly whether any of its copies may be gone. Only then, while a blob has too few copies, and
-//! about twice a day, all nodes are asked whether they have it ([`counts`]).
+//! Every node is asked regularly whether it may have lost any replicas. All nodes are asked about a particular blob
+//! only after such a report, while the blob has too few replicas, and about twice a day ([`counts`]).
 //!
-//! If all cache nodes respond twice in a row that they do not have a blob, it is recorded as lost, and completion
-//! fetches it again. This node must know all nodes for that, so it reads their list anew after each such count. If a node
-//! that is down may still have the blob, it is also shown as lost and fetched again, but not recorded as lost: the node
-//! may return with its copy.
+//! If all cache nodes respond twice in a row that they do not have a blob, the blob is recorded as lost, and completion
+//! fetches it again. This node must know all nodes for that, so it rereads the list of nodes after each such count. If
+//! a node that is down may still have the blob, the blob is also shown as lost and fetched again, but not recorded as
+//! lost: the node may return with its replica.
 
 mod counts;
 mod nodes;
@@ -34,14 +34,14 @@ use crate::retries::Retries;
 
 /// Blobs per query.
 const BATCH_MAX: usize = 2048;
-/// Pause before a lost blob is fetched once more. It doubles up to the longest, as the source may be unavailable or may
-/// not have the blob either.
+/// Pause before a lost blob is fetched again. It doubles up to the maximum, as the source may be unavailable or may not
+/// have the blob either.
 const REFETCH_AFTER: Duration = Duration::from_secs(10);
 const REFETCH_AFTER_MAX: Duration = Duration::from_secs(300);
-/// Limit of lost blobs with a remembered backoff.
+/// Maximum number of lost blobs with a remembered backoff.
 const REFETCHES_MAX: usize = 100_000;
 
-/// A blob whose copies are counted.
+/// A blob whose replicas are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct DesiredBlob {
     pub(super) digest: Digest,
@@ -62,7 +62,7 @@ pub(super) struct CounterParts {
 pub(super) struct CopyCounter {
     parts: CounterParts,
     counts: Counts,
-    /// When the nodes were last asked whether copies may be gone.
+    /// When the nodes were last asked whether they may have lost replicas.
     nodes_queried_at: Option<Instant>,
     refetches: Retries<Digest>,
 }
@@ -77,15 +77,15 @@ impl CopyCounter {
         }
     }
 
-    /// Replaces the blobs that an image needs. Forgets those that no image needs any more.
+    /// Replaces the blobs that an image needs. Forgets the blobs that no image needs any more.
     pub(super) fn replace(&mut self, before: &[Digest], now: Vec<DesiredBlob>) {
         let at = Instant::now();
-        // The new ones first, so that the counts of those that stay are kept.
+        // Add before removing, so that blobs in both lists keep their counts.
         now.into_iter().for_each(|blob| self.counts.add(blob, at));
         before.iter().for_each(|digest| self.counts.remove(digest));
     }
 
-    /// Returns the number of copies on nodes that respond; 0 before the first count.
+    /// Returns the number of replicas on nodes that respond; 0 before the first count.
     pub(super) fn copies(&self, digest: &Digest) -> u32 {
         u32::try_from(self.counts.copies(digest)).unwrap_or(u32::MAX)
     }
@@ -95,7 +95,7 @@ impl CopyCounter {
         self.counts.is_lost(digest)
     }
 
-    /// Counts the copies of the blobs that are due, at most one batch. Returns the blobs with another result than before.
+    /// Counts the replicas of the blobs that are due, at most one batch. Returns the blobs whose result has changed.
     pub(super) async fn update(&mut self) -> Vec<Digest> {
         let mut changed = self.query_tokens().await;
         let now = Instant::now();
@@ -122,7 +122,8 @@ impl CopyCounter {
         changed
     }
 
-    /// Asks all nodes whether copies may be gone, if it is time. Returns the blobs whose number of copies is another one.
+    /// Asks all nodes whether they may have lost replicas, if that query is due. Returns the blobs whose replica count
+    /// has changed.
     async fn query_tokens(&mut self) -> Vec<Digest> {
         let (now, view) = (Instant::now(), self.parts.peers.view());
         let interval = match self.is_outdated(&view) {
@@ -145,7 +146,7 @@ impl CopyCounter {
         self.counts.set_nodes(&states, view.copies(), now)
     }
 
-    /// Whether a node has returned or joined since the last query, or each blob should have another number of copies.
+    /// Whether a node has returned or joined since the last query, or the wanted number of replicas has changed.
     fn is_outdated(&self, view: &PeerView) -> bool {
         let has_returned =
             |peer: &Arc<Peer>| view.is_up(peer.ordinal) && !self.counts.nodes().has_responded(peer.ordinal);
@@ -192,8 +193,8 @@ impl CopyCounter {
         }));
     }
 
-    /// Returns all nodes that may have blobs. `None` without a quorum, or if this node has not applied everything in time:
-    /// then its list may be out of date.
+    /// Returns all nodes that may have blobs. Returns `None` without a quorum, or if this node has not applied the log
+    /// in time, because its list of nodes may then be out of date.
     async fn all_nodes(&self) -> Option<BTreeSet<Ordinal>> {
         let metadata = &self.parts.metadata;
         // The read would wait for a quorum.
@@ -213,7 +214,7 @@ impl CopyCounter {
             .ok()
     }
 
-    /// Returns the answers of all nodes that this one knows, its own first.
+    /// Returns the answers of all known nodes, this node's answer first.
     async fn query_nodes(&self, digests: &[Digest]) -> Answers {
         let own = async {
             let stored = self.parts.blobs.are_stored(digests).await;

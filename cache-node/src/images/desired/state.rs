@@ -9,7 +9,7 @@ use proto::v1::{ImagePhase, ImageState, ServedDigest};
 
 use super::assess::{Assessment, ResolvedReference};
 
-/// Limit of digests in the history.
+/// Maximum number of digests in the history.
 const SERVED_MAX: usize = 8;
 /// An incomplete image never shows 100 percent.
 const PERCENT_UNFINISHED_MAX: u64 = 99;
@@ -19,11 +19,11 @@ pub(super) struct Facts<'a> {
     pub(super) reference: String,
     pub(super) record: &'a DesiredRecord,
     pub(super) resolved: &'a ResolvedReference,
-    /// Of the served digest, or else of the target.
+    /// The assessment of the served digest, or else of the target.
     pub(super) assessment: &'a Assessment,
     /// Received bytes of blobs that are being fetched.
     pub(super) in_flight: &'a HashMap<Digest, u64>,
-    /// Confirmed copies of the blob that has the fewest.
+    /// The lowest number of confirmed replicas among the image's blobs.
     pub(super) copies: u32,
     pub(super) copies_wanted: u32,
     pub(super) private: bool,

@@ -1,4 +1,5 @@
-//! Everything outside the replicated records that the status of an image depends on. It is small, and compared as a whole.
+//! Everything outside the replicated records that the status of an image depends on. It is small, and compared as a
+//! whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +20,12 @@ pub(super) struct Surroundings {
     pub(super) copies_wanted: usize,
     /// The configured source registries, which need not be recorded.
     pub(super) configured_hosts: BTreeSet<SourceHost>,
-    /// The nodes that can own names: those that are up, and whether they are leaving.
+    /// The nodes that are up and so can own image names, each with whether it is being decommissioned.
     pub(super) nodes: BTreeMap<Ordinal, bool>,
     pub(super) troubles: Troubles,
 }
 
-/// The current problems of source registries and their repositories.
+/// The current failures of source registries and their repositories.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Troubles {
     registries: BTreeMap<SourceHost, Arc<str>>,
@@ -46,7 +47,7 @@ impl Surroundings {
         })
     }
 
-    /// Finds the images that the changes since `before` concern. `is_own` returns whether this node owns a name now.
+    /// Marks the images that the changes since `before` affect. `is_own` returns whether this node owns a name now.
     pub(super) fn compare(&self, before: &Self, images: &mut DesiredImages, is_own: impl Fn(&str) -> bool) {
         let of_all_images = |surroundings: &Self| {
             let hosts = surroundings.configured_hosts.clone();
@@ -78,7 +79,7 @@ impl Troubles {
             host, name, cause, ago, ..
         } in repositories
         {
-            // The last failure counts, as in [`RegistryClient::trouble`].
+            // The most recent failure wins, as in [`RegistryClient::trouble`].
             if let Some(name) = name
                 && ages.get(&host).is_none_or(|of_registry| ago <= *of_registry)
             {

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use proto::v1::{ImageChanges, ImagePhase, ImageState};
 use tokio::sync::watch;
 
-/// Limit of remembered changes: some hours of a busy cluster.
+/// Maximum number of remembered changes: a few hours' worth in a busy cluster.
 const CHANGES_MAX: usize = 16_384;
 /// Images per message.
 const PAGE: usize = 500;
@@ -35,7 +35,7 @@ struct Inner {
     states: BTreeMap<String, ImageState>,
     changes: VecDeque<(u64, String)>,
     sequence: u64,
-    /// Every image has a status since this node started.
+    /// Whether every image has been given a status since this node started.
     is_complete: bool,
 }
 
@@ -115,7 +115,7 @@ impl ImageStatusLog {
         }
     }
 
-    /// Returns the number of copies of the cached image that has the fewest; `None` if no desired image is cached.
+    /// Returns the lowest replica count among the cached images; `None` if no desired image is cached.
     pub(crate) fn fewest_copies(&self) -> Option<u32> {
         let is_cached = |state: &&ImageState| matches!(state.phase(), ImagePhase::Complete | ImagePhase::Ready);
         let inner = self.lock();
@@ -211,7 +211,7 @@ impl ImageStatusLog {
         })
     }
 
-    /// Returns the next page of all images. Changes since the first page follow after the last one.
+    /// Returns the next page of all images. Changes since the first page are sent after the last page.
     fn all_images(
         &self,
         inner: &Inner,

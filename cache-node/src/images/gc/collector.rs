@@ -1,4 +1,5 @@
-//! Lets the leader remove unused images from the replicated state, and measure the time by which they are unused.
+//! Runs on the leader: removes unused images from the replicated state, and advances the cluster's uptime, which
+//! measures how long an image has been unused.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,23 +23,25 @@ use super::expiry::{FOUND_MAX, Found, Selection};
 use super::requests::Collected;
 pub(crate) use super::requests::CollectionRequests;
 
-/// Time between two collections. Each is a small entry in the log.
+/// Time between two GC runs. Each run is a small entry in the log.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Time between two collections after images were removed. Nodes delete the copies of an image after the next one.
+/// Time between two GC runs after images were removed. Nodes delete the replicas of an image after the next run.
 const URGENT_INTERVAL: Duration = Duration::from_secs(2);
-/// Urgent collections after images were removed, until all nodes have deleted their copies.
+/// Number of GC runs at the short interval after images were removed, enough for all nodes to delete their replicas.
 const URGENT_COLLECTIONS: u32 = 4;
-/// Pause between two collections while records of an earlier version are indexed: about 2 % of a core.
+/// Pause between two GC runs while records of an earlier version are indexed. It limits the load to about 2 % of a
+/// core.
 const INDEXING_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a node looks whether it is the leader.
+/// How often a node checks whether it is the leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looking at all images takes at most this part of the time: a hundredth, or a fifth while that makes needed room.
+/// Scanning all images takes at most this fraction of the time: a hundredth, or a fifth while the scans reclaim space
+/// that is needed.
 const SEARCH_SHARE: u32 = 100;
 const URGENT_SEARCH_SHARE: u32 = 5;
 /// Images read at a time.
 const PAGE: usize = 1000;
-/// Time between two removals that make room. Until then the nodes have deleted the copies of the last images, and have
-/// noticed whether they still need room.
+/// Time between two evictions. By then the nodes have deleted the replicas of the evicted images, and know whether they
+/// still need free space.
 const ROOM_INTERVAL: Duration = Duration::from_secs(35);
 
 /// Starts the collector in `tasks`. It does nothing while another node is the leader.
@@ -68,25 +71,25 @@ struct Collector {
     metadata: MetaHandle,
     retention: Retention,
     requests: CollectionRequests,
-    /// Time of the last collection, or since when this node is the leader.
+    /// When the last GC run happened, or when this node became the leader.
     last: Option<Instant>,
-    /// Whether removed images go without their grace. Reset once they are gone.
+    /// Whether removed images are deleted without their grace period. Reset once they are all deleted.
     remove_now: bool,
-    /// The images that went since then.
+    /// The images that were deleted since `remove_now` was set.
     collected: Collected,
-    /// Urgent collections that are left.
+    /// Number of GC runs that are left at the short interval.
     n_urgent: u32,
-    /// When images were last removed to make room for others.
+    /// When images were last evicted.
     made_room_at: Option<Instant>,
-    /// When all images were last looked at, and how long it took.
+    /// When all images were last scanned, and how long the scan took.
     searched: Option<(Instant, Duration)>,
     /// The uptime before which no image is due.
     next_search_at_s: u64,
-    /// The state's count of removed images before the last search. After further ones they may be the majority.
+    /// The state's count of removed images before the last scan. If it rises, most images may have been removed.
     n_released: u64,
-    /// Number of images in the last search.
+    /// Number of images in the last scan.
     n_images: u64,
-    /// Whether the last search was for room, and found no image that can go.
+    /// Whether the last scan was meant to reclaim space, and found no image to evict.
     has_found_no_room: bool,
 }
 
@@ -104,13 +107,13 @@ impl Collector {
 
     async fn collect_if_due(&mut self) -> Result<(), CollectionError> {
         if !self.metadata.status().borrow().is_leader() {
-            // Requests are for the leader of their time.
+            // Discard requests: they apply only to the node that was the leader when they were made.
             self.requests.take(0);
             self.requests.n_kept_longer.store(0, Ordering::Relaxed);
             (self.last, self.remove_now, self.next_search_at_s) = (None, false, 0);
             return Ok(());
         }
-        // Until a new leader's first collection, uses are dated as if the time without a leader counted.
+        // Until a new leader's first GC run, uses are dated as if the time without a leader counted as uptime.
         let is_new_leader = self.last.is_none();
         let last = *self.last.get_or_insert_with(Instant::now);
         let n_nodes = view::layout(&self.metadata.local())?.slots.len();
@@ -141,7 +144,7 @@ impl Collector {
         let is_search_due = self.searched.is_none_or(|(at, lasted)| at.elapsed() >= lasted * share);
         let n_released = view::collection(&state)?.n_released.unwrap_or(0);
         let may_find_any = is_short || n_released != self.n_released || self.uptime_s()? >= self.next_search_at_s;
-        // The day of grace must be recorded before somebody brings a part of the images back.
+        // The one-day grace period must be recorded before somebody makes some of the images desired again.
         let may_be_most = n_released.saturating_sub(self.n_released) * 2 > self.n_images;
         if remove_now || may_be_most || (is_search_due && may_find_any) {
             self.remove_unused(room).await?;
@@ -150,7 +153,7 @@ impl Collector {
         Ok(())
     }
 
-    /// Removes the images that are due, and further ones for the requested `room`.
+    /// Removes the images that are due, and evicts further images to reclaim the space that `room` requests.
     async fn remove_unused(&mut self, room: Option<RoomRequest>) -> Result<(), CollectionError> {
         let began_at = Instant::now();
         let found = self.search(room.is_some()).await?;
@@ -202,7 +205,7 @@ impl Collector {
         Ok(view::collection(&self.metadata.local())?.uptime_s + since_last.as_secs())
     }
 
-    /// Removes these images, and all that was not needed before.
+    /// Removes these images, and any garbage that is left from earlier GC runs.
     async fn collect_all(&mut self, mut unused: Vec<UnusedImage>) -> Result<(), CollectionError> {
         loop {
             let images = unused.split_off(unused.len().saturating_sub(USAGE_AT_ONCE_MAX));
@@ -214,7 +217,7 @@ impl Collector {
         }
     }
 
-    /// Returns whether there is more to do.
+    /// Proposes one GC run. Returns whether there is more to do.
     async fn collect(
         &mut self,
         images: Vec<UnusedImage>,
@@ -239,7 +242,7 @@ impl Collector {
             usage,
         } in images
         {
-            // An image stays if it was pulled or pinned since the search.
+            // An image stays if it was pulled or pinned since the scan.
             let state = self.metadata.local();
             let stays = |now: Usage| reference.tag.is_some() || (now.by_digest && now != usage);
             if view::desired(&state, &reference)?.is_some() || view::usage(&state, &reference)?.is_some_and(stays) {
@@ -255,7 +258,7 @@ impl Collector {
         }
     }
 
-    /// Looks at all images, a page at a time.
+    /// Scans all images, a page at a time.
     async fn search(&self, needs_room: bool) -> Result<Found, ReadError> {
         let state = self.metadata.local();
         let retention = Retention {

@@ -1,4 +1,4 @@
-//! Decides how many of the least recently used images make room for others. Only reads the state.
+//! Decides how many of the least recently used images to evict. Only reads the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,19 +8,19 @@ use tokio::task::yield_now;
 
 use super::expiry::{Found, OLDEST_MAX};
 
-/// The room that a node asks for.
+/// The free space that a node asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RoomRequest {
-    /// Space that is missing for a refused blob. A part of it is of no use.
+    /// Space that is missing for a refused blob. Reclaiming only a part of it does not help.
     pub(crate) blob_bytes: u64,
-    /// Space that is missing until the node has enough.
+    /// Space that is missing until the node has enough free space.
     pub(crate) missing_bytes: u64,
-    /// No more than this is freed, however much is missing.
+    /// Maximum space to reclaim, however much is missing.
     pub(crate) spare_bytes: u64,
 }
 
-/// Returns the images to remove: those that are `due` anyway, and as many of the `oldest` as make the room. Layers that stay
-/// for other images or were never stored do not count.
+/// Returns the images to remove: the images that are `due` anyway, and as many of the `oldest` as it takes to reclaim
+/// the requested space. Layers that other images still need or that were never stored do not count.
 pub(super) async fn choose(
     state: impl Read,
     request: RoomRequest,
@@ -43,7 +43,8 @@ pub(super) async fn choose(
             .position(|freed| *freed >= bytes)
             .or(has_more.then_some(images.len()))
     };
-    // If images in use leave too little, the newest of the others stay all the same, and those that free nothing.
+    // If the images in use leave too little to reclaim, still keep the most recently used images, and the images whose
+    // eviction would reclaim nothing more.
     let n_that_help = || {
         let n_old = images
             .iter()
@@ -51,7 +52,7 @@ pub(super) async fn choose(
             .count();
         n_for(*freed.get(n_old)?)
     };
-    // An image that goes itself needs no room any more.
+    // An image that is itself evicted no longer needs free space.
     let n_for_waiting = freed.iter().enumerate().position(|(n_gone, freed)| {
         if let Some(last) = n_gone.checked_sub(1) {
             waiting.remove(&images[last].reference);
@@ -64,7 +65,7 @@ pub(super) async fn choose(
     Ok(images)
 }
 
-/// Returns the space that the removal of none, one, two and more of the first images frees, until it is `enough_bytes`.
+/// Returns the space that removing the first 0, 1, 2 and more images reclaims. Stops once that reaches `enough_bytes`.
 pub(super) async fn freed_bytes(
     state: impl Read,
     images: &[UnusedImage],
@@ -82,10 +83,11 @@ pub(super) async fn freed_bytes(
     Ok(freed)
 }
 
-/// Returns the size of the blobs that are not stored yet, for each image that room is made for. A shared blob counts for the
-/// first of its images.
+/// Returns the size of the blobs that are not stored yet, for each image that space is reclaimed for. A shared blob
+/// counts for the first of its images.
 ///
-/// The images may not be fetched after all. So one counts only up to half of `spare_bytes`, and all up to three quarters.
+/// The images may never be fetched. So an image counts only if it needs at most half of `spare_bytes`, and all images
+/// together count for at most three quarters.
 fn waiting_bytes(
     state: &impl Read,
     images: &[ImageReference],
@@ -121,7 +123,7 @@ fn absent_blobs(state: &impl Read, image: &ImageReference) -> Result<BTreeMap<Di
         let ManifestReferences { blobs, children, .. } = manifest.references;
         manifests.extend(children.into_iter().map(|child| child.digest));
         for blob in blobs.into_iter().filter(|blob| blob.required) {
-            // Lost blobs, as those of a backup, may never arrive.
+            // Skip lost blobs, such as the blobs of a restored backup: they may never arrive.
             if view::blob(state, &blob.digest)?.is_none() {
                 absent.insert(blob.digest, blob.size);
             }

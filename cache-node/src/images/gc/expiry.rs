@@ -6,78 +6,79 @@ use std::time::Duration;
 use meta::{RemovalReason, UnusedImage, Usage};
 use oci::ImageReference;
 
-/// Images found in one search. The next one finds the others.
+/// Maximum number of removed images, and of expired images, that one scan finds. The next scan finds the rest.
 pub(super) const FOUND_MAX: usize = 5000;
-/// If more than half of all images were removed at once, their grace is a day: somebody may have deleted all CachedImages by
-/// mistake.
+/// If more than half of all images were removed together, their grace period is a day: somebody may have deleted all
+/// CachedImages by mistake.
 const GRACE_OF_MOST: Duration = Duration::from_secs(24 * 3600);
-/// Those images are counted again after this time, so that the report ends soon after they are desired again.
+/// Images with the one-day grace period are counted again after this time, so that they stop being reported soon after
+/// they are desired again.
 const RECOUNT_AFTER_S: u64 = 60;
-/// Nodes take this long to delete the blobs of an image. It goes earlier by as much, so that its space is free when the grace
-/// ends.
+/// Nodes take this long to delete the blobs of an image. The image is deleted that much earlier, so that its space is
+/// free when the grace period ends.
 const DELETION: Duration = Duration::from_secs(30);
-/// Fewer images than this are fetched again quickly.
+/// Up to this many images never get the one-day grace period, as they can be fetched again quickly.
 const FEW: usize = 10;
-/// Most images that make room at a time.
+/// Maximum number of images to evict at a time.
 pub(super) const OLDEST_MAX: usize = 1000;
-/// Most images that room is made for at a time, of those that were used within [`NEW_WITHIN`].
+/// Maximum number of images to reclaim space for at a time. Only images that were used within [`NEW_WITHIN`] count.
 const NEWEST_MAX: usize = 100;
 const NEW_WITHIN: Duration = Duration::from_secs(10 * 60);
 
-/// How long images stay.
+/// How long images are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// How long an image that was removed can still be used, and stays then.
+    /// The grace period: how long a removed image can still be used. Using the image in that time keeps it.
     pub removed: Duration,
-    /// How long an image stays that nobody uses or desires; `None` as long as there is room.
+    /// How long an image that nobody uses or desires is kept; `None` keeps it as long as there is free space.
     pub unused: Option<Duration>,
 }
 
-/// A search for images to remove.
+/// A scan for images to remove.
 #[derive(Debug)]
 pub(super) struct Selection {
     retention: Retention,
     /// The cluster's uptime.
     now_s: u64,
-    /// Images that were removed up to this uptime have [`GRACE_OF_MOST`], whatever becomes of the others.
+    /// Images that were removed up to this uptime have [`GRACE_OF_MOST`], even if they are no longer the majority.
     delayed_through_s: Option<u64>,
     n_images: usize,
     /// Number of removed images, by the time of their removal.
     n_removed: BTreeMap<u64, usize>,
     removed: Vec<UnusedImage>,
     expired: Vec<UnusedImage>,
-    /// The images that can make room: removed ones first, even during their grace, then the least recently used.
+    /// The candidates for eviction: removed images first, even during their grace period, then the least recently used.
     oldest: BTreeMap<Position, Usage>,
-    /// The images that were used last, by that time.
+    /// The most recently used images, ordered by their last use.
     newest: BTreeSet<(u64, ImageReference)>,
     /// The earliest last use of an image that can expire.
     first_used_at_s: u64,
     needs_room: bool,
 }
 
-/// Whether the image was not removed, and its last use.
+/// The sort key for eviction: whether the image was not removed, its last use, and its reference.
 type Position = (bool, u64, ImageReference);
 
-/// The images that a search has found.
+/// The images that a scan has found.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) n_images: usize,
-    /// Images that go now.
+    /// Images to delete now.
     pub(super) due: Vec<UnusedImage>,
-    /// Further ones that can make room for others, the first ones first.
+    /// Further images that can be evicted, in the order of eviction.
     pub(super) oldest: Vec<UnusedImage>,
-    /// Images that may be waiting for that room, the most recently used first.
+    /// Images that may be waiting for free space, the most recently used first.
     pub(super) newest: Vec<ImageReference>,
-    /// The uptime before which another search would find nothing that is due, whatever happens until then.
+    /// The uptime before which another scan would find nothing that is due, whatever happens until then.
     pub(super) next_at_s: u64,
-    /// Number of removed images that stay for longer, because they are or were the majority.
+    /// Number of removed images that have the one-day grace period, because they are or were the majority.
     pub(super) n_kept_longer: usize,
-    /// The uptime up to which those were removed. It is to be recorded.
+    /// Images that were removed up to this uptime have the one-day grace period. The caller must record the value.
     pub(super) delayed_through_s: Option<u64>,
 }
 
 impl Selection {
-    /// Begins a search at this uptime. With `needs_room`, it also finds the least recently used images.
+    /// Begins a scan at this uptime. With `needs_room`, the scan also finds the least recently used images.
     pub(super) fn new(retention: Retention, now_s: u64, delayed_through_s: Option<u64>, needs_room: bool) -> Self {
         Self {
             retention,
@@ -94,7 +95,8 @@ impl Selection {
         }
     }
 
-    /// Whether an image of this usage may go although nobody has removed it. Only then do other reasons to keep it matter.
+    /// Whether an image with this usage may expire or be evicted although nobody has removed it. Only then do other
+    /// reasons to keep it matter.
     pub(super) fn may_go_unasked(&self, usage: Usage) -> bool {
         usage.released_at_s.is_none() && (self.needs_room || self.has_expired(usage))
     }
@@ -104,7 +106,7 @@ impl Selection {
         self.retention.unused.is_some_and(|unused| unused_for >= unused)
     }
 
-    /// Looks at the next image. One that `is_kept` stays whatever its usage.
+    /// Examines the next image. If `is_kept` is true, the image is kept regardless of its usage.
     pub(super) fn add(&mut self, reference: &ImageReference, usage: Usage, is_kept: bool) {
         self.n_images += 1;
         let unused_for = self.seconds_since(usage.used_at_s);
@@ -213,7 +215,7 @@ impl Selection {
     }
 }
 
-/// Returns how long a removed image stays in the state: at least half of its grace.
+/// Returns how long a removed image stays in the state: at least half of its grace period.
 fn served_for(grace: Duration) -> Duration {
     grace - DELETION.min(grace / 2)
 }

@@ -58,7 +58,7 @@ impl State {
         mutations
     }
 
-    /// Returns an image as a search would find it; `None` if it is not stored.
+    /// Returns an image as a scan would find it; `None` if it is not stored.
     pub(crate) fn unused(&self, number: usize) -> Option<UnusedImage> {
         let reference = reference(number);
         let usage = view::usage(&self.records, &reference).unwrap()?;

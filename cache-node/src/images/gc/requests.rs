@@ -11,40 +11,41 @@ use tokio::time::{Instant, timeout};
 use super::eviction::RoomRequest;
 use crate::peers::Ordinal;
 
-/// How long `kuik gc` waits for its figures.
+/// How long `kuik gc` waits for its result.
 const COLLECTED_WITHIN: Duration = Duration::from_secs(10);
-/// A node that has not asked for room for this long has enough. Nodes ask every ten seconds.
+/// A node that has not asked for free space for this long has enough. Nodes ask every ten seconds.
 const SHORT_WITHIN: Duration = Duration::from_secs(15);
 
-/// Requests of others to the collector.
+/// The pending requests to the collector.
 #[derive(Default)]
 struct Requested {
-    /// Removed images go now, without their grace.
+    /// Delete removed images now, without their grace period.
     remove_now: bool,
-    /// The nodes whose disks are nearly full, with the room that each needs, and when it last said so.
+    /// The nodes whose disks are nearly full, with the free space that each node needs, and when it last asked.
     short: BTreeMap<Ordinal, (RoomRequest, Instant)>,
-    /// Whether one of them has said so since the last collection.
+    /// Whether a node has asked for free space for new blobs since the collector last took the requests.
     is_room_requested: bool,
-    /// When one of them last said that new blobs arrive.
+    /// When a node with a nearly full disk last reported that new blobs are arriving.
     new_blobs_at: Option<Instant>,
 }
 
 impl Requested {
-    /// Images make room only for new blobs. A lower quota or another program's files alone remove none.
+    /// Images are evicted only for new blobs. A lower quota or another process's files alone cause no eviction.
     fn has_new_blobs(&self) -> bool {
         self.new_blobs_at.is_some_and(|at| at.elapsed() < SHORT_WITHIN)
     }
 }
 
-/// The images that went without their grace.
+/// The images that were deleted without their grace period.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Collected {
     pub(crate) n_images: u64,
-    /// Size of the blobs that only they needed.
+    /// Size of the blobs that only these images needed.
     pub(crate) bytes: u64,
 }
 
-/// Lets others ask for room, and tells them why images stay. Only the leader's collector acts on it. Clones share it.
+/// Passes requests for free space to the collector, and reports why images are kept. Only the leader's collector acts
+/// on the requests. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct CollectionRequests {
     requested: Arc<Mutex<Requested>>,
@@ -54,7 +55,7 @@ pub(crate) struct CollectionRequests {
 }
 
 impl CollectionRequests {
-    /// Asks for the space of all images that were removed, now. Returns what went, unless that takes long.
+    /// Asks the collector to delete all removed images now. Returns what was deleted, or `None` after a timeout.
     pub(crate) async fn remove_now(&self) -> Option<Collected> {
         let mut collected = self.collected.subscribe();
         self.change(|requested| requested.remove_now = true);
@@ -62,7 +63,7 @@ impl CollectionRequests {
         Some(*collected.borrow())
     }
 
-    /// Notes that the disk of a node is nearly full. Returns whether new blobs need room on any such node.
+    /// Notes that the disk of a node is nearly full. Returns whether new blobs need free space on any such node.
     pub(crate) fn note_short(&self, ordinal: Ordinal, room: RoomRequest, is_idle: bool) -> bool {
         self.change(|requested| {
             requested.short.insert(ordinal, (room, Instant::now()));
@@ -74,7 +75,7 @@ impl CollectionRequests {
         })
     }
 
-    /// Returns the number of removed images that stay for a day, as of the last search.
+    /// Returns the number of removed images that have the one-day grace period, as of the last scan.
     pub(crate) fn n_kept_longer(&self) -> u64 {
         self.n_kept_longer.load(Ordering::Relaxed)
     }
@@ -85,10 +86,10 @@ impl CollectionRequests {
         result
     }
 
-    /// Returns whether removed images are to go now, and how much room images are to make for others.
+    /// Returns whether to delete removed images now, and how much space to reclaim by eviction.
     ///
-    /// An image is removed from all nodes. So most of the `n_nodes` have to need room: if only one disk is full, perhaps
-    /// of other programs' files, the other nodes keep the images.
+    /// An evicted image is removed from all nodes, so a majority of the `n_nodes` must need free space. If only one
+    /// disk is full, perhaps with the files of other processes, the other nodes keep the images.
     pub(super) fn take(&self, n_nodes: usize) -> (bool, Option<RoomRequest>) {
         let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         requested.short.retain(|_, (_, at)| at.elapsed() < SHORT_WITHIN);

@@ -1,7 +1,8 @@
-//! Records which images are pulled through this node, so that the least recently used ones go first.
+//! Records which images are pulled through this node, so that the least recently used images are evicted first.
 //!
-//! The pull of a tag goes on with requests by digest. Those are no reason of their own to keep an image, or none would go with its
-//! tag, so they are not noted here ([`distribution::RequestContext::continues_pull`]).
+//! The pull of a tag continues with requests by digest. These requests are not noted here
+//! ([`distribution::RequestContext::continues_pull`]): if they counted as a reason to keep an image, no image would
+//! ever be deleted together with its tag.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,23 +21,23 @@ use crate::pull::manifests::Manifests;
 
 /// How often the pulled images are recorded.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
-/// A use is recorded if the last recorded one is older than this. On a full disk, new images may displace all others within
-/// minutes, and those that are pulled all the time must not look unused.
+/// A use is recorded if the last recorded use is older than this. On a full disk, new images may displace all other
+/// images within minutes, and images that are pulled constantly must not look unused.
 const RECORDED_EVERY_S: u64 = 30;
 /// A use is also recorded after this fraction of the expiry delay, so that an image in use never expires.
 const RECORDS_PER_EXPIRY: u64 = 4;
-/// The pull of a new digest waits so long for its manifest to be recorded.
+/// How long a noted pull of a new digest waits for its manifest to be recorded.
 const STORED_WITHIN: Duration = Duration::from_secs(10);
-/// Limit of pulled images in memory between two records.
+/// Maximum number of pulled images in memory between two flushes.
 const PULLED_MAX: usize = 5000;
 
-/// The images that were pulled since the last record. Clones share them.
+/// The images that were pulled since the last flush. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct UsageLog {
-    /// How long an unused image stays; `None` as long as there is room.
+    /// How long an unused image is kept; `None` keeps it as long as there is free space.
     expiry: Option<Duration>,
     pulled: Arc<Mutex<HashMap<ImageReference, Pulled>>>,
-    /// Pulled blobs. Those that no manifest names are images of their own.
+    /// Pulled blobs. A blob that no manifest names counts as an image of its own.
     blobs: Arc<Mutex<HashSet<ImageReference>>>,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct UsageLog {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pulled {
     digest: Digest,
-    /// Whether the state had the image then.
+    /// Whether the state had the image at the time of the first pull.
     was_stored: bool,
     /// Times of the first and the last pull.
     since: Instant,
@@ -99,7 +100,7 @@ impl UsageLog {
         Ok(())
     }
 
-    /// Takes out the pulls that can be judged by now, and returns those that need a record.
+    /// Drains the pulls that can be evaluated now, and returns the pulls that need a record.
     fn take_news(&self, state: &impl Read, now_ms: u64) -> Result<News, ReadError> {
         let (pulls, mut news) = (std::mem::take(&mut *self.lock()), News::default());
         let blobs = std::mem::take(&mut *self.lock_blobs());
@@ -128,7 +129,7 @@ impl UsageLog {
                 // A pull before the removal does not bring the image back.
                 Some(usage) if usage.released_at_s.is_some() => pulled.is_after_removal(usage, uptime_s),
                 Some(usage) => !is_recorded(usage) || (is_own_reason && !usage.by_digest),
-                // Only another repository keeps it, or it is being stored.
+                // The manifest is kept only by another repository, or is still being stored.
                 None => is_own_reason && is_stored(state, &image)?,
             };
             if is_news {
@@ -239,7 +240,7 @@ pub(crate) fn start(
 #[derive(Debug, Default, PartialEq, Eq)]
 struct News {
     used: Vec<ImageReference>,
-    /// Images that were removed as unused in the moment in which they were pulled. They are stored again.
+    /// Images that were removed as unused just as they were pulled. They are stored again.
     removed: Vec<(ImageReference, Digest)>,
 }
 

@@ -1,4 +1,5 @@
-//! Lets tags serve their newest image once that is complete, also for the platforms that they serve now.
+//! Promotes tags: a tag serves its newest image once that image is complete, including the platforms that the tag
+//! currently serves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use super::{LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, REQUESTS_AT_ONCE_MAX, RETRY_A
 use crate::images::completion::plan::{lacking_children, served_platforms};
 use crate::request::RequestScope;
 
-/// How long the candidate of a tag may take to be recorded. Later, another one has replaced it.
+/// How long the candidate of a tag may take to be recorded. After that, it counts as replaced by another candidate.
 const CANDIDATE_RECORDED_WITHIN: Duration = Duration::from_secs(60);
-/// How long a tag waits for the configuration of its old image to be read. Later, that image counts as broken.
+/// How long a tag waits for the configuration of its old image to be read. After that, the old image counts as broken.
 const CONFIG_READ_WITHIN: Duration = Duration::from_mins(10);
 
 /// A tag that is to serve `candidate`.
@@ -54,7 +55,7 @@ impl Worker {
             Some(record) if completeness::is_complete_in(&state, repository, candidate)? => {
                 completeness::requested_children_in(&state, repository, &record)?
             }
-            // It may only lack proofs, which do not change its record.
+            // The candidate may lack only proofs. New proofs do not change its record, so check again soon.
             Some(record) if record.is_complete() => {
                 self.tags.wait(key, vec![candidate.clone()], now + RETRY_AFTER);
                 return Ok(());
@@ -93,8 +94,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the platforms for which an image can be served. One without an index names its platform in its configuration.
-    /// `None` while that is stored, but cannot be read.
+    /// Returns the platforms for which an image can be served. An image without an index names its platform in its
+    /// configuration. Returns `None` while that configuration is stored but cannot be read.
     async fn platforms_of(&self, repository: &Repository, image: &Digest) -> Result<Option<Vec<Platform>>, ReadError> {
         let state = self.parts.metadata.local();
         let plain = view::manifest(&state, image)?.filter(|record| record.references.children.is_empty());
@@ -110,7 +111,7 @@ impl Worker {
         Ok(Some(platform.iter().map(Platform::from).collect()))
     }
 
-    /// Starts to fetch manifests for a tag. Their images are completed like those that a client has requested.
+    /// Starts to fetch manifests for a tag. Their images are completed as if a client had requested them.
     fn fetch_manifests(&mut self, key: &PendingTag, digests: Vec<Digest>) {
         let Some(retries) = self.tags.get_mut(key) else { return };
         let due = digests
@@ -123,7 +124,7 @@ impl Worker {
                     .by_digest(&repository, &digest, RequestScope::background())
                     .await
                 {
-                    // The node that has fetched it may have lost its proposal.
+                    // The node that fetched the manifest may have failed to record it.
                     Ok(found) if found.source != Source::Upstream => manifests.store(&repository, &found.raw, None),
                     Ok(_) => {}
                     Err(error) => {

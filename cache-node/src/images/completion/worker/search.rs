@@ -1,4 +1,4 @@
-//! Finds the images that are not complete: after changes, and in a walk over all tags if there is a reason.
+//! Finds the images that are not complete, after changes of the state and in scans of all tags.
 
 use daemon::runtime::one_line;
 use meta::view::{Image, Links, completeness};
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use super::Worker;
 use crate::pull::completion_queue::ToComplete;
 
-/// Tags per page of the walk.
+/// Tags per page of a scan.
 const WALK_PAGE: usize = 500;
 
 impl Worker {
-    /// Reads the next page of tags, if there is a reason.
+    /// Reads the next page of tags, if a scan is running or due.
     pub(super) fn continue_walk(&mut self) {
         let peers = self.parts.peers.view();
         let up = peers
@@ -76,7 +76,8 @@ impl Worker {
         }
     }
 
-    /// An image that has lost a blob may have it again before the loss is recorded for all images. Then only a walk finds it.
+    /// If an image loses a blob, the blob may be present again before the loss is recorded for all images. Then only a
+    /// scan finds the degraded image.
     fn note_manifest(&mut self, state: &impl Read, digest: Digest, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         if view::manifest(state, &digest)?.is_some_and(|record| record.completeness == Completeness::Degraded) {
             self.walk.request_later(Instant::now());
@@ -85,7 +86,7 @@ impl Worker {
         Ok(())
     }
 
-    /// A lost blob makes images incomplete, which only their tags name.
+    /// A lost blob makes images incomplete, and only a scan of the tags finds those images.
     fn note_blob(&mut self, state: &impl Read, digest: Digest, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         if view::blob(state, &digest)?.is_some_and(|blob| blob.present().is_none()) {
             self.walk.request();

@@ -9,10 +9,10 @@ use daemon::policy_timer::scaled;
 use oci::ImageReference;
 use tokio::time::Instant;
 
-/// Pause after the first failure. It doubles up to the longest.
+/// Pause after the first failure. It doubles up to the maximum.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// The number of failures assumed for an image that had already failed before this node started, so that a restart does
-/// not make a misspelt image look new. It is tried once then, and again after a minute.
+/// not reset the backoff of a misspelt image. The image is tried once after the start, and again after a minute.
 pub(super) const FAILURES_BEFORE: u32 = 6;
 /// An image counts as stuck if the number of missing blobs has not changed for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
@@ -25,7 +25,7 @@ pub(super) struct Attempts {
 
 #[derive(Debug, Clone)]
 struct ImageAttempts {
-    /// Failures in a row.
+    /// Number of consecutive failures.
     failures: u32,
     not_before: Instant,
     is_running: bool,
@@ -44,7 +44,7 @@ pub(super) struct ImageProgress {
     /// Failures before this node started.
     pub(super) earlier_failures: u32,
     pub(super) missing_blobs: usize,
-    /// Changes when the read permissions of the image change. It is then tried at once.
+    /// Changes when the read permissions of the image change. The image is then tried immediately.
     pub(super) access: u64,
 }
 

@@ -1,7 +1,7 @@
-//! The copies of each blob, and when they are counted again. Pure: the time is an argument.
+//! The replicas of each blob, and when they are counted again. Pure: the time is an argument.
 //!
-//! While enough nodes have a blob and none of them reports that copies may be gone ([`Nodes`]), it is counted only about
-//! twice a day. Each node then opens its file, and so notices if it has disappeared.
+//! While enough nodes have a blob and none of them reports that it may have lost replicas ([`Nodes`]), the blob is
+//! counted only about twice a day. Each node then opens the blob's file, and so notices if the file has disappeared.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -15,18 +15,19 @@ use super::nodes::{NodeChange, NodeState, Nodes};
 use super::tally::{Loss, NodeAnswer, tally};
 use crate::peers::Ordinal;
 
-/// How often a blob is counted if a node that has it does not report losses, as in earlier versions.
+/// How often a blob is counted if one of its replica nodes does not report losses, as nodes of earlier versions do not.
 pub(super) const COUNT_EVERY: Duration = Duration::from_secs(15);
-/// How soon a blob without enough copies is counted again. This pause grows to an eighth of the time since its copies last
-/// changed, so a new copy is noticed soon, and blobs that stay without one, on full disks, cost little.
+/// How soon a blob without enough replicas is counted again. This pause grows to an eighth of the time since its
+/// replicas last changed. So a new replica is noticed soon, and blobs that stay under-replicated on full disks cost
+/// little.
 pub(super) const COUNT_MISSING_EVERY: Duration = Duration::from_secs(1);
 const COUNT_MISSING_EVERY_MAX: Duration = Duration::from_secs(60);
 const PAUSES_PER_WAIT: u32 = 8;
-/// Shortest time until a blob with enough copies is counted again. The nodes then open its files, and so notice those that
-/// have disappeared. With a million blobs and three nodes, each node opens about seventy files per second.
+/// Minimum time until a blob with enough replicas is counted again. The nodes then open its files, and so notice if a
+/// file has disappeared. With a million blobs and three nodes, each node opens about seventy files per second.
 const RECOUNT_AFTER: Duration = Duration::from_secs(8 * 3600);
-/// Each blob waits for another share of this time in addition, so that blobs which were counted together are not counted
-/// together again.
+/// Each blob also waits for a different fraction of this time, so that blobs which were counted together are not
+/// counted together again.
 const RECOUNT_SPREAD: Duration = Duration::from_secs(8 * 3600);
 
 /// The answers of all nodes to one query.
@@ -34,15 +35,15 @@ pub(super) struct Answers {
     /// The nodes, in the order of their answers.
     pub(super) nodes: Vec<Ordinal>,
     pub(super) answers: Vec<NodeAnswer>,
-    /// All nodes that may have blobs, as of a time after the answers. `None` if that is unknown.
+    /// All nodes that may have blobs, read after the answers arrived. `None` if unknown.
     pub(super) cluster: Option<BTreeSet<Ordinal>>,
 }
 
-/// The copies of all blobs of the desired images.
+/// The replicas of all blobs of the desired images.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     blobs: HashMap<Digest, CountedBlob>,
-    /// When each blob is counted next, unless a node changes before.
+    /// When each blob is counted next, unless the state of a node changes first.
     schedule: BTreeSet<(Instant, Digest)>,
     nodes: Nodes,
     copies_wanted: usize,
@@ -54,11 +55,11 @@ struct CountedBlob {
     /// Number of images that need it.
     n_images: usize,
     next_at: Instant,
-    /// The nodes that had it when they last responded.
+    /// The replica nodes: the nodes that had the blob when they last responded.
     holders: Vec<Ordinal>,
-    /// The number of holders that respond.
+    /// The number of replica nodes that respond.
     copies: usize,
-    /// When its copies, or the nodes that could have one, last changed.
+    /// When the blob's replicas, or the nodes that could have a replica, last changed.
     changed_at: Instant,
     /// The result of the last count alone.
     loss: Loss,
@@ -72,12 +73,12 @@ pub(super) struct Counted {
     pub(super) copies: usize,
     /// The loss that this count and the previous one agree on.
     pub(super) loss: Loss,
-    /// Whether [`Counts::copies`] or [`Counts::is_lost`] returns another result than before.
+    /// Whether the result of [`Counts::copies`] or [`Counts::is_lost`] has changed.
     pub(super) has_changed: bool,
 }
 
 impl Answers {
-    /// Whether all nodes that were asked lack the same blob, one of the first `n_blobs`.
+    /// Whether one of the first `n_blobs` blobs is missing on all nodes that were asked.
     pub(super) fn lack_a_blob(&self, n_blobs: usize) -> bool {
         (0..n_blobs).any(|index| tally(&self.answers, index) == Loss::Certain)
     }
@@ -128,7 +129,7 @@ impl Counts {
         self.blobs.get(digest).map(|known| &known.blob)
     }
 
-    /// Returns the number of copies on nodes that respond; 0 before the first count.
+    /// Returns the number of replicas on nodes that respond; 0 before the first count.
     pub(super) fn copies(&self, digest: &Digest) -> usize {
         self.blobs.get(digest).map_or(0, |known| known.copies)
     }
@@ -146,8 +147,8 @@ impl Counts {
         self.copies_wanted
     }
 
-    /// Sets the state of all nodes, and how many copies each blob should have. Returns the blobs whose number of copies is
-    /// another one now.
+    /// Sets the state of all nodes, and how many replicas each blob should have. Returns the blobs whose replica count
+    /// has changed.
     pub(super) fn set_nodes(
         &mut self,
         states: &BTreeMap<Ordinal, NodeState>,
@@ -176,14 +177,14 @@ impl Counts {
                 is_due = true;
             }
             if known.next_at <= now {
-                // Its turn has come, but others are before it.
+                // The blob is already due, and keeps its position in the queue.
                 continue;
             }
             let next_at = match is_due {
                 true => now,
                 false => known.next_count(&self.nodes, copies_wanted, now),
             };
-            // Not later than planned, as nodes may change again and again.
+            // Never postpone a count, as nodes may change repeatedly.
             known.set_next(next_at.min(known.next_at), &mut self.schedule);
         }
         changed
@@ -204,7 +205,7 @@ impl Counts {
         known.loss = loss;
 
         let by_node = || answers.nodes.iter().zip(&answers.answers);
-        // A node that does not respond still has its copies when it returns with the same token.
+        // A node that does not respond still has its replicas if it returns with the same token.
         let is_away = |node: &Ordinal| {
             let has_answered =
                 |(other, answer): (&Ordinal, &NodeAnswer)| other == node && matches!(answer, NodeAnswer::Stored(_));
@@ -243,7 +244,7 @@ impl CountedBlob {
         self.confirmed_loss > Loss::No
     }
 
-    /// Counts the holders that respond. Returns whether the number has changed.
+    /// Counts the replica nodes that respond. Returns whether the number has changed.
     fn update_copies(&mut self, nodes: &Nodes, now: Instant) -> bool {
         let copies = self.holders.iter().filter(|holder| nodes.is_up(**holder)).count();
         let has_changed = copies != self.copies;
@@ -253,14 +254,14 @@ impl CountedBlob {
         has_changed
     }
 
-    /// Whether other nodes make new copies, or the blob is unavailable. The copies of a node that may be restarting are not
-    /// replaced.
+    /// Whether the blob is unavailable, or so short of replicas that other nodes create new replicas. The replicas of a
+    /// node that may only be restarting are not replaced.
     fn lacks_copies(&self, nodes: &Nodes, copies_wanted: usize) -> bool {
         let staying = self.holders.iter().filter(|holder| !nodes.is_down(**holder));
         self.copies == 0 || staying.count() < copies_wanted
     }
 
-    /// Returns when the blob is to be counted again if no node changes before.
+    /// Returns when to count the blob again, unless the state of a node changes first.
     fn next_count(&self, nodes: &Nodes, copies_wanted: usize, now: Instant) -> Instant {
         if self.loss == Loss::Certain || self.loss > self.confirmed_loss {
             return now + COUNT_MISSING_EVERY;
@@ -286,7 +287,7 @@ impl CountedBlob {
     }
 }
 
-/// Returns the time until a blob with enough copies is counted again, which depends on its digest.
+/// Returns the time until a blob with enough replicas is counted again, which depends on its digest.
 fn recount_after(digest: &Digest) -> Duration {
     let mut hasher = DefaultHasher::new();
     digest.hash(&mut hasher);

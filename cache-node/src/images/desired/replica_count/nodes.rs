@@ -1,30 +1,30 @@
-//! Whether the cache nodes still have the copies that they reported. Pure.
+//! Tracks whether the cache nodes still have the replicas that they reported. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::peers::Ordinal;
 
-/// The response of a node to the query whether any of its copies may be gone.
+/// The response of a node to the query whether it may have lost replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NodeState {
-    /// It responds. As long as the token is the same, it has every copy that it has reported. Without a token, that is
-    /// unknown.
+    /// The node responds. As long as its token is unchanged, it has every replica that it has reported. Without a
+    /// token, that is unknown.
     Up {
         token: Option<u64>,
     },
     NoResponse,
-    /// The node has been unavailable for so long that the others continue without it.
+    /// The node has been unavailable for so long that the other nodes continue without it.
     Down,
 }
 
-/// The effect of a node's new state on the copies that it reported.
+/// The effect of a node's new state on the replicas that it reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NodeChange {
-    /// It has the same copies, but began or ceased to respond.
+    /// The node has the same replicas, but started or stopped responding.
     Availability,
-    /// Some of its copies may be gone.
+    /// The node may have lost some replicas.
     Token,
-    /// It may have other copies than before: it restarted, or left the cluster.
+    /// The node may have different replicas than before: it restarted, or is no longer in the cluster.
     Replaced,
 }
 
@@ -75,7 +75,7 @@ impl Nodes {
         })
     }
 
-    /// Whether a node responds. One that was not queried yet does.
+    /// Whether a node responds. A node that was not queried yet is assumed to respond.
     pub(super) fn is_up(&self, ordinal: Ordinal) -> bool {
         let node = self.nodes.get(&ordinal);
         node.is_none_or(|node| matches!(node.state, NodeState::Up { .. }))
@@ -86,13 +86,13 @@ impl Nodes {
         self.nodes.contains_key(&ordinal) && self.is_up(ordinal)
     }
 
-    /// Whether the others continue without a node.
+    /// Whether a node has been unavailable for so long that the other nodes continue without it.
     pub(super) fn is_down(&self, ordinal: Ordinal) -> bool {
         let node = self.nodes.get(&ordinal);
         node.is_some_and(|node| node.state == NodeState::Down)
     }
 
-    /// Whether a node will report the loss of a copy, or its own return, with a change of its state.
+    /// Whether a node's state will change when the node loses a replica or becomes available again.
     pub(super) fn reports_losses(&self, ordinal: Ordinal) -> bool {
         let node = self.nodes.get(&ordinal);
         node.is_some_and(|node| node.state != NodeState::Up { token: None })

@@ -6,7 +6,7 @@ pub(super) enum NodeAnswer {
     /// Whether the node has each blob, in the order of the query.
     Stored(Vec<bool>),
     NoResponse,
-    /// The node has been unavailable for so long that the others continue without it.
+    /// The node has been unavailable for so long that the other nodes continue without it.
     Down,
 }
 
