@@ -1,8 +1,8 @@
-//! Takes this node out of the cluster before it stops, if it is not to return.
+//! Decommissions this node before it stops, if it will not return.
 //!
-//! A pod is not told whether it is restarted or removed. The wanted number of nodes in the replicated state says so: the
-//! controller records it as soon as it changes. A node beyond that number gives up its vote and its slot, and serves on
-//! until the others have the copies that they need.
+//! A pod is not told whether it is restarted or removed. The node learns that from the wanted number of nodes in the
+//! replicated state, which the controller records as soon as it changes. A node beyond that number gives up its vote
+//! and its ordinal, and keeps serving until the other nodes have the replicas that they need.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -21,30 +21,30 @@ use super::restart_permit::StopTurn;
 use crate::blob_store::{BlobStat, BlobStore, StoreError};
 use crate::peers::{Ordinal, PeerView, Peers};
 
-/// How long the news of another number of nodes may take to arrive after the signal to stop.
+/// How long after the stop signal a change of the wanted number of nodes may take to arrive.
 const NEWS_MAX: Duration = Duration::from_secs(2);
-/// How long the cluster may take to record that this node leaves. Without a quorum it cannot.
+/// How long the cluster may take to record that this node is being decommissioned. That needs a quorum.
 const RECORD_MAX: Duration = Duration::from_secs(30);
-/// A node that leaves stops if no node that stays has responded for this time. Longer than the restart of a machine, whose
-/// cache node needs the copies.
+/// A node that is being decommissioned stops if no remaining node has responded for this long. This is longer than the
+/// reboot of a machine, because the cache node on that machine still needs the replicas.
 const ALONE_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Blobs that are looked for on the other nodes at once.
+/// Number of blobs that are looked up on the other nodes at a time.
 const PAGE: usize = 1000;
-/// Interval between reports of the progress.
+/// Interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The parts that a node needs to leave.
+/// The parts that a node needs to decommission itself.
 pub(crate) struct Departure {
     pub(crate) ordinal: Ordinal,
     pub(crate) metadata: MetaHandle,
     pub(crate) peers: Peers,
     pub(crate) store: Arc<dyn BlobStore>,
-    /// Longest time that it takes, a wait for other nodes included.
+    /// Timeout of the decommissioning, including any wait for other nodes.
     pub(crate) time_max: Duration,
 }
 
-/// Why a node stops without having handed over everything.
+/// Why a node stops without having handed over all its replicas.
 #[derive(Debug, thiserror::Error)]
 enum LeaveError {
     #[error("read the replicated state")]
@@ -62,8 +62,8 @@ enum LeaveError {
 }
 
 impl Departure {
-    /// Waits for this node's `turn` to stop. Leaves the cluster instead if the node is not to return, which it may also learn
-    /// while it waits. It may stop afterwards.
+    /// Waits for this node's `turn` to stop. If the node will not return, which it may also learn while it waits,
+    /// decommissions it instead. The node may stop afterwards.
     pub(crate) async fn run(self, turn: Option<StopTurn>) {
         let told_at = Instant::now();
         while self.is_removed(told_at, turn.as_ref()).await {
@@ -77,7 +77,7 @@ impl Departure {
             match timeout_at(told_at + NEWS_MAX + self.time_max, leaving).await {
                 Ok(Ok(())) => tracing::info!("the other nodes have all copies, this node has left the cluster"),
                 Ok(Err(LeaveError::Wanted)) => {
-                    // It has to stop all the same, perhaps with the last copies of some blobs.
+                    // The node must still stop, and may have the last replicas of some blobs.
                     tracing::info!("this node is wanted again, waiting for its turn to stop");
                     continue;
                 }
@@ -92,9 +92,9 @@ impl Departure {
         }
     }
 
-    /// Whether this node is beyond the wanted number of nodes, or will be before it may stop.
+    /// Whether this node is beyond the wanted number of nodes, now or at any time before it may stop.
     async fn is_removed(&self, told_at: Instant, turn: Option<&StopTurn>) -> bool {
-        // There is always a first node.
+        // Node 0 is never removed, so it need not wait for a change of the wanted number.
         let news_max = if self.ordinal == 0 { Duration::ZERO } else { NEWS_MAX };
         let wait_for_turn = async {
             if let Some(turn) = turn {
@@ -128,21 +128,23 @@ impl Departure {
         Ok(())
     }
 
-    /// Whether this node knows that it leaves. From then on, it confirms no copies to others. And of two nodes that leave at
-    /// the same time, the later one sees that the other does not count any more.
+    /// Whether this node has applied the record of its own decommissioning. From then on, it confirms no replicas to
+    /// other nodes. If two nodes are decommissioned concurrently, the later node also sees that the earlier node no
+    /// longer counts.
     fn has_applied(&self, without_this: &LayoutVersion) -> Result<bool, ReadError> {
         let layout = view::layout(&self.metadata.local())?;
         Ok(layout.version >= without_this.version && self.peers.view().is_leaving(self.ordinal))
     }
 
-    /// Waits until no other node can take over the copies, as when the cache is uninstalled while this node leaves.
+    /// Waits until no other node can take over the replicas, as when the cache is uninstalled during the
+    /// decommissioning.
     async fn wait_until_alone(&self) {
         while !is_alone(&self.peers.view()) {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits for a moment, unless this node is wanted again.
+    /// Waits for one poll interval. Fails if this node is wanted again.
     async fn wait_while_surplus(&self) -> Result<(), LeaveError> {
         sleep(POLL_INTERVAL).await;
         match self.is_surplus()? {
@@ -151,7 +153,8 @@ impl Departure {
         }
     }
 
-    /// Records that this node leaves, as soon as there is a quorum. Returns the layout without it.
+    /// Records that this node is being decommissioned, as soon as there is a quorum. Returns the version of the layout
+    /// without this node.
     async fn record(&self) -> Result<LayoutVersion, LeaveError> {
         let member = self.metadata.member();
         let nodes = BTreeMap::from([(member.node, self.ordinal)]);
@@ -170,7 +173,8 @@ impl Departure {
         }
     }
 
-    /// Waits until the other nodes have a copy of every blob on this disk that needs one, and the layout without this node.
+    /// Waits until the other nodes have applied the layout without this node, and have a replica of every blob on this
+    /// disk that needs replicas.
     async fn hand_over_copies(&self, without_this: &LayoutVersion) -> Result<(), LeaveError> {
         let mut after = None;
         let mut reported = Instant::now();
@@ -208,7 +212,8 @@ impl Departure {
         Ok(blobs)
     }
 
-    /// Returns how many copies the other nodes lack. Nodes that are down do not count, unless no other one has the blob.
+    /// Returns how many replicas the other nodes lack. Nodes that are down do not count, but a blob whose other replica
+    /// nodes are all down counts as one missing replica.
     async fn count_missing(&self, blobs: &[Digest], without_this: &LayoutVersion) -> usize {
         let view = self.peers.view();
         let mut n_missing = 0;
@@ -241,14 +246,14 @@ impl Departure {
     }
 }
 
-/// Whether all nodes that stay have been down for [`ALONE_MAX`].
+/// Whether all remaining nodes have been down for [`ALONE_MAX`].
 fn is_alone(view: &PeerView) -> bool {
     let others = view.others().map(|peer| peer.ordinal);
     let mut staying = others.filter(|ordinal| !view.is_leaving(*ordinal)).peekable();
     staying.peek().is_some() && staying.all(|ordinal| view.has_been_down_for(ordinal, ALONE_MAX))
 }
 
-/// Whether `condition` becomes true before `end`, or is true then.
+/// Whether `condition` becomes true before `end` completes, or is true at that moment.
 async fn becomes_true_before<E>(
     mut end: impl Future + Unpin,
     condition: impl Fn() -> Result<bool, E>,

@@ -1,8 +1,8 @@
 //! Raises the cluster's feature level once every node supports it and a rollback is no longer expected.
 //!
-//! A program that is too old for its cluster's level does not start, so raising the level rules out a rollback. The
-//! level rises when the new version has been on trial for long enough, or at once on request (`settle`). A new cluster
-//! begins with the highest level of its founder.
+//! A binary that is too old for its cluster's level does not start, so raising the level rules out a rollback. The
+//! level rises at the end of the rollback window, or immediately on request (`finalize-upgrade`). A new cluster begins
+//! with the highest level of the node that bootstraps it.
 
 mod choice;
 mod rollback_window;
@@ -32,7 +32,7 @@ pub(crate) enum NotRaised {
     Refused(Outcome),
 }
 
-/// Starts the task in `tasks`. The progress of the trial is saved in `data_dir`.
+/// Starts the task in `tasks`. The progress of the rollback window is saved in `data_dir`.
 pub(crate) fn start(metadata: MetaHandle, data_dir: &Path, tasks: &TaskSet) {
     let (stop, data_dir) = (tasks.stop_token(), data_dir.to_owned());
     let raising = async move {
@@ -76,10 +76,10 @@ pub(crate) async fn raise(metadata: &MetaHandle, level: FeatureLevel) -> Result<
     raise_without(metadata, level, |_| false).await
 }
 
-/// Raises the cluster's level like [`raise`], whatever level the nodes that `is_removed` names support.
+/// Raises the cluster's level like [`raise`], but ignores the nodes for which `is_removed` is true.
 ///
 /// # Errors
-/// [`NotRaised`], also if another node does not support it.
+/// [`NotRaised`], also if another node does not support the level.
 pub(crate) async fn raise_without(
     metadata: &MetaHandle,
     level: FeatureLevel,

@@ -1,5 +1,5 @@
-//! Updates the layout of the cluster. The leader assigns each registered node to the slot of its ordinal among the
-//! peers. It removes surplus nodes that have stopped without leaving the cluster.
+//! Updates the layout of the cluster. The leader assigns each registered node the ordinal that it has among the
+//! configured peers. It also removes surplus nodes that have stopped without being decommissioned.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::peers::{PeerAddress, Peers};
 
 /// How often the leader checks the layout.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// A node beyond the wanted number that does not respond for this long does not restart.
+/// A node beyond the wanted number that has not responded for this long counts as stopped, not as restarting.
 const STOPPED_AFTER: Duration = Duration::from_secs(60);
 
 /// Starts the task in `tasks`. It does nothing while another node is the leader. `configured` lists the nodes of the
@@ -69,7 +69,7 @@ fn next_change(
     Ok(plan_layout(&layout, configured, &nodes).map(Command::SetLayout))
 }
 
-/// Removes nodes beyond the wanted number that have stopped. If one of them returns, it claims its slot again.
+/// Removes nodes beyond the wanted number that have stopped. If such a node returns, it claims its ordinal again.
 fn plan_removal(layout: &LayoutRecord, has_stopped: impl Fn(u32) -> bool) -> Option<RemoveNodes> {
     let surplus = layout
         .slots
@@ -79,8 +79,8 @@ fn plan_removal(layout: &LayoutRecord, has_stopped: impl Fn(u32) -> bool) -> Opt
     (!nodes.is_empty() && nodes.len() < layout.slots.len()).then_some(RemoveNodes { nodes })
 }
 
-/// Assigns each registered node to its slot. A slot without a registered node keeps its previous one. Returns `None` if
-/// nothing changes.
+/// Assigns each registered node its ordinal. An ordinal without a registered node keeps its previous node. Returns
+/// `None` if nothing changes.
 fn plan_layout(current: &LayoutRecord, peers: &[PeerAddress], nodes: &[(NodeId, &str)]) -> Option<SetLayout> {
     let mut slots: BTreeMap<u32, NodeId> = current.slots.clone();
     for peer in peers {

@@ -1,8 +1,8 @@
 //! Keeps a node with a new disk from being ready before it has replaced the node that was lost.
 //!
-//! Kubernetes drains or updates the next cache node when this one is ready. If it did so earlier, one empty disk after the
-//! other would cost the cluster its votes and the last copies. A disk is new until a node was ready on it; a node that
-//! restarts on an older one is ready at once, also without a leader.
+//! Kubernetes drains or updates the next cache node when this node is ready. If that happened too early, a series of
+//! empty disks would cost the cluster its votes and the last replicas. A disk is new until a node has been ready on it.
+//! A node that restarts on an older disk is ready immediately, even without a leader.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::replicas::repair::{Inventory, Sweeps, has_no_node_any};
 
 /// File that exists while the disk is new.
 const FILE: &str = "new-disk";
-/// How long a node waits for its vote. A leader of an earlier release never gives it.
+/// How long a node waits to become a voter. A leader of an earlier release never promotes it.
 const VOTE_MAX: Duration = Duration::from_secs(60);
-/// How long it waits for the replicated state.
+/// How long a node waits for the replicated state.
 const STATE_MAX: Duration = Duration::from_secs(30 * 60);
-/// How long it waits for copies of all blobs that it should have, if there are no new ones in this time.
+/// A node stops waiting for its missing replicas if their number does not fall for this long.
 const NO_COPIES_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// Marks a disk on which no node has started yet.
@@ -45,8 +45,8 @@ pub(crate) struct NewDisk {
 }
 
 impl NewDisk {
-    /// Returns the marker if no node has been ready on this disk with its present identity. `boot_count` counts the starts
-    /// with it.
+    /// Returns the marker if no node has been ready on this disk with its current identity. `boot_count` is the number
+    /// of starts with that identity.
     pub(crate) fn find(data_dir: &Path, boot_count: u64) -> Option<Self> {
         let file = data_dir.join(FILE);
         if boot_count == 1 {
@@ -55,12 +55,12 @@ impl NewDisk {
         (boot_count == 1 || file.exists()).then_some(Self { file })
     }
 
-    /// Waits until the node has its vote and its copies. `gate` says what is missing.
+    /// Waits until the node has its vote and its replicas. `gate` reports what is missing.
     pub(crate) async fn fill(self, metadata: &MetaHandle, (sweeps, peers): (Sweeps, &Peers), gate: &Gate) {
         let wait_for = async |missing: &str, condition: fn(&RaftStatus) -> bool| {
             let text = format!("{NEW_DISK}: waiting for {missing}");
             let mut status = metadata.status();
-            // An error means that the node stops.
+            // An error means that the node is stopping.
             let waited = async { status.wait_for(condition).await.map(drop).ok() };
             wait(gate, &text, metadata.no_quorum_reason(), waited).await;
         };
@@ -82,7 +82,7 @@ impl NewDisk {
     }
 }
 
-/// Waits until this node has all copies that it should have. Returns false if there are no new ones for a long time.
+/// Waits until this node has all replicas that it should have. Returns false if that makes no progress for a long time.
 async fn copy_all(metadata: &MetaHandle, sweeps: &Sweeps, peers: &Peers, gate: &Gate) -> bool {
     if view::list_blobs(&metadata.local(), None, 1).is_ok_and(|blobs| blobs.is_empty()) {
         return true;

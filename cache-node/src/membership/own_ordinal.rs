@@ -1,8 +1,8 @@
-//! Claims this node's slot in the layout.
+//! Claims this node's ordinal in the layout.
 //!
-//! The leader assigns the slots of the nodes that its own configuration names (`layout`). A node that joins later may be
-//! missing there, and nobody but the node itself knows its ordinal. A node that has left the cluster claims its slot when
-//! it is wanted again.
+//! The leader assigns ordinals to the nodes that its own configuration names (`layout`). A node that joins later may be
+//! missing from that configuration, and then only the node itself knows its ordinal. A decommissioned node claims its
+//! ordinal when it is wanted again.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use meta::{Command, LayoutRecord, NodeId, Outcome, SetLayout, view};
 use raft::MetaHandle;
 use tokio::time::sleep;
 
-/// Time before each claim. In a cluster that is forming, the leader is faster.
+/// Pause before each claim. While a cluster bootstraps, the leader assigns the ordinals sooner than this.
 const CLAIM_AFTER: Duration = Duration::from_secs(5);
 
 /// Starts the task in `tasks`.
@@ -42,8 +42,9 @@ pub(crate) fn start(metadata: MetaHandle, ordinal: u32, tasks: &TaskSet) {
     });
 }
 
-/// Returns the layout in which `node` has the slot of its ordinal. `None` if it has the slot, or a newer node does: then
-/// this one returned with an old disk. Also `None` if it has left and is still beyond the wanted number of nodes.
+/// Returns the layout in which `node` has its ordinal. Returns `None` if the node already has the ordinal, or if a
+/// newer node has it, which means that this node returned with an old disk. Also returns `None` if the node was
+/// decommissioned and is still beyond the wanted number of nodes.
 fn claim(current: &LayoutRecord, ordinal: u32, node: NodeId) -> Option<SetLayout> {
     let is_taken = current.slots.get(&ordinal).is_some_and(|holder| *holder >= node);
     if is_taken || current.left.contains_key(&node) && current.is_surplus(ordinal) {

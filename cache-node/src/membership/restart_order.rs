@@ -1,6 +1,7 @@
-//! Lets cache nodes that are told to stop together stop in turn, so that the cluster keeps its quorum and its copies.
+//! Orders the restarts of cache nodes that are told to stop together, so that the cluster keeps its quorum and its
+//! replicas.
 //!
-//! A node that was told to stop asks the leader every second, until it may ([`table`] decides).
+//! A node that was told to stop asks the leader every second until it is allowed to stop ([`table`] decides).
 
 mod table;
 
@@ -19,14 +20,14 @@ use crate::peers::{Ordinal, PeerView, Peers};
 pub(crate) use table::{Answer, Boot, Question};
 use table::{Cluster, Contact, Node, Turns};
 
-/// How long another node may take to respond. The one that asks waits for it, and needs an answer within two seconds.
+/// How long another node may take to respond. The asking node waits meanwhile, and needs an answer within two seconds.
 const CONTACT_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// How long a node that stops tries to give the only vote away: long enough for a candidate that pauses for a second or two,
-/// and short enough for the time that a stop reserves for it.
+/// How long a stopping node tries to transfer the only vote: long enough for a candidate that pauses for a second or
+/// two, and short enough for the time that the shutdown reserves for the transfer.
 pub(crate) const TRANSFER_MAX: Duration = Duration::from_secs(4);
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(250);
-/// A node that has been down for so long does not return within [`TRANSFER_MAX`].
+/// A node that has been down for this long is not expected to return within [`TRANSFER_MAX`].
 const DOWN_FOR_LONG: Duration = Duration::from_secs(10);
 
 /// This node is not the leader, or has no quorum.
@@ -34,7 +35,8 @@ const DOWN_FOR_LONG: Duration = Duration::from_secs(10);
 #[error("this node is not the leader, or has no quorum")]
 pub(crate) struct NotLeader;
 
-/// The leader's answers to nodes that were told to stop, and whether this node is one that others can rely on.
+/// Answers nodes that were told to stop, if this node is the leader. Also tracks whether other nodes can rely on this
+/// node.
 pub(crate) struct StopTurns {
     metadata: MetaHandle,
     peers: Peers,
@@ -55,7 +57,7 @@ impl StopTurns {
         }
     }
 
-    /// Notes that this node has joined, and on a new disk also has its vote and its copies.
+    /// Notes that this node has joined, and on a new disk also has its vote and its replicas.
     pub(crate) fn note_ready(&self) {
         self.has_all.set(()).ok();
     }
@@ -65,18 +67,18 @@ impl StopTurns {
         self.stops.cancel();
     }
 
-    /// Whether others can rely on this node: it is ready, and does not stop yet.
+    /// Whether other nodes can rely on this node: it is ready, and not stopping.
     pub(crate) fn is_ready(&self) -> bool {
         self.has_all.get().is_some() && !self.stops.is_cancelled()
     }
 
-    /// Whether this node could be the leader. It may still lack copies of blobs: the metadata does not need them.
+    /// Whether this node could be the leader. It may still lack replicas of blobs: the metadata does not need them.
     pub(crate) fn could_lead(&self) -> bool {
         !self.stops.is_cancelled() && self.metadata.could_lead()
     }
 
-    /// Gives the vote of this node to another one that could lead, if no other node votes. Otherwise the cluster would have no
-    /// quorum until this node has returned. Tries for [`TRANSFER_MAX`] at most.
+    /// If this node is the only voter, transfers its vote to another node that could lead. Otherwise the cluster would
+    /// have no quorum until this node has returned. Tries for [`TRANSFER_MAX`] at most.
     pub(crate) async fn transfer_only_vote(&self) {
         if retry_transfer(|| self.try_transfer()).await.is_err() {
             tracing::warn!("this node keeps the only vote, no other one could take it: no quorum until it returns");
@@ -110,10 +112,10 @@ impl StopTurns {
             .all(|ordinal| view.has_been_down_for(*ordinal, DOWN_FOR_LONG))
     }
 
-    /// Answers a node. If it may stop, others wait until it has returned.
+    /// Answers a node that asks whether it may stop. If it may, other nodes wait until it has returned.
     ///
     /// # Errors
-    /// [`NotLeader`]: another node may be.
+    /// [`NotLeader`]: another node may be the leader.
     pub(crate) async fn answer(&self, question: &Question) -> Result<Answer, NotLeader> {
         let status = self.metadata.status().borrow().clone();
         if !status.is_leader() || !status.has_quorum {
@@ -121,7 +123,8 @@ impl StopTurns {
         }
         let view = self.peers.view();
         if view.is_leaving(question.ordinal) || self.has_left(question) {
-            // It is wanted again, and claims its slot within seconds. Until then, the others would not wait for it.
+            // The node is wanted again, and claims its ordinal within seconds. Until then, the other nodes would not
+            // wait for it.
             return Ok(Answer::Wait(Vec::new()));
         }
         let all = view.others().map(|peer| peer.ordinal).chain([view.own()]);
@@ -136,7 +139,7 @@ impl StopTurns {
         Ok(turns.answer(question, &cluster, Instant::now()))
     }
 
-    /// Whether the node that asks has no slot since it left the cluster. The view learns it up to a second later.
+    /// Whether the asking node was decommissioned and has no ordinal. The peer view learns that up to a second later.
     fn has_left(&self, question: &Question) -> bool {
         let layout = view::layout(&self.metadata.local());
         layout.is_ok_and(|layout| {
@@ -145,7 +148,7 @@ impl StopTurns {
         })
     }
 
-    /// Returns the present start of this node.
+    /// Returns the current boot of this node.
     pub(crate) fn own_boot(&self) -> Boot {
         Boot {
             node_id: self.metadata.member().node.get(),
@@ -153,7 +156,7 @@ impl StopTurns {
         }
     }
 
-    /// Whether one of these nodes responds, but lacks its vote or copies, or stops.
+    /// Whether one of these nodes responds, but lacks its vote or replicas, or is stopping.
     pub(crate) async fn is_any_unready(&self, ordinals: &[Ordinal]) -> bool {
         let view = self.peers.view();
         let contacts = join_all(ordinals.iter().map(|ordinal| self.contact(&view, *ordinal))).await;
@@ -197,7 +200,7 @@ impl StopTurns {
     }
 }
 
-/// Repeats an `attempt` to transfer the vote until it returns true. Ends a hanging one.
+/// Repeats an `attempt` to transfer the vote until it returns true. The timeout also cancels an attempt that hangs.
 async fn retry_transfer<F: Future<Output = bool>>(attempt: impl Fn() -> F) -> Result<(), Elapsed> {
     let attempts = async {
         while !attempt().await {

@@ -1,6 +1,6 @@
-//! Lets a node that was told to stop wait for its turn, if others restart at the same time.
+//! Makes a node that was told to stop wait for its turn, if other nodes restart at the same time.
 //!
-//! It serves on while it waits. The leader decides ([`super::restart_order`]).
+//! The node keeps serving while it waits. The leader decides ([`super::restart_order`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,20 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::membership::restart_order::{Answer, Question, StopTurns, TRANSFER_MAX};
 use crate::peers::{Ordinal, Peers};
 
-/// Interval between questions.
+/// Interval between requests to the leader.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
-/// Without a leader nobody can say that others restart. An election takes less.
+/// How long a node waits without a leader, when nobody can tell it whether other nodes restart. An election takes less
+/// time.
 const NO_LEADER_MAX: Duration = Duration::from_secs(3);
-/// The same if others were restarting at the last answer. One of them may have been the leader, and an election takes
-/// longer on busy machines. If this node stopped too, the cluster would lose its quorum.
+/// How long a node waits without a leader if other nodes were restarting at the last answer. One of them may have been
+/// the leader, and an election takes longer on busy machines. If this node stopped too, the cluster would lose its
+/// quorum.
 const NO_LEADER_MAX_DURING_RESTARTS: Duration = Duration::from_secs(15);
-/// Longest wait of a node that keeps its disk, since its stop costs only a part of the cache for seconds: enough for two
-/// others that restart before it.
+/// Maximum wait of a node that keeps its disk, whose stop only makes a part of the cache unavailable for seconds. It is
+/// enough for two other nodes to restart first.
 const WAIT_MAX_WITH_DISK: Duration = Duration::from_secs(60);
-/// Time that remains after the longest wait, to give up the vote, which costs the others their quorum otherwise: the node may
-/// have the only one, or learn at the end that it is removed.
+/// Time reserved after the longest wait to give up the vote, as the other nodes could otherwise lose their quorum. The
+/// node may be the only voter, or may learn at the end of the wait that it is removed.
 const LEAVE_MIN: Duration = Duration::from_secs(5);
 
 /// The parts that a node needs to wait for its turn.
@@ -35,18 +37,18 @@ pub(crate) struct StopTurn {
     pub(crate) metadata: MetaHandle,
     pub(crate) peers: Peers,
     pub(crate) turns: Arc<StopTurns>,
-    /// Longest time that it would take to leave ([`Config::leave_max`](crate::Config::leave_max)).
+    /// Timeout of a decommissioning ([`Config::leave_max`](crate::Config::leave_max)).
     pub(crate) leave_max: Duration,
 }
 
-/// Returns the part of `leave_max` that the shutdown does not need. Leaving may take half of a short grace period, but a
-/// process that is killed does not finish its responses.
+/// Returns the part of `leave_max` that the shutdown does not need. Decommissioning may take half of a short grace
+/// period, but a process that is killed does not finish its responses.
 fn time_before_shutdown(leave_max: Duration) -> Duration {
     leave_max.saturating_sub(GRACE_DEFAULT.saturating_sub(leave_max))
 }
 
-/// Returns how long a node may wait for its turn if so much time is `left` before its shutdown. It may still have to leave
-/// afterwards.
+/// Returns how long a node may wait for its turn, given the time that is `left` before its shutdown. The node may still
+/// have to be decommissioned afterwards.
 fn wait_max(left: Duration, keeps_disk: bool) -> Duration {
     let time_max = left.saturating_sub(LEAVE_MIN);
     match keeps_disk {
@@ -64,8 +66,8 @@ fn no_leader_max(do_others_restart: bool) -> Duration {
 }
 
 impl StopTurn {
-    /// Waits until this node may stop, which it was told at `told_at`. The others do not rely on it any more then, nor on its
-    /// vote. Dropping the future before the end, and waiting again later, is fine.
+    /// Waits until this node, which was told to stop at `told_at`, may stop. Afterwards the other nodes no longer rely
+    /// on this node or on its vote. It is safe to drop the future early and wait again later.
     pub(crate) async fn wait(&self, told_at: Instant) {
         let end = told_at + time_before_shutdown(self.leave_max);
         let left = || end.saturating_duration_since(Instant::now());
@@ -122,13 +124,14 @@ impl StopTurn {
         tracing::info!("no leader says whether other cache nodes restart, stopping");
     }
 
-    /// Whether one of these nodes may still copy blobs from this one, whose disk will be lost. It does so without a leader,
-    /// too.
+    /// Whether one of these nodes may still be copying blobs from this node, whose disk will be lost. Copying continues
+    /// even without a leader.
     async fn is_needed_by(&self, others: &[Ordinal]) -> bool {
         !self.keeps_disk && self.turns.is_ready() && self.turns.is_any_unready(others).await
     }
 
-    /// Asks the leader; `None` without one. `waited`: how long this node has waited for its turn.
+    /// Asks the leader whether this node may stop; `None` without a leader. `waited` is how long this node has waited
+    /// for its turn.
     async fn ask(&self, waited: Duration) -> Option<Answer> {
         let question = Question {
             ordinal: self.ordinal,

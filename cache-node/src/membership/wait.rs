@@ -1,4 +1,4 @@
-//! Shows in `/readyz` why a node is not ready for so long.
+//! Shows in `/readyz` why a node is not ready yet.
 
 use std::pin::pin;
 

@@ -13,10 +13,11 @@ pub(crate) struct TooOld {
     level: FeatureLevel,
 }
 
-/// Returns the highest level that this program and the nodes at all addresses support, if it is above the cluster's.
+/// Returns the highest level that this binary and the nodes at all addresses support, if it is above the cluster's
+/// level.
 ///
-/// Node records are never removed, so an address whose disk was replaced has one record per disk. Only the one with the
-/// newest program counts.
+/// Node records are never removed, so an address whose disk was replaced has one record per disk. Only the record with
+/// the highest level counts.
 pub(super) fn supported_by_all(cluster: FeatureLevel, nodes: &[(NodeId, NodeRecord)]) -> Option<FeatureLevel> {
     let mut by_address: BTreeMap<&str, FeatureLevel> = BTreeMap::new();
     for (_, node) in nodes {
@@ -29,9 +30,9 @@ pub(super) fn supported_by_all(cluster: FeatureLevel, nodes: &[(NodeId, NodeReco
 
 /// Returns the next command on the way to `level`. `match_index` returns the last log index that a node has replicated.
 ///
-/// Every replica checks that all nodes that ever existed support a new level. So a node that has left the cluster or was
-/// replaced is registered again, unchanged except for the level. It counts as replaced if another node with the same
-/// address is alive.
+/// The state machine checks that all nodes that ever existed support a new level. So a node that was decommissioned or
+/// replaced is registered again, unchanged except for the level. A node counts as replaced if another node with the
+/// same address has replicated more of the log.
 ///
 /// # Errors
 /// [`TooOld`] for a node that may still be in use.

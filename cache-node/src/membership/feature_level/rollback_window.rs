@@ -1,8 +1,8 @@
-//! The trial period of a new version: the time during which this program ran and every node supported a feature level
-//! that the cluster does not have yet.
+//! The rollback window of a new version. It counts the time during which this binary ran and every node supported a
+//! feature level that the cluster does not have yet.
 //!
-//! Each node saves its own count on disk, so neither a new leader nor a restart resets the trial. An older program that
-//! runs in between does reset it, as its boot is missing from the file.
+//! Each node saves its own count on disk, so neither a new leader nor a restart resets the window. Running an older
+//! binary in between does reset it, as that boot is missing from the file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,15 +14,15 @@ use tokio::time::{MissedTickBehavior, interval};
 
 /// File name in the data directory.
 const FILE: &str = "feature-level.json";
-/// Longer than the time after which an upgrade that does not become ready is rolled back: `helm upgrade --atomic` waits
-/// 5 minutes.
+/// Length of the rollback window. It is longer than the time after which an upgrade that does not become ready is
+/// rolled back: `helm upgrade --atomic` waits 5 minutes.
 const TRIAL: Duration = Duration::from_secs(15 * 60);
 /// How often the levels of the nodes are checked. An upgraded node is detected when it starts.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
-/// How often the progress is saved. A killed process may lose this much of the trial.
+/// How often the progress is saved. A killed process may lose this much progress.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
 
-/// The trial of one level.
+/// The rollback window before one level.
 #[derive(Debug)]
 pub(super) struct Trial {
     file: PathBuf,
@@ -39,7 +39,7 @@ struct Saved {
 }
 
 impl Trial {
-    /// Continues the trial that the previous boot saved, or starts without one.
+    /// Resumes the rollback window that the previous boot saved, if any.
     pub(super) async fn resume(data_dir: &Path, boot_count: u64) -> Self {
         let file = data_dir.join(FILE);
         let saved = tokio::fs::read(&file).await.ok();
@@ -55,7 +55,7 @@ impl Trial {
         trial
     }
 
-    /// Waits until `supported` has returned the same level for the whole trial period, and returns it.
+    /// Waits until `supported` has returned the same level for the whole rollback window, and returns that level.
     pub(super) async fn end(&mut self, supported: impl Fn() -> Option<FeatureLevel>) -> FeatureLevel {
         let mut checks = interval(CHECK_EVERY);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -101,7 +101,7 @@ impl Trial {
         tokio::fs::rename(&unfinished, &self.file).await
     }
 
-    /// Errors are only logged: a full or hung disk makes the trial longer after the next start.
+    /// Errors are only logged: a full or hung disk makes the rollback window longer after the next start.
     async fn save(&mut self) {
         let result = match self.level {
             Some(level) => {

@@ -1,7 +1,8 @@
-//! Decides whether a cache node that was told to stop may do so now, or waits until others have returned. Pure.
+//! Decides whether a cache node that was told to stop may do so now, or must wait until other nodes have returned.
+//! Pure.
 //!
-//! The table remembers the nodes that were told to go, until they have returned. A new leader starts with an empty one:
-//! it sees which nodes are down, and the others ask it again.
+//! The table remembers the nodes that were allowed to stop, until they have returned. A new leader starts with an empty
+//! table: it sees which nodes are down, and the waiting nodes ask again.
 
 #[cfg(test)]
 mod tests;
@@ -13,22 +14,23 @@ use tokio::time::Instant;
 
 use crate::peers::Ordinal;
 
-/// How long a node is expected to return after it has stopped. Kubernetes creates a deleted pod again at once, unless the
-/// cache is paused or uninstalled.
+/// How long a stopped node may take to return. Kubernetes recreates a deleted pod immediately, unless the cache is
+/// paused or uninstalled.
 pub(super) const RETURN_MAX: Duration = Duration::from_secs(30);
-/// A node that was told to go still responds for so long while it finishes its responses, with a margin. Then it has
-/// changed its mind.
+/// How long a node that was allowed to stop may still respond while it finishes its responses, with a margin. If it is
+/// still ready after that, it no longer counts as stopping.
 const STOP_MAX: Duration = Duration::from_secs(60);
-/// Nodes are told to stop together if there is no more time between them. Kubernetes deletes all pods within seconds.
+/// Nodes count as told to stop together if they were told at most this far apart. Kubernetes deletes all pods within
+/// seconds.
 const TOGETHER: Duration = Duration::from_secs(5);
-/// How much later than here the pings may notice that a node is down.
+/// How much later than this table the pings may notice that a node is down.
 const PING_DELAY_MAX: Duration = Duration::from_secs(5);
-/// How long the leader listens for others that stop, too, before it stops itself.
+/// How long the leader waits to hear from other stopping nodes before it stops itself.
 pub(super) const LISTEN_FOR: Duration = Duration::from_secs(1);
-/// A node that has not asked for so long does not wait any more. It asks every second.
+/// A node that has not asked for this long is no longer waiting. A waiting node asks every second.
 const ASKED_RECENTLY: Duration = Duration::from_secs(3);
 
-/// One start of a node: another process has another one.
+/// Identifies one start of a node. Each process has a different value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Boot {
     pub(crate) node_id: u64,
@@ -57,10 +59,10 @@ pub(crate) enum Answer {
 /// The cluster as the leader sees it.
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
-    /// All nodes that belong to it and do not leave it, the one that asks included.
+    /// All members that are not being decommissioned, including the asking node.
     pub(super) nodes: Vec<Node>,
     pub(super) leader: Ordinal,
-    /// Number of copies of each blob.
+    /// Number of replicas of each blob.
     pub(super) copies: usize,
 }
 
@@ -74,51 +76,51 @@ pub(super) struct Node {
     pub(super) contact: Contact,
 }
 
-/// The last sign of a node.
+/// The result of the last attempt to contact a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contact {
     Responds {
         boot: Boot,
-        /// Whether it has its vote and its copies, and does not stop.
+        /// Whether the node has its vote and its replicas, and is not stopping.
         is_ready: bool,
     },
-    /// It responds, but its version does not know these questions.
+    /// The node responds, but its version does not support ordered restarts.
     EarlierVersion,
     Silent {
         down_for: Duration,
     },
 }
 
-/// The nodes that were told to go, and those that wait.
+/// The nodes that were allowed to stop, and the nodes that are waiting.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     gone: BTreeMap<Ordinal, Gone>,
-    /// When each of those that wait asked last.
+    /// When each waiting node last asked.
     waiting: BTreeMap<Ordinal, Instant>,
-    /// When a node that has returned was told to go; the latest time.
+    /// The latest time at which a node that has since returned was allowed to stop.
     returned: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Gone {
-    /// Its last known start.
+    /// The node's last known boot.
     boot: Boot,
     has_returned: bool,
     told_at: Instant,
     seen_at: Instant,
 }
 
-/// Whether others can rely on a node.
+/// Whether other nodes can rely on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Up,
-    /// It stops, restarts, or still lacks its vote or copies.
+    /// The node is stopping or restarting, or still lacks its vote or replicas.
     Restarting,
     Down,
 }
 
 impl Turns {
-    /// Answers a node. If it may go, it counts as restarting from now on.
+    /// Answers a node. If the node may stop, it counts as restarting from now on.
     pub(super) fn answer(&mut self, question: &Question, cluster: &Cluster, now: Instant) -> Answer {
         let member = |ordinal| cluster.nodes.iter().find(|node| node.ordinal == ordinal);
         let is_current = |node: &Node, gone: &Gone| !gone.has_responded_since(node.contact, now);
@@ -147,7 +149,7 @@ impl Turns {
         Answer::Go
     }
 
-    /// Notes that a node has returned, if it was told to go before.
+    /// Notes that a node has returned, if it was allowed to stop before.
     fn note_return(&mut self, ordinal: Ordinal, boot: Boot, now: Instant) {
         if let Some(gone) = self.gone.get_mut(&ordinal) {
             gone.boot = boot;
@@ -157,7 +159,7 @@ impl Turns {
         }
     }
 
-    /// Returns the nodes that must return or stop before this one stops; `None` if it may stop now.
+    /// Returns the nodes that must return or stop before the asking node stops; `None` if it may stop now.
     fn waits_for(
         &self,
         question: &Question,
@@ -183,7 +185,7 @@ impl Turns {
         (listens || !nodes.is_empty()).then_some(nodes)
     }
 
-    /// Updates what is known of a node that was told to go, and returns the state of any node.
+    /// Returns the state of a node. If the node was allowed to stop, also updates its entry.
     fn update(&mut self, node: &Node, now: Instant) -> State {
         let Some(gone) = self.gone.get_mut(&node.ordinal) else {
             return match node.contact {
@@ -203,7 +205,7 @@ impl Turns {
                 is_ready
             }
             Contact::EarlierVersion => true,
-            // It has joined again, and its new address is not known here yet.
+            // The node has joined again, and its new address is not known here yet.
             Contact::Silent { .. } if node.newest_id > gone.boot.node_id => {
                 let boot = Boot {
                     node_id: node.newest_id,
@@ -222,8 +224,8 @@ impl Turns {
         State::Restarting
     }
 
-    /// Whether a node is overdue that was told to go at the same time as this one was told to stop, or later, and none of
-    /// those has returned. Then the cache is paused or uninstalled.
+    /// Whether the cache appears to be paused or uninstalled. That is judged by the nodes that were allowed to stop
+    /// when the asking node was told to stop, or later: one of these nodes is overdue, and none has returned.
     fn nobody_returns(&self, question: &Question, now: Instant) -> bool {
         let is_together = |told_at: Instant| now - told_at <= question.waited + TOGETHER;
         let is_overdue = |gone: &Gone| !gone.has_returned && now - gone.seen_at >= RETURN_MAX;
@@ -233,15 +235,15 @@ impl Turns {
 }
 
 impl Gone {
-    /// Whether the node responded to pings after it was last seen here, where nodes are observed only while one asks. Then
-    /// this entry does not explain why it is down now.
+    /// Whether the node responded to pings after this table last saw it. The table observes nodes only while a node
+    /// asks. If so, this entry does not explain why the node is down now.
     fn has_responded_since(&self, contact: Contact, now: Instant) -> bool {
         matches!(contact, Contact::Silent { down_for } if down_for + PING_DELAY_MAX < now - self.seen_at)
     }
 }
 
-/// Whether the stop would cost the quorum, the last copies or the last node that serves, and would not once the nodes that
-/// restart have returned.
+/// Whether stopping now would cost the quorum, the last replicas or the last serving node, and waiting for the
+/// restarting nodes would avoid that.
 fn costs_too_much(question: &Question, cluster: &Cluster, others: &[(&Node, State)]) -> bool {
     let count = |state| others.iter().filter(|(_, other)| *other == state).count();
     let n_votes = |state| {
