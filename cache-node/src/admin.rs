@@ -1,5 +1,6 @@
-//! The commands of `kuik-cache-node` for administrators. `kuik` runs them where a cache node runs, so that they have its
-//! certificate. Each has a module with its arguments and its output; the leader's part is in [`crate::api`].
+//! The commands of `kuik-cache-node` for administrators. `kuik` runs them where a cache node runs, so that they have
+//! its certificate. Each command has a module with its arguments and its output; the leader's part is in
+//! [`crate::api`].
 
 pub(crate) mod backup;
 pub(crate) mod finalize_upgrade;

@@ -1,11 +1,12 @@
-//! The command `settle`: ends the rollback period after an upgrade, so that the cluster uses the new features at once.
+//! The command `finalize-upgrade`: ends the rollback window after an upgrade, so that the cluster uses the new features
+//! immediately.
 
 use proto::v1::SettleRequest;
 
 use super::leader_request::{LeaderRequestError, ask_leader};
 use crate::config::Config;
 
-/// Ends the rollback period. Returns the new feature level.
+/// Ends the rollback window. Returns the new feature level.
 ///
 /// # Errors
 /// [`LeaderRequestError`] if a node runs an older version, or no leader responds.

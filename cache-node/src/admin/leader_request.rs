@@ -1,4 +1,4 @@
-//! Sends a request of a command line to the leader of the running cluster.
+//! Sends the request of an administrator's command to the leader of the running cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,7 +41,8 @@ pub enum LeaderRequestError {
     NoLeader(Option<String>),
 }
 
-/// Sends a request to all nodes at once, as the node of `config`. The leader executes it, and others return `UNAVAILABLE`.
+/// Sends a request to all nodes concurrently, as the node of `config`. The leader executes it, and the other nodes
+/// return `UNAVAILABLE`.
 ///
 /// # Errors
 /// [`LeaderRequestError`] if a node refuses the request, or no leader responds.
@@ -70,7 +71,8 @@ where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     let mut answers = FuturesUnordered::new();
-    // The leader may be a node that joined later. Of the addresses that are only searched, most have no node.
+    // Also ask the search addresses, as the leader may be a node that joined later. Most of them have no node, so the
+    // error of a configured peer is reported in preference.
     let configured: BTreeSet<&str> = config.peers.iter().map(|peer| peer.grpc_address()).collect();
     for address in config.grpc_addresses() {
         let answer = send(PeerClient::new(connect.channel(address)?));

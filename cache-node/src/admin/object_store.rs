@@ -103,7 +103,7 @@ async fn check(config: Option<&Path>, url: Option<&str>) -> Result<String, Failu
         true => "\nnote: the space or * at the end of the prefix is part of the name of each object",
         false => "",
     };
-    // The last line reports an output that is closed.
+    // Ignore write errors here: if the output is closed, writing the last line reports that.
     let passed = |step| drop(writeln!(std::io::stdout(), "ok  {step}"));
     let tried = try_store(settings, &upstream, passed).await;
     tried.map_err(|(step, source)| Failure::failed(FailedStep { step, source }))?;

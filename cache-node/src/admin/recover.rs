@@ -1,7 +1,7 @@
-//! The command `recover`: reports why a cluster has no quorum, and continues it without the disks that are lost.
+//! The command `recover`: reports why a cluster has no quorum, and recovers it without the disks that are lost.
 //!
-//! Each member decides by its own view (`raft/src/formation/recovery_request.rs`). This program asks all of them, and
-//! sends the order to the one that can continue the cluster.
+//! Each member decides from its own view (`raft/src/formation/recovery_request.rs`). This command asks all members, and
+//! sends the recovery request to the member that can recover the cluster.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use crate::config::Config;
 use crate::node::tls::PeerConnect;
 
-/// Timeout of the requests. A node first probes the others, and may be waiting for some of them.
+/// Timeout of the requests. A node first probes the other nodes, and may have to wait for some of them.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why the command failed. Nothing has changed then, except perhaps after [`RecoverError::Unconfirmed`].
@@ -30,16 +30,16 @@ pub enum RecoverError {
     /// The URL of a peer is invalid.
     #[error("configuration key peers")]
     Address(#[from] BadAddress),
-    /// No node can continue the cluster now.
+    /// No node can recover the cluster now.
     #[error("no cache node can continue the cluster: {}", .0.join("; "))]
     NoSurvivor(Vec<String>),
-    /// The first node would continue the cluster without the second one, which runs.
+    /// The first node would recover the cluster without the second node, although the second node is running.
     #[error("node {0} does not reach node {1}, which runs: try again, or repair the network between them")]
     Partition(String, String),
-    /// The reply of the first node to the order was lost, for the second reason. The node may carry it out.
+    /// The node did not confirm the recovery, but may still run it. Contains the node's name and the cause.
     #[error("node {0} did not confirm that it continues the cluster, but it may do so: check with kuik status ({1})")]
     Unconfirmed(String, String),
-    /// The disks declared lost are not those that are lost now.
+    /// The disks that were declared lost differ from the disks that are lost now.
     #[error("the lost disks are now those of {}, not of {}: check them again", nodes(.found), nodes(.declared))]
     Changed {
         /// The nodes that were declared lost.
@@ -54,26 +54,26 @@ pub enum RecoverError {
 pub enum Recovery {
     /// The cluster has a leader, or can elect one. Contains the reason.
     NotNeeded(String),
-    /// The cluster continues if a person declares the lost disks lost.
+    /// The cluster can be recovered if an operator confirms which disks are lost.
     Possible(Plan),
-    /// A node restarts and continues the cluster.
+    /// A node restarts and recovers the cluster.
     Begun(Plan),
 }
 
 /// The nodes of a cluster that has lost its quorum.
 #[derive(Debug, PartialEq)]
 pub struct Plan {
-    /// The first one continues the cluster.
+    /// The first node recovers the cluster.
     nodes: Vec<RecoveryNode>,
     /// Names of the nodes whose disks are lost, or which do not respond.
     lost: Vec<String>,
 }
 
-/// Asks all nodes about the quorum, as the node of `config`. If `lost` has the names of all nodes whose disks are lost,
-/// makes the best of the others continue the cluster.
+/// Asks all nodes about the quorum, as the node of `config`. If `lost` names exactly the nodes whose disks are lost,
+/// makes the best remaining node recover the cluster.
 ///
 /// # Errors
-/// [`RecoverError`]. The cluster is then as it was, except perhaps after [`RecoverError::Unconfirmed`].
+/// [`RecoverError`]. The cluster is then unchanged, except perhaps after [`RecoverError::Unconfirmed`].
 pub async fn recover(config: &Config, lost: Option<&[String]>) -> Result<Recovery, RecoverError> {
     let connect = PeerConnect::load(config.tls.clone())?;
     let requests = config.grpc_addresses().into_iter().map(async |address| {
@@ -97,7 +97,7 @@ pub async fn recover(config: &Config, lost: Option<&[String]>) -> Result<Recover
     conclude(survivor, plan, reply.map(|answer| answer.verdict))
 }
 
-/// Returns the result of the command from the reply of the node at `survivor` to the order.
+/// Returns the result of the command, given the reply of the node at `survivor` to the recovery request.
 fn conclude(survivor: &str, plan: Plan, reply: Result<Option<Verdict>, Status>) -> Result<Recovery, RecoverError> {
     match reply {
         Ok(Some(Verdict::Begun(_))) => Ok(Recovery::Begun(plan)),
@@ -137,8 +137,8 @@ fn refusal(address: &str, status: &Status) -> String {
     }
 }
 
-/// Whether a node itself refused the request: it is of an earlier release, or busy with another request. The other codes
-/// may also stand for a broken connection.
+/// Whether a node itself refused the request, because it runs an earlier release or is busy with another request. Any
+/// other status code may also mean a broken connection.
 fn is_from_node(status: &Status) -> bool {
     matches!(status.code(), Code::Unimplemented | Code::ResourceExhausted)
 }
@@ -146,11 +146,11 @@ fn is_from_node(status: &Status) -> bool {
 #[derive(Debug, PartialEq)]
 enum Choice<'a> {
     NotNeeded(String),
-    /// The address of the node that can continue the cluster.
+    /// The address of the node that can recover the cluster.
     Survivor(&'a str, Plan),
 }
 
-/// Finds the node that can continue the cluster among the answers by address.
+/// Finds the node that can recover the cluster, given the answer from each address.
 fn choose<'a>(
     answers: impl IntoIterator<Item = (&'a str, Result<RecoverResponse, Status>)>,
 ) -> Result<Choice<'a>, RecoverError> {
@@ -189,7 +189,7 @@ fn choose<'a>(
     Ok(Choice::Survivor(address, plan))
 }
 
-/// Checks that a person has declared exactly those disks lost that are.
+/// Checks that the operator has declared exactly the lost disks.
 fn check_declared(declared: &[String], found: &[String]) -> Result<(), RecoverError> {
     let set = |names: &[String]| names.iter().cloned().collect::<BTreeSet<_>>();
     if set(declared) == set(found) {
@@ -269,7 +269,7 @@ impl fmt::Display for Plan {
     }
 }
 
-/// `node 1`, `nodes 1 and 2`.
+/// Formats node names as `node 1` or `nodes 1 and 2`.
 fn nodes(names: &[String]) -> String {
     match names {
         [] => "no node".to_owned(),

@@ -1,4 +1,5 @@
-//! Backups of a running cluster in a directory, for scheduled jobs: makes one and deletes the oldest, or restores one.
+//! Keeps backups of a running cluster in a directory, for scheduled jobs: saves a backup and deletes the oldest, or
+//! restores a backup.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,20 +25,20 @@ use tonic::{Code, Status};
 use crate::config::Config;
 use crate::node::tls::PeerConnect;
 
-/// Backups are named by their time in UTC, so their names sort by age, and by their cluster.
+/// Prefix of a backup's file name. The time in UTC follows, so that names sort by age, and then the cluster's id.
 const PREFIX: &str = "kuik-";
-/// States that a restore has replaced have another prefix, so that they are not restored by default.
+/// States that a restore has replaced have a different prefix, so that they are not restored by default.
 const REPLACED_PREFIX: &str = "replaced-";
 /// Number of replaced states that are kept.
 const REPLACED_MAX: usize = 5;
 const SUFFIX: &str = ".backup";
-/// Of a file that is not complete.
+/// Suffix of a file that is not complete.
 const UNFINISHED_SUFFIX: &str = ".tmp";
-/// After this time, the job that was writing such a file has been killed.
+/// An incomplete file that has not changed for this long was left by a job that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(2 * 3600);
-/// Length of the part of the cluster's id that is in the names.
+/// Number of characters of the cluster's id in a file name.
 const ID_LENGTH: usize = 8;
-/// A backup names private images and those who may use them.
+/// Only the owner may read a backup: it names private images and who may use them.
 const FILE_MODE: u32 = 0o600;
 /// Timeout for the backup of one node. It allows for gigabytes.
 const TIMEOUT: Duration = Duration::from_secs(1800);
@@ -68,7 +69,8 @@ pub enum BackupJobError {
     /// The directory has no backup.
     #[error("{} has no backup", .0.display())]
     NoBackup(PathBuf),
-    /// After the loss of a cluster, the newest backup may be that of the empty one that followed.
+    /// The directory has backups of several clusters. After the loss of a cluster, the newest backup may be of the
+    /// empty cluster that replaced it.
     #[error("there are backups of several clusters: choose one of {0:?}")]
     SeveralClusters(Vec<PathBuf>),
     /// The backup is damaged or incomplete.
@@ -109,14 +111,14 @@ pub struct SavedBackup {
 /// How a backup was restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restored {
-    /// The running cluster has added its images, so many of which were new to it.
+    /// The running cluster has added the backup's images. Contains the number of images that were new to the cluster.
     Added(u64),
-    /// It replaces the state: a node restarts with it, and the other nodes follow.
+    /// The backup replaces the state: a node restarts with it, and the other nodes follow.
     Replacing,
 }
 
-/// Writes a backup of the cluster of `config` to a new file in `directory`, and deletes all but the newest `keep` of that
-/// cluster.
+/// Writes a backup of the cluster of `config` to a new file in `directory`, and deletes all but the newest `keep`
+/// backups of that cluster.
 ///
 /// # Errors
 /// [`BackupJobError`]. No earlier backup is deleted then.
@@ -128,8 +130,9 @@ pub async fn save_backup(config: &Config, directory: &Path, keep: NonZeroUsize) 
     Ok(saved)
 }
 
-/// Restores the backup in the file `from`, or the newest one in that directory, in the cluster of `config`. With `force`, it
-/// replaces the state. First saves the present state beside it. Returns the paths of both.
+/// Restores a backup in the cluster of `config`: the file `from`, or the newest backup if `from` is a directory. With
+/// `force`, the backup replaces the state. First saves the current state next to the backup. Returns the backup's path,
+/// the result, and the saved state.
 ///
 /// # Errors
 /// [`BackupJobError`]. Nothing has changed then, except after [`BackupJobError::Unconfirmed`].
@@ -149,12 +152,12 @@ pub async fn restore_backup(
     let replaced = save(config, directory, REPLACED_PREFIX).await?;
     let file = File::open(&backup).await.map_err(failed("read", &backup))?;
     let restored = send(config, &replaced.node, file, force).await?;
-    // One of them may have been restored, and is needed until now.
+    // Delete old replaced states only now: the restored file may be one of them.
     delete_old(&list(directory, REPLACED_PREFIX, SUFFIX).await?, REPLACED_MAX).await?;
     Ok((backup, restored, replaced))
 }
 
-/// Returns the newest of the backups, which are in the order of their age.
+/// Returns the newest of the `backups`, which are sorted oldest first. Fails if they are of several clusters.
 fn newest(backups: Vec<PathBuf>) -> Result<Option<PathBuf>, BackupJobError> {
     let newest: BTreeMap<String, PathBuf> = backups.into_iter().map(|path| (cluster_of(&path), path)).collect();
     match newest.len() {
@@ -169,7 +172,7 @@ fn cluster_of(path: &Path) -> String {
     name.rsplit('-').next().unwrap_or_default().to_owned()
 }
 
-/// Returns the files in `directory` whose names begin and end like this, the oldest first.
+/// Returns the files in `directory` whose names have this prefix and suffix, the oldest first.
 async fn list(directory: &Path, prefix: &str, suffix: &str) -> Result<Vec<PathBuf>, BackupJobError> {
     let mut entries = fs::read_dir(directory).await.map_err(failed("read", directory))?;
     let mut files = Vec::new();
@@ -190,7 +193,7 @@ async fn delete_old(backups: &[PathBuf], keep: usize) -> Result<(), BackupJobErr
     Ok(())
 }
 
-/// Deletes what killed jobs have left, so that it does not fill the volume.
+/// Deletes the incomplete files of killed jobs, so that they do not fill the volume.
 async fn delete_abandoned(directory: &Path, prefix: &str) -> Result<(), BackupJobError> {
     for file in list(directory, prefix, UNFINISHED_SUFFIX).await? {
         let modified = fs::metadata(&file).await.and_then(|metadata| metadata.modified());
@@ -205,7 +208,7 @@ async fn delete_abandoned(directory: &Path, prefix: &str) -> Result<(), BackupJo
 
 async fn save(config: &Config, directory: &Path, prefix: &str) -> Result<SavedBackup, BackupJobError> {
     delete_abandoned(directory, prefix).await?;
-    // Two jobs may run at once: the scheduled one, and that of an upgrade.
+    // Two jobs may run concurrently: the scheduled job, and the job of an upgrade.
     let unfinished = directory.join(format!("{prefix}{:016x}{UNFINISHED_SUFFIX}", fastrand::u64(..)));
     let result = async {
         let node = receive(config, &unfinished).await?;
@@ -260,7 +263,7 @@ async fn copy(mut client: BackupClient<Channel>, out: &mut File) -> Result<(), R
     out.sync_all().await.map_err(ReceiveError::File)
 }
 
-/// Returns the node with the most recent state, of all that respond.
+/// Returns the node with the most recent state among the nodes that respond.
 async fn most_recent(config: &Config) -> Result<(String, BackupClient<Channel>), BackupJobError> {
     let connect = PeerConnect::load(config.tls.clone())?;
     let clients = config.grpc_addresses().into_iter().map(|address| {
@@ -283,7 +286,7 @@ async fn most_recent(config: &Config) -> Result<(String, BackupClient<Channel>),
     Ok((address, client))
 }
 
-/// Sends `backup` to one node. Never to two nodes, as each might continue the cluster.
+/// Sends `backup` to one node. Never send it to two nodes, as each might recover the cluster on its own.
 pub(super) async fn send(
     config: &Config,
     node: &str,
@@ -303,7 +306,8 @@ pub(super) async fn send(
     })
 }
 
-/// Splits a file into messages. They end early if it cannot be read, and the node then refuses the backup as incomplete.
+/// Splits a file into messages. The stream ends early on a read error, and the node then refuses the backup as
+/// incomplete.
 fn parts(
     file: impl AsyncRead + Send + Unpin + 'static,
     force: bool,

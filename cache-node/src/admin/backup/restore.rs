@@ -9,11 +9,11 @@ use super::job::{BackupJobError, Restored, send};
 use crate::config::Config;
 use crate::node::consensus;
 
-/// Replaces the state in the data directory of `config` by `backup`. The node takes it over if it starts within two minutes.
-/// Blocks.
+/// Replaces the state in the data directory of `config` with `backup`. The node adopts the backup if it starts within
+/// two minutes. Blocks.
 ///
 /// # Errors
-/// [`RestoreError`], always without `force`. The node's data is then unchanged.
+/// [`RestoreError`], which is always returned without `force`. The node's data is then unchanged.
 pub fn restore_on_disk(config: &Config, backup: &mut impl io::Read, force: bool) -> Result<(), RestoreError> {
     Unpacked::read(&config.data_dir, backup)?.replace_state(&consensus::settings(config), force)
 }

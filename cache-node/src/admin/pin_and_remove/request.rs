@@ -8,18 +8,18 @@ use proto::v1::ChangeImagesRequest;
 use crate::admin::leader_request::{LeaderRequestError, ask_leader};
 use crate::config::Config;
 
-/// Pause before a requested collection. By then the controllers have reported CachedImages that were just deleted, and the
-/// nodes have looked at their last pulls, for which they would otherwise store a removed image again.
+/// Pause before a requested GC run. By then the controllers have reported CachedImages that were just deleted, and the
+/// nodes have processed their latest pulls, which would otherwise make them store a removed image again.
 const COLLECT_AFTER: Duration = Duration::from_secs(3);
 
 /// A change of how long images stay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageChange {
-    /// Fetch and keep them, whether or not they are used.
+    /// Fetch and keep the images, whether or not they are used.
     Pin,
-    /// Keep them like any others again.
+    /// Unpin the images, so that they can expire.
     Unpin,
-    /// They are not needed any more.
+    /// Remove the images, as they are no longer needed.
     Remove,
 }
 
@@ -63,7 +63,8 @@ pub async fn change_images(
     })
 }
 
-/// Gives back the space of all removed images now. Returns their number and the freed bytes, unless the search takes long.
+/// Reclaims the space of all removed images now. Returns their number and the reclaimed bytes, or `None` if the scan
+/// takes too long.
 ///
 /// # Errors
 /// As [`change_images`].
