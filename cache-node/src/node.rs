@@ -1,7 +1,8 @@
 //! Starts the parts of a cache node in order, and stops them in reverse order.
 //!
 //! The ports open before the node is a member of a cluster, because peers must be able to ask whether its disk is
-//! empty, and probes whether it is alive. Requests that need the cluster get an "unavailable" response until then.
+//! empty, and probes must be able to ask whether it is alive. Requests that need the cluster get an "unavailable"
+//! response until then.
 
 mod assembly;
 mod backup_service;
@@ -42,9 +43,10 @@ use descriptors::Descriptors;
 use servers::Listeners;
 use tls::NodeTls;
 
-/// The gate that is closed until this node is a member of a cluster, and has what a new disk needs.
+/// The readiness gate that is closed until this node is a member of a cluster and, on a new disk, has its vote and its
+/// replicas.
 const CLUSTER_GATE: &str = "cluster";
-/// The reason until then, in `/readyz` and instead of reports.
+/// The reason that `/readyz` and the report endpoints give until this node is a member.
 const NOT_A_MEMBER: &str = "not a member of a cluster yet";
 
 /// Why a node does not start.
@@ -72,7 +74,7 @@ pub enum StartError {
     /// The Raft log or the replicated state cannot be opened.
     #[error("open the replicated state")]
     Open(#[source] raft::OpenError),
-    /// The node could not found or join a cluster.
+    /// The node could not bootstrap or join a cluster.
     #[error("join the cluster")]
     Formation(#[source] raft::FormationError),
     /// The directory of blobs cannot be opened.

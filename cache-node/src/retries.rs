@@ -1,4 +1,4 @@
-//! Remembers for many keys when each may be retried.
+//! Tracks when each of many keys may be retried.
 //!
 //! Pure: the time is an argument.
 
@@ -24,7 +24,7 @@ struct Attempt {
 }
 
 impl<K: Hash + Eq + Clone> Retries<K> {
-    /// Beyond `keys_max` keys, the keys whose pause is over are forgotten.
+    /// Creates an empty tracker. Once it holds `keys_max` keys, it forgets the keys whose pause is over.
     pub(crate) fn new(backoff: Backoff, keys_max: usize) -> Self {
         Self {
             backoff,

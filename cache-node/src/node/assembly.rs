@@ -1,4 +1,4 @@
-//! Creates and starts the parts of a cluster member, from the lowest layer upwards. Each part gets those that it
+//! Creates and starts the parts of a cluster member, from the lowest layer upwards. Each part gets the parts that it
 //! depends on.
 
 mod base;
@@ -218,7 +218,7 @@ fn control_parts(
     })
 }
 
-/// Starts the tasks that delete copies. Returns the part that confirms copies to other nodes.
+/// Starts the tasks that delete replicas. Returns the part that confirms replicas to other nodes.
 fn start_deletions(
     base: &Base,
     store: &Arc<dyn BlobStore>,

@@ -1,4 +1,5 @@
-//! Sends the state of this node as a backup over the network, and restores one. The format is that of backup files.
+//! Sends the state of this node as a backup over the network, and restores backups. The format is the same as in backup
+//! files.
 
 use std::io::{self, BufWriter};
 use std::path::Path;
@@ -39,7 +40,8 @@ impl BackupService {
         }
     }
 
-    /// Returns the metadata of this node, unless it has no cluster, or a state that others contradict.
+    /// Returns the metadata of this node, unless the node has no cluster or its state differs from the other nodes'
+    /// state.
     fn metadata(&self) -> Result<&MetaHandle, Status> {
         let parts = self.member.control.get();
         let metadata = &parts.ok_or_else(|| Status::unavailable(super::NOT_A_MEMBER))?.metadata;
@@ -116,7 +118,7 @@ fn refused(error: RestoreError) -> Status {
     Status::failed_precondition(one_line(&error))
 }
 
-/// Replaces the state by the backup, and restarts this process. It does both even if the client has gone in the meantime.
+/// Replaces the state with the backup, and restarts this process. It does both even if the client has disconnected.
 fn replace_and_restart(config: &Config, backup: Unpacked, force: bool) -> Result<(), Status> {
     let replaced = backup.replace_state(&consensus::settings(config), force);
     replaced.map_err(refused)?;
@@ -124,7 +126,7 @@ fn replace_and_restart(config: &Config, backup: Unpacked, force: bool) -> Result
     kill_process(getpid(), Signal::TERM).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Writes the state in `data_dir` to `parts`. Ends early if the client has gone.
+/// Writes the state in `data_dir` to `parts`. Ends early if the client has disconnected.
 fn save(data_dir: &Path, parts: mpsc::Sender<Result<BackupPart, Status>>) {
     let mut writer = BufWriter::with_capacity(
         PIECE_BYTES,

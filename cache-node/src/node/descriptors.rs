@@ -34,7 +34,7 @@ impl Descriptors {
         }
     }
 
-    /// Limits the number of open blobs, those of fills included.
+    /// Limits the number of open blobs, including the blobs of fills.
     pub(super) fn bound_open_blobs(self, options: LocalOptions) -> LocalOptions {
         LocalOptions {
             open_blobs_max: options.open_blobs_max.min(self.free() / 4).max(1),

@@ -28,7 +28,7 @@ use crate::api::Caller;
 
 /// Timeout of a client's TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of handshakes at once. Further clients wait in the listener's queue.
+/// Maximum number of concurrent handshakes. Further clients wait in the listener's queue.
 const HANDSHAKES_MAX: usize = 256;
 /// Pause after an accept that failed because there are no free descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! The ports of a node. All open at the start, and each is served as soon as its parts are ready.
+//! The ports of a node. All ports open at startup, and each port is served as soon as its parts are ready.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

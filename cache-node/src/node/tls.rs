@@ -13,8 +13,8 @@ use upstream::{Connector, NodeTransport, Patience};
 use super::grpc;
 use crate::config::TlsFiles;
 
-/// Timeout for connections to other cache nodes. It is longer than a proxy's, because the blobs of a node that counts
-/// as down are fetched a second time; but no longer than that of a ping.
+/// Timeout for connections to other cache nodes. It is longer than a proxy's timeout, because the blobs of a node that
+/// counts as down are fetched a second time. It is no longer than the timeout of a ping.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The certificates of this node, and its gRPC connector.
@@ -51,8 +51,8 @@ impl NodeTls {
     }
 }
 
-/// Returns the transport to the registry ports of other cache nodes. `patience` has the timeouts with which they wait
-/// for sources.
+/// Returns the transport to the registry ports of other cache nodes. `patience` has the timeouts that those nodes use
+/// for source registries.
 pub(crate) fn node_transport(tls: Option<&NodeTls>, patience: &Patience) -> NodeTransport {
     NodeTransport {
         tls: tls.map(|tls| tls.tls.client_config(Protocol::Http1)),

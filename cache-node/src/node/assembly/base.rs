@@ -92,7 +92,7 @@ impl Base {
         })
     }
 
-    /// Returns what the node does before it stops, unless it is to return.
+    /// Returns the decommissioning, which runs before the node stops if the node will not return.
     pub(in crate::node) fn departure(&self, disk: &Disk, config: &Config, time_max: Duration) -> Departure {
         Departure {
             ordinal: config.ordinal,
@@ -103,7 +103,8 @@ impl Base {
         }
     }
 
-    /// Returns what the node does before it stops if it is to return. `keeps_disk`: its disk is still there then.
+    /// Returns the wait for this node's turn, which runs before the node stops if the node will return. `keeps_disk`
+    /// says whether it returns with its disk.
     pub(in crate::node) fn stop_turn(&self, config: &Config, keeps_disk: bool, leave_max: Duration) -> StopTurn {
         StopTurn {
             ordinal: config.ordinal,

@@ -1,4 +1,4 @@
-//! Opens the node's disk, and has its blobs checked.
+//! Opens the node's disk, and starts the scrub of its blobs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +22,7 @@ use crate::pull::blobs::Blobs;
 use crate::pull::fill_sink::StoredBlobs;
 use crate::replicas::scrub::{self, Scrub, ScrubParts};
 
-/// Blobs listed at once while the disk is scanned at the start.
+/// Number of blobs listed at a time while the disk is scanned at startup.
 const PAGE: usize = 10_000;
 
 /// The node's disk, without the Raft log and the replicated state.
@@ -71,7 +71,7 @@ impl Disk {
     }
 }
 
-/// Starts to check the blobs of `store` in `tasks`, unless that is disabled.
+/// Starts the scrub of the blob store in `tasks`, unless the scrub is disabled.
 pub(super) fn start_scrub(
     config: &Config,
     store: &Arc<dyn BlobStore>,
