@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 use crate::config::Config;
 use crate::node::tls::PeerConnect;
 
-/// Prefix of a backup's file name. The time in UTC follows, so that names sort by age, and then the cluster's id.
+/// Prefix of a backup's file name. The time in UTC follows, so names sort by age, then the cluster's storage id.
 const PREFIX: &str = "kuik-";
 /// States that a restore has replaced have a different prefix, so that they are not restored by default.
 const REPLACED_PREFIX: &str = "replaced-";
@@ -36,7 +36,7 @@ const SUFFIX: &str = ".backup";
 const UNFINISHED_SUFFIX: &str = ".tmp";
 /// An incomplete file that has not changed for this long was left by a job that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(2 * 3600);
-/// Number of characters of the cluster's id in a file name.
+/// Number of characters of the cluster's storage id in a file name.
 const ID_LENGTH: usize = 8;
 /// Only the owner may read a backup: it names private images and who may use them.
 const FILE_MODE: u32 = 0o600;
@@ -104,7 +104,7 @@ pub struct SavedBackup {
     pub n_records: u64,
     /// gRPC address of the node that sent it.
     pub node: String,
-    /// Beginning of the cluster's id.
+    /// Beginning of the cluster's storage id.
     cluster: String,
 }
 
@@ -166,7 +166,7 @@ fn newest(backups: Vec<PathBuf>) -> Result<Option<PathBuf>, BackupJobError> {
     }
 }
 
-/// Returns the part of a backup's name that is the beginning of its cluster's id.
+/// Returns the part of a backup's name that is the beginning of its cluster's storage id.
 fn cluster_of(path: &Path) -> String {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
     name.rsplit('-').next().unwrap_or_default().to_owned()

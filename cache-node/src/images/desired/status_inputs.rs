@@ -116,7 +116,7 @@ mod tests {
         error: None,
     };
 
-    /// Returns settled images. Those of `b.test` show the problem of their source, and this node owns `own`.
+    /// Returns finished images. The images of `b.test` show the failure of their source, and this node owns `own`.
     fn images(own: &str) -> DesiredImages {
         let mut images = DesiredImages::default();
         for name in ["a.test/app:1", "b.test/app:1", "b.test/other:1"] {
@@ -134,7 +134,7 @@ mod tests {
         images
     }
 
-    /// Returns the images that a change of the surroundings concerns.
+    /// Returns the images that a change of the status inputs affects.
     fn concerned(change: impl FnOnce(&mut Surroundings)) -> Vec<String> {
         let (mut images, before) = (images("a.test/app:1"), Surroundings::default());
         let mut now = before.clone();

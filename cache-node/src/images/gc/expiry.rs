@@ -242,7 +242,7 @@ mod tests {
         }
     }
 
-    /// Searches images with these usages.
+    /// Scans images with these usages.
     fn found(retention: Retention, images: &[(Usage, bool)]) -> Found {
         found_after(None, retention, images)
     }
@@ -260,7 +260,7 @@ mod tests {
         found.iter().filter_map(number).collect()
     }
 
-    /// Returns the numbers of the images that go now, of those with these usages.
+    /// Scans images with these usages, and returns the numbers of the images that are due.
     fn due(retention: Retention, images: &[(Usage, bool)]) -> Vec<usize> {
         numbers(&found(retention, images).due)
     }

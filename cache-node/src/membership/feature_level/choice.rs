@@ -140,7 +140,7 @@ mod tests {
                 vec![None, Some(9), None],
                 Next::TooOld(1),
             ),
-            // An empty disk was in use for a moment, with the old program.
+            // An empty disk was in use for a moment, with the old binary.
             (
                 vec![("a", 2), ("b", 2), ("a", 1)],
                 vec![Some(9), Some(9), None],

@@ -132,7 +132,7 @@ mod tests {
 
     const NEW: FeatureLevel = FeatureLevel::SUPPORTED;
 
-    /// Returns how much longer the trial takes.
+    /// Returns how much longer the rollback window takes.
     async fn remaining(trial: &mut Trial, supported: impl Fn() -> Option<FeatureLevel>) -> Duration {
         let started = Instant::now();
         assert_eq!(trial.end(supported).await, NEW);
