@@ -1,7 +1,8 @@
-//! The one place that deletes copies of blobs from this disk. Objects are deleted in `object_store/delete.rs`.
+//! The only place that deletes replicas from this disk. Objects are deleted in `object_store/delete.rs`.
 //!
-//! A copy goes only if [`reason`] finds one. That takes the blob's status in the replicated state, and evidence that no
-//! record relies on the copy. Three tasks gather such evidence, each under its own lock.
+//! A replica is deleted only if [`reason`] finds a reason. That requires the blob's status in the replicated state, and
+//! evidence that no record relies on the replica. Three tasks gather such evidence, and each holds a lock while it
+//! deletes.
 
 use meta::{Read, ReadError, view};
 use metrics::counter;
@@ -12,28 +13,29 @@ use crate::blob_store::{BlobKey, BlobStore, StoreError};
 /// The status of a blob in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BlobStatus {
-    /// It has no record, and no manifest names it.
+    /// The blob has no record, and no manifest names it.
     Unknown,
-    /// An image needs it, but no copy is recorded. This one may be the last.
+    /// An image needs the blob, but no replica is recorded. The local replica may be the last.
     Missing,
-    /// It is recorded, and nodes have to keep copies of it.
+    /// The blob is recorded, and cache nodes must keep replicas of it.
     OnNodes,
-    /// It has an object, and needs no copies.
+    /// The blob is in the object store and needs no replicas.
     InStore,
 }
 
-/// The result of a task's inquiry about a copy.
+/// What a task has established about a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// It was marked before the last collection, and not claimed since. So no record of it can arrive (ADR 27).
+    /// The replica was marked before the last GC run and has not been claimed since, so no record of it can arrive (ADR
+    /// 27).
     Unclaimed,
-    /// The layout assigns it to other nodes, and each has confirmed its own (ADR 25).
+    /// The layout assigns the blob to other nodes, and each of them has confirmed its replica (ADR 25).
     HoldersConfirmed,
-    /// The store has just confirmed the blob's object (ADR 28).
+    /// The object store has just confirmed the blob's object (ADR 28).
     ObjectConfirmed,
 }
 
-/// Why a copy is deleted.
+/// Why a replica is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     Unneeded,
@@ -65,10 +67,10 @@ fn reason(status: BlobStatus, evidence: Evidence) -> Option<Reason> {
     }
 }
 
-/// Deletes a copy if there is a reason, and logs and counts that. Returns whether it did.
+/// Deletes a replica if there is a reason, and logs and counts the deletion. Returns whether it was deleted.
 ///
 /// # Errors
-/// [`StoreError`]. The copy may be gone all the same.
+/// [`StoreError`]. The replica may have been deleted anyway.
 pub(crate) async fn delete(
     store: &dyn BlobStore,
     copy: &BlobKey,

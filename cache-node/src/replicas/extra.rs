@@ -1,10 +1,10 @@
-//! Deletes extra copies when the disk of this node is nearly full: copies of recorded blobs that other nodes should
-//! have, and this one need not.
+//! Deletes extra replicas when this node's disk is nearly full. A replica is extra if its blob is recorded and the
+//! layout assigns the blob only to other nodes.
 //!
-//! As long as there is room they stay, since they serve pulls and replace copies that are lost. [`placement`] decides
-//! which copies are extra, and why a copy of each blob always remains. [`own_copies`] confirms copies to other nodes
-//! and is the only way to delete one. [`room`] decides when, and how much. The sweep of [`super::repair`] finds
-//! the copies for the [`list`].
+//! Extra replicas stay while there is free space, since they serve pulls and can replace lost replicas. [`placement`]
+//! decides which replicas are extra, and explains why one replica of each blob always remains. [`own_copies`] confirms
+//! replicas to other nodes and is the only way to delete an extra replica. [`free_space`] decides when to delete, and
+//! how much. The scan in [`super::repair`] fills the [`list`].
 
 mod confirmations;
 mod free_space;
@@ -38,14 +38,14 @@ use list::{ExtraCopyList, Position};
 use own_copies::DeletionError;
 pub(crate) use own_copies::OwnCopies;
 
-/// How often the free space is checked, and the pause between two pages of copies. This limits the rate of deletions.
+/// How often the free space is checked, and the pause between two pages of replicas. This limits the rate of deletions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after all copies were tried. Other nodes may still be making theirs, which takes a while.
+/// Pause after all replicas were tried. Other nodes may still be creating their replicas, which takes a while.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Copies per page. Another node opens the file of each within the timeout of a request.
+/// Replicas per page. Another node must open each blob's file within the timeout of one request.
 const PAGE: usize = 100;
 
-/// The extra copies on this node.
+/// The extra replicas on this node.
 #[derive(Default)]
 pub(crate) struct ExtraCopies {
     list: Mutex<ExtraCopyList>,
@@ -56,42 +56,43 @@ pub(crate) struct ExtraCopies {
 }
 
 impl ExtraCopies {
-    /// Notes an extra copy, which was stored at this time in milliseconds since 1970; 0 if that is unknown.
+    /// Notes an extra replica, which was stored at this time in milliseconds since 1970; 0 if that is unknown.
     pub(crate) fn note(&self, copy: BlobStat, stored_at_ms: u64) {
         self.lock().add(copy, stored_at_ms);
     }
 
-    /// Returns the copies that were deleted since the last complete sweep.
+    /// Returns the replicas that were deleted since the last complete scan.
     pub(crate) fn deleted_since_last_sweep(&self) -> BlobCount {
         self.lock().deleted()
     }
 
-    /// Notes that a sweep is complete.
+    /// Notes that a scan is complete.
     pub(crate) fn end_sweep(&self) {
         self.lock().end_sweep();
     }
 
-    /// Notes that there may be room for other copies.
+    /// Notes that space was reclaimed, so missing replicas may fit now.
     pub(crate) fn note_room(&self) {
         self.has_made_room.store(true, Ordering::Relaxed);
     }
 
-    /// Whether copies were deleted since the last call, so that there may be room for others.
+    /// Whether replicas were deleted since the last call, so that missing replicas may fit now.
     pub(crate) fn has_made_room(&self) -> bool {
         self.has_made_room.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether a sweep was requested since the last call, because space is short and no extra copy is known.
+    /// Whether a scan was requested since the last call, because space is short and no extra replica is known.
     pub(crate) fn needs_sweep(&self) -> bool {
         self.needs_sweep.swap(false, Ordering::Relaxed)
     }
 
-    /// Whether the disk is nearly full, no extra copy can be deleted, and only the removal of images would make room.
+    /// Whether the disk is nearly full and no extra replica can be deleted, so that only evicting images reclaims
+    /// space.
     pub(crate) fn needs_removals(&self) -> bool {
         self.needs_removals.load(Ordering::Relaxed)
     }
 
-    /// Returns the space that is missing for a refused blob, if removals are needed for nothing else; otherwise 0.
+    /// Returns the bytes missing for a refused blob if that blob is the only reason to evict images; otherwise 0.
     pub(crate) fn blob_bytes(&self) -> u64 {
         self.blob_bytes.load(Ordering::Relaxed)
     }
@@ -100,15 +101,15 @@ impl ExtraCopies {
         self.needs_removals.store(needs_removals, Ordering::Relaxed);
     }
 
-    /// Requests a sweep if no extra copy is known.
+    /// Requests a scan if no extra replica is known.
     fn search_if_empty(&self) {
         if self.lock().is_search_due(Instant::now()) {
             self.needs_sweep.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Returns the copies of a page that this node may delete, if the others confirm theirs. Forgets those that are gone or
-    /// no extra ones under this layout.
+    /// Returns the replicas in a page that this node may delete once the replica nodes confirm theirs. Forgets replicas
+    /// that are gone or are not extra under this layout.
     async fn candidates(
         &self,
         page: Vec<(Position, u64)>,
@@ -124,7 +125,7 @@ impl ExtraCopies {
                 self.lock().remove(&position);
                 continue;
             };
-            // While this node replaces a holder that does not respond, it would make the copy again.
+            // While this node stands in for an unresponsive replica node, it would only recreate the replica.
             if !peers.is_holder(digest.as_str()) {
                 candidates.push(Candidate {
                     position,
@@ -136,7 +137,7 @@ impl ExtraCopies {
         Ok(candidates)
     }
 
-    /// Deletes confirmed copies until `missing_bytes` are freed. After an error, those deleted before it count too.
+    /// Deletes confirmed replicas until `missing_bytes` are freed. Deletions that precede an error are still counted.
     async fn delete(
         &self,
         copies: &[(Candidate, Confirmation)],
@@ -165,7 +166,7 @@ impl ExtraCopies {
         if n_deleted > 0 {
             tracing::info!(n_deleted, deleted_bytes, "disk nearly full, extra copies deleted");
             self.note_room();
-            // There may be more of them.
+            // More extra replicas may be deletable.
             self.set_needs_removals(false);
         }
         result
@@ -184,7 +185,7 @@ pub(crate) struct ExtraCopyParts {
     pub blobs: Arc<Blobs>,
     pub own_copies: Arc<OwnCopies>,
     pub extra_copies: Arc<ExtraCopies>,
-    /// Is asked to remove images if there are no extra copies.
+    /// Receives requests to evict images if there are no extra replicas.
     pub collections: CollectionRequests,
 }
 
@@ -200,7 +201,7 @@ pub(crate) fn start(parts: ExtraCopyParts, tasks: &TaskSet) {
     });
 }
 
-/// Why no copies were deleted.
+/// Why no replicas were deleted.
 #[derive(Debug, thiserror::Error)]
 enum CleanError {
     #[error("no quorum")]
@@ -218,7 +219,7 @@ struct Cleaner {
     room: Room,
 }
 
-/// An extra copy, and the nodes that should have the others.
+/// An extra replica, and the replica nodes of its blob.
 struct Candidate {
     position: Position,
     size_bytes: u64,
@@ -247,7 +248,7 @@ impl Cleaner {
                 continue;
             }
             let page = match missing_bytes {
-                // Extra copies would not be enough for the blob.
+                // Extra replicas would not be enough for the blob.
                 0 => Vec::new(),
                 _ => self.parts.extra_copies.lock().next_page(PAGE),
             };
@@ -278,24 +279,25 @@ impl Cleaner {
         }
     }
 
-    /// Whether no new blob needs room, and no node leaves. The blobs of a node that leaves would be lost at random, also pinned ones.
+    /// Whether no new blob needs space and no node is being decommissioned. Without space, the blobs of a
+    /// decommissioned node would be lost at random, including pinned blobs.
     fn is_idle(&self) -> bool {
         let peers = self.parts.peers.view();
         !self.parts.blobs.misses.has_recent() && !peers.others().any(|peer| peers.is_leaving(peer.ordinal))
     }
 
-    /// Whether this disk is only a cache in front of an object store. Images are not removed for its sake then.
+    /// Whether this disk is only a cache in front of an object store. If so, no images are evicted to free space on it.
     fn is_only_a_cache(&self) -> bool {
         let store = view::object_store(&self.parts.metadata.local()).ok().flatten();
         store.is_some_and(|store| store.home == BlobHome::Store && store.n_objects > 0)
     }
 
-    /// Whether the leader removes images at all. After an upgrade it does so only once their uses are recorded.
+    /// Whether the leader evicts images at all. After an upgrade it does so only once their uses are recorded.
     fn can_remove_images(&self) -> bool {
         view::collection(&self.parts.metadata.local()).is_ok_and(|collection| collection.is_indexed())
     }
 
-    /// Asks the leader to remove unused images. Returns whether new blobs need the room, here or on another node.
+    /// Asks the leader to evict unused images. Returns whether new blobs need the space, here or on another node.
     async fn request_room(&self, room: RoomRequest, is_idle: bool) -> bool {
         let own = self.parts.peers.view().own();
         let Some(leader) = self.parts.peers.leader(&self.parts.metadata) else {
@@ -318,7 +320,7 @@ impl Cleaner {
         })
     }
 
-    /// Deletes those copies of a page that all holders confirm, until `missing_bytes` are freed.
+    /// Deletes the replicas in a page that all replica nodes confirm, until `missing_bytes` are freed.
     async fn delete(&self, page: Vec<(Position, u64)>, missing_bytes: u64) -> Result<(), CleanError> {
         // Without a quorum, or if this node lags, its layout may be out of date.
         self.parts.metadata.linearizable().await?;

@@ -1,17 +1,19 @@
-//! Decides which copies a node keeps, and when it may delete one. Pure.
+//! Decides which replicas a node keeps, and when it may delete one. Pure.
 //!
-//! The layout assigns each blob to a few nodes, its holders. Any other copy is an extra one. Its node may delete it
-//! once every holder has confirmed its own copy under the same layout. So a copy always remains:
-//! - A holder deletes nothing under the layout under which it confirmed its copy.
-//! - After a change of the layout it may be no holder any more. To delete its copy, it needs the confirmation of the new
-//!   holders. A node that still relies on it confirms nothing: it has not applied that layout. Once it has, it may not
-//!   delete its own copy on the old confirmations.
-//! - A node that leaves the cluster takes its copies with it. It counts on a copy of another node only if that node has
-//!   applied the layout without it, and so may not delete the copy on its confirmations. Nor may the node have asked for
-//!   other confirmations to delete the copy: they may be out of date, if a holder has crashed since.
+//! The layout assigns each blob to a few nodes, its replica nodes. A replica on any other node is extra. That node may
+//! delete it once every replica node has confirmed its own replica under the same layout. So one replica always
+//! remains:
+//! - A replica node never deletes a replica under the layout under which it confirmed that replica.
+//! - After a layout change, the node may no longer be a replica node. To delete its replica, it needs confirmations
+//!   from the new replica nodes. A node that still relies on that replica confirms nothing, because it has not applied
+//!   the new layout. Once it has, the old confirmations no longer allow it to delete its own replica.
+//! - A decommissioned node takes its replicas with it. It relies on another node's replica only if that node has
+//!   applied the layout without it, and so can no longer delete the replica based on the decommissioned node's
+//!   confirmations. The other node also must not have asked for other confirmations to delete the replica: they may be
+//!   out of date if a replica node has crashed since.
 //!
-//! This requires that a node compares the layout and confirms or deletes a copy in one step: see [`super::extra::own_copies`].
-//! The tests try all orders of the steps.
+//! This requires that a node checks the layout and confirms or deletes a replica in one atomic step: see
+//! [`super::extra::own_copies`]. The tests try all orders of the steps.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -24,23 +26,23 @@ use oci::Digest;
 
 use crate::peers::Ordinal;
 
-/// Identifies one layout. After a lost quorum the cluster continues with another id, since the same version may then
-/// mean another layout.
+/// Identifies one layout. A cluster that recovers from a lost quorum gets a new id, since the same version may then
+/// mean a different layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LayoutId {
     pub(crate) cluster: ClusterId,
     pub(crate) version: u64,
 }
 
-/// The slots of the nodes that confirmed their copies of one blob, and the layout under which they did.
+/// The ordinals of the nodes that confirmed their replicas of one blob, and the layout under which they did.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Confirmation {
     pub(crate) layout: LayoutId,
     pub(crate) holders: BTreeSet<Ordinal>,
 }
 
-/// The nodes that should have a copy of each blob, according to the replicated state that this node has applied. All
-/// nodes with the same layout agree on them, whichever nodes are up.
+/// The replica nodes of each blob, according to the replicated state that this node has applied. All nodes with the
+/// same layout agree on the replica nodes, regardless of which nodes are up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Placement {
     id: LayoutId,
@@ -71,44 +73,44 @@ impl Placement {
         self.id
     }
 
-    /// Returns the node in a slot.
+    /// Returns the node with this ordinal.
     pub(crate) fn node_at(&self, slot: Ordinal) -> Option<NodeId> {
         self.layout.slots.get(&slot).copied()
     }
 
-    /// Whether a copy on this node is an extra one.
+    /// Whether a replica on this node is extra.
     pub(crate) fn is_extra(&self, digest: &Digest) -> bool {
         self.other_holders(digest).is_some()
     }
 
-    /// Returns the slots of the nodes that should have a copy of the blob, if this node is none of them. `None` if this
-    /// node has to keep its copy.
+    /// Returns the ordinals of the blob's replica nodes, if this node is not among them. `None` if this node must keep
+    /// its replica.
     pub(crate) fn other_holders(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
-        // Others may be copying from a node that has left. One that is joining does not know its slot yet.
+        // Other nodes may be copying from a decommissioned node. A joining node does not know its ordinal yet.
         let holders = self.holders(digest).filter(|_| self.has_slot())?;
         (!self.is_among(&holders)).then_some(holders)
     }
 
-    /// Whether this node confirms its copy to a node that asks about the layout `asked`.
+    /// Whether this node confirms its replica to a node that asks about the layout `asked`.
     pub(crate) fn confirms(&self, digest: &Digest, asked: LayoutId) -> bool {
         asked == self.id && self.holders(digest).is_some_and(|holders| self.is_among(&holders))
     }
 
-    /// Whether a node that leaves the cluster may count on the copies of this one. `without_it` is the first layout in which
-    /// that node has no slot.
+    /// Whether a node that is being decommissioned may rely on this node's replicas. `without_it` is the first layout
+    /// in which that node has no ordinal.
     pub(crate) fn replaces(&self, without_it: LayoutId) -> bool {
         let has_applied = self.id.cluster == without_it.cluster && self.id.version >= without_it.version;
         has_applied && self.has_slot()
     }
 
-    /// Whether this node may delete its copy.
+    /// Whether this node may delete its replica.
     pub(crate) fn may_delete(&self, digest: &Digest, confirmation: &Confirmation) -> bool {
         let are_confirmed = |holders: BTreeSet<Ordinal>| holders.is_subset(&confirmation.holders);
         confirmation.layout == self.id && self.other_holders(digest).is_some_and(are_confirmed)
     }
 
-    /// Returns the slots of the nodes that should have a copy. `None` if one of them is to leave the cluster, as its
-    /// copies go with it.
+    /// Returns the ordinals of the blob's replica nodes. `None` if one of them is to be decommissioned, as its replicas
+    /// will disappear with it.
     pub(crate) fn holders(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
         let ranking = placement::rank(self.layout.slots.keys().copied(), digest.as_str().as_bytes());
         let holders = ranking.into_iter().take(self.copies_max.get().into());

@@ -1,8 +1,9 @@
-//! Makes the copies that this node should have, and proposes blobs that are stored here but not recorded in the cluster.
+//! Makes the replicas that this node should have, and proposes blobs that are stored here but not recorded in the
+//! cluster.
 //!
-//! [`worker`] checks each changed blob by itself. A sweep over all blobs, which eventually repairs the effects of a crash,
-//! a lost proposal or an unavailable node, runs only if there is a reason ([`pace`]). [`copier`] fetches the missing copies
-//! from other nodes, those of the blobs with the fewest copies first ([`missing`]).
+//! [`worker`] checks each changed blob individually. A scan of all blobs eventually repairs the effects of a crash, a
+//! lost proposal or an unavailable node, but runs only if there is a reason ([`pace`]). [`copier`] fetches the missing
+//! replicas from other nodes, starting with the blobs that have the fewest replicas ([`missing`]).
 
 mod copier;
 mod enqueuer;
@@ -37,7 +38,7 @@ pub(crate) use enqueuer::has_no_node_any;
 use node_comparison::NodeComparison;
 use node_copying::NodeCopying;
 
-/// How often progress is reported to those that wait for all copies.
+/// How often progress is reported to callers that wait for all replicas.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Dependencies of the workers.
@@ -48,39 +49,39 @@ pub(crate) struct CopyParts {
     pub blobs: Arc<Blobs>,
     pub store: Arc<dyn BlobStore>,
     pub provenance: Arc<Provenance>,
-    /// Takes note of the copies that this node need not have.
+    /// Tracks the replicas that this node need not have.
     pub extra_copies: Arc<ExtraCopies>,
-    /// Takes note of the copies that nobody needs.
+    /// Tracks the replicas that nobody needs.
     pub unneeded_copies: Arc<UnneededCopies>,
     pub proposals: Proposals,
 }
 
-/// The copies on this node.
+/// The replicas on this node.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Inventory {
-    /// Copies that this node should have.
+    /// Replicas that this node should have.
     pub copies: CopyCount,
-    /// Blobs that it has.
+    /// Blobs that this node has.
     pub blobs: BlobCount,
-    /// Those of them that it need not have, because other nodes should.
+    /// The subset of `blobs` that this node need not have, because other nodes should.
     pub extra_copies: BlobCount,
-    /// Whether the numbers are from before the start or a change of the nodes.
+    /// Whether the numbers predate this node's start or a change in the set of nodes.
     pub is_outdated: bool,
 }
 
-/// Results of the last complete sweep.
+/// Results of the last complete scan.
 #[derive(Debug, Clone, Copy, Default)]
 struct SweepResult {
-    /// Whether there was a complete sweep since the start.
+    /// Whether there was a complete scan since the start.
     is_known: bool,
-    /// Number of copies that this node should have.
+    /// Number of replicas that this node should have.
     n_expected: u64,
     extra_copies: BlobCount,
-    /// When the sweep began. `None` if the nodes that share the blobs have changed since.
+    /// When the scan began. `None` if the nodes that share the blobs have changed since.
     began_at: Option<Instant>,
 }
 
-/// Counts the copies on this node. Clones share the results of the sweeps.
+/// Counts the replicas on this node. Clones share the results of the scans.
 #[derive(Clone)]
 pub(crate) struct Sweeps {
     results: watch::Receiver<SweepResult>,
@@ -91,14 +92,14 @@ pub(crate) struct Sweeps {
 }
 
 impl Sweeps {
-    /// Returns the present numbers of missing copies and of blobs. The others are those of the last complete sweep, without
-    /// the extra copies that were deleted since.
+    /// Returns the inventory. The counts of blobs and missing replicas are current. All other counts date from the last
+    /// full scan, minus the extra replicas that were deleted since.
     pub(crate) fn inventory(&self) -> Inventory {
         let (result, missing) = (*self.results.borrow(), self.queue.total());
         let deleted = self.extra_copies.deleted_since_last_sweep();
         Inventory {
             copies: CopyCount {
-                // The first sweep has not counted them yet.
+                // Before the first scan ends, only the missing replicas have been counted.
                 expected: result.n_expected.max(missing.count),
                 missing: missing.count,
                 missing_bytes: missing.bytes,
@@ -112,15 +113,16 @@ impl Sweeps {
         }
     }
 
-    /// Whether this node has looked for missing copies since it started.
+    /// Whether this node has looked for missing replicas since it started.
     pub(crate) fn has_searched(&self) -> bool {
         self.results.borrow().is_known
     }
 
-    /// Waits until this node has had all its copies at some time after this call. `progress` gets the numbers every second.
+    /// Waits until this node has had all its replicas at some time after this call. `progress` gets the numbers every
+    /// second.
     ///
-    /// It does not wait for blobs that `are_lost`. The other nodes would wait for this one in turn, and stop at their deadline
-    /// with the last copies of all other blobs.
+    /// It does not wait for blobs that `are_lost`. Otherwise the other nodes would in turn wait for this node, and
+    /// would stop at their deadline while they hold the last replicas of all other blobs.
     pub(crate) async fn wait_complete<F: Future<Output = bool>>(
         &self,
         progress: impl Fn(&Inventory),

@@ -1,10 +1,11 @@
 //! Scrubbing: reads every blob on this node's disk again within weeks, and compares it with its digest.
 //!
-//! The store sets a corrupt copy aside, and forgets one whose file is missing. [`replication`](super::repair) then
-//! fetches the blob again. [`round`] spreads the work over the interval; [`saved`] keeps the position over restarts.
+//! The blob store quarantines a corrupt replica, and forgets a replica whose file is missing. [`repair`](super::repair)
+//! then fetches the blob again. [`round`] spreads the work over the interval; [`saved`] keeps the position across
+//! restarts.
 //!
-//! Most bad copies are found earlier, by the checksums, when a client or another node wants them. Only this check finds a
-//! wrong file whose checksums match it. Until then, clients reject its bytes by their digest.
+//! The checksums reveal most bad replicas earlier, when a client or another node reads them. Only the scrub finds a
+//! wrong file that has matching checksums. Until then, clients reject its bytes because of their digest.
 
 mod bad_copies;
 mod round;
@@ -31,9 +32,9 @@ use crate::blob_store::disk::DiskState;
 use crate::blob_store::{BlobStat, BlobStore, ReadError};
 use crate::clock::now_ms;
 
-/// Highest rate, for a round that is late: a tenth of a hard disk's. In 20 days, it covers 30 TB.
+/// Maximum read rate, for a round that is late: a tenth of a hard disk's throughput. In 20 days, it covers 30 TB.
 const BYTES_PER_SECOND_MAX: u64 = 20_000_000;
-/// Longest pause between two looks at the clock, the disk and the store.
+/// Maximum pause between two checks of the clock, the disk and the blob store.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often it is checked whether clients still wait for fills.
 const CLIENTS_CHECKED_EVERY: Duration = Duration::from_millis(50);
@@ -41,13 +42,13 @@ const CLIENTS_CHECKED_EVERY: Duration = Duration::from_millis(50);
 const YIELD_MAX: Duration = Duration::from_millis(500);
 /// Bytes hashed before yielding to other tasks: 0.1 to 0.3 milliseconds of work.
 const HASHED_AT_ONCE: usize = 128 << 10;
-/// How often the position is saved. A killed node repeats this much.
+/// How often the position is saved. A killed node repeats at most this much work.
 const SAVE_EVERY: Duration = Duration::from_secs(30);
-/// Attempts to read a copy after errors that say nothing about it, and the pause after each.
+/// Attempts to read a replica after errors that do not show it to be bad, and the pause after each attempt.
 const ATTEMPTS: u32 = 3;
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// Counts the copies that were found corrupt or missing.
+/// Counts the replicas that were found corrupt or missing.
 const BAD_COPIES: &str = "kube_image_keeper_node_scrub_bad_copies_total";
 
 /// The parts of the node that scrubbing needs.
@@ -112,17 +113,17 @@ struct Scrubber {
     parts: ScrubParts,
     file: SavedFile,
     state: watch::Sender<State>,
-    /// Copies that the store has set aside, and that are part of the state.
+    /// Number of quarantined replicas that `state` already accounts for.
     n_known_bad: u64,
-    /// Failed attempts to read the next copy.
+    /// Failed attempts to read the next replica.
     n_failed_attempts: u32,
     saved_at: Instant,
-    /// Whether the last position could be saved. A disk that accepts no write may be failing altogether: then its copies
-    /// must not be given up one after another.
+    /// Whether the last position could be saved. A disk that rejects writes may be failing altogether, and then its
+    /// replicas must not be quarantined one after another.
     is_writable: bool,
 }
 
-/// A copy could not be read, for a reason that says nothing about it.
+/// A replica could not be read, for a reason that does not show it to be bad.
 struct NotChecked(ReadError);
 
 impl Scrubber {
@@ -138,7 +139,7 @@ impl Scrubber {
         }
     }
 
-    /// Checks the next copy if it is due. Returns the time until the next step.
+    /// Checks the next replica if it is due. Returns the time until the next step.
     async fn step(&mut self) -> Duration {
         let now_ms = now_ms();
         let has_bad = self.note_bad_copies(now_ms);
@@ -176,7 +177,7 @@ impl Scrubber {
         Duration::ZERO
     }
 
-    /// Reads a copy and compares it with its digest. A bad one is set aside.
+    /// Reads a replica and compares it with its digest. Quarantines a bad replica.
     async fn check(&self, copy: &BlobStat) -> Result<(), NotChecked> {
         // Blobs are stored only if they can be verified.
         let Ok(mut verifier) = copy.key.digest.verifier() else {
@@ -214,7 +215,7 @@ impl Scrubber {
         }
     }
 
-    /// Takes note of the copies that the store has set aside since the last call. Returns whether there were any.
+    /// Counts the replicas that the blob store has quarantined since the last call. Returns whether there were any.
     fn note_bad_copies(&mut self, now_ms: u64) -> bool {
         let n_bad = self.parts.store.n_quarantined();
         let n_new = n_bad - std::mem::replace(&mut self.n_known_bad, n_bad);
@@ -231,7 +232,7 @@ impl Scrubber {
         let is_writable = match self.file.replace(&state).await {
             Ok(()) => true,
             Err(error) => {
-                // Copies on a full disk can be checked and set aside.
+                // Replicas on a full disk can still be checked and quarantined.
                 let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
                 if !is_full && self.is_writable {
                     tracing::warn!(%error, "disk not writable, its blobs are not checked");
@@ -243,7 +244,7 @@ impl Scrubber {
     }
 }
 
-/// Returns an error unless the copy is bad or gone, of which the store has taken note.
+/// Returns an error unless the replica is corrupt or gone, which the blob store has already noted.
 fn known_as_bad(error: ReadError) -> Result<(), NotChecked> {
     match error {
         ReadError::NotFound(_) | ReadError::Corrupt { .. } => Ok(()),

@@ -1,5 +1,5 @@
-//! Two nodes that lag, crash, propose copies late, are away for a week and get old volumes back, while images come and go:
-//! no deletion ever takes the last copy of a blob that a complete image needs.
+//! Two nodes that lag, crash, propose replicas late, are away for a week and get old volumes back, while images come
+//! and go: no deletion ever takes the last replica of a blob that a complete image needs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const STEP: Duration = Duration::from_secs(1);
 /// Images share some of their blobs.
 const IMAGES: usize = 6;
 const BLOBS: usize = 8;
-/// A week has so many collections.
+/// The number of GC runs in a week.
 const WEEK: u64 = 7 * 24 * 60;
 /// Proposals in flight per node. More are lost.
 const IN_FLIGHT_MAX: usize = 8;
@@ -36,12 +36,12 @@ struct Cluster {
     nodes: [Node; 2],
     n_copies: u64,
     n_collections: u64,
-    /// Collections that a node misses when it is away.
+    /// GC runs that a node misses when it is away.
     absence: u64,
     seen: Seen,
 }
 
-/// How often each thing has happened, as a proof that the run was not an easy one.
+/// How often each event has happened, to prove that the run was demanding.
 #[derive(Debug, Default)]
 struct Seen {
     complete: u64,
@@ -63,9 +63,9 @@ struct Node {
     copies: UnneededCopies,
     /// Proposals that may reach the leader at any time.
     in_flight: Vec<CommitBlob>,
-    /// The blobs on an old copy of its volume.
+    /// The blobs on an old snapshot of its volume.
     old_volume: Vec<(BlobKey, Bytes)>,
-    /// The collection at which it returns.
+    /// The GC run at which it returns.
     away_until: u64,
 }
 
@@ -116,7 +116,7 @@ impl Node {
         self.store.find(digest).await.unwrap().is_some()
     }
 
-    /// Proposes its copy of a blob, as `Proposals` does. The proposal stays in flight.
+    /// Proposes its replica of a blob, as `Proposals` does. The proposal stays in flight.
     async fn propose(&mut self, content: &Bytes, generation: Gen) {
         let collection = view::last_collection(&self.state).unwrap();
         let digest = Digest::sha256(content);
@@ -131,7 +131,7 @@ impl Node {
         }
     }
 
-    /// Notes the copies that its state does not need.
+    /// Notes the replicas that its state does not need.
     async fn compare(&self) {
         for copy in self.store.list(None, usize::MAX).await.unwrap() {
             if BlobStatus::of(&self.state, &copy.key.digest).unwrap() == BlobStatus::Unknown {
@@ -140,13 +140,13 @@ impl Node {
         }
     }
 
-    /// Marks the noted copies, which a node does only after a linearizable read.
+    /// Marks the noted replicas, which a node does only after a linearizable read.
     fn mark(&mut self) {
         self.apply_until(self.log.len());
         self.copies.mark(view::collection(&self.state).unwrap().number);
     }
 
-    /// Returns how many copies were deleted.
+    /// Returns how many replicas were deleted.
     async fn delete_due(&self) -> u64 {
         let mut n_deleted = 0;
         for (key, _) in self.copies.due(view::collection(&self.state).unwrap().number) {
@@ -162,7 +162,7 @@ impl Node {
         self.copies = UnneededCopies::new(Arc::new(self.store.clone()));
     }
 
-    /// Starts with the blobs of the old volume. The present one is the old one next time.
+    /// Restarts with the blobs of the old volume. The current volume becomes the old volume for next time.
     async fn swap_volume(&mut self) {
         let present = std::mem::take(&mut self.store);
         for (key, content) in std::mem::take(&mut self.old_volume) {
@@ -172,7 +172,7 @@ impl Node {
             let copy = present.find(&Digest::sha256(&content)).await.unwrap();
             self.old_volume.extend(copy.map(|copy| (copy.key, content)));
         }
-        // It joins as a new member, long after the deadline of these.
+        // The node joins as a new member, long after the deadline of these proposals.
         self.in_flight.clear();
         self.restart();
     }
@@ -265,8 +265,8 @@ impl Cluster {
         }
     }
 
-    /// The last copies of some blobs may go with the newer volume. That is a lost disk and no deletion, so they are recorded
-    /// as lost at once. Real nodes do that some time later, and only for desired images.
+    /// The last replicas of some blobs may disappear with the newer volume. That is a lost disk, not a deletion, so the
+    /// blobs are recorded as lost immediately. Real nodes do that some time later, and only for desired images.
     async fn restore_old_volume(&mut self, node: usize) {
         self.nodes[node].swap_volume().await;
         self.seen.old_volumes += 1;

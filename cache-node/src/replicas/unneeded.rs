@@ -1,10 +1,11 @@
-//! Deletes the copies on this disk that the cluster does not need: the state has no record of the blob, and no manifest
-//! names it.
+//! Deletes the replicas on this disk that the cluster does not need: the state has no record of the blob, and no
+//! manifest names it.
 //!
-//! A record could still be on its way: this node may have proposed the copy, and the state that it reads may lag. So a
-//! copy is only marked at first, with the number of the last collection. It is deleted after a later one, if there is no
-//! record then. A proposal names the last collection before the copy was seen, and is refused after another one. Both
-//! happen under one lock. So no record ever relies on a deleted copy: it was either recorded in time, or is refused.
+//! A record could still be in flight: this node may have proposed the replica, and the state that it reads may lag. So
+//! a replica is first only marked, with the number of the last GC run. It is deleted after a later GC run if there is
+//! still no record. A proposal names the last GC run before the replica was seen, and is refused after a later GC run.
+//! Claiming a replica for a proposal and deleting it happen under one lock. So no record ever relies on a deleted
+//! replica: the proposal was either recorded in time or is refused.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,37 +28,37 @@ use crate::proposals::StoredCopies;
 use crate::replicas::delete::{self, BlobStatus, Evidence};
 use crate::replicas::extra::ExtraCopies;
 
-/// How often marked copies are looked at.
+/// How often marked replicas are looked at.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Copies deleted in a row, before others may use the disk.
+/// Maximum number of replicas deleted in a row, before other tasks get to use the disk.
 const DELETIONS_MAX: usize = 100;
-/// Limit of marked copies in memory. A later sweep finds the others again.
+/// Maximum number of marked replicas in memory. A later scan finds the omitted replicas again.
 const MARKED_MAX: usize = 20_000;
-/// A copy is deleted once another collection has taken place since it was marked, which is enough for the proof above.
+/// A replica is deleted once another GC run has taken place since it was marked, which is enough for the proof above.
 const COLLECTIONS_MIN: u64 = 1;
-/// It also stays for so long. The manifest of a blob that has just been stored is recorded by then, and so is that of an
-/// image that was removed in the moment in which somebody pulled it ([`crate::images::gc::usage_log`]).
+/// A marked replica also stays for at least this long. By then, the manifest of a newly stored blob is recorded, and so
+/// is the manifest of an image that was removed just as somebody pulled it ([`crate::images::gc::usage_log`]).
 const MARKED_MIN: Duration = Duration::from_secs(20);
-/// A copy that was read within this time stays: a client may want another part of it.
+/// A replica that was read within this time stays: a client may want another part of it.
 const READ_WITHIN: Duration = Duration::from_secs(60);
 
-/// A copy that the cluster does not seem to need.
+/// A replica that the cluster does not seem to need.
 #[derive(Debug, Clone, Copy)]
 struct Mark {
     size_bytes: u64,
     /// Whether this node has seen the cluster remove the blob.
     is_removed: bool,
-    /// Number of the last collection when the copy was marked; `None` until this node has caught up with the cluster.
+    /// Number of the last GC run when the replica was marked; `None` until this node has caught up with the cluster.
     collection: Option<u64>,
     noted_at: Instant,
     read_at: Option<Instant>,
 }
 
-/// The copies on this disk that are about to be deleted.
+/// The replicas on this disk that are about to be deleted.
 pub(crate) struct UnneededCopies {
     store: Arc<dyn BlobStore>,
     marks: Mutex<BTreeMap<BlobKey, Mark>>,
-    /// Locked while a copy is claimed or deleted.
+    /// Locked while a replica is claimed or deleted.
     deciding: AsyncMutex<()>,
 }
 
@@ -70,13 +71,13 @@ impl UnneededCopies {
         }
     }
 
-    /// Notes a copy of a blob that the state neither records nor names, and that may be inherited ([`is_own`]). Such
-    /// copies may stay marked for months, so they take only half of the marks.
+    /// Notes a replica of a blob that the state neither records nor names, and that may be inherited ([`is_own`]). Such
+    /// replicas may stay marked for months, so they take only half of the marks.
     pub(crate) fn note(&self, copy: BlobStat) {
         self.add(copy, false, MARKED_MAX / 2);
     }
 
-    /// Notes a copy of a blob whose record was just removed. It goes even if it is inherited.
+    /// Notes a replica of a blob whose record was just removed. It is deleted even if it is inherited.
     pub(crate) fn note_removed(&self, copy: BlobStat) {
         self.add(copy, true, MARKED_MAX);
     }
@@ -115,14 +116,14 @@ impl UnneededCopies {
         self.lock().values().any(|mark| mark.collection.is_none())
     }
 
-    /// Marks the copies that were noted, as of a state that includes everything that was committed before.
+    /// Marks the noted replicas. `collection` must come from a state that includes everything committed before.
     pub(super) fn mark(&self, collection: u64) {
         let mut marks = self.lock();
         let noted = marks.values_mut().filter(|mark| mark.collection.is_none());
         noted.for_each(|mark| mark.collection = Some(collection));
     }
 
-    /// Returns copies that were marked long enough ago, and are not being read.
+    /// Returns replicas that were marked long enough ago, and are not being read.
     pub(super) fn due(&self, collection: u64) -> Vec<(BlobKey, u64)> {
         let (marks, now) = (self.lock(), Instant::now());
         let is_due = |mark: &Mark| {
@@ -139,15 +140,15 @@ impl UnneededCopies {
         due.map(|(key, mark)| (key.clone(), mark.size_bytes)).collect()
     }
 
-    /// Deletes a marked copy, unless it is needed now. Returns whether it did.
+    /// Deletes a marked replica, unless it is needed now. Returns whether it did.
     pub(super) async fn delete(
         &self,
         key: &BlobKey,
         status: impl Fn() -> Result<BlobStatus, ReadError>,
     ) -> Result<bool, DeletionError> {
         let _deciding = self.deciding.lock().await;
-        // Somebody may have claimed it since. A copy that cannot be deleted is noted again by a later sweep, and does not
-        // hold up others until then.
+        // The replica may have been claimed since. If it cannot be deleted, a later scan notes it again, and it does
+        // not block other deletions until then.
         if self.lock().remove(key).is_none() {
             return Ok(false);
         }
@@ -169,7 +170,7 @@ impl StoredCopies for UnneededCopies {
     }
 }
 
-/// Returns the marked copies of a blob. Every pull needs them, so they are not searched among all marks.
+/// Returns the marked replicas of a blob. Every pull calls this, so it looks up a range instead of scanning all marks.
 fn marks_of<'a>(
     marks: &'a mut BTreeMap<BlobKey, Mark>,
     digest: &'a Digest,
@@ -183,7 +184,7 @@ fn marks_of<'a>(
         .take_while(move |(key, _)| key.digest == *digest)
 }
 
-/// A copy could not be deleted.
+/// A replica could not be deleted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeletionError {
     #[error("no quorum")]
@@ -199,7 +200,7 @@ pub(crate) struct UnneededCopyParts {
     pub metadata: MetaHandle,
     pub store: Arc<dyn BlobStore>,
     pub copies: Arc<UnneededCopies>,
-    /// Is told that there is room for other copies.
+    /// Is notified when space was reclaimed.
     pub extra_copies: Arc<ExtraCopies>,
 }
 
@@ -263,9 +264,10 @@ impl UnneededCopyParts {
     }
 }
 
-/// Whether this node wrote the copy as the present member of the cluster, and in its present epoch. A disk that joins anew
-/// may bring copies of images that the cluster does not know, and after a lost quorum the cluster may have forgotten some.
-/// They save their source registries the next pull, so they stay while there is room.
+/// Whether this node wrote the replica under its current member id and in the current epoch. Other replicas are
+/// inherited: a disk that rejoins may bring images that the cluster does not know, and after a lost quorum the cluster
+/// may have forgotten some images. Inherited replicas save a download from the source registry, so they stay while
+/// there is free space.
 fn is_own(key: &BlobKey, node: NodeId, epoch: u64) -> bool {
     let Gen { epoch: written_in, .. } = key.generation;
     key.generation.node == node && (written_in == epoch || written_in == EPOCH_UNKNOWN)

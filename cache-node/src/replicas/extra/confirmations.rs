@@ -1,4 +1,4 @@
-//! Asks the nodes that should have copies of blobs to confirm them.
+//! Asks the replica nodes of blobs to confirm their replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use raft::MetaHandle;
 use super::Placement;
 use crate::peers::{Ordinal, Peers};
 
-/// Returns the blobs of which every holder confirms its copy, this node included.
+/// Returns the blobs for which every replica node, including this node, confirms its replica.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -36,7 +36,7 @@ pub(crate) async fn confirmed_by_all_holders(
     Ok(confirmed.into_keys().collect())
 }
 
-/// Asks the given holders of all blobs at once. Returns which of them confirmed each blob.
+/// Asks the given replica nodes of all blobs concurrently. Returns the nodes that confirmed each blob.
 pub(super) async fn ask_holders(
     peers: &Peers,
     layout: &Placement,
@@ -67,7 +67,7 @@ pub(super) async fn ask_holders(
     confirmed
 }
 
-/// Returns which copies a node confirms; none if it does not respond, or runs an earlier version.
+/// Returns which replicas a node confirms; none if it does not respond, or runs an earlier version.
 async fn ask(peers: &Peers, layout: &Placement, collection: u64, holder: Ordinal, digests: &[&Digest]) -> Vec<bool> {
     let Some(node) = layout.node_at(holder) else {
         return Vec::new();

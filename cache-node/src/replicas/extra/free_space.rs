@@ -1,23 +1,25 @@
-//! Decides when a node deletes extra copies, and how many bytes of them. Pure.
+//! Decides when a node deletes extra replicas, and how many bytes of them. Pure.
 
 use crate::blob_store::Space;
 use crate::blob_store::disk::Thresholds;
 
-/// Blobs keep this part of their volume. If it is full all the same, files of other programs fill it.
+/// Blobs always keep one part in this many of their volume. If the volume is still full, other files fill it.
 const KEPT_SHARE: u64 = 10;
 
-/// Whether a node is short of room.
+/// Whether a node is low on free space.
 ///
-/// New blobs are refused when only the reserve is free, which [`Space`] does not count. The node makes room before
-/// that: from half a reserve until a whole one is free, so at 15 % and until 20 % of a small volume. It also makes room
-/// for a blob that was refused, if deleting extra copies is enough.
+/// New blobs are refused when only the reserve is free, which [`Space`] does not count. The node reclaims space
+/// earlier: it starts when less than half a reserve is free beyond that, and stops at a whole reserve. On a small
+/// volume, that is at 15 % and 20 % free. It also reclaims space for a refused blob, if deleting extra replicas is
+/// enough.
 #[derive(Debug, Default)]
 pub(crate) struct Room {
     is_short: bool,
 }
 
 impl Room {
-    /// Returns how many bytes to delete now; 0 if there is enough room. `extra_bytes` is the size of the extra copies.
+    /// Returns how many bytes to delete now; 0 if enough space is free. `extra_bytes` is the size of the extra
+    /// replicas.
     pub(crate) fn missing_bytes(&mut self, space: Space, extra_bytes: u64) -> u64 {
         let reserve = Thresholds::of(space.total_bytes).low_bytes;
         let wanted = if self.is_short { reserve } else { reserve / 2 };
@@ -36,14 +38,14 @@ impl Room {
     }
 }
 
-/// Returns the space that is missing for a refused blob. 0 if it is so large that no images are removed for it.
+/// Returns the bytes missing for a refused blob; 0 if the blob is so large that no images are evicted for it.
 pub(super) fn bytes_for_waiting_blob(space: Space) -> u64 {
     let bytes_max = Thresholds::of(space.total_bytes).evicting_blob_bytes_max;
     let waiting = space.refused_bytes.filter(|bytes| *bytes <= bytes_max);
     waiting.map_or(0, |bytes| bytes.saturating_sub(space.free_bytes))
 }
 
-/// Returns how many of the stored `blob_bytes` may go to make room.
+/// Returns how many of the stored `blob_bytes` may be deleted to reclaim space.
 pub(crate) fn spare_bytes(space: Space, blob_bytes: u64) -> u64 {
     blob_bytes.saturating_sub(space.total_bytes / KEPT_SHARE)
 }

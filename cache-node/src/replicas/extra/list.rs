@@ -1,4 +1,4 @@
-//! The extra copies on this node, as the sweep finds them. Pure.
+//! The extra replicas on this node, as the scan finds them. Pure.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -9,33 +9,33 @@ use tokio::time::Instant;
 
 use crate::blob_store::{BlobKey, BlobStat};
 
-/// Limit of copies in memory, where each takes about 300 bytes. A later sweep finds the others again.
+/// Maximum number of replicas in memory, at about 300 bytes each. A later scan finds the omitted replicas again.
 const COPIES_MAX: usize = 20_000;
-/// Shortest time between two searches for extra copies, each of which reads the list of all blobs.
+/// Minimum time between two scans for extra replicas. Each scan reads the list of all blobs.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(600);
 
-/// A position in the list. The oldest copies come first.
+/// A position in the list. The oldest replicas come first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
-    /// When the copy was stored, in milliseconds since 1970; 0 if that is unknown.
+    /// When the replica was stored, in milliseconds since 1970; 0 if that is unknown.
     stored_at_ms: u64,
     pub(super) key: BlobKey,
 }
 
-/// Copies that this node may delete if the other nodes confirm theirs.
+/// Replicas that this node may delete once the replica nodes confirm theirs.
 #[derive(Debug, Default)]
 pub(super) struct ExtraCopyList {
     size_bytes: BTreeMap<Position, u64>,
     total_bytes: u64,
-    /// The last copy of the previous page.
+    /// The last replica of the previous page.
     last: Option<Position>,
-    /// The copies that were deleted since the last complete sweep, which still counted them.
+    /// The replicas that were deleted since the last complete scan, which still counted them.
     deleted: BlobCount,
     searched_at: Option<Instant>,
 }
 
 impl ExtraCopyList {
-    /// Adds a copy, unless it is listed. At the limit, the newest copy is left out.
+    /// Adds a replica, unless it is listed. At the limit, the newest replica is left out.
     pub(super) fn add(&mut self, copy: BlobStat, stored_at_ms: u64) {
         let position = Position {
             stored_at_ms,
@@ -51,19 +51,19 @@ impl ExtraCopyList {
         }
     }
 
-    /// Removes a copy that is no extra one any more.
+    /// Removes a replica that is no longer extra.
     pub(super) fn remove(&mut self, position: &Position) {
         self.total_bytes -= self.size_bytes.remove(position).unwrap_or(0);
     }
 
-    /// Removes a copy that was deleted.
+    /// Removes a replica that was deleted.
     pub(super) fn remove_deleted(&mut self, position: &Position, size_bytes: u64) {
         self.remove(position);
         self.deleted.count += 1;
         self.deleted.bytes += size_bytes;
     }
 
-    /// Returns the copies that were deleted since the last complete sweep.
+    /// Returns the replicas that were deleted since the last complete scan.
     pub(super) fn deleted(&self) -> BlobCount {
         self.deleted
     }
@@ -72,12 +72,13 @@ impl ExtraCopyList {
         self.deleted = BlobCount::default();
     }
 
-    /// Returns the total size of the copies.
+    /// Returns the total size of the replicas.
     pub(super) fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
 
-    /// Returns the next copies, at most `limit`, with their sizes. After the last page it returns none, once.
+    /// Returns up to `limit` more replicas, with their sizes. After the last page it returns one empty page, then
+    /// restarts.
     pub(super) fn next_page(&mut self, limit: usize) -> Vec<(Position, u64)> {
         let from = self.last.as_ref().map_or(Unbounded, Excluded);
         let copies = self.size_bytes.range((from, Unbounded)).take(limit);
@@ -86,7 +87,7 @@ impl ExtraCopyList {
         page
     }
 
-    /// Whether to search for extra copies now, since none is listed. The next search is due after a while.
+    /// Whether to scan for extra replicas now, because the list is empty. If so, the next scan is not due for a while.
     pub(super) fn is_search_due(&mut self, now: Instant) -> bool {
         let is_recent = |at| now.duration_since(at) < SEARCH_INTERVAL;
         let is_due = self.size_bytes.is_empty() && !self.searched_at.is_some_and(is_recent);
@@ -96,7 +97,7 @@ impl ExtraCopyList {
         is_due
     }
 
-    /// Lets the next page begin with the oldest copy.
+    /// Makes the next page begin with the oldest replica.
     pub(super) fn rewind(&mut self) {
         self.last = None;
     }

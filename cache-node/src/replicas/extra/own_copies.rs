@@ -1,7 +1,7 @@
-//! The copies on this node: confirms them to other nodes, and deletes those that it need not have.
+//! Confirms this node's replicas to other nodes, and deletes the replicas that this node need not have.
 //!
-//! A node must never delete a copy that it has just confirmed. So it confirms and deletes under one lock, and looks at
-//! the layout anew each time. A layout that is applied between two of these steps is seen by the second.
+//! A node must never delete a replica that it has just confirmed. So it confirms and deletes under one lock, and
+//! rereads the layout each time. If a layout is applied between two such steps, the second step sees it.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -25,12 +25,12 @@ pub(super) trait AppliedState: Send + Sync + 'static {
     fn read(&self, digests: &[Digest]) -> Result<Option<Applied>, ReadError>;
 }
 
-/// The part of the replicated state that decides about some blobs.
+/// The part of the replicated state that decides whether the replicas of some blobs are kept.
 #[derive(Clone)]
 pub(super) struct Applied {
     pub(super) placement: Placement,
-    /// Number of the last collection. After another one, a blob that is recorded as present may be so anew, with copies on
-    /// other nodes.
+    /// Number of the last GC run. A later GC run invalidates confirmations: the blob may have been deleted and cached
+    /// again on other nodes.
     pub(super) collection: u64,
     pub(super) statuses: Vec<BlobStatus>,
 }
@@ -41,18 +41,18 @@ struct MemberState {
     peers: Peers,
 }
 
-/// Confirms and deletes copies on this node.
+/// Confirms and deletes replicas on this node.
 pub(crate) struct OwnCopies {
     state: Box<dyn AppliedState>,
     store: Arc<dyn BlobStore>,
-    /// The copies that may be deleted because nobody seems to need them.
+    /// The replicas that may be deleted because nobody seems to need them.
     unneeded: Arc<dyn StoredCopies>,
-    /// The blobs whose copies may be deleted, since the other nodes are asked to confirm theirs. Locked while the layout is
-    /// read, and copies are confirmed or deleted under it.
+    /// The blobs whose replicas may be deleted, because their replica nodes are being asked for confirmation. The lock
+    /// is held while the layout is read and replicas are confirmed or deleted under that layout.
     candidates: Mutex<BTreeSet<Digest>>,
 }
 
-/// A copy could not be deleted.
+/// A replica could not be deleted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeletionError {
     #[error("read the layout")]
@@ -81,7 +81,7 @@ impl AppliedState for MemberState {
 }
 
 impl OwnCopies {
-    /// Confirms and deletes the copies in `store` of the member with this `metadata`.
+    /// Confirms and deletes the replicas in `store` of the member with this `metadata`.
     pub(crate) fn new(
         metadata: MetaHandle,
         peers: Peers,
@@ -104,8 +104,8 @@ impl OwnCopies {
         }
     }
 
-    /// Returns for each blob whether this node has a copy and keeps it under this layout, and until another `collection`. In
-    /// doubt, it does not.
+    /// Returns for each blob whether this node has a replica and will keep it under this layout until the GC run after
+    /// `collection`. In doubt, the answer is no.
     pub(crate) async fn confirm(&self, digests: &[Digest], layout: LayoutId, collection: u64) -> Vec<bool> {
         let _candidates = self.candidates.lock().await;
         let Applied {
@@ -126,8 +126,9 @@ impl OwnCopies {
         confirmed
     }
 
-    /// Returns for each blob whether a node that leaves the cluster may count on the copy of this one. `without_it` is the
-    /// first layout without that node. Until this node has applied it and the blob's record, the answer is no.
+    /// Returns for each blob whether a node that is being decommissioned may rely on this node's replica. `without_it`
+    /// is the first layout without that node. The answer is no until this node has applied that layout and the blob's
+    /// record.
     pub(crate) async fn replace(&self, digests: &[Digest], without_it: LayoutId) -> Vec<bool> {
         let candidates = self.candidates.lock().await;
         let statuses = match self.state.read(digests) {
@@ -146,17 +147,17 @@ impl OwnCopies {
         are_kept
     }
 
-    /// Sets the blobs whose copies may be deleted. Must be called before the other nodes are asked to confirm theirs, and
-    /// again without blobs after the deletions.
+    /// Sets the blobs whose replicas may be deleted. Must be called before the replica nodes are asked for
+    /// confirmation, and again with an empty set after the deletions.
     pub(super) async fn set_candidates(&self, digests: BTreeSet<Digest>) {
         *self.candidates.lock().await = digests;
     }
 
-    /// Deletes the copy of a candidate, if the confirmation that the other nodes gave after this `collection` still allows it.
-    /// Returns whether it did.
+    /// Deletes a candidate's replica if the confirmation, which the replica nodes gave after GC run `collection`, is
+    /// still valid. Returns whether the replica was deleted.
     ///
     /// # Errors
-    /// [`DeletionError`]. The copy may be gone all the same.
+    /// [`DeletionError`]. The replica may have been deleted anyway.
     pub(super) async fn delete(
         &self,
         copy: &BlobKey,
@@ -174,11 +175,11 @@ impl OwnCopies {
         Ok(delete::delete(&*self.store, copy, applied.statuses[0], Evidence::HoldersConfirmed).await?)
     }
 
-    /// Deletes a copy if its blob is in the object store and needs none. Such a copy is confirmed to nobody. Returns whether it
-    /// did.
+    /// Deletes a replica if its blob is in the object store and needs no replicas. Such a replica is never confirmed to
+    /// another node. Returns whether it was deleted.
     ///
     /// # Errors
-    /// [`DeletionError`]. The copy may be gone all the same.
+    /// [`DeletionError`]. The replica may have been deleted anyway.
     pub(crate) async fn evict(&self, copy: &BlobKey) -> Result<bool, DeletionError> {
         let _candidates = self.candidates.lock().await;
         let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
@@ -187,7 +188,8 @@ impl OwnCopies {
         Ok(delete::delete(&*self.store, copy, applied.statuses[0], Evidence::ObjectConfirmed).await?)
     }
 
-    /// Whether the disk has the blob's file, with its full length and its checksums. It is not deleted as unneeded then.
+    /// Whether the disk has the blob's file, with its full length and its checksums. Also claims the replica, so that
+    /// it is not deleted as unneeded.
     async fn is_readable(&self, digest: &Digest) -> bool {
         if !self.unneeded.claim(digest).await {
             return false;
@@ -233,7 +235,7 @@ mod tests {
     }
 
     impl Node {
-        /// Node 1 has a copy of the blob. The nodes in the slots from 0 are listed in `layout`.
+        /// Node 1 has a replica of the blob. `layout` lists the nodes by ordinal, from 0.
         async fn with_copy(layout: &[u64]) -> Self {
             let (store, key) = (MemoryBlobStore::default(), key_of(CONTENT, 1));
             put(&store, &key, &Bytes::from_static(CONTENT)).await;
@@ -285,7 +287,8 @@ mod tests {
             is_deleted
         }
 
-        /// Whether a node that leaves may count on the copy. `version` is the layout without that node.
+        /// Whether a node that is being decommissioned may rely on the replica. `version` is the layout without that
+        /// node.
         async fn replaces(&self, version: u64) -> bool {
             let cluster = self.layout().cluster;
             let digests = slice::from_ref(&self.key.digest);
@@ -293,7 +296,7 @@ mod tests {
         }
     }
 
-    /// Two layouts of nodes 1 and 2. Node 1 is the only holder in the first one, and node 2 in the second.
+    /// Two layouts of nodes 1 and 2. The only replica node is node 1 in the first layout, and node 2 in the second.
     fn layouts() -> [[u64; 2]; 2] {
         let (ours, theirs) = ([1, 2], [2, 1]);
         let is_extra = |layout: &[u64]| placement_of(1, 1, 1, layout).is_extra(&Digest::sha256(CONTENT));

@@ -1,4 +1,4 @@
-//! Makes the missing copies: a few at a time, and clients that wait for other blobs go first.
+//! Creates the missing replicas, a few at a time. Clients that wait for other blobs have priority.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,15 +13,15 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::missing::{MissingBlob, MissingCopies, Next};
 
-/// Copies in progress at once: enough for small blobs, which wait for the disk more than for the network.
+/// Maximum number of concurrent transfers: enough for small blobs, which wait for the disk more than for the network.
 const COPIES_MAX: usize = 4;
-/// How often it is checked whether clients still wait for fills.
+/// How often to check whether clients still wait for fills.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a copy waits for clients. If they keep coming, the last copy of a blob must not wait for ever.
+/// How long a transfer yields to clients. Even under constant load, a blob with one replica left must not wait forever.
 const YIELD_MAX: Duration = Duration::from_secs(2);
-/// A failed copy keeps its place for this long. Thousands might otherwise fail as fast as the CPU allows.
+/// A failed transfer counts as running for this long. Otherwise thousands might fail as fast as the CPU allows.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
-/// The same if the next ones will fail too, perhaps for days.
+/// The pause instead if the following transfers will fail too, perhaps for days.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The result of an attempt to copy a blob.
@@ -30,11 +30,11 @@ pub(super) enum Attempt {
     /// The blob is not missing any more.
     Done,
     Failed,
-    /// It failed, and so will those after it: the disk is full, or only blobs that no node has are left.
+    /// The attempt failed, and so will later attempts: the disk is full, or only blobs that no node has are left.
     Blocked,
 }
 
-/// How copies are made.
+/// How replicas are made.
 #[async_trait]
 pub(super) trait Copying: Send + Sync {
     /// Whether clients wait for blobs that this node is fetching.
@@ -44,7 +44,7 @@ pub(super) trait Copying: Send + Sync {
     async fn copy(&self, blob: &MissingBlob) -> Attempt;
 }
 
-/// The missing copies, shared by the sweep that finds them and the copier.
+/// The missing replicas, shared by the scan that finds them and the copier.
 #[derive(Default)]
 pub(super) struct CopyQueue {
     missing: Mutex<MissingCopies>,
@@ -68,49 +68,50 @@ impl CopyQueue {
         self.lock().remove(digest);
     }
 
-    /// Returns the number and the total size of the missing copies.
+    /// Returns the number and the total size of the missing replicas.
     pub(super) fn total(&self) -> BlobCount {
         self.lock().total()
     }
 
-    /// Returns all missing blobs if the copy of each has failed.
+    /// Returns all missing blobs if every one of them has failed to copy.
     pub(super) fn all_failed(&self) -> Option<Vec<Digest>> {
         self.lock().all_failed()
     }
 
-    /// Whether a blob is queued with its present number of copies.
+    /// Whether a blob is queued with its current number of replicas.
     pub(super) fn is_counted(&self, digest: &Digest) -> bool {
         self.lock().is_counted(digest)
     }
 
-    /// Notes that a sweep begins.
+    /// Notes that a scan begins.
     pub(super) fn begin_sweep(&self) {
         self.lock().begin_sweep();
     }
 
-    /// Notes that the sweep has found all missing copies.
+    /// Notes that the scan has found all missing replicas.
     pub(super) fn end_sweep(&self) {
         self.lock().end_sweep();
     }
 
-    /// Whether a sweep is needed, which finds the blobs that did not fit.
+    /// Whether a scan is needed to find the blobs that did not fit in the queue.
     pub(super) fn needs_sweep(&self) -> bool {
         self.lock().needs_sweep()
     }
 
-    /// Notes that other nodes share the blobs now. Each may have another number of copies, and failed ones may succeed.
+    /// Notes that the set of nodes that share the blobs has changed. Replica counts may differ now, and failed
+    /// transfers may succeed.
     pub(super) fn nodes_changed(&self) {
         self.lock().outdate_counts();
         self.retry_now();
     }
 
-    /// Lets all failed copies be retried at once.
+    /// Makes all failed transfers due for a retry immediately.
     pub(super) fn retry_now(&self) {
         self.lock().retry_now();
         self.added.notify_one();
     }
 
-    /// Waits until a copy can be made. Of two calls at once, one may wait for too long.
+    /// Waits until a transfer can start. If two calls are concurrent, one may wait too long.
     async fn ready(&self) {
         loop {
             let retry_at = match self.lock().next(Instant::now()) {
@@ -132,7 +133,7 @@ impl CopyQueue {
     }
 }
 
-/// Makes the copies in `queue`. Never returns.
+/// Makes the replicas in `queue`. Never returns.
 pub(super) async fn run(queue: &CopyQueue, copying: &impl Copying) {
     let mut copies = FuturesUnordered::new();
     let mut turn = Turn::default();
@@ -152,7 +153,7 @@ pub(super) async fn run(queue: &CopyQueue, copying: &impl Copying) {
     }
 }
 
-/// Waits for the turn of the next copy. Cancel-safe.
+/// Waits until the next transfer may start. Cancel-safe.
 async fn next(queue: &CopyQueue, copying: &impl Copying, turn: &mut Turn) -> MissingBlob {
     loop {
         queue.ready().await;
@@ -165,10 +166,10 @@ async fn next(queue: &CopyQueue, copying: &impl Copying, turn: &mut Turn) -> Mis
     }
 }
 
-/// Decides when the next copy begins.
+/// Decides when the next transfer starts.
 #[derive(Debug, Default)]
 struct Turn {
-    /// Since when it has waited for clients.
+    /// When the transfer began to yield to clients.
     yields_since: Option<Instant>,
 }
 
@@ -225,7 +226,7 @@ mod tests {
             })
         }
 
-        /// Runs the copier for a while. Returns the seconds at which copies began, and how many copies each blob had.
+        /// Runs the copier for a while. Returns the second at which each transfer began, and its blob's replica count.
         async fn after(&self, queue: &CopyQueue, seconds: u64) -> Vec<(u64, u32)> {
             timeout(Duration::from_secs(seconds), run(queue, self)).await.ok();
             self.started.lock().unwrap().clone()

@@ -1,4 +1,4 @@
-//! Queues missing copies by need: asks the other nodes how many copies of each blob are left.
+//! Queues missing replicas by urgency: asks the other nodes how many replicas of each blob are left.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::copier::CopyQueue;
 use super::missing::MissingBlob;
 use crate::peers::Peers;
 
-/// Blobs per question. A node looks at the file of each, which may take long on a busy disk.
+/// Blobs per request. The other node checks each blob's file, which may be slow on a busy disk.
 const QUESTION_MAX: usize = 500;
 
 /// Whether every other node responds that it has none of these blobs.
@@ -50,7 +50,7 @@ impl Enqueuer {
         }
     }
 
-    /// Returns how many other nodes have each blob. Those that do not respond count as having none.
+    /// Returns how many other nodes have each blob. A node that does not respond counts as having no blobs.
     async fn count_copies(&self, digests: &[Digest]) -> Vec<u32> {
         let peers = self.peers.view();
         let up = peers.others().filter(|peer| peers.is_up(peer.ordinal));

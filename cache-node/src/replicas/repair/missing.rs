@@ -1,4 +1,5 @@
-//! The copies that this node lacks, in the order in which they are made: blobs with the fewest copies left come first.
+//! The replicas that this node lacks, in the order in which they are made: blobs with the fewest replicas left come
+//! first.
 //!
 //! Pure: the time is an argument.
 
@@ -10,12 +11,13 @@ use oci::Digest;
 use proto::report::BlobCount;
 use tokio::time::Instant;
 
-/// Limit of missing copies in memory, where each takes about 500 bytes. A later sweep finds the others again.
+/// Maximum number of missing replicas in memory, at about 500 bytes each. A later scan finds the omitted replicas
+/// again.
 const BLOBS_MAX: usize = 20_000;
-/// Pause before a failed copy is retried. It doubles up to the longest, as a full disk or a blob without an available
-/// copy usually stays so for a while.
+/// Pause before a failed transfer is retried. It doubles up to the maximum, because a full disk or a blob without an
+/// available replica usually stays that way for a while.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
-/// The number of copies of a blob until the other nodes are asked: one of them has just recorded it.
+/// The replica count that is assumed until the other nodes are asked: one of them has just recorded the blob.
 const COPIES_IF_UNKNOWN: u32 = 1;
 
 /// A blob that this node should have and does not.
@@ -27,27 +29,27 @@ pub(super) struct MissingBlob {
     pub(super) n_copies: Option<u32>,
 }
 
-/// When the next copy can be made.
+/// When the next transfer can start.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     Now,
-    /// Only failed copies are left. The first is retried at this time.
+    /// Only failed transfers are left. The first is retried at this time.
     RetryAt(Instant),
     Nothing,
 }
 
-/// The missing copies, those in progress included.
+/// The missing replicas, including transfers in progress.
 #[derive(Debug, Default)]
 pub(super) struct MissingCopies {
     blobs: HashMap<Digest, Entry>,
     listed_bytes: u64,
     /// The blobs that can be copied now, the most urgent first.
     ready: BTreeSet<(Urgency, Digest)>,
-    /// The blobs whose copy failed, by the time of the next attempt.
+    /// The blobs that failed to copy, ordered by the time of the next attempt.
     failed: BTreeSet<(Instant, Digest)>,
-    /// The blobs that were forgotten at the limit, until the sweep under way has found them again.
+    /// The blobs that were forgotten at the limit, until the scan under way has found them again.
     unlisted: BlobCount,
-    /// The blobs that were forgotten at the limit since the last sweep began.
+    /// The blobs that were forgotten at the limit since the last scan began.
     forgotten: BlobCount,
 }
 
@@ -55,7 +57,7 @@ pub(super) struct MissingCopies {
 struct Entry {
     size_bytes: u64,
     n_copies: Option<u32>,
-    /// Whether other nodes share the blobs since `n_copies` was counted.
+    /// Whether the set of nodes that share the blobs has changed since `n_copies` was counted.
     is_outdated: bool,
     /// The pause after the last failure.
     pause: Duration,
@@ -69,7 +71,7 @@ enum State {
     InProgress,
 }
 
-/// The number of copies left. A blob that no available node has comes last: copying it will probably fail.
+/// The number of replicas left. A blob that no available node has comes last: copying it will probably fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Urgency(u32);
 
@@ -81,8 +83,8 @@ impl Entry {
 }
 
 impl MissingCopies {
-    /// Returns the number and the total size of all missing copies. Beyond the limit it is an estimate until the next
-    /// complete sweep.
+    /// Returns the number and the total size of all missing replicas. Beyond the limit it is an estimate until the next
+    /// complete scan.
     pub(super) fn total(&self) -> BlobCount {
         BlobCount {
             count: self.blobs.len() as u64 + self.unlisted.count + self.forgotten.count,
@@ -90,20 +92,20 @@ impl MissingCopies {
         }
     }
 
-    /// Returns all missing blobs if the copy of each has failed; `None` while any is untried or unlisted.
+    /// Returns all missing blobs if every one of them has failed to copy; `None` while any is untried or unlisted.
     pub(super) fn all_failed(&self) -> Option<Vec<Digest>> {
         let has_failed = |entry: &Entry| entry.pause > Duration::ZERO;
         let is_all = self.total().count == self.blobs.len() as u64 && self.blobs.values().all(has_failed);
         is_all.then(|| self.blobs.keys().cloned().collect())
     }
 
-    /// Whether a blob is listed with its present number of copies.
+    /// Whether a blob is listed with its current number of replicas.
     pub(super) fn is_counted(&self, digest: &Digest) -> bool {
         let entry = self.blobs.get(digest);
         entry.is_some_and(|entry| entry.n_copies.is_some() && !entry.is_outdated)
     }
 
-    /// Adds a blob, or notes its new number of copies. At the limit, the least urgent blob is forgotten.
+    /// Adds a blob, or notes its new number of replicas. At the limit, the least urgent blob is forgotten.
     pub(super) fn add(&mut self, blob: MissingBlob) {
         let MissingBlob {
             digest,
@@ -168,7 +170,7 @@ impl MissingCopies {
         Some(entry.size_bytes)
     }
 
-    /// Notes that a sweep begins, which finds all missing copies again.
+    /// Notes that a scan begins, which finds all missing replicas again.
     pub(super) fn begin_sweep(&mut self) {
         let forgotten = std::mem::take(&mut self.forgotten);
         self.unlisted.count += forgotten.count;
@@ -179,17 +181,17 @@ impl MissingCopies {
         self.unlisted = BlobCount::default();
     }
 
-    /// Whether it is time for a sweep, as there is room for forgotten copies.
+    /// Whether a scan is due, because the list has capacity for the forgotten blobs again.
     pub(super) fn needs_sweep(&self) -> bool {
         self.forgotten.count > 0 && self.blobs.len() < BLOBS_MAX / 2
     }
 
-    /// Notes that other nodes share the blobs now, so that each blob may have another number of copies.
+    /// Notes that the set of nodes that share the blobs has changed, so every replica count may be out of date.
     pub(super) fn outdate_counts(&mut self) {
         self.blobs.values_mut().for_each(|entry| entry.is_outdated = true);
     }
 
-    /// Lets all failed copies be retried at once.
+    /// Makes all failed transfers due for a retry immediately.
     pub(super) fn retry_now(&mut self) {
         for (_, digest) in std::mem::take(&mut self.failed) {
             if let Some(entry) = self.blobs.get_mut(&digest) {
@@ -199,7 +201,7 @@ impl MissingCopies {
         }
     }
 
-    /// Returns when the next copy can be made.
+    /// Returns when the next transfer can start.
     pub(super) fn next(&mut self, now: Instant) -> Next {
         while let Some((retry_at, _)) = self.failed.first()
             && *retry_at <= now

@@ -1,5 +1,5 @@
-//! Compares the recorded blobs with the copies on this disk: finds missing and extra copies, counts them, and proposes
-//! blobs that are stored here but not recorded in the cluster.
+//! Compares the recorded blobs with the replicas on this disk: finds missing and extra replicas, counts them, and
+//! proposes blobs that are stored here but not recorded in the cluster.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,22 +25,22 @@ use crate::replicas::placement::Placement;
 /// Records per page.
 const PAGE: usize = 2000;
 
-/// The comparison on this node.
+/// The state of the scans and per-blob checks on this node.
 pub(super) struct NodeComparison {
     parts: CopyParts,
     enqueuer: Enqueuer,
     changes: ChangeFollower,
     nodes: Nodes,
-    /// Where blobs should be, as of the last look.
+    /// Where blobs belong, as last read.
     home: BlobHome,
-    /// The sweep under way.
+    /// The scan under way.
     round: Round,
     results: watch::Sender<SweepResult>,
-    /// Set by others that need a sweep.
+    /// Set by other tasks that need a scan.
     is_requested: Arc<AtomicBool>,
 }
 
-/// One sweep over the blobs of the state and of this disk.
+/// One scan over the blobs of the state and of this disk.
 #[derive(Default)]
 struct Round {
     expected: Cursor<Digest>,
@@ -55,10 +55,10 @@ enum Cursor<K> {
     End,
 }
 
-/// Whether this node has its copy of a blob.
+/// Whether this node has its replica of a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CopyState {
-    /// It need not have one.
+    /// This node need not have a replica.
     Unneeded,
     Made,
     Missing,
@@ -99,7 +99,7 @@ impl NodeComparison {
         }
     }
 
-    /// Returns whether this node may have to have other copies than at the last call.
+    /// Returns whether the set of replicas that this node should have may have changed since the last call.
     fn notice_nodes(&mut self) -> Result<bool, ReadError> {
         let nodes = Nodes::read(&self.parts)?;
         let before = std::mem::replace(&mut self.nodes, nodes);
@@ -115,7 +115,7 @@ impl NodeComparison {
         Ok(has_changed)
     }
 
-    /// Notes that only a sweep that has not begun yet will find all missing copies.
+    /// Notes that only a scan that has not begun yet will find all missing replicas.
     fn outdate_results(&mut self) {
         self.round.result.began_at = None;
         self.results.send_modify(|result| result.began_at = None);
@@ -123,9 +123,9 @@ impl NodeComparison {
 
     async fn copy_state(&self, digest: &Digest, record: &BlobRecord, peers: &PeerView) -> CopyState {
         let needs_copies = match record.object {
-            // A view of the state for each of millions of records would slow the sweep down.
+            // A view of the state for each of millions of records would slow the scan down.
             None => record.present().is_some(),
-            // In doubt it needs them. The sweep reports that the state is unreadable.
+            // In doubt, assume that the blob needs replicas. The scan reports the unreadable state.
             Some(_) => view::record_needs_copies(&self.parts.metadata.local(), digest, record).unwrap_or(true),
         };
         if !needs_copies || !peers.is_holder(digest.as_str()) {
@@ -159,13 +159,13 @@ impl NodeComparison {
         Ok(n_records)
     }
 
-    /// Whether the cluster does not need a blob, so that its copy here can go.
+    /// Whether the cluster does not need a blob, so that the local replica can be deleted.
     fn is_unneeded(&self, digest: &Digest) -> Result<bool, ReadError> {
         let state = self.parts.metadata.local();
         Ok(view::collection(&state)?.is_indexed() && BlobStatus::of(&state, digest)? == BlobStatus::Unknown)
     }
 
-    /// Proposes a blob that is recorded as lost, if there is a copy here after all.
+    /// Proposes a blob that is recorded as lost, if there is a replica here after all.
     async fn restore_lost(&self, digest: &Digest, record: &BlobRecord) -> Result<(), ReadError> {
         if matches!(record.state, BlobState::Lost { .. })
             && let Some(stat) = self.parts.blobs.find(digest).await
@@ -274,7 +274,7 @@ impl Comparison for NodeComparison {
         if let Some(record) = record
             && self.copy_state(digest, &record, &peers).await == CopyState::Missing
         {
-            // The other nodes are not asked about it: usually this one is fetching the blob now.
+            // The other nodes are not asked for a replica count: usually this node is already fetching the blob.
             self.enqueuer.queue.add([MissingBlob {
                 digest: digest.clone(),
                 size_bytes: record.size,

@@ -1,4 +1,4 @@
-//! Copies blobs from other cache nodes to this one, or from their source if the last copy was on this disk.
+//! Copies blobs from other cache nodes to this node, or from the source registry if the last replica was on this disk.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::blob_store::provenance::Provenance;
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 
-/// Copies to this node.
+/// Copies blobs to this node.
 pub(super) struct NodeCopying {
     metadata: MetaHandle,
     peers: Peers,
@@ -46,7 +46,7 @@ impl Copying for NodeCopying {
 
     async fn copy(&self, blob: &MissingBlob) -> Attempt {
         let digest = &blob.digest;
-        // The sweep reports that the state is unreadable.
+        // The scan reports that the state is unreadable.
         let Ok(needs_copies) = view::needs_copies(&self.metadata.local(), digest) else {
             return Attempt::Failed;
         };

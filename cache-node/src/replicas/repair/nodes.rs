@@ -1,4 +1,4 @@
-//! The cache nodes at one moment, as far as they matter for the copies on this one.
+//! A snapshot of the cache nodes, as far as they affect the replicas on this node.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +10,15 @@ use crate::replicas::placement::Placement;
 
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
-    /// The nodes that share the blobs. This one does not while it leaves the cluster, and until it is listed.
+    /// The nodes that share the blobs. Excludes this node until it is listed, and while it is being decommissioned.
     sharing: BTreeSet<Ordinal>,
     up: BTreeSet<Ordinal>,
-    /// Decides which copies are extra ones.
+    /// Decides which replicas are extra.
     placement: Option<Placement>,
 }
 
 impl Nodes {
-    /// Reads the present nodes.
+    /// Reads the current nodes.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -39,12 +39,12 @@ impl Nodes {
         }
     }
 
-    /// Whether each node should have the same copies as `before`.
+    /// Whether each node should have the same replicas as `before`.
     pub(super) fn share_as(&self, before: &Self) -> bool {
         self.sharing == before.sharing && self.placement == before.placement
     }
 
-    /// Whether copies that failed may succeed now.
+    /// Whether failed transfers may succeed now.
     pub(super) fn may_have_blobs_since(&self, before: &Self) -> bool {
         !self.up.is_subset(&before.up)
     }
@@ -58,7 +58,7 @@ mod tests {
     use crate::peers::test_view;
     use crate::replicas::placement::tests::placement_of;
 
-    /// Longer than it takes until the others replace a node that does not respond.
+    /// Longer than the other nodes wait before they replace an unresponsive node.
     const GONE_AFTER: Duration = Duration::from_secs(15 * 60);
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Decides when the node compares all blobs with its disk: for a reason, and once a day.
+//! Decides when the node scans all blobs and compares them with its disk: when there is a reason, and once a day.
 //!
 //! Pure: the time is an argument.
 
@@ -6,34 +6,35 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A cache of this many records is swept after any change, so that its figures are a few seconds old at most.
+/// A cache of up to this many records is scanned after any change, so that its counts are a few seconds old at most.
 const SMALL_MAX: u64 = 20_000;
-/// A larger one is swept when one percent of its records has changed. A sweep then reads this many records per change,
-/// which costs less than storing the changed blobs did.
+/// A larger cache is scanned when one percent of its records has changed. A scan then reads this many records per
+/// change, which costs less than storing the changed blobs did.
 const RECORDS_PER_CHANGE: u64 = 100;
-/// Time between the first change and the sweep: the blobs of an image change together.
+/// Time between the first change and the scan: the blobs of an image change together.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
-/// Longest time without a sweep, in case a change was missed. It does not find files that have disappeared, as the store
-/// has the list of its copies in memory; the regular count of the copies of desired images does.
+/// Maximum time without a scan, in case a change was missed. A scan does not notice files that have disappeared,
+/// because the blob store lists its replicas from memory. The periodic count of the replicas of desired images does
+/// notice them.
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The reasons for sweeps, and the one under way.
+/// The reasons for a scan, and the progress of the current scan.
 #[derive(Debug)]
 pub(super) struct Pace {
     is_requested: bool,
     is_under_way: bool,
-    /// When the last sweep began.
+    /// When the last scan began.
     began_at: Instant,
-    /// Records read by the last complete sweep, and by the one under way.
+    /// Records read by the last complete scan, and by the current scan.
     n_records: u64,
     n_read: u64,
-    /// Changes since the last sweep began, and the time of the first.
+    /// Changes since the last scan began, and the time of the first.
     n_changes: u64,
     changed_at: Option<Instant>,
 }
 
 impl Pace {
-    /// Begins with a sweep.
+    /// Begins with a scan.
     pub(super) fn new(now: Instant) -> Self {
         Self {
             is_requested: true,
@@ -46,13 +47,13 @@ impl Pace {
         }
     }
 
-    /// Requests a complete sweep that begins after this call. One under way is completed first, so that a sweep ends even
-    /// if requests keep coming.
+    /// Requests a complete scan that begins after this call. A running scan is completed first, so that scans finish
+    /// even if requests keep coming.
     pub(super) fn request(&mut self) {
         self.is_requested = true;
     }
 
-    /// Notes that blobs were changed, which are checked by themselves.
+    /// Notes that blobs have changed. They are checked individually.
     pub(super) fn note_changes(&mut self, n_changes: usize, now: Instant) {
         if n_changes > 0 {
             self.n_changes += n_changes as u64;
@@ -60,7 +61,7 @@ impl Pace {
         }
     }
 
-    /// Whether a sweep has begun and has pages left.
+    /// Whether a scan has begun and has pages left.
     pub(super) fn is_under_way(&self) -> bool {
         self.is_under_way
     }
@@ -71,14 +72,14 @@ impl Pace {
         self.is_under_way || self.is_requested || is_old || self.has_changed(now)
     }
 
-    /// Whether enough has changed for another sweep.
+    /// Whether enough has changed for another scan.
     fn has_changed(&self, now: Instant) -> bool {
         let is_settled = |at| now.duration_since(at) >= SETTLED_AFTER;
         let is_worth_it = self.n_records <= SMALL_MAX || self.n_changes * RECORDS_PER_CHANGE >= self.n_records;
         self.changed_at.is_some_and(is_settled) && is_worth_it
     }
 
-    /// Notes that a page is read. Returns whether a sweep begins with it.
+    /// Notes that a page is read. Returns whether a scan begins with it.
     pub(super) fn begin_page(&mut self, now: Instant) -> bool {
         if self.is_under_way {
             return false;
@@ -92,7 +93,7 @@ impl Pace {
         true
     }
 
-    /// Notes how many records the page had, and whether it was the last of the sweep.
+    /// Notes how many records the page had, and whether it was the last of the scan.
     pub(super) fn end_page(&mut self, n_records: usize, is_last: bool) {
         self.n_read += n_records as u64;
         if is_last {
@@ -118,7 +119,7 @@ mod tests {
     }
 
     impl Cache {
-        /// Returns a cache after its first sweep.
+        /// Returns a cache after its first scan.
         fn swept(pages: u32) -> Self {
             let start = Instant::now();
             let mut cache = Self {

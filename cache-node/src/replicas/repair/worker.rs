@@ -1,5 +1,5 @@
-//! Follows the changes: checks each changed blob by itself, and compares all blobs with the disk if [`Pace`] has a
-//! reason. If nothing changes, no record is read.
+//! Follows the changes: checks each changed blob individually, and scans all blobs when [`Pace`] says so. If nothing
+//! changes, no record is read.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::blob_store::StoreError;
 
 /// How often changes are noticed.
 const TICK: Duration = Duration::from_secs(1);
-/// Pause between the pages of a sweep, which limits it to about a tenth of a core.
+/// Pause between the pages of a scan, which limits it to about a tenth of a core.
 const PAGE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The state or the disk could not be read.
@@ -28,13 +28,13 @@ pub(super) enum ComparisonError {
     Disk(#[from] StoreError),
 }
 
-/// Compares the recorded blobs with the copies on this disk.
+/// Compares the recorded blobs with the replicas on this disk.
 #[async_trait]
 pub(super) trait Comparison: Send {
-    /// Returns whether any copy may be missing, or any figure wrong, for another reason than the changes of single blobs.
+    /// Returns whether a replica may be missing, or a count wrong, for a reason other than changes to single blobs.
     fn needs_sweep(&mut self) -> Result<bool, ComparisonError>;
 
-    /// Returns the blobs whose record or copy was changed since the last call. `None` if that may be any blob.
+    /// Returns the blobs whose record or replica was changed since the last call. `None` if that may be any blob.
     fn changed(&mut self) -> Option<BTreeSet<Digest>>;
 
     /// Compares one blob.
@@ -43,11 +43,11 @@ pub(super) trait Comparison: Send {
     /// Begins to compare all blobs.
     fn begin_sweep(&mut self);
 
-    /// Compares the next page of them.
+    /// Compares the next page of blobs.
     async fn read_page(&mut self) -> Result<Page, ComparisonError>;
 }
 
-/// A part of a sweep.
+/// A part of a scan.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Page {
     pub(super) n_records: usize,
@@ -158,7 +158,7 @@ mod tests {
         }
     }
 
-    /// Follows the changes for an hour. Returns how many blobs were checked by themselves, and how many pages were read.
+    /// Follows the changes for an hour. Returns how many blobs were checked individually, and how many pages were read.
     async fn read_in_an_hour(cache: &Arc<Mutex<Cache>>, changed: Option<&[&[u8]]>, fails: bool) -> (usize, usize) {
         let changed = changed.map(|blobs| blobs.iter().map(|blob| Digest::sha256(blob)).collect());
         {

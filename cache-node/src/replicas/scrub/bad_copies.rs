@@ -1,13 +1,13 @@
-//! Counts the copies that were lately found corrupt or missing.
+//! Counts the replicas that were lately found corrupt or missing.
 //!
 //! Pure: the time is an argument.
 
 use serde::{Deserialize, Serialize};
 
-/// Long enough for somebody who looks once a week, and short enough that the number says something about the disk of today.
+/// Long enough for somebody who looks once a week, and short enough that the count reflects the disk's current health.
 const FORGOTTEN_AFTER_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// The copies that were found bad, the last one within the last week.
+/// The replicas that were found bad. The count resets after a week without a new bad replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BadCopies {
     pub(super) count: u64,

@@ -1,8 +1,8 @@
-//! One round over all copies on a disk: its position, and when the next copy is due.
+//! One round over all replicas on a disk: its position, and when the next replica is due.
 //!
-//! Copies are checked in the order of their keys, each at the point of the interval that its digest determines. So one that
-//! is stored behind the position is due within an interval, however the disk has filled. Pure: the time is an argument. It
-//! is that of the wall clock, since a round lasts longer than a process.
+//! Replicas are checked in key order, each at the point in the interval that its digest determines. So a replica that
+//! is stored behind the current position is due within one interval, no matter how the disk has filled. Pure: the time
+//! is an argument. It is wall-clock time, since a round outlasts a process.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::blob_store::{BlobKey, BlobStat};
 
-/// The effort for each copy besides its bytes, in bytes: a hard disk reads about this much in the time in which it finds a
-/// file.
+/// The fixed cost of checking a replica, expressed in bytes: a hard disk could read about this much in the time that it
+/// takes to seek to a file.
 pub(super) const BYTES_PER_COPY: u64 = 64 << 10;
 
-/// A round over all copies.
+/// A round over all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Round {
     began_at_ms: u64,
-    /// The last copy that was checked.
+    /// The last replica that was checked.
     #[serde(default)]
     after: Option<BlobKey>,
     /// The effort so far, in bytes.
@@ -36,18 +36,18 @@ impl Round {
         }
     }
 
-    /// Returns the copy after which the round continues. `None` at its beginning.
+    /// Returns the replica after which the round continues. `None` at its beginning.
     pub(super) fn position(&self) -> Option<&BlobKey> {
         self.after.as_ref()
     }
 
-    /// Notes that the next copy was checked.
+    /// Notes that the next replica was checked.
     pub(super) fn pass(&mut self, copy: BlobStat) {
         self.checked += copy.size_bytes + BYTES_PER_COPY;
         self.after = Some(copy.key);
     }
 
-    /// Returns how long the `next` copy can wait.
+    /// Returns how long the `next` replica can wait.
     pub(super) fn pause(&self, next: &Digest, interval: Duration, now_ms: u64) -> Duration {
         let leading = next
             .encoded()
@@ -68,7 +68,7 @@ impl Round {
         (self.share(total) * 100.0) as u32
     }
 
-    /// Whether the round takes half as long again as it should. It may be late by less after a node was down.
+    /// Whether the round has taken more than 1.5 times its interval. Smaller delays are normal after a node was down.
     pub(super) fn is_overdue(&self, interval: Duration, now_ms: u64) -> bool {
         Duration::from_millis(self.elapsed_ms(now_ms)) > interval.mul_f64(1.5)
     }
@@ -78,8 +78,8 @@ impl Round {
         now_ms.saturating_sub(self.began_at_ms)
     }
 
-    /// Returns the time until the point `due` of the interval. If the clock was set back to before the beginning, that is
-    /// now: the next round then begins with the right time.
+    /// Returns the time until the point `due` of the interval. Returns zero if the clock was set back to before the
+    /// round began: the next round then begins with the correct time.
     fn until(&self, due: Duration, now_ms: u64) -> Duration {
         let elapsed = now_ms.checked_sub(self.began_at_ms).map(Duration::from_millis);
         elapsed.map_or(Duration::ZERO, |elapsed| due.saturating_sub(elapsed))
@@ -101,7 +101,7 @@ mod tests {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     const INTERVAL: Duration = Duration::from_secs(20 * 24 * 3600);
 
-    /// Returns a copy whose digest begins with this hexadecimal digit.
+    /// Returns a replica whose digest begins with this hexadecimal digit.
     fn copy(digit: char) -> BlobStat {
         let generation = Gen {
             epoch: 1,
@@ -114,7 +114,7 @@ mod tests {
         BlobStat { key, size_bytes: 1 }
     }
 
-    /// Checks the copies of these digits when they are due. Returns the day on which each is read.
+    /// Checks the replicas of these digits when they are due. Returns the day on which each is read.
     fn days(digits: &str, began_at_ms: u64, mut now_ms: u64) -> Vec<u64> {
         let (mut round, mut days) = (Round::begin(began_at_ms), Vec::new());
         for copy in digits.chars().map(copy) {

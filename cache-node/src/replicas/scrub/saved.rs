@@ -1,4 +1,4 @@
-//! The state of scrubbing in a file of the data directory, so that nodes that restart every day finish a round, too.
+//! Saves the scrub's state in the data directory, so that even a node that restarts every day finishes its rounds.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -45,8 +45,8 @@ impl SavedFile {
             .ok()
     }
 
-    /// Replaces the file atomically. Returns once the disk has the new one, so that an error tells a disk that is read-only
-    /// or failing.
+    /// Replaces the file atomically. Returns once the new file is synced, so that an error reveals a read-only or
+    /// failing disk.
     pub(super) async fn replace(&self, state: &State) -> io::Result<()> {
         let text = serde_json::to_vec(state)?;
         let (file, unfinished) = (self.0.clone(), self.0.with_extension("tmp"));
