@@ -1,9 +1,9 @@
 //! Keeps the object store in line with the replicated state (ADR 28).
 //!
-//! [`ownership`] makes sure that only one cluster writes to the store. [`uploader`] puts blobs there, and [`eviction`] then
-//! deletes their copies from a full disk. The leader saves the state and deletes garbage ([`upkeep`]), and gives up objects
-//! whose blobs are back on the nodes ([`release`]). [`search`] finds missing objects, and [`repair`] fetches the blobs of
-//! those and of corrupt ones.
+//! [`lease`] ensures that only one cluster writes to the object store. [`upload`] uploads blobs, and [`eviction`] then
+//! deletes their replicas from a full disk. The leader saves the state and deletes garbage ([`maintenance`]), and
+//! releases objects whose blobs are back on the nodes ([`move_to_nodes`]). [`scan`] finds missing objects, and
+//! [`repair`] fetches the blobs of missing and corrupt objects again.
 
 mod affected;
 mod delete;
@@ -49,13 +49,13 @@ use crate::pull::blobs::Blobs;
 use crate::replicas::extra::{ExtraCopies, OwnCopies};
 pub(crate) use lease::{OtherOwner, claim_if_new};
 
-/// A node that has just started reads the owner file within this time.
+/// A node that has just started reads the lease within this time.
 const FIRST_READ_MAX: Duration = Duration::from_secs(5);
 
 /// Dependencies of the tasks.
 pub(crate) struct ObjectParts {
     pub bucket: Arc<Bucket>,
-    /// Time without a write of this cluster after which another one may take over the store.
+    /// If this cluster does not renew the lease for this long, another cluster may take over the object store.
     pub owner_timeout: Duration,
     pub metadata: MetaHandle,
     pub peers: Peers,
@@ -66,11 +66,11 @@ pub(crate) struct ObjectParts {
     pub generations: Arc<Generations>,
     pub own_copies: Arc<OwnCopies>,
     pub extra_copies: Arc<ExtraCopies>,
-    /// A saved state is unpacked there for its merge.
+    /// A saved state is unpacked here before it is merged.
     pub data_dir: PathBuf,
 }
 
-/// The tasks' dependencies, and what they tell each other.
+/// The tasks' dependencies and shared state.
 pub(crate) struct Objects {
     parts: ObjectParts,
     /// Blobs that wait for their upload.
@@ -144,20 +144,20 @@ impl Objects {
         &self.parts.bucket
     }
 
-    /// Returns the other cluster that owns the store, if there is one. Fails unless the owner file has just been read.
+    /// Returns the other cluster that owns the object store, if any. Fails unless the last read of the lease succeeded.
     pub(crate) async fn other_owner(&self) -> Result<Option<OtherOwner>, Elapsed> {
         let mut ownership = self.ownership.subscribe();
         let read = timeout(FIRST_READ_MAX, ownership.wait_for(|ownership| ownership.is_read)).await?;
         Ok(read.ok().and_then(|ownership| ownership.other_owner.clone()))
     }
 
-    /// Returns the bytes of copies that the objects would put on each disk, and how many this disk has room for.
+    /// Returns how many bytes of replicas the objects would put on each disk, and how many bytes this disk can hold.
     pub(crate) async fn bytes_per_disk(&self, object_bytes: u64) -> Result<(u64, u64), StoreError> {
         let (peers, store) = (self.parts.peers.view(), &self.parts.store);
         let (n_nodes, space) = (peers.others().count() as u64 + 1, store.space().await?);
         let needed = object_bytes.saturating_mul(n_nodes.min(peers.copies_max().get().into())) / n_nodes;
         let reserve = Thresholds::of(space.total_bytes).low_bytes;
-        // The copies on this disk are a part of those, unless they still wait for their upload.
+        // The replicas on this disk count toward the needed bytes, unless they still wait for their upload.
         let reusable_bytes = if self.may_lack_uploads() {
             0
         } else {
@@ -166,12 +166,13 @@ impl Objects {
         Ok((needed, (reusable_bytes + space.free_bytes).saturating_sub(reserve / 2)))
     }
 
-    /// Whether some blobs on this disk may not be in the store yet.
+    /// Whether some blobs on this disk may not be in the object store yet.
     pub(crate) fn may_lack_uploads(&self) -> bool {
         self.n_waiting.load(Ordering::Relaxed) > 0 || self.parts.bucket.health.problem().is_some()
     }
 
-    /// Whether this node has been the only writer of the owner file for a while. A clone of the cluster would be another.
+    /// Whether this node has been the only writer of the lease for a while. A clone of the cluster would be a second
+    /// writer.
     fn may_delete(&self) -> bool {
         self.parts.bucket.health.is_owned() && self.ownership.borrow().is_sole_writer
     }
@@ -183,7 +184,7 @@ impl Objects {
         status.is_leader() && status.has_quorum
     }
 
-    /// Whether the store is this cluster's, and this node's state says which objects it should have.
+    /// Whether this cluster holds the lease, and this node's state reliably says which objects should exist.
     fn holds_store(&self) -> bool {
         let metadata = &self.parts.metadata;
         let store = view::object_store(&metadata.local()).ok().flatten();
@@ -202,7 +203,7 @@ impl Objects {
         Ok(())
     }
 
-    /// Notes what the result of an activity says about the store. Other problems have their own reports.
+    /// Updates the object store's health from the result of an activity. Unrelated problems are reported elsewhere.
     fn note<T>(&self, activity: Activity, result: &Result<T, ObjectError>) {
         match result {
             Ok(_) => self.parts.bucket.health.note(activity, None),
@@ -218,7 +219,7 @@ impl Objects {
     }
 }
 
-/// Returns the status of the store on a node with these `objects`, or without a store in its configuration.
+/// Returns the object store's status on this node. `objects` is `None` if the node has no object store configured.
 pub(crate) fn status(objects: Option<&Objects>, metadata: &MetaHandle) -> Option<ObjectStoreStatus> {
     let record = view::object_store(&metadata.local()).ok().flatten();
     let home = record.map_or(BlobHome::Nodes, |record| record.home);
@@ -259,7 +260,7 @@ fn reported_home(home: BlobHome) -> Home {
     }
 }
 
-/// Returns the form of a setting in the replicated state.
+/// Converts the setting to its form in the replicated state.
 pub(crate) fn recorded_home(home: Home) -> BlobHome {
     match home {
         Home::Nodes => BlobHome::Nodes,

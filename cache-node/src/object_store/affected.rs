@@ -1,4 +1,5 @@
-//! The images with a blob that this node has lately found missing or corrupt in the store. The controller reports them.
+//! The images with a blob that this node has lately found missing or corrupt in the object store. The controller
+//! reports them.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The controller asks every ten seconds, and a repair may take less.
+/// How long an image stays listed. The controller polls every ten seconds, and a repair may take less time.
 const LISTED_FOR: Duration = Duration::from_secs(60);
 /// An emptied bucket should not cause thousands of events at once.
 const IMAGES_MAX: usize = 100;

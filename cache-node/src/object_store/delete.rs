@@ -1,7 +1,7 @@
-//! The one place that deletes the objects of blobs, and only if [`reason`] finds one.
+//! The only place that deletes the objects of blobs. An object is deleted only if [`reason`] finds a reason.
 //!
-//! The state lists its garbage. Only orphans need a listing of the store: objects that a restored state never knew, and those
-//! whose upload ended after it was given up.
+//! The replicated state lists its garbage. Only orphans require a listing of the object store: objects that a restored
+//! state never knew, and objects whose upload finished after it was abandoned.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::{Command, ForgetObjects, OBJECTS_AT_ONCE_MAX, ObjectName, Read, ReadError, view};
@@ -10,7 +10,7 @@ use tokio::task::yield_now;
 
 use super::{ObjectError, Objects};
 
-/// Most objects that one round deletes.
+/// Maximum number of objects that one round deletes.
 const FOUND_MAX: usize = 20_000;
 const PAGE: usize = 1000;
 const DELETIONS_AT_ONCE: usize = 8;
@@ -27,7 +27,8 @@ enum Reason {
     Orphan,
 }
 
-/// Returns why an object may be deleted now. An earlier owner of the store may need its objects `until_s` of uptime.
+/// Returns why an object may be deleted now. Objects of other epochs are kept until the uptime reaches `until_s`,
+/// because an earlier owner of the object store may need them.
 fn reason(state: &impl Read, object: &ObjectName, until_s: u64) -> Result<Option<Reason>, ReadError> {
     let is_own = view::cluster(state)?.is_some_and(|cluster| cluster.epoch == object.generation.epoch);
     if !is_own && view::collection(state)?.uptime_s < until_s {
@@ -44,7 +45,7 @@ fn reason_now(objects: &Objects, object: &ObjectName) -> Result<Option<Reason>, 
     reason(&objects.parts.metadata.local(), object, until_s)
 }
 
-/// Returns the garbage in the state. A state that lags will do: only a merge takes an object back.
+/// Returns the garbage that the state lists. A lagging state is good enough: only a merge makes garbage needed again.
 pub(super) async fn find(objects: &Objects) -> Result<Vec<Garbage>, ReadError> {
     let state = objects.parts.metadata.local();
     let (mut garbage, mut after) = (Vec::new(), None);
@@ -62,12 +63,12 @@ pub(super) async fn find(objects: &Objects) -> Result<Vec<Garbage>, ReadError> {
     Ok(garbage)
 }
 
-/// Deletes objects, and records that. An object that the store keeps does not hold up the others.
+/// Deletes objects and records the deletions. An object that cannot be deleted does not block the rest.
 pub(super) async fn delete(objects: &Objects, garbage: Vec<Garbage>) -> Result<(), ObjectError> {
     let (bucket, mut failure) = (&objects.parts.bucket, None);
     for some in garbage.chunks(OBJECTS_AT_ONCE_MAX) {
         let deletions = stream::iter(some.to_vec()).map(|(object, upload_id)| async move {
-            // A merge may have taken it back since it was found.
+            // A merge may have made the object needed again since it was found.
             let Some(reason) = reason_now(objects, &object)?.filter(|_| objects.may_delete()) else {
                 return Ok(None);
             };

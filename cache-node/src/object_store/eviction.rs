@@ -1,6 +1,7 @@
-//! Makes room on this disk by deleting copies of blobs that are in the store, the least recently read first.
+//! Reclaims disk space by evicting replicas of blobs that are in the object store, least recently read first.
 //!
-//! The store is asked for each object just before. So nothing is evicted while it is unreachable, or if it has lost the object.
+//! Each object is checked just before its replica is evicted. So nothing is evicted while the object store is
+//! unreachable, or if it has lost the object.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -17,14 +18,14 @@ use crate::blob_store::BlobKey;
 use crate::replicas::extra::{Room, spare_bytes};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Most copies that one search finds.
+/// Maximum number of replicas that one scan finds.
 const FOUND_MAX: usize = 5000;
 const PAGE: usize = 1000;
 const REQUESTS_AT_ONCE: usize = 8;
-/// Searches take at most this part of the time.
+/// Scans take at most one part in this many of the time.
 const SEARCH_SHARE: u32 = 10;
 
-/// A copy that may be evicted. The first in their order goes first.
+/// A replica that may be evicted. Candidates are evicted in ascending order.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     used_at_ms: u64,
@@ -55,7 +56,7 @@ async fn make_room(objects: &Objects, missing_bytes: u64) -> Result<(), ObjectEr
     if !parts.bucket.health.is_owned() || view::blob_home(&parts.metadata.local())? != BlobHome::Store {
         return Ok(());
     }
-    // A node that lags may not know that the blobs move back.
+    // A lagging node may not know that the blobs are moving back to the nodes.
     parts.metadata.linearizable().await?;
     let began_at = Instant::now();
     let mut candidates = search(objects).await?;

@@ -1,4 +1,4 @@
-//! Reads the owner file of the store again and again, which also shows whether the store works. The leader renews it.
+//! Polls the lease in the object store, which also shows whether the object store works. The leader renews the lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,41 +15,41 @@ use super::writers::Writers;
 use super::{ObjectError, Objects};
 use crate::object_store_client::{Activity, BucketError, ErrorKind};
 
-/// The file is read and renewed so many times within its timeout.
+/// How many times the lease is read and renewed within its timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
-/// Pause while the store is not known to be this cluster's, if that is shorter.
+/// Maximum pause between reads while this cluster is not known to hold the lease.
 const UNSURE_PAUSE: Duration = Duration::from_secs(2);
-/// A longer object is no owner file.
+/// A larger object is not a valid lease.
 const FILE_BYTES_MAX: u64 = 4096;
 
 const CLAIM_ATTEMPTS: u32 = 3;
 const TAKE_OVER: &str = "kuik blobs take-over";
 
-/// The rights of this cluster, according to the last reading of the owner file.
+/// The rights of this cluster, according to the last read of the lease.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
-    /// The uptime from which on objects of other epochs may be deleted.
+    /// The uptime after which objects of other epochs may be deleted.
     pub(super) inherited_until_s: u64,
     /// The epoch whose state was saved last.
     pub(super) saved_epoch: Option<u64>,
-    /// Whether this node leads, and nobody else has written the file lately.
+    /// Whether this node leads, and nobody else has written the lease recently.
     pub(super) is_sole_writer: bool,
     /// Whether the last read has succeeded.
     pub(super) is_read: bool,
     pub(super) other_owner: Option<OtherOwner>,
 }
 
-/// Another cluster or epoch that owns the store.
+/// Another cluster or epoch that owns the object store.
 #[derive(Clone, Debug)]
 pub(crate) struct OtherOwner {
     pub(crate) cluster: String,
-    /// It has ended after so many seconds of silence.
+    /// The owner counts as ended after this many seconds without a renewal.
     pub(crate) timeout_s: u64,
     pub(crate) has_ended: bool,
 }
 
-/// Records that a new cluster uses its store. Without that, as after an upgrade, the store is left alone until somebody
-/// moves the blobs. The founder calls this before it serves pulls.
+/// Records that a new cluster uses its object store. Without that record, as after an upgrade, the object store is left
+/// alone until somebody moves the blobs. The node that bootstraps the cluster calls this before it serves pulls.
 pub(crate) async fn claim_if_new(metadata: &MetaHandle, home: BlobHome) {
     let cluster = view::cluster(&metadata.local()).ok().flatten();
     let is_new = cluster.is_some_and(|cluster| {
@@ -88,12 +88,12 @@ pub(super) async fn run(objects: Arc<Objects>) {
             Ok(Pace::Steady) => interval,
             _ => interval.min(UNSURE_PAUSE),
         };
-        // The file names the saved state.
+        // The lease names the saved state, so renew it right after a save.
         timeout(pause, saves.changed()).await.ok();
     }
 }
 
-/// How soon the file is read again.
+/// How soon the lease is read again.
 enum Pace {
     Steady,
     Soon,
@@ -105,10 +105,10 @@ struct Watcher {
     writers: Writers,
 }
 
-/// The owner file as it was last read.
+/// The lease as it was last read.
 struct Seen {
     owner: Owner,
-    /// Since when each read has returned the same.
+    /// Since when every read has returned the same content.
     since: Instant,
     /// Whether the same cluster had written something else before.
     has_changed: bool,
@@ -140,7 +140,8 @@ impl Watcher {
         let read_at = Instant::now();
         let read = self.read().await;
         health.note(Activity::Read, read.as_ref().err());
-        // The owner may not have reached the store either, so its silence counts only while the store responds.
+        // The owner may also have been unable to reach the object store, so its silence counts only while the object
+        // store responds.
         let before = self.seen.take();
         if !matches!(read, Ok(None | Some(Ok(_)))) {
             objects.ownership.send_modify(|ownership| {
@@ -196,7 +197,7 @@ impl Watcher {
         }
     }
 
-    /// Returns `None` if the cluster does not use a store.
+    /// Returns `None` if the cluster does not use an object store.
     fn claimant(&self) -> Result<Option<Claimant>, ObjectError> {
         let state = self.objects.parts.metadata.local();
         let uptime_s = view::collection(&state)?.uptime_s;
@@ -210,7 +211,7 @@ impl Watcher {
         }))
     }
 
-    /// Returns `None` if there is no file, and an inner error if it is invalid.
+    /// Returns `None` if there is no lease, and an inner error if the lease is invalid.
     async fn read(&self) -> Result<Option<Result<Owner, BucketError>>, BucketError> {
         let bucket = &self.objects.parts.bucket;
         let path = bucket.layout.owner();
@@ -246,7 +247,7 @@ impl Watcher {
     }
 
     async fn set_claim(&self, claimant: &Claimant, claim: StoreClaim) -> Result<(), ObjectError> {
-        // An administrator may have changed it while the store was asked.
+        // An administrator may have changed the claim during the requests to the object store.
         let is_current = self.claimant()?.is_some_and(|now| now.claim == claimant.claim);
         if claimant.claim == claim || !is_current {
             return Ok(());
@@ -268,7 +269,7 @@ fn seen(before: Option<Seen>, owner: Owner) -> Seen {
     }
 }
 
-/// Returns why new blobs do not go to the store.
+/// Returns why new blobs do not go to the object store.
 fn problem(step: Step, claimant: &Claimant, owner: Option<&Owner>) -> Option<BucketError> {
     let (other, timeout_s) = owner.map_or(("", 0), |owner| (&owner.cluster, owner.timeout_seconds));
     let (kind, detail) = match step {

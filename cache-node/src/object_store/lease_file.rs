@@ -1,12 +1,12 @@
-//! The owner file of a store, and what a cluster does about the one that it finds. Pure.
+//! The lease of an object store, and what a cluster does about the lease that it finds. Pure.
 
 use meta::StoreClaim;
 use serde::{Deserialize, Serialize};
 
-/// A new owner deletes no objects of earlier ones for a week of uptime: these may only have been switched off.
+/// A new owner keeps the objects of earlier owners for a week of uptime: those clusters may only be switched off.
 const INHERITED_FOR_S: u64 = 7 * 24 * 3600;
 
-/// The content of the owner file, as JSON.
+/// The content of the lease, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     /// The id of the cluster, as `kuik status` shows it.
@@ -14,9 +14,9 @@ pub(super) struct Owner {
     pub(super) epoch: u64,
     /// Differs with each write.
     pub(super) heartbeat: u64,
-    /// The cluster has ended if the file stays the same for so long.
+    /// The cluster counts as ended if the lease stays unchanged for this long.
     pub(super) timeout_seconds: u64,
-    /// The cluster's uptime from which on it deletes objects of other epochs.
+    /// The cluster's uptime after which it deletes objects of other epochs.
     pub(super) inherited_until_seconds: u64,
     /// The epoch whose state was saved last.
     pub(super) saved_epoch: Option<u64>,
@@ -31,28 +31,28 @@ pub(super) struct Claimant {
     pub(super) claim: StoreClaim,
 }
 
-/// Whether the cluster in the owner file still runs.
+/// Whether the cluster in the lease still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
     Unknown,
-    /// The file has changed within its timeout.
+    /// The lease has changed within its timeout.
     Alive,
-    /// The file has stayed the same for its timeout, while the store responded.
+    /// The lease has stayed unchanged for its timeout, while the object store responded.
     Ended,
 }
 
 /// The next step of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The store is this cluster's. The leader renews the file.
+    /// This cluster holds the lease. The leader renews it.
     Keep,
-    /// The leader makes it this cluster's.
+    /// The leader takes the lease for this cluster.
     Take,
     /// It is not known yet whether the owner has ended.
     Watch,
-    /// Another cluster keeps it, unless an administrator decides otherwise.
+    /// Another cluster keeps the lease, unless an administrator decides otherwise.
     Yield,
-    /// The file that this cluster wrote is not there.
+    /// The lease that this cluster wrote is missing.
     Miss,
 }
 
@@ -78,7 +78,7 @@ impl Claimant {
         }
     }
 
-    /// Returns the file with which this cluster renews or replaces the one `before`.
+    /// Returns the lease with which this cluster renews or replaces the lease `before`.
     pub(super) fn file(&self, before: Option<&Owner>, timeout_seconds: u64, heartbeat: u64) -> Owner {
         let own = before.filter(|before| self.is(before));
         Owner {

@@ -1,7 +1,7 @@
-//! The leader's chores for the store: merges a saved state that the cluster lacks, saves its own, and then deletes the
-//! garbage that the saved state no longer needs.
+//! The leader's maintenance of the object store: merges a saved state that the cluster lacks, saves the cluster's own
+//! state, and then deletes the garbage that the saved state no longer needs.
 //!
-//! A full store takes no state, so there the garbage is deleted without a save. The current state needs none of it.
+//! A full object store rejects the save, so garbage is then deleted without a save. The current state needs none of it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,29 +14,29 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::{ObjectError, Objects, delete, saved_state};
 use crate::object_store_client::{Activity, ErrorKind};
 
-/// The pause after a save is a second for so many bytes of the state, within these bounds. The longest leaves five minutes for
-/// the save, if the saved state is to be at most 15 minutes old.
+/// After a save, wait one second per this many bytes of state, clamped to the bounds below. The maximum leaves five
+/// minutes for the save itself, so that the saved state is at most 15 minutes old.
 const STATE_BYTES_PER_SECOND: u64 = 500_000;
 const PAUSE_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// A store that serves the owner file, but has refused each save for so long, may be full. SeaweedFS reports that as a server
-/// error.
+/// An object store that serves the lease but has refused every save for this long may be full. SeaweedFS reports being
+/// full as a server error.
 const FULL_AFTER: Duration = Duration::from_secs(60);
-/// How often a node looks whether it has become responsible.
+/// How often a node checks whether it has become responsible for maintenance.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Upkeep {
     objects: Arc<Objects>,
     changes: ChangeFollower,
-    /// Whether the store may have an older state.
+    /// Whether the state may have changed since it was last saved.
     has_changed: bool,
     saved_home: Option<BlobHome>,
     /// The hour of uptime in which orphans were last deleted.
     cleaned_hour: Option<u64>,
     pause: Duration,
-    /// The end of the last save, or of the decision against one. Deletions take place within the pause.
+    /// When the last save ended or was skipped. Deletions run during the pause that follows.
     paused_at: Instant,
-    /// Since when the store has refused each save.
+    /// Since when the object store has refused each save.
     refused_since: Option<Instant>,
 }
 
@@ -79,7 +79,8 @@ impl Upkeep {
         // Not all changes can be followed, such as those of the cluster's settings.
         let home = Some(view::blob_home(&objects.parts.metadata.local())?);
         let is_old = objects.saved_at.borrow().is_none_or(|at| at.elapsed() >= PAUSE_MAX);
-        // A clone that had stopped by now has made its last save, so this round merges it.
+        // Read before the merge: a clone that has stopped by now has made its last save, so this round merges that
+        // save.
         let (may_delete, hour) = (objects.may_delete(), objects.hour_of_uptime()?);
         let has_orphans_due = may_delete && self.cleaned_hour != Some(hour);
         if !(self.has_changed || is_old || home != self.saved_home || !garbage.is_empty() || has_orphans_due) {
@@ -102,7 +103,7 @@ impl Upkeep {
                 (self.has_changed, self.saved_home) = (false, home);
                 self.pause = Duration::from_secs(size_bytes / STATE_BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
             }
-            // Only deletions can make room for the state.
+            // Only deletions can free space for the state.
             Err(ObjectError::Bucket(problem)) if problem.kind == ErrorKind::Full || may_be_full => {
                 self.pause = (self.pause / 2).max(PAUSE_MIN);
             }
@@ -124,7 +125,7 @@ impl Upkeep {
         until_next_save(deletions).await
     }
 
-    /// Cleans one of the store's 256 shards per hour.
+    /// Cleans one of the object store's 256 shards per hour.
     async fn delete_orphans(&mut self, hour: u64) -> Result<(), ObjectError> {
         // A failed listing is not repeated within its hour, since each attempt needs a save.
         if self.cleaned_hour.replace(hour) != Some(hour) {
@@ -134,7 +135,8 @@ impl Upkeep {
     }
 }
 
-/// Ends deletions after the longest pause, so that a slow store does not delay the next save. The next round continues them.
+/// Stops deletions after the maximum pause, so that a slow object store does not delay the next save. The next round
+/// continues them.
 async fn until_next_save(deletions: impl Future<Output = Result<(), ObjectError>>) -> Result<(), ObjectError> {
     timeout(PAUSE_MAX, deletions).await.unwrap_or(Ok(()))
 }

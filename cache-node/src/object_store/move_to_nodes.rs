@@ -1,4 +1,4 @@
-//! Ends the move of blobs back to the nodes: gives up each object once all nodes that should have a copy confirm theirs.
+//! Completes the move of blobs back to the nodes: releases each object once all replica nodes confirm their replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 use super::{ObjectError, Objects};
 use crate::replicas::extra::confirmed_by_all_holders;
 
-/// The pause after a walk over all blobs is as long as the walk, but at least this.
+/// The pause after a scan of all blobs lasts as long as the scan did, but at least this long.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
-/// Pause between its pages.
+/// Pause between the pages of a scan.
 const PAGE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Never returns. Does nothing while another node is the leader.

@@ -15,7 +15,8 @@ use crate::object_store_client::Health;
 use crate::retries::Retries;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Pause before a blob is fetched once more. It doubles up to the longest, as the source may have lost it too.
+/// Pause before a blob is fetched again. It doubles up to the maximum, as the source registry may have lost the blob
+/// too.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 /// Fetches that begin per check, so that an emptied bucket does not flood the source registries.
@@ -47,7 +48,8 @@ pub(super) async fn run(objects: Arc<Objects>) {
     }
 }
 
-/// Returns the bad objects whose blobs are to be fetched now. Those that seem lost make room for the findings of the search.
+/// Returns the bad objects whose blobs should be fetched now. If the list of bad objects is too full for the scan to
+/// continue, drops the due objects that have reached the maximum backoff.
 fn due(health: &Health, retries: &mut Retries<ObjectName>, now: Instant) -> Vec<ObjectName> {
     let due = health
         .bad_objects()
@@ -70,7 +72,7 @@ fn note_affected(objects: &Objects, digest: &Digest) {
     }
 }
 
-/// Returns a repository with the blob, and its size. Any may have lost it, so the choice is random.
+/// Returns a repository with the blob, and the blob's size. Any repository may have lost it, so the choice is random.
 fn source_of(objects: &Objects, digest: &Digest) -> Result<Option<(Repository, u64)>, ReadError> {
     let state = objects.parts.metadata.local();
     let repository = fastrand::choice(view::repositories_of_blob(&state, digest)?);
@@ -87,7 +89,7 @@ mod tests {
             .unwrap()
     }
 
-    /// Returns the number of bad objects after each of so many attempts to repair the first ones.
+    /// Returns the number of bad objects after each of `n_attempts` attempts to repair the first objects in the list.
     fn n_bad_after_attempts(health: &Health, n_attempts: u32) -> Vec<usize> {
         let (mut retries, now) = (
             Retries::new(Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX), REMEMBERED_MAX),

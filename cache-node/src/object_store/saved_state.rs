@@ -1,4 +1,5 @@
-//! Saves the replicated state to the store, in the format of a backup, and merges the states that it finds there (ADR 32).
+//! Saves the replicated state to the object store, in the format of a backup, and merges the states that it finds there
+//! (ADR 32).
 
 use std::io::{self, BufWriter, Write};
 
@@ -17,13 +18,14 @@ use crate::images::merge::{Origin, merge, unpack};
 use crate::object_store_client::{Bucket, BucketError, ErrorKind};
 use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeWriter};
 
-/// The first record of a state, that of the cluster, ends before this offset.
+/// The cluster record, which comes first in a saved state, ends before this offset.
 const BEGINNING_BYTES: usize = 4096;
-/// A clone may save again during a merge. After so many merges it still runs, and will save its images once more.
+/// Maximum number of merges in a row, as a clone may save again during a merge. A clone that outlasts them is still
+/// running, and will save its images again.
 const MERGES_MAX: usize = 3;
 
-/// Makes sure that the replicated state contains the last saved state, and the one that the next save replaces. Then gives
-/// that save a new id. Nothing may be saved or deleted unless this has just succeeded.
+/// Ensures that the replicated state contains the last saved state, and the saved state that the next save replaces.
+/// Then gives that save a new id. Nothing may be saved or deleted unless this has just succeeded.
 pub(super) async fn catch_up(objects: &Objects) -> Result<(), ObjectError> {
     for _ in 0..MERGES_MAX {
         if !merge_and_note(objects).await? {
@@ -101,7 +103,7 @@ async fn merge_saved(objects: &Objects, path: &Path) -> Result<(), ObjectError> 
     Ok(())
 }
 
-/// Blames the saved state only for its own bytes. The advice to move it away would cost its images.
+/// Blames the saved state only if its own bytes are at fault: following the advice to move it away loses its images.
 fn not_unpacked(path: &Path, error: RestoreError) -> ObjectError {
     match error {
         RestoreError::Backup(SnapshotError::Corrupt { .. } | SnapshotError::UnknownFormat)
@@ -134,7 +136,7 @@ pub(super) async fn save(objects: &Objects) -> Result<u64, ObjectError> {
         meta::snapshot::write(&state, &mut writer).map_err(io::Error::other)?;
         writer.flush()
     });
-    // The content ends only if all of it was written.
+    // The stream ends successfully only if the whole state was written.
     let end = futures::stream::once(async {
         let written = writing.await.map_err(io::Error::other).flatten();
         written.map_err(ObjectError::Save)?;

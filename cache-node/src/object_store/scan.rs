@@ -1,4 +1,4 @@
-//! Finds missing and truncated objects without a pull, by comparing the state with listings of the store.
+//! Finds missing and truncated objects without a pull, by comparing the state with listings of the object store.
 
 mod plan;
 
@@ -51,7 +51,7 @@ async fn search_due_shards(objects: &Objects, plan: &mut Plan) -> Result<(), Obj
         search_shard(objects, shard).await.inspect_err(|_| plan.postpone())?;
         plan.advance();
         health.note(Activity::Search, None);
-        // The search takes at most half of the time.
+        // The scan takes at most half of the time.
         sleep(began_at.elapsed()).await;
     }
 }
@@ -83,8 +83,8 @@ fn digests_of(shard: u8) -> [(String, Digest); 2] {
     })
 }
 
-/// Notes the objects of a shard that the state names, and that the store has neither `listed` with the right length, nor
-/// if it is asked for them.
+/// Notes the missing objects of a shard: objects that the state names, that are not `listed` with the right length, and
+/// that a direct request does not find with that length either.
 async fn find_missing(objects: &Objects, shard: u8, listed: &HashSet<(ObjectName, u64)>) -> Result<(), ObjectError> {
     let bucket = &*objects.parts.bucket;
     for (prefix, mut after) in digests_of(shard) {

@@ -1,7 +1,7 @@
-//! Uploads the blobs on this disk that should be in the store, and are not.
+//! Uploads the blobs on this disk that should be in the object store but are not.
 //!
-//! The owner of a blob begins at once. Other nodes with a copy wait for their turn, and for uploads that are under way. If two
-//! upload the same blob all the same, one object is garbage.
+//! The owner of a blob starts immediately. Other nodes with a replica wait for their turn, and for running uploads. If
+//! two nodes still upload the same blob, one of the objects becomes garbage.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,26 +25,26 @@ use crate::object_store_client::checksums::Checksums;
 use crate::object_store_client::{Activity, ErrorKind};
 
 const TICK: Duration = Duration::from_millis(500);
-/// Uploads at once. Small blobs wait for round trips, and large ones for the memory budget.
+/// Maximum number of concurrent uploads. Small blobs wait for round trips, and large blobs for the memory budget.
 const UPLOADS_MAX: usize = 8;
-/// Each node in the ranking of a blob waits so much longer than the one before it.
+/// Each node in a blob's ranking waits this much longer than the node before it.
 const TURN: Duration = Duration::from_secs(20);
 /// Pause before a blob is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// After a failure, there is one upload at a time, each after a pause.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// Copies that a sweep reads per tick, and the time between two sweeps without another reason.
+/// Replicas that a scan reads per tick, and the interval between periodic scans.
 const PAGE: usize = 1000;
 const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
-/// Bad objects that are looked up per tick. Those whose blobs are lost stay bad for long.
+/// Bad objects that are looked up per tick. Objects whose blobs are lost stay bad for a long time.
 const BAD_PAGE: usize = 200;
 
-/// The end of an attempt that did not fail.
+/// The outcome of an attempt that did not fail.
 enum Attempt {
     Uploaded,
     /// This node has nothing to do for the blob.
     Unneeded,
-    /// The copy has not arrived yet, or another node is uploading the blob.
+    /// The replica has not arrived yet, or another node is uploading the blob.
     Later,
 }
 
@@ -53,14 +53,14 @@ struct Uploader {
     queue: UploadQueue,
     changes: ChangeFollower,
     home: BlobHome,
-    /// The last copy that the sweep under way has read, if any.
+    /// The last replica that the scan under way has read, if any.
     sweep: Option<Option<BlobKey>>,
     next_sweep_at: Instant,
     /// The last bad object that was looked up, if more may follow it.
     last_bad: Option<ObjectName>,
     /// The pause after the last failure, and its end. `None` after a success.
     paused: Option<(Duration, Instant)>,
-    /// The blob of the last failure, while that is reported.
+    /// The blob whose upload failed last, while that failure is reported.
     failed: Option<Digest>,
 }
 
@@ -193,7 +193,7 @@ impl Uploader {
             false => drop(self.failed.take_if(|failed| *failed == digest)),
         }
         let retry_after = match &attempt {
-            // Other kinds concern all blobs, whose uploads should resume as soon as the store works.
+            // Other kinds of error affect all blobs, and uploads should resume as soon as the object store works.
             Err(ObjectError::Bucket(problem)) if problem.kind == ErrorKind::Failing => {
                 let pause = self.queue.note_rejection(&digest);
                 tracing::warn!(%digest, error = %problem, pause_s = pause.as_secs(), "object store rejected a blob");
@@ -221,7 +221,7 @@ fn blob_of(change: Change) -> Option<Digest> {
     }
 }
 
-/// Returns the record of a blob if the store should have it, and has no good object of it.
+/// Returns the record of a blob if the object store should have the blob but has no good object for it.
 fn blob_to_upload(objects: &Objects, state: &impl Read, digest: &Digest) -> Result<Option<BlobRecord>, ReadError> {
     if view::blob_home(state)? == BlobHome::Nodes {
         return Ok(None);
@@ -245,7 +245,7 @@ async fn attempt(objects: &Objects, digest: &Digest) -> Result<Attempt, ObjectEr
     if is_uploaded_elsewhere(objects, &state, digest)? {
         return Ok(Attempt::Later);
     }
-    // A view keeps old records on the disk.
+    // An open view keeps old records on the disk, so release it before the upload.
     drop(state);
     let generation = Gen {
         epoch: cluster.epoch,

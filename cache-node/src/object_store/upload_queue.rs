@@ -7,13 +7,13 @@ use daemon::backoff::Backoff;
 use oci::Digest;
 use tokio::time::Instant;
 
-/// Limit of blobs in memory. A later sweep finds the others again.
+/// Maximum number of blobs in memory. A later scan finds the omitted blobs again.
 const BLOBS_MAX: usize = 20_000;
-/// The pause of a blob that the store rejects doubles within these bounds. Each attempt may send gigabytes, but the
-/// cause may also be a mistake that the operator mends.
+/// The backoff for a blob that the object store rejects. Each attempt may send gigabytes, but the cause may also be a
+/// mistake that the operator fixes.
 const REJECTED_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(1800));
 
-/// Each blob is in it once, also while it is being uploaded.
+/// Holds each blob only once, including while it is being uploaded.
 #[derive(Default)]
 pub(super) struct UploadQueue {
     /// The pause after the last rejection of each blob; zero if there was none.
@@ -30,7 +30,7 @@ impl UploadQueue {
         self.blobs.contains_key(digest)
     }
 
-    /// Whether so many more blobs fit.
+    /// Whether `n_blobs` more blobs fit.
     pub(super) fn has_room(&self, n_blobs: usize) -> bool {
         self.len() + n_blobs <= BLOBS_MAX
     }
@@ -50,7 +50,7 @@ impl UploadQueue {
         self.waiting.pop_first().map(|(_, digest)| digest)
     }
 
-    /// Ends an attempt. Without a time for the next one, the blob leaves the queue.
+    /// Ends an attempt. Without `retry_at`, the blob is removed from the queue.
     pub(super) fn end(&mut self, digest: Digest, retry_at: Option<Instant>) {
         match retry_at {
             Some(retry_at) => drop(self.waiting.insert((retry_at, digest))),
@@ -58,7 +58,7 @@ impl UploadQueue {
         }
     }
 
-    /// Returns the pause of a blob that the store has rejected once more.
+    /// Notes that the object store has rejected a blob again. Returns the pause before the next attempt.
     pub(super) fn note_rejection(&mut self, digest: &Digest) -> Duration {
         self.blobs.get_mut(digest).map_or(REJECTED_BACKOFF.first, |pause| {
             *pause = REJECTED_BACKOFF.next(*pause);

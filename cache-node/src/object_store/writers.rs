@@ -1,4 +1,4 @@
-//! Tells whether the leader is the only writer of the owner file. Pure.
+//! Tells whether the leader is the only writer of the lease. Pure.
 //!
 //! A cluster whose volumes were cloned has the identity of the original, so only its heartbeats give it away.
 
@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The leader is alone after so many intervals without a heartbeat of another writer.
+/// The leader is the sole writer after this many intervals without a heartbeat from another writer.
 const QUIET_INTERVALS: u32 = 2;
 
-/// The writers of the owner file, as the leader has seen them.
+/// The writers of the lease, as the leader has seen them.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
     /// The heartbeat that this node has last tried to write.
     written: Option<u64>,
-    /// Since when each read has found a heartbeat of this node, or none that is new.
+    /// Since when every read has found this node's heartbeat or an unchanged heartbeat.
     quiet_since: Option<Instant>,
     is_sole: bool,
-    /// Heartbeats of others since this node was last alone. One may be that of the previous leader.
+    /// Heartbeats from other writers since this node was last the sole writer. One may come from the previous leader.
     n_foreign: u32,
 }
 
@@ -26,7 +26,8 @@ impl Writers {
         self.written = Some(heartbeat);
     }
 
-    /// Notes the heartbeats of the previous read, unless that failed, and of this one. `None` if this node is no writer.
+    /// Notes the heartbeats of the previous read (unless it failed) and of this read. `None` if this node is not a
+    /// writer.
     pub(super) fn note_read(&mut self, heartbeats: Option<(Option<u64>, u64)>, at: Instant, interval: Duration) {
         let Some((earlier, heartbeat)) = heartbeats else {
             *self = Self::default();
@@ -58,7 +59,8 @@ mod tests {
 
     const INTERVAL: Duration = Duration::from_secs(20);
 
-    /// Reads these heartbeats, and writes 1, 2 and so on after each. Returns whether it is alone, and whether it has a clone.
+    /// Reads these heartbeats, and writes 1, 2 and so on after each. Returns whether the node is the sole writer, and
+    /// whether it has a clone.
     fn after(reads: &[u64]) -> (bool, bool) {
         let (mut writers, mut earlier, began_at) = (Writers::default(), None, Instant::now());
         for (number, heartbeat) in (1..).zip(reads) {

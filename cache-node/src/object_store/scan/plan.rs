@@ -1,7 +1,8 @@
-//! Decides which shard of the store is searched next. Pure.
+//! Decides which shard of the object store is scanned next. Pure.
 //!
-//! All shards are due when a node becomes the leader of the store's owner: a restored state may name deleted objects, the bucket
-//! may be another one, and the findings of an earlier leader are lost. After that, one is due per hour.
+//! All shards are due when a node becomes the leader of the cluster that holds the lease: a restored state may name
+//! deleted objects, the bucket may have changed, and the findings of an earlier leader are lost. After that, one shard
+//! is due per hour.
 
 use std::collections::VecDeque;
 
@@ -25,13 +26,15 @@ impl Plan {
         }
     }
 
-    /// Makes all shards due. A search under way continues where it is, so that it reaches all even if this is called often.
+    /// Makes all shards due. A running scan keeps its position, so that it reaches every shard even if this is called
+    /// often.
     pub(super) fn search_all(&mut self) {
         let first = self.due().unwrap_or(self.next_shard);
         self.due = (0..=u8::MAX).map(|n| first.wrapping_add(n)).collect();
     }
 
-    /// Notes the hour of uptime, and since when the cluster has owned the store. That is `None` unless this node leads.
+    /// Notes the hour of uptime, and since when the cluster has held the lease. `owned_since` is `None` unless this
+    /// node leads.
     pub(super) fn update(&mut self, hour: u64, owned_since: Option<Instant>) {
         if owned_since.is_some() && owned_since != self.owned_since {
             self.search_all();
@@ -40,23 +43,23 @@ impl Plan {
             if !self.due.contains(&self.next_shard) {
                 self.due.push_back(self.next_shard);
             }
-            // Also if it is still due, or a shard that always fails would stop the hourly search.
+            // Advance even if the shard was still due. Otherwise a shard that always fails would stop the hourly scan.
             self.next_shard = self.next_shard.wrapping_add(1);
         }
         (self.hour, self.owned_since) = (hour, owned_since);
     }
 
-    /// Returns the shard to search. It stays due until [`advance`](Self::advance).
+    /// Returns the shard to scan. It stays due until [`advance`](Self::advance).
     pub(super) fn due(&self) -> Option<u8> {
         self.due.front().copied()
     }
 
-    /// Notes that the shard that was due has been searched.
+    /// Notes that the due shard has been scanned.
     pub(super) fn advance(&mut self) {
         self.due.pop_front();
     }
 
-    /// Notes that the shard that was due could not be searched. The others come first now.
+    /// Notes that the due shard could not be scanned, and moves it to the end of the queue.
     pub(super) fn postpone(&mut self) {
         let failed = self.due.pop_front();
         self.due.extend(failed);
