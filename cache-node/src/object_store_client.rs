@@ -1,6 +1,7 @@
-//! The bucket of an object store, behind the disk of this node: puts, opens, deletes and lists whole objects (ADR 28).
+//! The client of the object store behind this node's disk: puts, opens, deletes and lists whole objects (ADR 28).
 //!
-//! It decides nothing. The replicated state says which objects there are, and [`crate::object_store`] keeps the two in line.
+//! The client decides nothing. The replicated state says which objects exist, and [`crate::object_store`] keeps the
+//! object store consistent with it.
 
 mod check;
 pub(crate) mod checksums;
@@ -45,7 +46,7 @@ use upload::Budget;
 /// Bytes of an object in order. The stream ends after an error.
 pub(crate) type ObjectStream = BoxStream<'static, Result<Bytes, BucketError>>;
 
-/// A client of the store, and what it knows about the store's condition.
+/// A client of the object store, and what it knows about the object store's health.
 pub(crate) struct Bucket {
     settings: ObjectStoreSettings,
     transport: Transport,
@@ -56,14 +57,15 @@ pub(crate) struct Bucket {
     pub(crate) health: Health,
 }
 
-/// The client for the present credentials.
+/// The client for the current credentials.
 struct Connected {
     variables: Variables,
     client: Result<Client, BucketError>,
 }
 
 impl Bucket {
-    /// Creates a client, without a request. If the credentials are missing or invalid, each call fails with the reason.
+    /// Creates a client without sending a request. If the credentials are missing or invalid, each call fails with the
+    /// reason.
     pub(crate) fn new(settings: ObjectStoreSettings, upstream: &UpstreamConfig) -> Self {
         let transport = Transport::new(upstream);
         let variables = Variables::read(settings.credentials_dir.as_deref());
@@ -83,7 +85,7 @@ impl Bucket {
         &self.settings.url
     }
 
-    /// Uses other CAs and credentials from now on if their files have changed, or could not be used before. Blocks.
+    /// Reloads the CAs and credentials if their files have changed or could not be used before. Blocks.
     pub(crate) fn reload(&self) {
         self.transport.connector.renew_roots();
         let variables = Variables::read(self.settings.credentials_dir.as_deref());
@@ -105,7 +107,7 @@ impl Bucket {
         let object = self.client()?.call(|api| api.get_opts(path, options)).await;
         match self.found_or_unlisted(path, object).await {
             Ok(object) => Ok(object.map(|object| (object.meta.size, object.into_stream().err_into().boxed()))),
-            // Stores refuse a range that begins at the end, each with another error.
+            // Object stores refuse a range that begins at the end of the object, each with a different error.
             Err(error) if error.kind == ErrorKind::Failing && self.size(path).await? == Some(offset) => {
                 Ok(Some((offset, stream::empty().boxed())))
             }
@@ -113,7 +115,7 @@ impl Bucket {
         }
     }
 
-    /// As [`open`](Self::open), for an object that never changes. It may be read in several ranges at once.
+    /// As [`open`](Self::open), for an object that never changes. It may be read in several concurrent ranges.
     pub(crate) async fn open_with_read_ahead(
         self: &Arc<Self>,
         path: &Path,
@@ -135,13 +137,15 @@ impl Bucket {
         Ok(Some((size_bytes, self.read_ahead.read(Arc::new(object), first))))
     }
 
-    /// Returns the length of an object; `None` if there is none. Some stores say the same for a bucket that does not exist.
+    /// Returns the length of an object; `None` if there is none. Some object stores say the same for a bucket that does
+    /// not exist.
     pub(crate) async fn size(&self, path: &Path) -> Result<Option<u64>, BucketError> {
         let object = self.client()?.call(|api| api.head(path)).await;
         Ok(self.found_or_unlisted(path, object).await?.map(|object| object.size))
     }
 
-    /// As [`found`]. If the right to list is limited to a prefix, some stores deny access to an object that does not exist.
+    /// As [`found`]. If the permission to list is limited to a prefix, some object stores deny access to an object that
+    /// does not exist.
     async fn found_or_unlisted<T>(
         &self,
         path: &Path,
@@ -173,7 +177,7 @@ impl Bucket {
         let client = self.client()?;
         if let Some(id) = upload_id {
             match found(client.call(|api| api.abort_multipart(path, id)).await) {
-                // Not all stores say "not found" about an upload that has ended.
+                // Not all object stores say "not found" about an upload that has ended.
                 Err(error) if error.kind != ErrorKind::Failing => return Err(error),
                 _ => {}
             }
@@ -216,7 +220,7 @@ impl read_ahead::Object for StoredObject {
         let options = GetOptions::new().with_range(Some(range));
         let client = self.bucket.client()?;
         let object = found(client.call(|api| api.get_opts(&self.path, options)).await)?;
-        // An object that was deleted meanwhile ends early. An error would count against the whole store.
+        // An object that was deleted meanwhile ends early. An error would count against the whole object store.
         Ok(object.map_or_else(
             || stream::empty().boxed(),
             |object| object.into_stream().err_into().boxed(),

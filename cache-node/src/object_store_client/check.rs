@@ -1,4 +1,4 @@
-//! Tries everything that kuik needs of a store, on one object that is deleted afterwards.
+//! Tests every operation that kuik needs from an object store, on one object that is deleted afterwards.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use upstream::UpstreamConfig;
 use super::upload::PART_BYTES_MIN;
 use super::{Bucket, BucketError, ErrorKind};
 
-/// Three parts: some stores put them together wrongly.
+/// Large enough for three parts: some object stores assemble parts incorrectly.
 const LARGE_BYTES: u64 = 2 * PART_BYTES_MIN + 1000;
 /// Pause before the object is replaced or deleted. GCS allows one change of a name per second.
 const CHANGE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Tries a store. Calls `passed` with the name of each step that worked.
+/// Checks an object store. Calls `passed` with the name of each step that worked.
 ///
 /// # Errors
 /// The step that failed, and why.

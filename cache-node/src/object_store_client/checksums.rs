@@ -1,4 +1,5 @@
-//! The CRC-32C of each MiB of an object. The replicated state keeps them, so no wrong byte of a store reaches a client.
+//! The CRC-32C of each MiB of an object. The replicated state keeps these checksums, so no corrupt byte from an object
+//! store reaches a client.
 
 use std::sync::Arc;
 
@@ -32,18 +33,18 @@ impl Checksums {
         }
     }
 
-    /// Returns them; `None` if they are too many for the state.
+    /// Returns the checksums; `None` if there are too many for the replicated state.
     pub(crate) fn finish(self) -> Option<Vec<u32>> {
         (self.sums.len() <= meta::OBJECT_SUMS_MAX).then_some(self.sums)
     }
 }
 
-/// Returns where a read has to begin whose bytes from `offset` on are to be verified.
+/// Returns where a read must begin so that the bytes from `offset` on can be verified.
 pub(crate) fn chunk_start(offset: u64) -> u64 {
     offset - offset % CHUNK_BYTES as u64
 }
 
-/// Returns the bytes from `offset` on, each chunk only when it is known to be right. `content` begins at [`chunk_start`].
+/// Returns the bytes from `offset` on, each chunk only after it is verified. `content` begins at [`chunk_start`].
 pub(crate) fn verified(content: ObjectStream, sums: Arc<[u32]>, offset: u64) -> ObjectStream {
     let reader = ChunkReader {
         content: content.fuse().boxed(),
@@ -65,7 +66,7 @@ struct ChunkReader {
     /// The number of the next chunk.
     chunk: usize,
     skip_bytes: usize,
-    /// Bytes that have arrived of it.
+    /// Bytes of the next chunk that have already arrived.
     rest: Bytes,
 }
 

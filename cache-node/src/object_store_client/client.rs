@@ -20,11 +20,12 @@ use super::renewal::KeptCredentials;
 use super::transport::Transport;
 use super::{BucketError, ErrorKind, form, google_key, panic};
 
-/// A request is repeated this often, within [`RETRIES_WITHIN`]. Callers that can wait for longer retry by themselves.
+/// Maximum number of retries of a request, within [`RETRIES_WITHIN`]. Callers that can wait longer do their own
+/// retries.
 const RETRIES_MAX: usize = 2;
 const RETRIES_WITHIN: Duration = Duration::from_secs(2);
 
-/// The beginnings of Amazon's regions whose hosts are not below `amazonaws.com`, and their domains.
+/// The prefixes of the Amazon regions whose hosts are not under `amazonaws.com`, and their domains.
 const AMAZON_DOMAINS: [(&str, &str); 2] = [("cn-", "amazonaws.com.cn"), ("eusc-", "amazonaws.eu")];
 
 /// The calls that kuik needs of a provider.
@@ -68,7 +69,7 @@ macro_rules! build_with {
     }};
 }
 
-/// Creates a client, without a request. May read files.
+/// Creates a client without sending a request. May read files.
 pub(super) fn build(url: &StoreUrl, variables: &Variables, transport: &Transport) -> Result<Client, BucketError> {
     let settings = settings(url, variables)?;
     let build = || -> object_store::Result<Arc<dyn Api>> {
@@ -133,7 +134,7 @@ fn settings(url: &StoreUrl, variables: &Variables) -> Result<Settings, BucketErr
 }
 
 fn complete_s3(url: &StoreUrl, settings: &mut Settings) {
-    // Several stores with S3's API refuse to delete in bulk.
+    // Several S3-compatible object stores refuse bulk deletes.
     settings.insert("disable_bulk_delete", "true".to_owned());
     if settings.contains_key("sse_kms_key_id") {
         settings.insert("server_side_encryption", "aws:kms".to_owned());

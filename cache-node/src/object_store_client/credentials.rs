@@ -9,7 +9,7 @@ use proto::object_store::Provider;
 pub(super) const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 pub(super) const GOOGLE_KEY_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
 
-/// Each variable, and the setting of `object_store` that it is. Of two for the same setting, the later one counts.
+/// Each variable, and the `object_store` setting that it maps to. If two map to the same setting, the later one wins.
 const VARIABLES: &[(Provider, &str, &str)] = &[
     (Provider::S3, "AWS_ACCESS_KEY_ID", "access_key_id"),
     (Provider::S3, "AWS_SECRET_ACCESS_KEY", "secret_access_key"),
@@ -52,7 +52,8 @@ const VARIABLES: &[(Provider, &str, &str)] = &[
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Variables {
     by_name: BTreeMap<&'static str, String>,
-    /// The content of that file. `object_store` reads it only once, unlike token files, so a new key needs a new client.
+    /// The content of Google's key file. `object_store` reads it only once, unlike token files, so a new key needs a
+    /// new client.
     pub(super) google_key_file: Option<Result<String, io::ErrorKind>>,
 }
 
@@ -60,7 +61,7 @@ pub(super) struct Variables {
 pub(super) type Settings = BTreeMap<&'static str, String>;
 
 impl Variables {
-    /// Reads the files in `directory`, and the environment for those that do not exist. Blocks.
+    /// Reads each variable from its file in `directory`, or from the environment if there is no such file. Blocks.
     pub(super) fn read(directory: Option<&Path>) -> Self {
         Self::from_source(|name| {
             let file = directory.and_then(|directory| std::fs::read_to_string(directory.join(name)).ok());

@@ -10,7 +10,7 @@ use super::quote::{element, explanation, joined, printable};
 
 /// S3 and Azure refuse requests from a clock that is further off.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(15 * 60);
-/// Garage and Backblaze B2 report a used-up quota as `AccessDenied`, with these words.
+/// Garage and Backblaze B2 report an exhausted quota as `AccessDenied`, with these words.
 const WORDS_OF_QUOTAS: [&str; 2] = ["quota is reached", "storage cap exceeded"];
 
 /// A problem with the object store. Its text has no secrets.
@@ -22,11 +22,11 @@ pub struct BucketError {
     origin: Origin,
 }
 
-/// Where a problem showed.
+/// Where a problem appeared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     Store,
-    /// In a response that is not one of a store's API.
+    /// In a response that does not come from an object store's API.
     Stranger,
     /// In the request for credentials.
     Identity,
@@ -37,19 +37,19 @@ enum Origin {
 pub(crate) enum ErrorKind {
     /// There is no response, or a server error.
     Unreachable,
-    /// It responds, but a pull would be faster without it.
+    /// The object store responds, but a pull would be faster without it.
     Slow,
     Throttling,
-    /// Credentials or rights are missing.
+    /// Credentials or permissions are missing.
     Refusing,
     /// The clock of this node is wrong.
     Clock,
     /// The bucket, the region or the prefix is wrong.
     Misconfigured,
     Full,
-    /// It lacks what it has acknowledged, or returns other bytes.
+    /// The object store lacks data that it has acknowledged, or returns different bytes.
     Corrupt,
-    /// Another cluster owns it.
+    /// Another cluster holds the lease.
     Foreign,
     /// Anything else.
     Failing,
@@ -113,7 +113,7 @@ impl BucketError {
         }
     }
 
-    /// Whether the store itself has refused access.
+    /// Whether the object store itself has refused access.
     pub(super) fn is_denied(&self) -> bool {
         self.kind == ErrorKind::Refusing && self.origin != Origin::Identity
     }
@@ -137,7 +137,7 @@ impl BucketError {
         }
     }
 
-    /// Returns the problem that an error response of a service for credentials shows.
+    /// Returns the problem that an error response from a credentials service indicates.
     pub(super) fn of_identity_response(host: &str, status: StatusCode, body: &str) -> Self {
         let code = element(body, "Code").unwrap_or_default();
         let kind = match (status.as_u16(), code) {
@@ -153,7 +153,7 @@ impl BucketError {
         Self::new(kind, format!("{host} responds with {quote}{advice}"))
     }
 
-    /// Returns the problem that an error response shows. `None` if the response is an answer, such as "no such object".
+    /// Returns the problem that an error response indicates. `None` for a normal answer, such as "no such object".
     pub(super) fn of_response(status: StatusCode, headers: &HeaderMap, body: &str, now: SystemTime) -> Option<Self> {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let code = element(body, "Code").or(header("x-ms-error-code")).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The forms of the settings that become part of a URL or a header. `object_store` panics on others.
+//! Validates the settings that become part of a URL or a header. `object_store` panics on malformed values.
 
 use proto::object_store::Provider;
 use url::Url;
@@ -6,7 +6,7 @@ use url::Url;
 use super::credentials::{Settings, Variables};
 use super::{BucketError, ErrorKind};
 
-/// The settings of the store itself.
+/// The settings of the object store itself.
 const OF_STORE: &[(&str, Form)] = &[
     ("endpoint", Form::Endpoint),
     ("base_url", Form::Endpoint),
@@ -26,7 +26,7 @@ const OF_IDENTITY: &[(&str, Form)] = &[
     ("msi_endpoint", Form::Url),
     ("tenant_id", Form::Tenant),
 ];
-/// The variables that `object_store` reads by itself when it asks for the credentials of the machine.
+/// The variables that `object_store` reads directly when it asks for the credentials of the machine.
 const OF_MACHINE: &[(Provider, &str, Form)] = &[
     (Provider::Gcs, "GCE_METADATA_HOST", Form::Host),
     (Provider::Gcs, "GCE_METADATA_ROOT", Form::Host),
@@ -46,7 +46,7 @@ enum Form {
     TokenFile,
 }
 
-/// Names the first setting of a wrong form, without its value. May read a file.
+/// Fails with the name of the first malformed setting, without its value. May read a file.
 pub(super) fn check(settings: &Settings, variables: &Variables) -> Result<(), BucketError> {
     let has_key = settings.contains_key("access_key_id") || settings.contains_key("account_key");
     let used = OF_STORE.iter().chain(OF_IDENTITY.iter().filter(|_| !has_key));

@@ -21,14 +21,14 @@ pub(super) fn complete(variables: &Variables, settings: &mut Settings) -> Result
         (None, None) => return Ok(()),
     };
     let Ok(json @ Value::Object(_)) = serde_json::from_str(&key) else {
-        // In Base64, that is how a brace begins.
+        // In Base64, text that begins with a brace begins like this.
         let is_base64 = key.starts_with("ey") || key.starts_with("ew");
         let advice = if is_base64 { "; decode it from Base64" } else { "" };
         return refuse(&subject, &format!("is not a JSON key{advice}"));
     };
     match json["type"].as_str() {
         Some("external_account") => return refuse(&subject, "is for federation, which is not supported"),
-        // `object_store` takes these only from a file.
+        // `object_store` accepts user credentials only from a file.
         Some("authorized_user") => {}
         _ => drop(settings.insert("service_account_key", key)),
     }

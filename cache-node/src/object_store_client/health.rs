@@ -1,4 +1,4 @@
-//! The condition of the store, as the requests of this node show it.
+//! The health of the object store, as seen by this node's requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -11,30 +11,31 @@ use tokio::time::Instant;
 
 use super::{BucketError, ErrorKind};
 
-/// Limit of remembered objects that are missing or corrupt. Others are found again.
+/// Maximum number of missing or corrupt objects in memory. Omitted objects are found again later.
 const BAD_OBJECTS_MAX: usize = 10_000;
 /// Limit of the findings between two calls of [`Health::take_newly_bad`].
 const NEWLY_BAD_MAX: usize = 20;
-/// A store that was slow twice within this time is reported as slow, also while pulls try it again.
+/// An object store that was slow twice within this time is reported as slow, even while pulls try it again.
 const SLOW_WITHIN: Duration = Duration::from_secs(180);
 
-/// A kind of requests. A store may serve one and refuse another. The problem of the first is the one that is reported.
+/// A kind of request. An object store may serve one kind and refuse another. If several kinds have a problem, the
+/// problem of the earliest variant is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
-    /// Reading the owner file, which shows whether the store responds.
+    /// Reading the lease, which shows whether the object store responds.
     Read,
-    /// Reading blobs. A problem may concern only one of them, and lasts until the owner file has been read again.
+    /// Reading blobs. A problem may concern only one blob, and lasts until the lease has been read again.
     Download,
-    /// Being the store's owner.
+    /// Holding the lease.
     Own,
     Upload,
     /// Saving the state, and deleting garbage.
     Upkeep,
-    /// Searching for missing objects.
+    /// Scanning for missing objects.
     Search,
 }
 
-/// The condition of the store.
+/// The health of the object store.
 #[derive(Default)]
 pub(crate) struct Health(Mutex<Known>);
 
@@ -44,9 +45,9 @@ struct Known {
     bad_objects: BTreeSet<ObjectName>,
     newly_bad: Vec<Digest>,
     has_newly_missing: bool,
-    /// The time in which the store is this cluster's, without a gap.
+    /// The period for which this cluster holds the lease without a gap.
     owned: Option<Range<Instant>>,
-    /// The last two times at which it became slow, the earlier one first.
+    /// The last two times at which the object store became slow, oldest first.
     slow: [Option<(Instant, BucketError)>; 2],
 }
 
@@ -101,20 +102,20 @@ impl Health {
             .is_none_or(|problem| matches!(problem.kind, ErrorKind::Slow | ErrorKind::Throttling))
     }
 
-    /// Whether the configured prefix is not the one that has this cluster's objects.
+    /// Whether the configured prefix differs from the prefix that has this cluster's objects.
     pub(crate) fn is_wrong_prefix(&self) -> bool {
         let known = self.lock();
         let problem = known.problems.get(&Activity::Own);
         problem.is_some_and(|problem| problem.kind == ErrorKind::Misconfigured)
     }
 
-    /// Notes until when no other cluster can have taken over the store. `None` if it is not this cluster's.
+    /// Notes until when no other cluster can have taken over the lease. `None` if this cluster does not hold it.
     pub(crate) fn set_owned_until(&self, until: Option<Instant>) {
         let since = self.owned_since().unwrap_or_else(Instant::now);
         self.lock().owned = until.map(|until| since..until);
     }
 
-    /// Returns since when the store has been this cluster's without a gap, if it is now.
+    /// Returns since when this cluster has held the lease without a gap, if it holds the lease now.
     pub(crate) fn owned_since(&self) -> Option<Instant> {
         let owned = self.lock().owned.clone()?;
         (Instant::now() < owned.end).then_some(owned.start)
@@ -125,7 +126,8 @@ impl Health {
         self.owned_since().is_some()
     }
 
-    /// Notes that an object is missing. That means nothing unless the store is known to be the right one.
+    /// Notes that an object is missing. Ignored unless this cluster holds the lease, as the bucket might be the wrong
+    /// one.
     pub(crate) fn note_missing(&self, object: &ObjectName) {
         if self.is_owned() && !self.is_bad(object) {
             self.note_bad(object);
@@ -133,7 +135,7 @@ impl Health {
         }
     }
 
-    /// Returns whether another object was noted as missing since the last call. The store has probably lost more then.
+    /// Returns whether a new object was noted as missing since the last call. If so, more objects are probably lost.
     pub(crate) fn take_newly_missing(&self) -> bool {
         std::mem::take(&mut self.lock().has_newly_missing)
     }
@@ -148,12 +150,13 @@ impl Health {
         }
     }
 
-    /// Returns the first blobs whose objects were found bad since the last call, also if they have been replaced.
+    /// Returns the first blobs whose objects were found bad since the last call, even if the objects have been
+    /// replaced.
     pub(crate) fn take_newly_bad(&self) -> Vec<Digest> {
         std::mem::take(&mut self.lock().newly_bad)
     }
 
-    /// Whether a search for bad objects can go on. Half of the limit is left for its next findings.
+    /// Whether a scan for bad objects can continue. Half of the limit is reserved for its next findings.
     pub(crate) fn has_room_for_bad(&self) -> bool {
         self.lock().bad_objects.len() < BAD_OBJECTS_MAX / 2
     }

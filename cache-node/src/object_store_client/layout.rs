@@ -1,4 +1,4 @@
-//! The names of objects. They are a format: stores keep them for years.
+//! The names of objects. They are a persistent format: object stores keep them for years.
 //!
 //! | below the prefix | content |
 //! |---|---|

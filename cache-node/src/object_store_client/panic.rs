@@ -1,7 +1,7 @@
-//! Turns a panic of `object_store` into a problem of the store.
+//! Turns a panic in the `object_store` crate into a problem of the object store.
 //!
-//! It panics on an invalid URL or header. Settings are checked before, but token files and the responses of identity
-//! services end up in requests too.
+//! The crate panics on an invalid URL or header. Settings are validated beforehand, but token files and the responses
+//! of identity services end up in requests too.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;

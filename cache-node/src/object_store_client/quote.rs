@@ -1,8 +1,9 @@
-//! The words of an error response, in one line and without secrets.
+//! Quotes the text of an error response, in one line and without secrets.
 
 use serde_json::Value;
 
-/// Longest quotation. Amazon names the missing right between two ARNs, which together may have 350 characters.
+/// Maximum length of a quote. Amazon names the missing permission between two ARNs, which together may have 350
+/// characters.
 pub(super) const CHARS_MAX: usize = 500;
 
 /// Returns the text of the first XML element with this name.

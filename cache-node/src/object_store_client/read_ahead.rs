@@ -1,7 +1,9 @@
-//! Reads a large object in several ranges at once, if one connection is the limit. S3 sends about 90 MB/s on each.
+//! Reads a large object in several concurrent ranges if a single connection is the bottleneck. S3 sends about 90 MB/s
+//! per connection.
 //!
-//! A read begins as one request, which also measures the store. If ranges promise to be faster, they take over, and their
-//! number grows while they arrive quickly. If one fails or stalls, the rest is one request again.
+//! A read begins as one request, which also measures the object store's speed. If ranges are likely to be faster, they
+//! take over, and their number grows while they arrive quickly. If a range fails or stalls, the rest is read with one
+//! request again.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -20,16 +22,17 @@ use super::{BucketError, ObjectStream};
 const RANGE_BYTES: u64 = 4 << 20;
 /// A range is passed on in pieces of about the size that a connection delivers.
 const PIECE_BYTES: usize = 256 << 10;
-/// Ranges that are requested and not yet read. With the two that the reader may still use, a node has nine buffers.
+/// Maximum number of ranges that are requested but not yet read. With the two that the reader may still use, a node has
+/// nine buffers.
 const WINDOW_MAX: usize = 7;
 const WINDOW_AT_FIRST: usize = 3;
-/// A shorter rest of an object is not worth new connections.
+/// If fewer bytes of an object remain, new connections are not worthwhile.
 const REST_BYTES_MIN: u64 = 4 * RANGE_BYTES;
 /// A connection that sends a range in less time is fast enough: 420 MB/s.
 const FAST_ENOUGH: Duration = Duration::from_millis(10);
 /// A range that takes longer suggests that the network is the limit, which more connections would only share.
 const QUICK: Duration = Duration::from_millis(400);
-/// The wait for a range after which the rest is one request. It leaves that request most of the time that a pull has.
+/// Timeout for a range, after which the rest is read with one request. It leaves that request most of a pull's time.
 const STALLED: Duration = Duration::from_secs(1);
 
 /// An object that never changes.
@@ -39,7 +42,8 @@ pub(super) trait Object: Send + Sync + 'static {
     async fn open(&self, range: Range<u64>) -> Result<ObjectStream, BucketError>;
 }
 
-/// The memory for ranges. One read has all of it: with a few ranges each, several reads would be slower than with none.
+/// The memory for ranges. One read gets all of it: several reads with a few ranges each would be slower than without
+/// ranges.
 #[derive(Clone)]
 pub(super) struct ReadAhead(Arc<Semaphore>);
 
@@ -49,10 +53,10 @@ impl Default for ReadAhead {
     }
 }
 
-/// The response to the request for all the rest of an object.
+/// The response to the initial request, which asks for the entire rest of an object.
 pub(super) struct FirstResponse {
     pub(super) content: ObjectStream,
-    /// The bytes of the object that it has.
+    /// The byte range of the object that the response covers.
     pub(super) range: Range<u64>,
     /// The time from the request to the response.
     pub(super) latency: Duration,
@@ -105,7 +109,7 @@ impl Reader {
             if let Some(pieces) = ranges.next().await {
                 self.current = stream::iter(pieces).map(Ok).boxed();
             } else {
-                // A store that refuses new requests may still continue the first one.
+                // An object store that refuses new requests may still continue the first request.
                 self.mode = Mode::OneRequest;
                 if has_taken_over {
                     self.current = self.object.open(self.unread.clone()).await?;
@@ -167,7 +171,7 @@ impl Speed {
 /// The bytes of a range, and the time from the response to the last of them. `None` after a failure.
 type Received = Option<(Bytes, Duration)>;
 
-/// Consecutive ranges that arrive in tasks of their own, so that they go on while the reader writes to its disk.
+/// Consecutive ranges, each received in its own task, so that they progress while the reader writes to its disk.
 struct Ranges {
     object: Arc<dyn Object>,
     tasks: VecDeque<AbortOnDropHandle<Received>>,
@@ -176,7 +180,7 @@ struct Ranges {
     end: u64,
     window: usize,
     has_delivered: bool,
-    /// The buffers of delivered ranges. They are reused, because the allocator would keep freed ones for each thread.
+    /// The buffers of delivered ranges. They are reused, because the allocator would retain freed buffers per thread.
     spent: Vec<Bytes>,
     _memory: OwnedSemaphorePermit,
 }
@@ -239,7 +243,7 @@ impl Ranges {
 
 /// Copies a range into `buffer`: each piece of a response would keep a larger buffer of its connection in memory.
 ///
-/// Errors are dropped: the request that replaces the ranges reports them if they last.
+/// Errors are dropped: if they persist, the request that replaces the ranges reports them.
 async fn receive(object: Arc<dyn Object>, range: Range<u64>, mut buffer: BytesMut) -> Received {
     let mut missing_bytes = range.end - range.start;
     let mut content = object.open(range).await.ok()?;

@@ -12,14 +12,14 @@ use tokio::time::{Instant, timeout};
 
 use super::{BucketError, panic};
 
-/// Credentials are valid for at least so long after their provider has returned them.
+/// Credentials are valid for at least this long after their provider has returned them.
 const VALID_FOR: Duration = Duration::from_secs(230);
-/// Timeout of a renewal. It leaves a pull time for its request.
+/// Timeout of a renewal, short enough that a pull still has time for its own request.
 const RENEWAL_MAX: Duration = Duration::from_millis(1500);
 /// Pause after a renewal that failed.
 const RETRY_AFTER: Duration = Duration::from_secs(15);
 
-/// A provider that falls back to the last credentials of another.
+/// Wraps a provider, and falls back to the last credentials that it returned.
 pub(super) struct KeptCredentials<C> {
     provider: Arc<dyn CredentialProvider<Credential = C>>,
     kept: Mutex<Option<Kept<C>>>,
@@ -41,8 +41,8 @@ impl<C> KeptCredentials<C> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the last credentials if they are valid, and whether this caller is to ask for newer ones. Others do not wait
-    /// for that.
+    /// Returns the last credentials if they are valid, and whether this caller should renew them. Other callers do not
+    /// wait for the renewal.
     fn take_turn(&self) -> Option<(Arc<C>, bool)> {
         let (mut kept, now) = (self.lock(), Instant::now());
         let kept = kept.as_mut().filter(|kept| now < kept.valid_until)?;

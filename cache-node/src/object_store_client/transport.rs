@@ -1,7 +1,7 @@
 //! HTTP for `object_store`, over kuik's own connector.
 //!
-//! Timeouts are for silence, so an object may have any size. Error responses become [`BucketError`]s here, since
-//! `object_store` hides their status and their code.
+//! Timeouts apply only to inactivity, so an object may have any size. Error responses become [`BucketError`]s here,
+//! since `object_store` hides their status and their code.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,7 +27,7 @@ use super::{BucketError, ErrorKind};
 
 /// Timeout for DNS, TCP and TLS together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for a response, and between two pieces of its body. Pulls have a shorter one of their own.
+/// Timeout for a response, and between two pieces of its body. Pulls have their own shorter timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The body of a request extends that timeout by the time that it takes at this rate.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 64 << 10;
@@ -37,12 +37,12 @@ const IDLE_CONNECTIONS_MAX: usize = 16;
 /// Longest body of an error response that is read.
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
-/// A pool of connections to the store and to the services that issue its credentials. Clones share it.
+/// A pool of connections to the object store and to the services that issue its credentials. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     client: Client<Connector, HttpRequestBody>,
     pub(super) connector: Connector,
-    /// Whether the requests are those for credentials.
+    /// Whether this transport sends the requests for credentials.
     is_for_identity: bool,
 }
 

@@ -18,14 +18,14 @@ use super::{Bucket, BucketError, ErrorKind};
 const MIB: u64 = 1 << 20;
 /// The smallest part that S3 and GCS accept.
 pub(super) const PART_BYTES_MIN: u64 = 5 * MIB;
-/// The most parts that they accept.
+/// The maximum number of parts that S3 and GCS accept.
 const PARTS_MAX: u64 = 10_000;
-/// The most parts that Scaleway accepts.
+/// The maximum number of parts that Scaleway accepts.
 const PARTS_PREFERRED: u64 = 1000;
 /// Parts in memory, of all uploads together.
 const PARTS_AT_ONCE: usize = 4;
 const BUDGET_MIB: u32 = 20;
-/// A part is retried for so long, so that a restart of the store does not cost the parts before it.
+/// A part is retried for this long, so that a restart of the object store does not waste the parts already sent.
 const PART_RETRIED_FOR: Duration = Duration::from_secs(120);
 const PART_RETRY_AFTER: Duration = Duration::from_secs(5);
 
@@ -42,7 +42,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Waits for the memory of a part. One that is larger than the budget takes all of it.
+    /// Waits for the memory of a part. A part that is larger than the budget takes the whole budget.
     async fn reserve(&self, bytes: u64) -> SemaphorePermit<'_> {
         let mebibytes = u32::try_from(bytes.div_ceil(MIB)).unwrap_or(u32::MAX);
         let permit = self.0.acquire_many(mebibytes.clamp(1, BUDGET_MIB)).await;
@@ -57,12 +57,12 @@ pub(crate) struct Upload<'bucket> {
     part_bytes: u64,
     /// Whether an earlier object may have the same name.
     may_replace: bool,
-    /// The store's id, if the object has several parts.
+    /// The object store's id of the upload, if it is a multipart upload.
     pub(crate) id: Option<String>,
 }
 
 impl Bucket {
-    /// Begins to upload an object. One of unknown size may have 50 GB, and may replace another.
+    /// Begins to upload an object. An object of unknown size may have up to 50 GB, and may replace an existing object.
     pub(crate) async fn begin_upload(&self, path: Path, size_bytes: Option<u64>) -> Result<Upload<'_>, BucketError> {
         let (part_bytes, id) = match size_bytes {
             Some(size_bytes @ ..=PART_BYTES_MIN) => (size_bytes, None),
@@ -81,7 +81,8 @@ impl Bucket {
     }
 }
 
-/// Returns the length of the parts of an object: few enough for all stores, if such a part fits into the budget.
+/// Returns the part size for an object. It keeps the number of parts within every object store's limit, provided that
+/// such a part fits into the budget.
 fn part_bytes(size_bytes: u64) -> u64 {
     let in_parts = |n_parts| size_bytes.div_ceil(n_parts).next_multiple_of(MIB).max(PART_BYTES_MIN);
     match in_parts(PARTS_PREFERRED) {
@@ -91,7 +92,7 @@ fn part_bytes(size_bytes: u64) -> u64 {
 }
 
 impl Upload<'_> {
-    /// Sends the content. Returns its length when the store confirms that it has an object of that length.
+    /// Sends the content. Returns its length when the object store confirms that it has an object of that length.
     pub(crate) async fn send<E: From<BucketError> + Send + 'static>(&self, content: Content<'_, E>) -> Result<u64, E> {
         let mut parts = Parts::new(content, self.part_bytes);
         let sent = match &self.id {
@@ -111,7 +112,7 @@ impl Upload<'_> {
                 self.bucket.client()?.call(|api| api.put(&self.path, whole)).await
             }
         };
-        // The response may have been lost, and not the object. Stores refuse a second completion.
+        // The object may exist even though the response was lost. Object stores refuse a second completion.
         match (self.bucket.size(&self.path).await, sent) {
             (_, Err(error)) if self.may_replace => Err(BucketError::from(error).into()),
             (Ok(Some(size_bytes)), _) if size_bytes == parts.read_bytes => Ok(size_bytes),
@@ -125,7 +126,7 @@ impl Upload<'_> {
         }
     }
 
-    /// Deletes the parts after a failure, if the store lets it. An earlier object of the same name stays.
+    /// Deletes the parts after a failure, if the object store allows it. An earlier object of the same name stays.
     pub(crate) async fn abort(&self) {
         if let (Some(id), Ok(client)) = (&self.id, self.bucket.client()) {
             client.call(|api| api.abort_multipart(&self.path, id)).await.ok();
@@ -167,7 +168,7 @@ impl Upload<'_> {
     }
 }
 
-/// Cuts a stream into parts of equal length, without copying. Cloudflare R2 refuses unequal ones.
+/// Cuts a stream into parts of equal length, without copying. Cloudflare R2 refuses unequal parts.
 struct Parts<'a, E> {
     content: stream::Fuse<Content<'a, E>>,
     part_bytes: usize,
@@ -185,7 +186,7 @@ impl<'a, E> Parts<'a, E> {
         }
     }
 
-    /// Returns the next part. The last one may be shorter, and those after it are empty.
+    /// Returns the next part. The last part may be shorter, and further calls return empty parts.
     async fn next(&mut self) -> Result<PutPayload, E> {
         let (mut pieces, mut missing_bytes) = (Vec::new(), self.part_bytes);
         while missing_bytes > 0 {
