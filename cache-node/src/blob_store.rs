@@ -1,8 +1,8 @@
 //! The port [`BlobStore`]: what a cache node needs from the storage of its blobs.
 //!
-//! A stored copy is named by digest and generation ([`BlobKey`]), so a late delete never hits bytes that were stored
+//! A stored replica is named by digest and generation ([`BlobKey`]), so a late delete never hits bytes that were stored
 //! again. Adapters: [`local`] files and memory for tests; one test suite (`suite.rs`) runs against both.
-//! The store does not know whether a blob is present, condemned or lost for the cluster: the replicated log does.
+//! The blob store does not know whether a blob is present, condemned or lost for the cluster: the replicated log does.
 
 mod changed_copies;
 mod checksum;
@@ -40,7 +40,7 @@ pub(crate) type ByteStream = BoxStream<'static, Result<Bytes, ReadError>>;
 /// Bytes per checksum. With larger chunks a short range reads more than it sends; smaller ones cost more calls.
 pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 
-/// Name of one stored copy. Generations are never reused.
+/// Name of one stored replica. Generations are never reused.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlobKey {
     pub digest: Digest,
@@ -106,27 +106,27 @@ pub(crate) struct Space {
 /// An implementation must guarantee:
 /// - A blob is visible completely or not at all. Once [`VerifiedBlob::commit`] returns, the blob survives a crash.
 /// - Blobs never change. Each read checks the checksum of a chunk before it returns any byte of it.
-/// - A copy that fails its check is quarantined as by [`BlobStore::quarantine`] before the error is returned.
+/// - A replica that fails its check is quarantined as by [`BlobStore::quarantine`] before the error is returned.
 /// - An open reader keeps working when its blob is deleted or quarantined.
 /// - No call blocks the async workers, and memory and open files are bounded. If the device does not respond, a call
-///   fails within seconds (a commit: within minutes), and at once while the device is known to hang.
+///   fails within seconds (a commit: within minutes), and immediately while the device is known to hang.
 #[async_trait]
 pub(crate) trait BlobStore: Send + Sync + 'static {
-    /// Returns the copy if it is committed here.
+    /// Returns the replica if it is committed here.
     async fn stat(&self, key: &BlobKey) -> Result<Option<BlobStat>, StoreError>;
 
-    /// Returns the committed copy of `digest` with the newest generation.
+    /// Returns the committed replica of `digest` with the newest generation.
     async fn find(&self, digest: &Digest) -> Result<Option<BlobStat>, StoreError>;
 
-    /// Opens a committed copy for reading.
+    /// Opens a committed replica for reading.
     ///
     /// # Errors
-    /// [`ReadError::NotFound`]; [`ReadError::Corrupt`] if its checksum file is invalid (the copy is then in
+    /// [`ReadError::NotFound`]; [`ReadError::Corrupt`] if its checksum file is invalid (the replica is then in
     /// quarantine); [`ReadError::Busy`] at the limit of open files; [`ReadError::Io`].
     async fn open(&self, key: &BlobKey) -> Result<Box<dyn BlobReader>, ReadError>;
 
-    /// Opens a committed copy to check it on the disk: even if the file is in memory, and if it was deleted while others
-    /// have it open.
+    /// Opens a committed replica to check it on the disk. Bypasses the page cache and files that other readers have
+    /// open, so that a deleted file is noticed.
     ///
     /// # Errors
     /// As [`BlobStore::open`].
@@ -134,43 +134,43 @@ pub(crate) trait BlobStore: Send + Sync + 'static {
         self.open(key).await
     }
 
-    /// Starts writing a copy. With `expected_bytes` a full volume is reported before the first byte.
+    /// Starts writing a replica. With `expected_bytes` a full volume is reported before the first byte.
     ///
     /// # Errors
     /// [`WriteError::NoSpace`], [`WriteError::Unsupported`] for a digest that cannot be verified,
     /// [`WriteError::Busy`] at the limit of open files, [`WriteError::Io`].
     async fn begin_write(&self, key: &BlobKey, expected_bytes: Option<u64>) -> Result<Box<dyn BlobWriter>, WriteError>;
 
-    /// Removes a copy; returns `false` if there was none. The copy is not found any more once this is called, even if the
-    /// caller does not wait for the end. If the disk fails, it may be there again after a restart.
+    /// Removes a replica; returns `false` if there was none. The replica is no longer found once this is called, even
+    /// if the caller does not wait for completion. If the disk fails, the replica may reappear after a restart.
     async fn delete(&self, key: &BlobKey) -> Result<bool, StoreError>;
 
-    /// Lists at most `limit` copies in key order, starting after `after`.
+    /// Lists at most `limit` replicas in key order, starting after `after`.
     async fn list(&self, after: Option<&BlobKey>, limit: usize) -> Result<Vec<BlobStat>, StoreError>;
 
-    /// Returns the number and the total size of all copies, without reading the disk.
+    /// Returns the number and the total size of all replicas, without reading the disk.
     fn total(&self) -> BlobCount;
 
-    /// Moves a corrupt copy to quarantine, where it is no longer found. The last few are kept for investigation.
+    /// Moves a corrupt replica to quarantine, where it is no longer found. The last few are kept for investigation.
     async fn quarantine(&self, key: &BlobKey, reason: &str) -> Result<(), StoreError>;
 
-    /// Returns how many copies were found corrupt or missing since the store was opened, by any read.
+    /// Returns how many replicas were found corrupt or missing since the blob store was opened, by any read.
     fn n_quarantined(&self) -> u64;
 
-    /// Returns a token that changes whenever a copy may be gone: once it is not found any more, and with each start.
+    /// Returns a token that changes whenever a replica may be gone: when one is no longer found, and on each start.
     /// `None` while the disk does not respond.
     fn copies_token(&self) -> Option<u64>;
 
-    /// Returns the blobs of which a copy was added or removed since the last call, for whatever reason. `None` if there were
-    /// too many, so that it may be any blob. It has one caller, which checks them.
+    /// Returns the blobs for which a replica was added or removed since the last call, for any reason. `None` if there
+    /// were too many to track, so any blob may have changed. There is only one caller, which checks these blobs.
     fn take_changed_copies(&self) -> Option<BTreeSet<Digest>>;
 
     async fn space(&self) -> Result<Space, StoreError>;
 
-    /// Returns whether so many bytes could be written now. If not, a store may report them as [`Space::refused_bytes`].
+    /// Returns whether `bytes` could be written now. If not, a blob store may report them as [`Space::refused_bytes`].
     ///
     /// # Errors
-    /// Those of [`BlobStore::space`].
+    /// As [`BlobStore::space`].
     async fn has_room(&self, bytes: u64) -> Result<bool, StoreError> {
         Ok(self.space().await?.free_bytes >= bytes)
     }
@@ -184,12 +184,12 @@ pub(crate) trait BlobReader: Send + Sync {
     /// Streams `range`, which must be within [`readable_bytes`](Self::readable_bytes), in checked slices of at most
     /// [`CHUNK_BYTES`]. No slice spans two chunks.
     ///
-    /// The stream's errors are [`ReadError::Corrupt`] (the copy is in quarantine: read the blob elsewhere),
+    /// The stream's errors are [`ReadError::Corrupt`] (the replica is in quarantine: read the blob elsewhere),
     /// [`ReadError::OutOfRange`] and [`ReadError::Io`].
     fn read(&self, range: Range<u64>) -> ByteStream;
 }
 
-/// A copy being written. Dropping it removes what was written.
+/// A replica being written. Dropping it removes what was written.
 #[async_trait]
 pub(crate) trait BlobWriter: Send {
     /// Writes and hashes the next bytes.
@@ -205,7 +205,7 @@ pub(crate) trait BlobWriter: Send {
     /// Compares the hash with the digest. Only a verified blob can be committed.
     ///
     /// # Errors
-    /// [`DigestMismatch`]; the copy is removed.
+    /// [`DigestMismatch`]; the replica is removed.
     fn verify(self: Box<Self>) -> Result<Box<dyn VerifiedBlob>, DigestMismatch>;
 
     /// Stops storing and returns the hash of every byte passed to `append`, including a call that failed.
@@ -217,10 +217,10 @@ pub(crate) trait BlobWriter: Send {
 pub(crate) trait VerifiedBlob: Send {
     /// Makes the complete blob readable under its key.
     ///
-    /// Returns after bytes, checksums and directory entries are on disk. Committing an existing copy again succeeds.
+    /// Returns after bytes, checksums and directory entries are on disk. Committing an existing replica again succeeds.
     /// If the future is dropped, a running commit still finishes: the blob exists completely or not at all.
     ///
     /// # Errors
-    /// [`WriteError::NoSpace`] or [`WriteError::Io`]; the copy is removed.
+    /// [`WriteError::NoSpace`] or [`WriteError::Io`]; the replica is removed.
     async fn commit(self: Box<Self>) -> Result<BlobStat, WriteError>;
 }

@@ -1,14 +1,14 @@
-//! Blobs whose copies in a store were added or removed. [`crate::replicas::repair`] checks them.
+//! The blobs whose replicas were added to or removed from a blob store. [`crate::replicas::repair`] checks them.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use oci::Digest;
 
-/// Limit of waiting blobs, a few megabytes. They are taken every second; beyond it, all blobs are checked.
+/// Maximum number of waiting blobs, a few megabytes. They are taken every second. On overflow, all blobs are checked.
 const WAITING_MAX: usize = 50_000;
 
-/// Takes note of changed copies.
+/// Takes note of changed replicas.
 #[derive(Debug, Default)]
 pub(super) struct ChangedCopies {
     waiting: Mutex<Waiting>,
@@ -31,7 +31,8 @@ impl ChangedCopies {
         }
     }
 
-    /// Returns the blobs that were noted since the last call. `None` if there were too many, so that it may be any blob.
+    /// Returns the blobs noted since the last call. `None` if there were too many to track, so any blob may have
+    /// changed.
     pub(super) fn take(&self) -> Option<BTreeSet<Digest>> {
         let waiting = std::mem::take(&mut *self.lock());
         (!waiting.has_overflowed).then_some(waiting.digests)

@@ -33,10 +33,10 @@ impl StoreError {
 /// A blob cannot be read here. With every variant, the caller continues elsewhere after the last byte it received.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// This store has no such copy.
+    /// This blob store has no such replica.
     #[error("blob {0} not found")]
     NotFound(BlobKey),
-    /// The stored bytes have changed. The copy is in quarantine; fetch the blob again.
+    /// The stored bytes have changed. The replica is in quarantine; fetch the blob again.
     #[error("blob {key} is corrupt: {reason}")]
     Corrupt {
         key: BlobKey,
@@ -49,7 +49,7 @@ pub enum ReadError {
     /// The limit of open blobs is reached.
     #[error("too many open blobs")]
     Busy,
-    /// An I/O error that says nothing about the copy, which may be good.
+    /// An I/O error that says nothing about the replica, which may be good.
     #[error("read blob {key}")]
     Io { key: BlobKey, source: io::Error },
 }

@@ -1,11 +1,11 @@
-//! Generations for stored copies. Epoch, node, boot and counter make them unique without coordination.
+//! Generations for stored replicas. Epoch, node, boot and counter make them unique without coordination.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use meta::{Gen, NodeId};
 
-/// The epoch in generations of a node that has just joined the cluster, and did not know its state when it started. Its id
-/// and boot count make them unique all the same.
+/// The epoch in the generations of a node that has just joined the cluster, and did not know the cluster's state when
+/// it started. The node's id and boot count still make these generations unique.
 pub(crate) const EPOCH_UNKNOWN: u64 = 1;
 
 /// Creates generations during one boot of one node.
@@ -27,7 +27,7 @@ impl Generations {
         }
     }
 
-    /// Returns a generation that no other stored copy has or will ever have.
+    /// Returns a generation that no other stored replica has or will ever have.
     pub(crate) fn next(&self) -> Gen {
         let counter = self.counter.fetch_add(1, Ordering::Relaxed);
         Gen {

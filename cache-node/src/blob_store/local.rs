@@ -2,10 +2,10 @@
 //!
 //! The root directory contains:
 //! - `blobs/<algorithm>/<ab>/<hex>.<generation>`, each blob with its checksums in a second file `….sums`,
-//! - `tmp/` for unfinished blobs, emptied when the store is opened,
-//! - `corrupt/` for the last few copies that failed a check (the quarantine).
+//! - `tmp/` for unfinished blobs, emptied when the blob store is opened,
+//! - `corrupt/` for the last few replicas that failed a check (the quarantine).
 //!
-//! The list of blobs is read when the store is opened, and then stays in memory, about 200 bytes per blob.
+//! The list of blobs is read when the blob store is opened, and then stays in memory, about 200 bytes per blob.
 //! The caller ensures that only one process at a time uses the root.
 
 mod budget;
@@ -41,7 +41,7 @@ pub(crate) struct LocalOptions {
     pub quota_bytes: Option<u64>,
     /// Bytes of the volume reserved for metadata. `None` means `low_bytes` of [`crate::blob_store::disk::Thresholds`].
     pub reserve_bytes: Option<u64>,
-    /// Disk usage of the complete data directory. The store counts its blobs there.
+    /// Disk usage of the complete data directory. The blob store counts its blobs there.
     pub usage: Usage,
     /// Blobs open at the same time, for reading or writing. Each takes one file descriptor.
     pub open_blobs_max: usize,
@@ -66,7 +66,7 @@ pub(crate) struct LocalBlobStore {
 }
 
 impl LocalBlobStore {
-    /// Opens or creates the store in `root`, and removes unfinished blobs that a crash left behind.
+    /// Opens or creates the blob store in `root`, and removes unfinished blobs that a crash left behind.
     ///
     /// # Errors
     /// [`StoreError`] with the directory that cannot be read or written.
@@ -121,7 +121,7 @@ impl BlobStore for LocalBlobStore {
         if breaker.is_open() {
             return Err(failed(io::ErrorKind::TimedOut.into()));
         }
-        // Before any wait: see the port.
+        // Before any wait, as `BlobStore::delete` promises.
         let Some(size_bytes) = shared.index.remove(&key) else {
             return Ok(false);
         };

@@ -1,4 +1,4 @@
-//! Blobs in memory: a store for tests, and the reference for the test suite.
+//! Blobs in memory: a blob store for tests, and the reference for the test suite.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

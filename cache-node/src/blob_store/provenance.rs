@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use oci::{Digest, Repository};
 
-/// Most blobs recorded. The origin of further ones stays unknown.
+/// Maximum number of blobs recorded. The origin of further blobs stays unknown.
 const ENTRIES_MAX: usize = 2_000_000;
 /// Fewer lines of deleted blobs are not worth a compaction.
 const STALE_LINES_MIN: usize = 1000;

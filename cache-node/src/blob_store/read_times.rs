@@ -1,4 +1,4 @@
-//! When the copies on this disk were last read, since the start.
+//! When the replicas on this disk were last read, since this node started.
 
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use oci::Digest;
 
 use crate::clock::now_ms;
 
-/// Limit of remembered blobs, some megabytes. The others count as not read.
+/// Maximum number of remembered blobs, a few megabytes. Other blobs count as never read.
 const BLOBS_MAX: NonZeroUsize = NonZeroUsize::new(50_000).expect("not zero");
 
 /// The times of the latest reads.

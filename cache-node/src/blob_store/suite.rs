@@ -16,12 +16,12 @@ use super::{BlobKey, BlobStat, BlobStore, CHUNK_BYTES, ReadError, WriteError};
 
 const CHUNK: usize = CHUNK_BYTES as usize;
 
-/// A store, and ways to crash it and corrupt its data.
+/// A blob store, and ways to crash it and corrupt its data.
 #[async_trait::async_trait]
 pub(crate) trait Harness: Send + Sync {
-    /// Returns the open store.
+    /// Returns the open blob store.
     fn store(&self) -> Arc<dyn BlobStore>;
-    /// Opens the store again as after a crash, without a clean shutdown.
+    /// Opens the blob store again as after a crash, without a clean shutdown.
     async fn reopen(&mut self, quota_bytes: Option<u64>);
     /// Flips a bit of the byte `at` of a committed blob.
     fn flip_data(&self, key: &BlobKey, at: u64);
@@ -29,7 +29,7 @@ pub(crate) trait Harness: Send + Sync {
     fn flip_sums(&self, key: &BlobKey);
 }
 
-/// Runs all tests, each on a new store.
+/// Runs all tests, each on a new blob store.
 pub(crate) async fn run<H: Harness>(new: impl AsyncFn() -> H) {
     blobs_are_visible_only_when_committed(&new().await).await;
     blob_with_wrong_digest_is_removed(new().await).await;

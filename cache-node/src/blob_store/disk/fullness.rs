@@ -1,7 +1,7 @@
 //! How full a volume is, and what a node stops doing then. Only [`Volume::measure`] does I/O.
 //!
-//! Every threshold is a share of the volume, so that small volumes work. It is capped at a number of bytes, so that
-//! large volumes are used.
+//! Every threshold is a fraction of the volume, so that small volumes work. It is capped at a number of bytes, so that
+//! little of a large volume is wasted.
 
 use std::io;
 use std::path::Path;
@@ -25,9 +25,10 @@ pub(crate) struct Thresholds {
     pub critical_bytes: u64,
     /// Below this no log entry is accepted: an eighth of `low_bytes`, as much as the databases may write at once.
     pub exhausted_bytes: u64,
-    /// Size of the ballast file: the same, so that removing it makes space for those writes once more.
+    /// Size of the ballast file: equal to `exhausted_bytes`, so that removing it frees space for those writes once
+    /// more.
     pub ballast_bytes: u64,
-    /// Size of the largest blob that images are removed for: half of the space for blobs.
+    /// Size of the largest blob for which images are evicted: half of the space for blobs.
     pub evicting_blob_bytes_max: u64,
 }
 
@@ -53,7 +54,7 @@ impl Volume {
     /// Measures the volume that contains `path`. Blocks.
     ///
     /// # Errors
-    /// That of `statvfs`.
+    /// The error of `statvfs`.
     pub(crate) fn measure(path: &Path) -> io::Result<Self> {
         let stat = statvfs(path)?;
         Ok(Self {
@@ -86,7 +87,7 @@ impl Thresholds {
 }
 
 impl Fullness {
-    /// Returns the state for `volume`, after `self` as the previous one.
+    /// Returns the state for `volume`, given that `self` is the previous state.
     pub(crate) fn next(self, volume: Volume) -> Self {
         let thresholds = Thresholds::of(volume.total_bytes);
         let is = |state: Self, threshold: u64| {

@@ -14,7 +14,7 @@ use super::fullness::Volume;
 
 /// Subdirectory of a data directory for blobs. It has thousands of files, so it is not measured every second.
 pub(crate) const STORE_DIRECTORY: &str = "store";
-/// Subdirectory of the store for corrupt copies, which the store does not count.
+/// Subdirectory of the blob store for corrupt replicas, which the blob store does not count.
 const CORRUPT_DIRECTORY: &str = "corrupt";
 /// Bytes on disk per blob in addition to its length: checksums, and the unused ends of two files in blocks of 4 KiB.
 const OVERHEAD_PER_BLOB: u64 = 8 << 10;
@@ -76,13 +76,13 @@ impl Usage {
         Ok(())
     }
 
-    /// Measures all files including blobs, for the time before a store counts them. Blocks, possibly for a while.
+    /// Measures all files including blobs, for the time before a blob store counts them. Blocks, possibly for a while.
     ///
     /// # Errors
     /// As [`Self::measure_other_files`].
     pub(crate) fn measure_all(&self, data_dir: &Path) -> io::Result<()> {
         if self.counts.quota_bytes.is_some() {
-            // Corrupt copies count as other files.
+            // Corrupt replicas count as other files.
             let is_blob = |entry: &DirEntry| entry.file_name() != CORRUPT_DIRECTORY;
             let blobs = bytes_below(&data_dir.join(STORE_DIRECTORY), &is_blob)?;
             self.counts.blob_bytes.store(blobs, Ordering::Relaxed);

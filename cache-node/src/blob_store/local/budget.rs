@@ -60,7 +60,7 @@ impl Budget {
         self.usage.deleted(bytes);
     }
 
-    /// Records that a write of so many bytes was refused.
+    /// Records that a write of `bytes` was refused.
     pub(super) fn note_refusal(&self, bytes: u64) {
         self.refusals.note(bytes, Instant::now());
     }

@@ -1,4 +1,4 @@
-//! State shared by the readers and writers of one local store. Methods that do I/O block.
+//! State shared by the readers and writers of one local blob store. Methods that do I/O block.
 
 use std::collections::HashMap;
 use std::fs;
@@ -19,9 +19,10 @@ use super::layout::{self, Layout};
 use super::reader::BlobFile;
 use crate::blob_store::{BlobKey, StoreError};
 
-/// Corrupt copies kept for investigation, two files each.
+/// Corrupt replicas kept for investigation, two files each.
 const QUARANTINED_MAX: usize = 8;
-/// They take at most this part of the volume, or large ones would leave no room for their own replacements.
+/// Quarantined replicas take at most one part in this many of the volume. Otherwise large replicas would leave no space
+/// for their own replacements.
 const QUARANTINED_SHARE: u64 = 100;
 
 #[derive(Debug)]
@@ -63,7 +64,7 @@ impl Shared {
         Ok(shared)
     }
 
-    /// Returns a name for a file in `tmp/`, unique since the store was opened.
+    /// Returns a name for a file in `tmp/`, unique since the blob store was opened.
     pub(super) fn temporary_name(&self) -> String {
         self.n_temporary.fetch_add(1, Ordering::Relaxed).to_string()
     }
@@ -73,7 +74,7 @@ impl Shared {
         self.open_files().get(key)?.upgrade()
     }
 
-    /// Shares a file that was just opened. Returns the file of another reader if that was faster.
+    /// Shares a file that was just opened. Returns another reader's file instead if that reader opened it first.
     pub(super) fn share_file(&self, key: &BlobKey, file: BlobFile) -> Arc<BlobFile> {
         let mut open = self.open_files();
         if let Some(existing) = open.get(key).and_then(Weak::upgrade) {
@@ -85,7 +86,7 @@ impl Shared {
         file
     }
 
-    /// Removes the files of a copy that is not in the index any more.
+    /// Removes the files of a replica that is not in the index any more.
     pub(super) fn remove_files(&self, key: &BlobKey, size_bytes: u64) -> Result<(), StoreError> {
         layout::remove(&self.layout.data(key))?;
         self.budget.release(size_bytes);

@@ -31,7 +31,7 @@ const LAST_GEN: Gen = Gen {
 #[derive(Debug)]
 pub(super) struct Index {
     blobs: RwLock<Blobs>,
-    /// Changes after each removal. It starts at a random value, so that it differs from those of earlier starts.
+    /// Changes after each removal. It starts at a random value, so that it differs from the tokens of earlier runs.
     token: AtomicU64,
     changed: ChangedCopies,
 }
@@ -116,7 +116,7 @@ impl Index {
         }
     }
 
-    // A poisoned lock is harmless: nothing panics between a change of the map and that of the total.
+    // A poisoned lock is harmless: nothing panics between updating the map and updating the total.
     fn read(&self) -> RwLockReadGuard<'_, Blobs> {
         self.blobs.read().unwrap_or_else(PoisonError::into_inner)
     }

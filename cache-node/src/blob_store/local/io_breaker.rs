@@ -21,7 +21,7 @@ pub(super) const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a caller waits for an open breaker to close, as the disk may only be slow.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
-/// After this time an open breaker fails callers at once.
+/// After this time an open breaker fails callers immediately.
 const FAIL_AT_ONCE_AFTER: Duration = Duration::from_secs(5);
 
 const QUEUED: u8 = 0;

@@ -1,4 +1,4 @@
-//! The paths of a local store, and the few directory operations it needs.
+//! The paths of a local blob store, and the few directory operations it needs.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use crate::blob_store::{BlobKey, StoreError};
 
 const SUMS_SUFFIX: &str = ".sums";
 
-/// Blobs that exist when the store is opened.
+/// Blobs that exist when the blob store is opened.
 #[derive(Debug, Default)]
 pub(super) struct ScannedBlobs {
     /// Committed blobs with their lengths.

@@ -217,7 +217,7 @@ impl BlobFile {
     fn corrupt(&self, reason: &str) -> ReadError {
         match self.sums {
             Sums::Complete(_) => corrupt(&self.shared, &self.key, reason),
-            // Not committed yet, so there is no copy to quarantine.
+            // Not committed yet, so there is no replica to quarantine.
             Sums::Growing(_) => ReadError::Corrupt {
                 key: self.key.clone(),
                 reason: reason.to_owned(),
@@ -263,7 +263,7 @@ impl Cursor {
     }
 }
 
-/// Distinguishes a corrupt copy from a temporary I/O error.
+/// Distinguishes a corrupt replica from a temporary I/O error.
 fn failed(shared: &Shared, key: &BlobKey, error: io::Error) -> ReadError {
     let unreadable = error.raw_os_error() == Some(Errno::IO.raw_os_error());
     match error.kind() {

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 /// How long a refusal is reported. A client that still needs the blob is refused again within this time.
 const REPORTED_FOR: Duration = Duration::from_hours(1);
-/// Limit of remembered sizes. The largest ones stay.
+/// Maximum number of remembered sizes. The largest sizes are kept.
 const SIZES_MAX: usize = 64;
 
-/// The sizes of the writes that were refused recently, each with the last time.
+/// The sizes of recently refused writes, each with the time of its last refusal.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     sizes: Mutex<BTreeMap<u64, Instant>>,
@@ -28,14 +28,15 @@ impl Refusals {
         }
     }
 
-    /// Records that a blob of `bytes` was stored. It may be one that was refused, also before its size was known, and no more
-    /// room must be made for it. Others that still wait are refused again.
+    /// Records that a blob of `bytes` was stored, and forgets refusals up to that size. The blob may have been refused
+    /// earlier, even before its size was known, and no more space must be reclaimed for it. Other blobs that still wait
+    /// will be refused again.
     pub(super) fn note_stored(&self, bytes: u64, now: Instant) {
         self.recent(now).retain(|refused, _| *refused > bytes);
     }
 
-    /// Returns the largest recent write that still exceeds `free_bytes`. One above `evicting_max`, for which no room is made,
-    /// hides no other.
+    /// Returns the largest recently refused write that still exceeds `free_bytes`. No space is reclaimed for a write
+    /// above `evicting_max`, so such a write is returned only if there is no other.
     pub(super) fn larger_than(&self, free_bytes: u64, evicting_max: u64, now: Instant) -> Option<u64> {
         let sizes = self.recent(now);
         let too_large = sizes.keys().copied().filter(|bytes| *bytes > free_bytes);

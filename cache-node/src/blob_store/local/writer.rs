@@ -239,7 +239,7 @@ impl PartialFile {
     }
 
     fn unpublish(&self) {
-        // An earlier copy with the same name was committed and stays.
+        // An earlier replica with the same name was committed and stays.
         if self.shared.index.get(&self.key).is_none() {
             let _ = fs::remove_file(self.shared.layout.data(&self.key));
             let _ = fs::remove_file(self.shared.layout.sums(&self.key));
@@ -289,7 +289,7 @@ impl TemporaryFile {
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if self.breaker.is_open() {
-            // The store removes the file when it is next opened. Removing it now would block another thread.
+            // The blob store removes the file when it is next opened. Removing it now would block another thread.
             return;
         }
         let path = std::mem::take(&mut self.path);

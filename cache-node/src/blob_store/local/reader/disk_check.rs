@@ -1,4 +1,4 @@
-//! Reads a copy from the disk to check it, and leaves the page cache as it was.
+//! Reads a replica from the disk to check it, and leaves the page cache as it was.
 //!
 //! A file that clients read often stays in the page cache for months. Reading it there would not show whether the disk
 //! still has it.
