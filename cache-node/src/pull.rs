@@ -1,4 +1,4 @@
-//! One client's request: a tag, a manifest, a blob or a list, from what is cached or from the source registry.
+//! Answers a client's request for a tag, a manifest, a blob or a list, from the cache or from the source registry.
 
 pub(crate) mod blobs;
 pub(crate) mod completion_queue;

@@ -1,7 +1,7 @@
 //! Blobs: served from this node's disk, or from a fill that all clients of the same blob share.
 //!
-//! A blob is stored once, whichever repositories have it; [`claims`] decides which of them may serve the copy. [`stored`]
-//! reads this node's disk, and [`fetch_plan`] decides where a missing blob is fetched from.
+//! A blob is stored once, however many repositories have it; [`claims`] decides which repositories may serve it.
+//! [`stored`] reads this node's disk, and [`fetch_plan`] decides where a missing blob is fetched from.
 
 mod announce;
 mod answer;
@@ -52,22 +52,22 @@ use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
 pub(crate) struct BlobParts {
     /// This node's disk.
     pub store: Arc<dyn BlobStore>,
-    /// The object store behind it, if there is one, and the reads by which copies of its blobs are evicted.
+    /// The object store, if there is one, and the read times that decide which replicas of its blobs are evicted.
     pub bucket: Option<(Arc<Bucket>, Arc<ReadTimes>)>,
     /// Fills in flight.
     pub fills: Fills,
     /// Identifies each write of a blob.
     pub generations: Arc<Generations>,
-    /// The other cache nodes, of which one owns each blob.
+    /// The other cache nodes. Each blob has one cache node as its owner.
     pub peers: Peers,
     pub sources: Arc<Sources>,
     /// The replicated state.
     pub metadata: MetaHandle,
     /// Records stored blobs, and which repositories have them.
     pub proposals: Proposals,
-    /// Is told which copies are read, so that they are not deleted meanwhile.
+    /// Is told which replicas are read, so that they are not deleted meanwhile.
     pub copies: Arc<dyn StoredCopies>,
-    /// The bandwidth of the copies that no client waits for.
+    /// The bandwidth limit for copying blobs that no client waits for.
     pub copy_rate: Arc<CopyRate>,
     /// Runs background fetches and announcements.
     pub tasks: TaskSet,
@@ -101,7 +101,7 @@ impl Blobs {
     ///
     /// # Errors
     /// [`PullError`]; [`PullError::NotFound`] if the source registry does not have the blob, or if another node
-    /// requests a copy that this node does not have.
+    /// requests a replica that this node does not have.
     pub(crate) async fn answer(
         self: &Arc<Self>,
         repository: &Repository,
@@ -173,7 +173,7 @@ impl Blobs {
         // The length may be known earlier. But a client with another mirror to try must learn in time that this node
         // cannot get the blob.
         let size = fill.first_byte().await?;
-        // A copy of another node arrives at the speed of the local network, so its ranges need no separate requests.
+        // Another node's replica arrives at the speed of the local network, so its ranges need no separate requests.
         let range_request = (request.may_ask_owner() && source == Source::Upstream).then(|| RangeRequest {
             sources: Arc::clone(&self.parts.sources),
             slots: Arc::clone(&self.range_request_slots),
@@ -242,7 +242,7 @@ impl Blobs {
         self.parts.fills.status()
     }
 
-    /// Whether clients wait for blobs that this node is fetching. Background work waits for them.
+    /// Whether clients wait for blobs that this node is fetching. Background work yields to these clients.
     pub(crate) fn has_waiting_clients(&self) -> bool {
         self.fills().iter().any(|fill| fill.n_readers > 0)
     }
@@ -251,14 +251,14 @@ impl Blobs {
         self.parts.fills.status_of(digest)
     }
 
-    /// Whether a blob is being fetched for another repository, which does not show that this one has it.
+    /// Whether a blob is being fetched for another repository. That fetch does not show that `repository` has the blob.
     fn is_fetched_for_another(&self, repository: &Repository, digest: &Digest) -> bool {
         self.fill_status(digest)
             .is_some_and(|fill| fill.repository.as_ref() != Some(repository))
     }
 
-    /// Attaches to the fill of a blob, and starts one if there is none. For a node that may request only what this one
-    /// has, it starts none.
+    /// Attaches to the fill of a blob, and starts a fill if there is none. A request that is limited to what this node
+    /// already has never starts a fill.
     fn fetch(
         &self,
         repository: &Repository,
@@ -301,13 +301,13 @@ impl Blobs {
             sharing: Sharing::Exclusive,
         };
         let mut plan = self.plan(repository, digest, size_bytes, allowed, None)?;
-        // The holders need no second copy.
+        // If the blob is already cached, its replica nodes need not fetch it again.
         plan.announcer = plan.announcer.filter(|_| !self.is_cached(digest).unwrap_or(true));
         self.attach(plan)
     }
 
-    /// Reads a blob from another node that has a complete copy, not from one that is fetching it: unverified bytes may
-    /// not follow those of a stored copy.
+    /// Reads a blob from another node that has a complete replica, not from a node that is still fetching it. The
+    /// client has received bytes of a stored replica, and unverified bytes must not follow them.
     fn fetch_copy(&self, repository: &Repository, digest: &Digest) -> Result<FillReader, PullError> {
         self.attach(self.plan(repository, digest, None, AllowedSources::COPIES_ONLY, None)?)
     }

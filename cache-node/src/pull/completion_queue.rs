@@ -1,4 +1,4 @@
-//! Images that are to become complete. The worker that fetches their blobs is [`crate::images::completion`].
+//! The queue of images to complete. The worker that fetches their blobs is [`crate::images::completion`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use oci::{Digest, Repository, Tag};
 use tokio::sync::mpsc;
 
-/// Items waiting. One pull adds a few. If further ones do not fit, the worker reads all tags later.
+/// Capacity of the queue. One pull adds a few items. If the queue overflows, the worker scans all tags later.
 const WAITING_MAX: usize = 4096;
 
-/// Takes note of images that are to become complete. Clones feed one worker.
+/// Queues images to complete. All clones feed the same worker.
 #[derive(Clone)]
 pub(crate) struct CompletionQueue {
     sender: mpsc::Sender<ToComplete>,
@@ -55,7 +55,7 @@ impl CompletionQueue {
         });
     }
 
-    /// Adds a tag that is to serve `candidate` once that is complete.
+    /// Adds a tag that will serve `candidate` once the candidate is complete.
     pub(crate) fn promote_when_complete(&self, repository: &Repository, tag: &Tag, candidate: &Digest) {
         self.push(ToComplete::Tag {
             repository: repository.clone(),
@@ -72,7 +72,7 @@ impl CompletionQueue {
 }
 
 impl CompletionItems {
-    /// Whether an item did not fit since the last call.
+    /// Whether the queue has overflowed since the last call.
     pub(crate) fn has_overflowed(&self) -> bool {
         self.has_overflowed.swap(false, Ordering::Relaxed)
     }

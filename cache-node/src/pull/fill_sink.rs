@@ -1,4 +1,4 @@
-//! Handles blobs that have just been stored: notes their source, and records those from source registries in the
+//! Handles blobs that have just been stored: notes their source, and records blobs from source registries in the
 //! replicated state.
 
 use std::sync::Arc;
@@ -31,8 +31,8 @@ impl CommittedSink for StoredBlobs {
         self.provenance.note(digest, &filled.source, &filled.repository);
         tracing::debug!(%digest, source = filled.source, size_bytes = filled.blob.size_bytes, "blob stored");
         if filled.source != UPSTREAM {
-            // The node that fetched it from the source proposes it. If that proposal is lost, the next sweep over the disk
-            // makes another.
+            // The node that fetched the blob from the source registry proposes it. If that proposal is lost, the next
+            // scan of the disk proposes it again.
             return;
         }
         self.proposals.propose(Command::CommitBlob(CommitBlob {

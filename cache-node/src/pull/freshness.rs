@@ -9,9 +9,9 @@ pub(crate) use proto::freshness::{Freshness, FreshnessPolicies};
 
 use crate::sources::health::Health;
 
-/// How long a check may take if an earlier answer is cached: that answer is served within 2 s in all.
+/// Timeout for a check if an earlier answer is cached, so that the cached answer is served within 2 s in total.
 const CACHED_PATIENCE: Duration = Duration::from_millis(1800);
-/// The same for the one request that probes a source known to be down: a round trip to a source that works again.
+/// Timeout for the one request that probes a source known to be down. It allows one round trip if the source is back.
 const PROBE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// How current a cached tag is.
@@ -52,9 +52,9 @@ pub(crate) fn decide(policy: Freshness, cached: Option<CacheAge>, source_is_down
     }
 }
 
-/// Returns how long to wait for a source if its last answer is cached; `None` if it gets no request.
+/// Returns the timeout for a source whose last answer is cached; `None` if no request is sent.
 ///
-/// The request that is due to probe a source waits for it a moment: once the source works again, no pull gets an old answer.
+/// The request that probes a source waits briefly, so that no pull gets a stale answer once the source works again.
 pub(crate) fn patience(health: Health) -> Option<Duration> {
     match health {
         Health::Up => Some(CACHED_PATIENCE),

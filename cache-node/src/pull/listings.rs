@@ -13,8 +13,8 @@ use crate::error::PullError;
 use crate::sources::Sources;
 use crate::sources::health::{Health, Query};
 
-/// How long to wait for a source if tags of the repository are cached. Longer than for one tag: a long list takes a
-/// registry seconds.
+/// Timeout for the source if tags of the repository are cached. It is longer than for a single tag, because a registry
+/// takes seconds for a long list.
 const CACHED_PATIENCE: Duration = Duration::from_secs(10);
 /// Number of cached tags in a page if the client requests no limit.
 const PAGE_DEFAULT: usize = 1000;
@@ -85,8 +85,8 @@ impl Listings {
     }
 }
 
-/// Returns how long to wait for a source, or `None` if it gets no request. A source that is down gets one only when a
-/// probe is due, and nobody waits for that.
+/// Returns the timeout for a source, or `None` if no request is sent. If tags are cached, a source that is down gets a
+/// request only when a probe is due, and the client does not wait for that probe.
 fn source_patience(health: Health, is_cached: bool, response_timeout: Duration) -> Option<Duration> {
     match health {
         _ if !is_cached => Some(response_timeout),

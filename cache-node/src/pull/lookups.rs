@@ -18,9 +18,9 @@ use tokio::time::timeout;
 use crate::error::PullError;
 use crate::proposals::Proposals;
 
-/// How long an answer waits for its manifest, which the same pull has just brought into the cache.
+/// How long an answer waits for its manifest to be recorded. The same pull has just fetched that manifest.
 const MANIFEST_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Maximum number of answers that wait. The next pull records a further one.
+/// Maximum number of waiting answers. Further answers are dropped, and the next pull records them.
 const WAITING_MAX: usize = 256;
 
 /// Reads and records the answers to lookups. Clones share the limit.
@@ -56,7 +56,8 @@ impl Lookups {
         answer.map_err(|error| PullError::unreadable_state(&error))
     }
 
-    /// Records an answer of the source in the background, if it is news. An answer that cannot be kept drops the one before.
+    /// Records an answer of the source in the background, if it has changed. An answer that is too large to record
+    /// removes the previous answer.
     pub(crate) fn record(&self, mut put: PutLookup) {
         if put.is_too_large() {
             put.answer = None;

@@ -27,7 +27,8 @@ use crate::pull::completion_queue::CompletionQueue;
 use crate::request::{RequestScope, Urgency};
 use crate::sources::Sources;
 
-/// Manifests cached in memory, until the state has them and to save reads of it. Most are under 10 KiB.
+/// Number of manifests cached in memory. The memory cache serves a manifest until the state has it, and saves reads of
+/// the state. Most manifests are under 10 KiB.
 const MEMORY_MANIFESTS_MAX: NonZeroUsize = NonZeroUsize::new(512).expect("512 is not zero");
 /// Larger manifests are not cached in memory.
 const MEMORY_MANIFEST_BYTES_MAX: usize = 64 << 10;
@@ -49,7 +50,7 @@ struct MemoryManifest {
 }
 
 impl MemoryManifest {
-    /// Whether the caller is to look it up in the state now.
+    /// Whether the caller should look the manifest up in the state now.
     fn take_due_check(&mut self, now: Instant) -> bool {
         let is_due = now.duration_since(self.checked_at) >= RECORD_CHECK_EVERY;
         if is_due {
@@ -75,7 +76,7 @@ pub(crate) struct Manifests {
 pub(crate) struct ManifestParts {
     /// The replicated state.
     pub metadata: MetaHandle,
-    /// The other cache nodes, of which one owns each digest.
+    /// The other cache nodes. Each digest has one cache node as its owner.
     pub peers: Peers,
     pub sources: Arc<Sources>,
     /// Stores manifests that are too large for the state.
@@ -112,7 +113,8 @@ impl Manifests {
     /// Returns a manifest of `repository`.
     ///
     /// # Errors
-    /// [`PullError::NotFound`] if the source reports that, or may not get this request; other [`PullError`]s otherwise.
+    /// [`PullError::NotFound`] if the source does not have the manifest, or if this request may not go to the source;
+    /// other [`PullError`]s otherwise.
     pub(crate) async fn by_digest(
         &self,
         repository: &Repository,
@@ -216,7 +218,8 @@ impl Manifests {
         Ok(())
     }
 
-    /// Returns the entry of a manifest that `repository` may serve. Has its image completed if the repository lacks the proof.
+    /// Returns the entry of a manifest that `repository` may serve. If the repository has no proof for the manifest,
+    /// queues its image for completion.
     async fn read_entry(&self, repository: &Repository, digest: &Digest) -> Result<Option<ManifestEntry>, PullError> {
         let state = self.metadata.local();
         let entry = match state.read_from_memory(|state| ManifestEntry::read(&state, repository, digest)) {
@@ -259,7 +262,7 @@ impl Manifests {
         }
     }
 
-    /// Caches a manifest that was fetched from the source: in memory at once, and in the cluster with all that it
+    /// Caches a manifest that was fetched from the source: in memory immediately, and in the cluster with all that it
     /// refers to, unless it is [`NotStored`].
     ///
     /// `candidate` is the tag that now points to it.
@@ -311,7 +314,7 @@ impl Manifests {
         self.stored_parts(raw).map(drop)
     }
 
-    /// Returns why an image was not cached, if this node has lately passed its manifest on.
+    /// Returns why an image was not cached, if this node has recently served its manifest without caching it.
     pub(crate) fn why_not_stored(&self, image: &ImageReference) -> Option<NotStored> {
         let key = (image.repository.clone(), image.manifest());
         self.lock_not_stored().peek(&key).cloned()

@@ -1,4 +1,4 @@
-//! Lists the referrers of a manifest as the source has them, or as it last had them while it is unavailable.
+//! Lists the referrers of a manifest as the source has them. While the source is unavailable, serves its last answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) struct ReferrersRequest {
     pub repository: Repository,
     pub subject: Digest,
     pub artifact_type: Option<String>,
-    /// The last referrer of the page before.
+    /// The last referrer of the previous page.
     pub last: Option<Digest>,
 }
 
@@ -99,7 +99,8 @@ async fn fetch_and_record(sources: Arc<Sources>, lookups: Lookups, request: Refe
     let page = sources
         .referrers(&request.repository, &request.subject, artifact_type, last)
         .await?;
-    // A registry that has lost the image responds with 404, like one that lists no referrers. The last list stays then.
+    // A registry that has lost the image responds with 404, like a registry that does not list referrers. The cached
+    // list is kept in that case.
     let is_lost = page.is_none() && cached(&lookups, &request)?.is_some();
     if last.is_none() && !is_lost {
         let answer = match &page {

@@ -55,7 +55,7 @@ pub(crate) struct Tags {
 pub(crate) struct TagParts {
     /// The replicated state.
     pub metadata: MetaHandle,
-    /// The other cache nodes, of which one owns each tag.
+    /// The other cache nodes. Each tag has one cache node as its owner.
     pub peers: Peers,
     pub sources: Arc<Sources>,
     pub manifests: Arc<Manifests>,
@@ -145,7 +145,8 @@ impl Tags {
         checked.map(|_| ())
     }
 
-    /// The warning for a cached tag that the policy serves without a check. Without a leader it may have moved unseen.
+    /// The warning for a cached tag that the policy serves without a check. While there is no leader, the tag may have
+    /// moved without this node knowing.
     fn warning_without_check(&self) -> Option<Warning> {
         let has_leader = self.parts.metadata.status().borrow().leader.is_some();
         (!has_leader).then_some(Warning::Stale)

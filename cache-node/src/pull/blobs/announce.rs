@@ -1,4 +1,4 @@
-//! Tells the other holders of a blob that this node is fetching it, so that they copy it while it downloads.
+//! Tells the other replica nodes of a blob that this node is fetching it, so that they copy it while it downloads.
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
@@ -6,7 +6,7 @@ use oci::{Digest, Repository};
 
 use crate::peers::Peers;
 
-/// Announces fetches to the other holders.
+/// Announces fetches to the other replica nodes.
 #[derive(Clone)]
 pub(super) struct Announcer {
     peers: Peers,
@@ -18,7 +18,7 @@ impl Announcer {
         Self { peers, tasks }
     }
 
-    /// Sends an announcement to each other holder that is up. Does not wait for their responses.
+    /// Sends an announcement to each other replica node that is up. Does not wait for the responses.
     pub(super) fn announce_fetch(&self, repository: &Repository, digest: &Digest, size_bytes: Option<u64>) {
         let holders = self.peers.view().holders(digest.as_str()).into_iter();
         for holder in holders.filter(|holder| *holder != self.peers.view().own() && self.peers.view().is_up(*holder)) {

@@ -23,7 +23,7 @@ pub(super) struct StoredAnswer {
     fallback: PeerCopy,
 }
 
-/// Reads a blob from another node that has a complete copy.
+/// Reads a blob from another node that has a complete replica.
 pub(super) struct PeerCopy {
     pub(super) blobs: Arc<Blobs>,
     pub(super) repository: Repository,
@@ -42,7 +42,7 @@ struct StoredStream {
 /// A blob that is being fetched.
 pub(super) struct FillAnswer {
     fill: FillReader,
-    /// `None` if ranges are to wait for the fill.
+    /// `None` if range requests must wait for the fill.
     range_request: Option<RangeRequest>,
 }
 

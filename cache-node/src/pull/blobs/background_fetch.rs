@@ -26,9 +26,9 @@ pub(crate) enum FetchOutcome {
     Stored,
     /// The blob is being fetched, or the limit of fills is reached.
     Filling,
-    /// The disk has no room for the blob.
+    /// The disk has too little free space for the blob.
     NoRoom,
-    /// The source registry limits its rate. Retry later.
+    /// The source registry is rate limiting. Retry later.
     RateLimited,
 }
 
@@ -102,7 +102,8 @@ impl Blobs {
         if self.is_rate_limited(repository, digest, sharing) {
             return Ok(FetchOutcome::RateLimited);
         }
-        // The blobs of an image are requested at once. One starts after the other, so that each counts those before it.
+        // The blobs of an image are requested concurrently. Their fills start one at a time, so that the checks for
+        // each fill count the earlier fills.
         let _start = self.background_start.lock().unwrap_or_else(PoisonError::into_inner);
         if self.may_fill_in_background(&repository.host) && !displaces() {
             // The fill continues without its reader.
@@ -115,8 +116,8 @@ impl Blobs {
         Ok(FetchOutcome::Filling)
     }
 
-    /// Whether another background fill of a blob from `host` may start. Fills that wait for a first byte from
-    /// `host` may take only half of the places: if it does not respond, each may take minutes.
+    /// Whether another background fill of a blob from `host` may start. Fills that wait for a first byte from `host`
+    /// may use only half of the limit for background fills: if `host` does not respond, each may take minutes.
     fn may_fill_in_background(&self, host: &SourceHost) -> bool {
         let (fills, max) = (self.fills(), self.parts.fills.limits().background_max());
         let is_from_host = |fill: &FillStatus| fill.repository.as_ref().is_some_and(|from| from.host == *host);
@@ -125,14 +126,15 @@ impl Blobs {
     }
 
     /// Whether a blob of this size fits on the disk. If the free space is unknown, it returns `true`, and the write
-    /// fails if there is no room.
+    /// fails if the disk is full.
     pub(crate) async fn has_room(&self, size_bytes: Option<u64>) -> bool {
         let has_room = self.parts.store.has_room(size_bytes.unwrap_or(1).max(1)).await;
         has_room.unwrap_or(true)
     }
 
-    /// Whether a blob is lost, neither desired nor pulled, and images would be evicted for it. The images of a backup may not fit,
-    /// and their sources may be gone, so only a pull makes room for them.
+    /// Whether fetching a lost blob would evict images, although no desired image needs the blob and no client has
+    /// pulled it. The images of a restored backup may not all fit, and their source registries may be gone, so only a
+    /// pull may evict other images for them.
     fn would_displace_images(&self, digest: &Digest, space: Space) -> bool {
         let state = self.parts.metadata.local();
         let record = |digest: &Digest| view::blob(&state, digest).ok().flatten();
@@ -143,7 +145,7 @@ impl Blobs {
             return false;
         }
         let is_desired = |image: &ImageReference| view::desired(&state, image).is_ok_and(|record| record.is_some());
-        // A fill takes its space only once its source has responded.
+        // A fill allocates its disk space only after its source has responded.
         let others = self.fills().into_iter().filter(|fill| fill.digest != *digest);
         let filling_bytes: u64 = others
             .filter_map(|fill| fill.total_bytes.or_else(|| Some(record(&fill.digest)?.size)))
@@ -152,7 +154,7 @@ impl Blobs {
             && view::images_of_blob(&state, digest).is_ok_and(|images| !images.iter().any(is_desired))
     }
 
-    /// Whether this node would have to fetch the blob from its source registry, which limits the rate at the moment.
+    /// Whether this node would have to fetch the blob from a source registry that is currently rate limiting.
     fn is_rate_limited(&self, repository: &Repository, digest: &Digest, sharing: Sharing) -> bool {
         let is_missing =
             || self.fill_status(digest).is_none() && self.is_cached(digest).is_ok_and(|is_cached| !is_cached);
@@ -161,7 +163,8 @@ impl Blobs {
         needs_source && self.parts.sources.is_limiting(repository)
     }
 
-    /// Returns the owner of a blob if its disk has no room for the blob. Another node that has room starts to fetch it.
+    /// Returns the owner of a blob if the blob does not fit on the owner's disk. If the owner is another node and has
+    /// enough free space, it starts to fetch the blob.
     pub(crate) async fn owner_without_room(
         &self,
         repository: &Repository,
@@ -178,13 +181,13 @@ impl Blobs {
         (reply.no_room > 0).then_some(owner)
     }
 
-    /// Copies a blob from another cache node, unless it is stored, at the limited rate for copies. Returns whether it is
-    /// stored at the end.
+    /// Copies a blob from another cache node at the limited copy rate, unless the blob is already stored. Returns
+    /// whether it is stored at the end.
     pub(crate) async fn copy_if_missing(&self, repository: &Repository, digest: &Digest, size_bytes: u64) -> bool {
         if self.find(digest).await.is_some() {
             return true;
         }
-        // A fill under way has its room already.
+        // A running fill has already allocated its disk space.
         if self.fill_status(digest).is_none() && !self.has_room(Some(size_bytes)).await {
             return false;
         }
@@ -219,11 +222,11 @@ impl Blobs {
         let generation = match record.map(|record| record.state) {
             Some(BlobState::Present { .. }) => return Ok(()),
             Some(BlobState::Lost { .. }) if self.open(&stat.key).await.is_none() => return Ok(()),
-            // The cluster never accepts the lost generation again, and that may be the one of this copy.
+            // The cluster never accepts the lost generation again, and this replica may have that generation.
             Some(BlobState::Lost { .. }) => self.parts.generations.next(),
             None => stat.key.generation,
         };
-        // A state from a backup may not know the repository, and would take it for a public one.
+        // A state restored from a backup may not know the repository, and would treat it as public.
         let (state, digest) = (self.parts.metadata.local(), &stat.key.digest);
         let links = Links::of(&state, repository)?;
         let repository = match links.needs_delivery(digest)? && !links.is_claimed(digest)? {
@@ -240,8 +243,8 @@ impl Blobs {
         Ok(())
     }
 
-    /// Reads a complete blob from this node's disk, from another node that has a copy or from the object store, if it is no
-    /// larger than a manifest may be. After a `source_error` it also waits for a store that is unhealthy.
+    /// Reads a complete blob from this node's disk, another node's replica or the object store, if it is within the
+    /// size limit for manifests. After a `source_error` it also waits for an unhealthy object store.
     pub(crate) async fn read_small_anywhere(
         &self,
         repository: &Repository,

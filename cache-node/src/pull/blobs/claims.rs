@@ -1,9 +1,9 @@
-//! Decides whether a repository may serve the cached copy of a blob. The cache stores each blob once, so a client could
-//! otherwise read the layers of a private repository through another repository (ADR 30).
+//! Decides whether a repository may serve a cached blob. The cache stores each blob once, so without this check a
+//! client could read the layers of a private repository through another repository (ADR 30).
 //!
-//! A blob that may be private must be delivered by the repository's own source. For any other blob a claim is enough: a
-//! manifest of the repository that lists the blob, or a response of its source. The replicated state records claims as
-//! links; this node also remembers those that are not recorded yet.
+//! A blob that may be private must be delivered by the repository's own source registry. For any other blob a claim is
+//! enough: a manifest of the repository that lists the blob, or a response of its source registry. The replicated state
+//! records claims as links; this node also remembers the claims that are not recorded yet.
 
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -69,7 +69,7 @@ impl Blobs {
         if self.is_claimed(repository, digest)? {
             return Ok(());
         }
-        // The source registry takes as long to deliver the blob itself, so waiting for its answer is the best option.
+        // Fetching the blob from the source registry would take as long, so waiting for this answer is the best option.
         let sources = &self.parts.sources;
         sources
             .head_blob(repository, digest, sources.response_timeout())

@@ -1,7 +1,7 @@
-//! Limits the bandwidth of copies from other cache nodes, so that pulls do not notice them.
+//! Limits the bandwidth for copying blobs from other cache nodes, so that copying does not slow down pulls.
 //!
-//! All copies share one rate. A pause saves up bandwidth for a few seconds, and a node starts with as much, so a small
-//! cache is copied at full speed.
+//! All transfers share one rate. Unused bandwidth accumulates for a few seconds, and a node starts with that full burst
+//! allowance, so a small cache is copied at full speed.
 
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,15 +16,15 @@ use tokio::time::{Instant, sleep};
 use crate::error::PullError;
 use crate::fill::Fills;
 
-/// Bandwidth that a pause saves up at most.
+/// The burst allowance: unused bandwidth accumulates for at most this long.
 const SAVED_MAX: Duration = Duration::from_secs(10);
-/// How often a copy that waits for bandwidth checks whether a client wants the blob now.
+/// How often a throttled transfer checks whether a client now wants the blob.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The bandwidth that all copies share.
+/// The bandwidth that all transfers share.
 pub(crate) struct CopyRate {
     bytes_per_second: NonZeroU64,
-    /// When the bandwidth of all bytes so far is used up; `None` before the first.
+    /// The time until which the bytes so far have used up the bandwidth; `None` before the first byte.
     used_until: Mutex<Option<Instant>>,
 }
 
@@ -36,8 +36,8 @@ impl CopyRate {
         }
     }
 
-    /// Waits until `n_bytes` more fit into the rate, or a client waits for them. Those do not count, or the next copies
-    /// would wait until the rate has made up for them.
+    /// Waits until the rate allows `n_bytes` more, or a client waits for them. Bytes that a client waits for do not
+    /// count against the rate, because they would delay the next transfers.
     async fn pass(&self, n_bytes: usize, client_waits: impl Fn() -> bool) {
         if client_waits() {
             return;
@@ -66,7 +66,7 @@ impl CopyRate {
     }
 }
 
-/// Bandwidth until a time. Dropped earlier, it returns the rest.
+/// A reservation of bandwidth until `pass_at`. Dropping it earlier releases the unused part.
 struct Reserved<'rate> {
     rate: &'rate CopyRate,
     pass_at: Instant,
@@ -80,7 +80,7 @@ impl Drop for Reserved<'_> {
     }
 }
 
-/// Limits the rate of one copy, as long as no client reads the blob while it arrives.
+/// Limits the rate of one transfer, as long as no client reads the blob while it arrives.
 #[derive(Clone)]
 pub(super) struct LimitedCopy {
     pub(super) rate: Arc<CopyRate>,

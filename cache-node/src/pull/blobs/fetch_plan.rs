@@ -2,15 +2,15 @@
 //!
 //! The source registry should see one fetch from all cache nodes together. So each blob has an owner: the first cache
 //! node that is up, in a ranking that is the same on all nodes (ADR 6). The owner fetches from the source registry, and
-//! the others read from the owner meanwhile. A fill tries in this order, as far as [`AllowedSources`] permits:
+//! the other nodes read from the owner meanwhile. A fill tries in this order, as far as [`AllowedSources`] permits:
 //!
-//! 1. [`FetchFrom::Copy`]: other nodes, if the replicated state says that a node has a copy. This costs the source
+//! 1. [`FetchFrom::Copy`]: other nodes, if the replicated state says that a node has a replica. This costs the source
 //!    registry nothing.
 //! 2. [`FetchFrom::Owner`]: the owner, if that is another node.
 //! 3. [`FetchFrom::Store`]: the object store, if it has the blob and is healthy.
 //! 4. [`FetchFrom::OngoingFetch`]: other nodes, if this node is the owner and restarted recently. One of them may have
 //!    taken over a fetch while it was down.
-//! 5. [`FetchFrom::SourceRegistry`], if this node is the owner, or another node takes it for the owner.
+//! 5. [`FetchFrom::SourceRegistry`], if this node is the owner, or another node considers it the owner.
 //! 6. [`FetchFrom::Store`] once more, even if it is slow, if the source registry has failed.
 //!
 //! After a failure the next source is chosen from the nodes that are up then. So if the owner dies, the next node in
@@ -33,14 +33,15 @@ use crate::peers::{Ordinal, PeerView};
 use crate::request::Hops;
 use crate::sources::Sources;
 
-/// Limit of attempts in a row, at any source, that bring no new bytes.
+/// Limit of consecutive attempts, at any source, that bring no new bytes.
 const ATTEMPTS_MAX: u32 = 24;
-/// Limit of failures of the source registry in a row. A failure after new bytes is the first of a new row.
+/// Limit of consecutive failures of the source registry. New bytes reset the count.
 const REGISTRY_FAILURES_MAX: u32 = 3;
-/// Timeout for a copy. A node that has one sends it at once, and two nodes that want copies from each other must not
-/// wait for each other.
+/// Timeout for reading a replica. A node that has a replica sends it immediately, and two nodes that ask each other for
+/// a replica must not wait for each other.
 const COPY_PATIENCE: Duration = Duration::from_secs(3);
-/// Timeout for a fetch that another node took over. It has bytes to send by now; if not, the source registry is next.
+/// Timeout for reading from a node that took over the fetch. That node should have bytes to send by now; if it has
+/// none, the source registry is tried next.
 const ONGOING_FETCH_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct FetchPlanParts {
@@ -49,7 +50,7 @@ pub(super) struct FetchPlanParts {
     pub(super) repository: Repository,
     pub(super) digest: Digest,
     pub(super) size_bytes: Option<u64>,
-    /// `None` if the other holders are not to be told of a fetch from the source registry.
+    /// `None` if a fetch from the source registry is not announced to the other replica nodes.
     pub(super) announcer: Option<Announcer>,
     pub(super) limits: FillLimits,
     pub(super) allowed: AllowedSources,
@@ -62,12 +63,12 @@ pub(super) struct FetchPlanParts {
 /// The sources that a fill may use.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AllowedSources {
-    /// Copies of other nodes. Set if the replicated state says that a node has one.
+    /// Replicas on other nodes. Set if the replicated state says that a node has a replica.
     pub(super) copies: bool,
-    /// The owner. Not set for requests of other cache nodes, which could otherwise travel in circles.
+    /// The owner. Not set for requests from other cache nodes, which could otherwise be forwarded in a loop.
     pub(super) owner: bool,
-    /// Fetches that other nodes may have taken over while this one was down. These nodes do not check whether the
-    /// repository has the blob, so this node must know its claim.
+    /// Fetches that other nodes may have taken over while this node was down. The other nodes do not check whether the
+    /// repository has the blob, so this node must know that the repository claims it.
     pub(super) ongoing_fetches: bool,
     pub(super) source_registry: bool,
     pub(super) sharing: Sharing,
@@ -98,12 +99,12 @@ struct Attempts {
     n_registry_failures: u32,
     /// Bytes received from all sources.
     received_bytes: u64,
-    /// Nodes that were tried for a copy or an ongoing fetch. Each is tried once.
+    /// Nodes that were asked for a replica or an ongoing fetch. Each is asked once.
     tried_peers: BTreeSet<Ordinal>,
-    /// Nodes that broke off or were unreachable. They are not used again.
+    /// Nodes that aborted their response or were unreachable. They are not used again.
     failed_peers: BTreeSet<Ordinal>,
     last: Option<FetchFrom>,
-    /// Whether the other holders were told of this fetch. They may be reading from this node.
+    /// Whether this fetch was announced to the other replica nodes. They may be reading from this node.
     is_announced: bool,
     /// Whether a node timed out when it was tried for an ongoing fetch.
     has_peer_timed_out: bool,
@@ -114,7 +115,7 @@ struct Attempts {
 /// The source of the next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FetchFrom {
-    /// A node that may have a complete copy.
+    /// A node that may have a complete replica.
     Copy(Ordinal),
     /// The owner, which fetches the blob if it does not have it.
     Owner(Ordinal),
@@ -158,7 +159,8 @@ impl FetchPlan {
         })
     }
 
-    /// Returns the object store once, if the source registry was the last to fail, or the owner has waited for it in vain.
+    /// Returns the object store, at most once, if the last attempt failed at the source registry or timed out at the
+    /// owner.
     fn last_resort(&mut self, error: &PullError) -> Option<Box<dyn Source>> {
         let is_due = matches!(
             (self.attempts.last.take(), error),
@@ -178,7 +180,8 @@ impl FetchPlan {
         if self.attempts.n_without_bytes > ATTEMPTS_MAX {
             return None;
         }
-        // The store may have failed since this plan was made, for example under an earlier plan of the same fill.
+        // The object store may have failed since this plan was made, for example under an earlier plan of the same
+        // fill.
         self.attempts.is_store_next &= self.parts.object.as_ref().is_some_and(ObjectSource::is_promising);
         let from = self
             .attempts
@@ -252,7 +255,7 @@ impl Attempts {
                 self.has_peer_timed_out = true;
                 true
             }
-            // A node without a copy may still be the owner, which fetches the blob.
+            // A node without a replica may still be the owner, which fetches the blob.
             (Some(FetchFrom::Copy(_) | FetchFrom::OngoingFetch(_)), PullError::NotFound | PullError::Timeout(_)) => {
                 true
             }
@@ -267,8 +270,8 @@ impl Attempts {
         }
     }
 
-    /// Whether there is time for another source. A node that breaks off after nearly the whole timeout for source
-    /// registries has waited for the source registry, and the next node would do the same.
+    /// Whether there is time for another source. A node that fails after nearly the whole timeout for source registries
+    /// was waiting for the source registry, and the next node would do the same.
     fn has_time_left(&self, failure: &SourceFailure) -> bool {
         let has_new_bytes = failure.received_bytes > self.received_bytes;
         let timeout = if has_new_bytes {
@@ -279,8 +282,9 @@ impl Attempts {
         failure.silent_for < timeout - timeout / 10
     }
 
-    /// Whether this node may wait for the fetch of another one: only before it has bytes, and before any node failed or
-    /// timed out. Later, other nodes may be waiting for this one, and two nodes must not wait for each other.
+    /// Whether this node may wait for another node's fetch: only before it has received bytes or announced its own
+    /// fetch, and before any node failed or timed out. Later, other nodes may be waiting for this node, and two nodes
+    /// must not wait for each other.
     fn may_wait_for_peers(&self) -> bool {
         self.received_bytes == 0 && self.failed_peers.is_empty() && !self.is_announced && !self.has_peer_timed_out
     }

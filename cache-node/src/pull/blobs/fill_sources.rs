@@ -26,9 +26,9 @@ pub(super) struct PeerSource {
     pub(super) repository: Repository,
     pub(super) digest: Digest,
     pub(super) hop: Hops,
-    /// Timeout for progress; `None` for that of source registries.
+    /// Timeout for progress; `None` to use the timeouts for source registries.
     pub(super) patience: Option<Duration>,
-    /// The limit of the rate; `None` if a client waits for the blob.
+    /// The rate limit; `None` if a client waits for the blob.
     pub(super) limit: Option<LimitedCopy>,
 }
 
@@ -97,7 +97,7 @@ impl Source for UpstreamSource {
     }
 }
 
-/// The error of a cache node that breaks off. It does not mean that the source registry failed.
+/// Converts the error of a cache node that aborts its response. It does not mean that the source registry failed.
 fn interrupted(error: UpstreamError) -> PullError {
     match error.into() {
         PullError::Unavailable { why, .. } => PullError::unavailable(why),

@@ -1,5 +1,5 @@
-//! Remembers that blobs are wanted which the cluster does not have. Images are evicted only for such blobs: a copy of a cached
-//! blob is not worth another image.
+//! Remembers cache misses: requests for blobs that the cluster does not have. Images are evicted only for such blobs,
+//! because a further replica of a cached blob is not worth losing an image.
 
 use std::num::NonZeroUsize;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,9 +9,9 @@ use lru::LruCache;
 use oci::Digest;
 use tokio::time::Instant;
 
-/// How long images are evicted after a miss.
+/// How long after a miss images may be evicted.
 const RECENT_FOR: Duration = Duration::from_mins(10);
-/// Limit of remembered digests: those of the minute that it takes to evict images for them.
+/// Limit of remembered digests. It covers the misses of one minute, the time that it takes to evict images for them.
 const PULLED_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// The latest cache misses at this node.

@@ -1,4 +1,4 @@
-//! The object store as the source of a fill. A pull soon gives up on it, since the source registry may be faster.
+//! The object store as the source of a fill. Its timeout is short, since the source registry may be faster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::error::PullError;
 use crate::fill::{Source, SourceStream};
 use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind, ObjectStream, checksums};
 
-/// The store has this long for each chunk with a checksum, so that no pull waits for three seconds.
+/// Timeout for each checksummed chunk from the object store, chosen so that no pull waits for three seconds.
 const STEP_MAX: Duration = Duration::from_millis(2500);
 /// Timeout for progress if no other source is left.
 const LAST_RESORT_PATIENCE: Duration = Duration::from_secs(10);
@@ -26,16 +26,17 @@ pub(super) struct ObjectSource {
     pub(super) bucket: Arc<Bucket>,
     pub(super) object: ObjectName,
     pub(super) size_bytes: u64,
-    /// Whether cache nodes keep copies of the blob as well.
+    /// Whether cache nodes keep replicas of the blob as well.
     pub(super) has_copies: bool,
     pub(super) sums: Option<Arc<[u32]>>,
-    /// The error of the source registry, if that has failed. The store may be slow then, and clients get this error.
+    /// The error of the source registry, if it has failed. The object store then gets a longer timeout, and if it fails
+    /// too, clients get this error.
     pub(super) last_resort_after: Option<PullError>,
-    /// The limit of the rate; `None` if a client waits for the blob.
+    /// The rate limit; `None` if a client waits for the blob.
     pub(super) limit: Option<LimitedCopy>,
 }
 
-/// The time that is left for the next step. Only waiting for the store counts.
+/// The time that is left for the next step. Only time spent waiting for the object store counts.
 struct Allowance {
     left: Duration,
 }
@@ -59,12 +60,13 @@ impl Allowance {
 }
 
 impl ObjectSource {
-    /// Whether the store is worth a try now: it is healthy, or the last resort.
+    /// Whether the object store is worth trying now: it is healthy, or it is the last resort.
     pub(super) fn is_promising(&self) -> bool {
         self.last_resort_after.is_some() || self.bucket.health.is_readable(&self.object)
     }
 
-    /// Returns the source for a last try after the source registry has failed, unless the store does not respond.
+    /// Returns the source for a last attempt after the source registry has failed; `None` if the object store does not
+    /// respond.
     pub(super) fn as_last_resort(&self, after: &PullError) -> Option<Self> {
         self.bucket.health.responds().then(|| Self {
             last_resort_after: Some(after.clone()),
@@ -97,7 +99,7 @@ impl ObjectSource {
     }
 }
 
-/// The bytes of an object, within their [`Allowance`].
+/// The bytes of an object, read within the timeout of an [`Allowance`].
 struct Download {
     source: ObjectSource,
     content: ObjectStream,
@@ -121,7 +123,7 @@ impl Download {
             match self.allowance.wait(self.content.try_next()).await {
                 Ok(Some(piece)) => break piece,
                 Err(problem) if problem.kind == ErrorKind::Slow => return Err(problem),
-                // The client of the store resumes only the first seconds of a response.
+                // The object store client resumes a response only during its first seconds.
                 Ok(None) | Err(_) if can_resume => self.resume().await?,
                 end => return end,
             }
@@ -136,7 +138,7 @@ impl Download {
     }
 
     async fn resume(&mut self) -> Result<(), BucketError> {
-        // This frees the memory for ranges.
+        // Dropping the old response frees the memory that its ranges use.
         self.content = stream::empty().boxed();
         let content = self.allowance.wait(self.source.request(self.offset)).await?;
         self.content =

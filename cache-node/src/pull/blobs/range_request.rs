@@ -1,9 +1,9 @@
 //! Requests a range from the source registry separately, if the fill of the blob would reach it later.
 //!
 //! Some clients read a few bytes near a layer's end first, and then the parts that they need: partial pulls of podman,
-//! snapshotters that unpack lazily. containerd can fetch all parts of a layer at once, because registries limit the rate
-//! of each connection. Such a range is forwarded as the source registry sends it, unverified and not stored, as in a
-//! direct pull (ADR 4). The fill goes on and stores the blob.
+//! snapshotters that unpack lazily. containerd can fetch all parts of a layer concurrently, because registries limit
+//! the rate of each connection. Such a range is forwarded as the source registry sends it, unverified and not stored,
+//! as in a direct pull (ADR 4). The fill continues and stores the blob.
 
 use std::io;
 use std::sync::Arc;
@@ -22,9 +22,10 @@ use crate::sources::Sources;
 
 /// Limit of concurrent range requests. Each is a connection to a source registry; further clients wait for the fill.
 pub(super) const RANGE_REQUESTS_MAX: usize = 64;
-/// A client waits for a fill that is expected this soon: a separate request takes about as long.
+/// A client waits for the fill if it should reach the range within this time. A separate request takes about as long.
 const FILL_WAIT_MAX: Duration = Duration::from_millis(100);
-/// The same for clients whose cache node has failed. They all need the rest, and should still share one download.
+/// The same limit for clients that resume after their cache node failed. They all need the rest of the blob, and should
+/// still share one download.
 const RESUMED_FILL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Can request a range of one blob from the source registry.

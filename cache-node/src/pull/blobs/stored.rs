@@ -59,12 +59,13 @@ impl Blobs {
         Some(are_stored)
     }
 
-    /// Returns a token that changes whenever a copy on this node may be gone; `None` while the disk does not respond.
+    /// Returns a token that changes whenever a replica on this node may be gone; `None` while the disk does not
+    /// respond.
     pub(crate) fn copies_token(&self) -> Option<u64> {
         self.parts.store.copies_token()
     }
 
-    /// Reads a complete blob from this node's disk, if it is no larger than a manifest may be.
+    /// Reads a complete blob from this node's disk, if it is within the size limit for manifests.
     pub(super) async fn read_small(&self, digest: &Digest) -> Option<Bytes> {
         let stat = self
             .find(digest)

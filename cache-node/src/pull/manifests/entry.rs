@@ -17,7 +17,7 @@ pub(crate) struct ManifestEntry {
 pub(super) enum EntryContent {
     /// The state itself has the bytes.
     Inline(Bytes),
-    /// A blob of this digest has them.
+    /// The blob with this digest has the bytes.
     Blob(Digest),
 }
 

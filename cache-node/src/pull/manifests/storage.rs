@@ -1,13 +1,14 @@
 //! Where the bytes of a manifest are stored: in the state, or in blobs.
 //!
-//! Small ones are stored in the state, which reads their references from the bytes. Large ones are a blob of the same
-//! digest and come with their references. So do those that leave out fields the specification requires: nodes of older
-//! releases refuse to read them, and every node must interpret an entry in the same way.
+//! A small manifest is stored in the state, which parses its references from the bytes. A large manifest is stored as a
+//! blob of the same digest, and its entry lists its references. So is a manifest that omits fields that the
+//! specification requires: nodes of older releases refuse to parse it, and every node must interpret an entry in the
+//! same way.
 //!
-//! The digest of a signed manifest covers its payload, so that is the blob of its digest. The complete manifest is
-//! another blob, the first that the manifest refers to. Nodes of the first release take the payload for the manifest,
-//! and clients refuse it. Signed manifests are therefore not stored as long as such a node can be in the cluster or
-//! return to it.
+//! The digest of a signed manifest covers only its payload, so the blob of that digest holds the payload. The complete
+//! manifest is a second blob, listed first in the entry's references. Nodes of the first release serve the payload as
+//! the manifest, and clients refuse it. Signed manifests are therefore not stored as long as such a node can be in the
+//! cluster or return to it.
 
 use bytes::Bytes;
 use meta::{
@@ -16,8 +17,8 @@ use meta::{
 };
 use oci::{Digest, ManifestError, MediaType, RawManifest};
 
-/// Signed manifests are stored above this level. Nodes of the first release misread them up to level 3. No client has
-/// pulled a stored one yet, so this waits for the next level.
+/// Signed manifests are stored only above this feature level. Nodes of the first release misread them up to level 3. No
+/// client has pulled a stored signed manifest yet, so storing them is deferred to the next level.
 const SIGNED_STREAMED_UNTIL: FeatureLevel = FeatureLevel::KEEPING;
 
 /// A manifest, split into what the state stores and what is stored in blobs.
@@ -27,7 +28,7 @@ pub(super) struct StoredParts {
     pub(super) blobs: Vec<(Digest, Bytes)>,
 }
 
-/// Why a manifest is only passed on to the client.
+/// Why a manifest is served to the client but not cached.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NotStored {
     #[error("manifests of type {0} are served but not cached")]

@@ -13,9 +13,10 @@ use crate::error::PullError;
 use crate::pull::manifests::ManifestEntry;
 use crate::request::RequestScope;
 
-/// How long a node waits to catch up with a cache index that the client has received from another one.
+/// How long a node waits to catch up with a cache index that the client has received from another node.
 const CATCH_UP: Duration = Duration::from_millis(200);
-/// Log entries that a node with a leader may be behind and still answer tags: some seconds of a busy cluster.
+/// How many log entries a node may be behind its leader and still answer for tags. A busy cluster writes this number in
+/// a few seconds.
 pub(crate) const LAG_ENTRIES_MAX: u64 = 5000;
 
 /// A cached tag.
@@ -33,7 +34,8 @@ impl CachedTag {
         candidate.is_some_and(|candidate| *candidate != self.image) || Some(self.cache_index) < request.cache_index
     }
 
-    /// Whether this node knows more of the tag than an owner that could not check it at the source.
+    /// Whether this node's record of the tag is newer than the answer of an owner that could not check it at the
+    /// source.
     pub(super) fn is_newer_than(&self, answer: &Result<TagAnswer, PullError>) -> bool {
         let stale = answer.as_ref().ok().filter(|answer| answer.warning.is_some());
         stale.is_some_and(|answer| answer.cache_index < Some(self.cache_index))
@@ -47,8 +49,8 @@ impl CachedTag {
 }
 
 impl Tags {
-    /// Refuses while the state of this node is unfit for answers: far behind the leader's it has tags that moved long ago,
-    /// and one that differs from the other nodes' may have tags that never existed.
+    /// Returns an error while this node's state is unfit for answers. A state far behind the leader's has tags that
+    /// moved long ago, and a state that differs from the other nodes' may have tags that never existed.
     pub(super) fn check_own_state(&self) -> Result<(), PullError> {
         let status = self.parts.metadata.status();
         let status = status.borrow();
@@ -66,8 +68,9 @@ impl Tags {
         Ok(())
     }
 
-    /// Returns the cached tag, waiting a moment for the cache index that the client has `seen`. If it does not arrive, the
-    /// older state is returned: the client can tell by the index, and may find no node that has more.
+    /// Returns the cached tag, after waiting briefly to catch up with the cache index that the client has `seen`. If
+    /// this node does not catch up, it returns the older tag: the client can tell by the index, and may find no node
+    /// with a newer state.
     pub(super) async fn cached_since(
         &self,
         repository: &Repository,
@@ -83,7 +86,8 @@ impl Tags {
                 return Ok(cached);
             }
             if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
-                // Another node that has the tag answers at once, while its source may not.
+                // Fail, so that the client tries another node. A node that has the tag answers immediately, whereas the
+                // source registry may not.
                 let why = "this node is behind what the client has seen of the tag";
                 return cached.map(Some).ok_or_else(|| PullError::unavailable(why));
             }
@@ -112,7 +116,8 @@ impl Tags {
 /// How much of a tag's history this node has, and the image that it can serve.
 type TagState = (CacheIndex, Option<CachedTag>);
 
-/// Also brings the tag's manifest into memory: it is needed next, and is as unlikely to be there.
+/// Reads a tag and also loads its manifest into memory. The manifest is needed next, and is as unlikely to be in memory
+/// as the tag was.
 fn read_tag_and_manifest(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<TagState, ReadError> {
     let (cache_index, cached) = read_tag(state, repository, tag)?;
     if let Some(cached) = &cached {
@@ -130,7 +135,8 @@ fn read_tag(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<Tag
     };
     let index = record.as_ref().map_or(0, |record| record.serving_index);
     let cache_index = CacheIndex { epoch, index };
-    // A tag that serves nothing may have been removed. This node then knows all that a client may have seen of it before.
+    // A tag that serves nothing may have been removed. Use the cluster's count of changes as the index then, since it
+    // covers every earlier state of the tag that a client may have seen.
     let known = match index {
         0 => CacheIndex {
             epoch,

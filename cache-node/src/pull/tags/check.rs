@@ -21,7 +21,7 @@ use crate::request::RequestScope;
 /// Minimum time between records of checks that changed nothing.
 const CHECK_RECORDED_EVERY: Duration = Duration::from_secs(600);
 
-/// A tag that somebody requests, and the terms of the request.
+/// A requested tag, with its freshness policy and the scope of the request.
 #[derive(Clone, Copy)]
 pub(super) struct TagRequest<'a> {
     pub(super) repository: &'a Repository,
@@ -133,7 +133,7 @@ impl Tags {
         }
     }
 
-    /// Records the result of a check where it is news: a new image becomes the tag's candidate.
+    /// Records the result of a check if it adds information. A new image becomes the tag's candidate.
     fn record(&self, tag_request: TagRequest<'_>, cached: Option<&CachedTag>, head: &ManifestHead, raw: &RawManifest) {
         let TagRequest {
             repository,

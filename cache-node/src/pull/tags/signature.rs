@@ -38,7 +38,7 @@ impl Tags {
         answer
     }
 
-    /// Checks a tag that was missing, and waits no longer than for a cached one.
+    /// Checks a tag that was missing, with the same timeout as for a cached tag.
     async fn check_missing(&self, tag_request: TagRequest<'_>, health: Health) -> Result<TagAnswer, PullError> {
         let deadline = Instant::now() + patience(health).ok_or(PullError::LastSeenMissing)?;
         let request = tag_request.request.with_fallback();

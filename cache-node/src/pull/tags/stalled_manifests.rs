@@ -1,8 +1,8 @@
 //! Tracks manifests of moved tags that stall at their source, so that only one pull waits for each.
 //!
-//! A source may report at once where a tag points, but then not send the manifest. The first pull waits for it as long
-//! as a check of a cached tag may take. Then a fetch in the background takes over. While it runs, all other pulls get
-//! the cached image at once.
+//! A source may report immediately where a tag points, but then not send the manifest. The first pull waits for it
+//! until the timeout for checking a cached tag. Then a background fetch takes over. While that fetch runs, all other
+//! pulls get the cached image immediately.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ use crate::request::RequestScope;
 
 /// A pull that ends sooner than this may have been cancelled by its client, so it does not count as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
-/// Maximum number of fetches in the background. Beyond it each pull waits by itself.
+/// Maximum number of background fetches. Beyond it, each pull waits for the manifest itself.
 const FETCHES_MAX: usize = 256;
 
 type Key = (Repository, Digest);
