@@ -1,4 +1,4 @@
-//! Fetches a missing blob once, streams it to every reader that needs it, verifies it and commits it to the store.
+//! Fetches a missing blob once, streams it to every reader that needs it, verifies it and commits it to the blob store.
 //!
 //! A fill does not depend on any client connection. Any number of readers attach to it at any time and stream from the
 //! first byte or an offset as bytes arrive. A reader that disconnects changes nothing. When a source fails, the fill
@@ -59,7 +59,7 @@ pub struct FillLimits {
     pub no_progress: Duration,
     /// How long a "not found" is returned to later requests for the blob in the same repository.
     pub not_found_cached_for: Duration,
-    /// How long one slow reader may delay all others, while the blob cannot be stored.
+    /// How long one slow reader may delay all other readers, while the blob cannot be stored.
     pub slow_reader_timeout: Duration,
 }
 
@@ -90,10 +90,10 @@ impl Default for FillLimits {
 /// Is notified of blobs that were stored.
 #[async_trait]
 pub(crate) trait CommittedSink: Send + Sync + 'static {
-    /// Called when the store has the blob. Runs in the fill's task, so a slow implementation delays no client.
+    /// Called when the blob store has the blob. Runs in the fill's task, so a slow implementation delays no client.
     async fn committed(&self, filled: Filled);
 
-    /// Called instead if an exclusive fill has verified the blob, and has stored no new copy.
+    /// Called instead if an exclusive fill has verified the blob, and has stored no new replica.
     fn delivered(&self, repository: &Repository, digest: &Digest);
 }
 
@@ -120,10 +120,10 @@ pub(crate) struct FillPlan {
 /// Whether a repository may get the bytes of a blob from elsewhere than its own source registry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sharing {
-    /// It may: from this node's disk, and from the sources of other repositories.
+    /// The bytes may also come from this node's disk, and from the sources of other repositories.
     Shared,
-    /// It may not, because the blob may be private. All bytes come from the repository's own plan, so a fill that matches
-    /// the digest proves that the repository has the blob.
+    /// The blob may be private, so all bytes come from the repository's own plan. A fill that matches the digest then
+    /// proves that the repository has the blob.
     Exclusive,
 }
 
@@ -211,15 +211,16 @@ impl Fills {
 
     /// Attaches to the fill of `digest`, and starts it if there is none.
     ///
-    /// If there is one, `plan` is used after the plans of earlier readers fail. So a client still gets the blob if
-    /// another client's repository does not have it. If the blob was stored in the meantime, it is read from the store.
+    /// If a fill exists, `plan` is used after the plans of earlier readers fail. So a client still gets the blob if
+    /// another client's repository does not have it. If the blob was stored in the meantime, it is read from the blob
+    /// store.
     ///
     /// The number of fills that wait for the first byte of one registry is limited to the number of free slots, so that
-    /// blobs of other registries always find one.
+    /// blobs of other registries always find a slot.
     ///
     /// # Errors
-    /// [`PullError::Unavailable`] at the limits of fills in flight, of all and of the registry. The reader
-    /// returns all other errors.
+    /// [`PullError::Unavailable`] if too many fills are in flight, in total or for the registry. The reader returns all
+    /// other errors.
     pub(crate) fn attach(&self, digest: &Digest, plan: FillPlan) -> Result<FillReader, PullError> {
         let mut flights = self.shared.lock();
         let repository = Some(plan.repository.clone());

@@ -6,7 +6,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use lru::LruCache;
 use oci::{Digest, Repository};
 
-/// Limit of remembered deliveries. Only a cluster without quorum needs more than a few. A forgotten one costs a download.
+/// Limit of remembered deliveries. Only a cluster without quorum needs more than a few. A forgotten delivery costs a
+/// download.
 const DELIVERIES_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
 /// The exclusive fills of this process that matched their digest.

@@ -28,7 +28,7 @@ pub(super) struct Download<'a> {
 pub(super) enum Received {
     /// The headers, with the length of the complete blob if the source reports it.
     Headers(Option<u64>),
-    /// The next bytes; none at the end. A response that replaces a hanging one brings its length along.
+    /// The next bytes; empty at the end. If this response replaced a hanging response, also the length that it reports.
     Batch(Vec<Bytes>, Option<u64>),
 }
 
@@ -46,7 +46,7 @@ impl<'a> Download<'a> {
     /// Waits for the headers, or for the bytes after those that the fill has received.
     ///
     /// # Errors
-    /// The failure of the request in use. A repeated request that fails changes nothing.
+    /// The failure of the request in use. The failure of a hedged request is ignored.
     pub(super) async fn next(&mut self) -> Result<Received, PullError> {
         let (source, flight, limits) = (self.source, self.flight, self.limits);
         let wait = self.wait.get_or_insert_with(|| SharedWait::since(Instant::now()));
@@ -75,7 +75,8 @@ impl<'a> Download<'a> {
     }
 }
 
-/// Repeats the request for clients that arrive late, until a response has bytes. A newer repeat replaces an older one.
+/// Sends a hedged request when a client arrives late, until a response has bytes. A newer hedged request replaces the
+/// older request.
 async fn repeat<'a>(
     source: &'a dyn Source,
     flight: &Flight,

@@ -78,8 +78,8 @@ impl Flight {
 
 /// For the map of fills and status reports.
 impl Flight {
-    /// Registers a reader at the first byte, and keeps its plan in case the others fail. Returns the plan if this fill
-    /// cannot serve the reader.
+    /// Registers a reader at the first byte, and keeps its plan in case the earlier plans fail. Returns the plan if
+    /// this fill cannot serve the reader.
     pub(super) fn join(&self, plan: FillPlan, not_found_cached_for: Duration) -> Result<u64, FillPlan> {
         let mut state = self.lock();
         let joinable = match &state.phase {
@@ -239,7 +239,7 @@ impl Flight {
         });
     }
 
-    /// Records that the store already has the blob.
+    /// Records that the blob store already has the blob.
     pub(super) fn found_in_store(&self, stored: Arc<dyn BlobReader>) {
         self.change(|state| {
             state.total = Some(stored.readable_bytes());
@@ -254,7 +254,7 @@ impl Flight {
         state.window.shrink(0, u64::MAX);
     }
 
-    /// Wakes those who wait for the end of the fill.
+    /// Wakes the tasks that wait for the end of the fill.
     pub(super) fn forgotten(&self) {
         self.changed.send_replace(());
     }

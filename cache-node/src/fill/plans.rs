@@ -9,7 +9,7 @@ use super::flight::Flight;
 use super::source::{Source, SourceFailure};
 use crate::error::PullError;
 
-/// The plan in use. The flight keeps those of other repositories.
+/// The plan in use. The flight keeps the plans of other repositories.
 pub(super) struct Plans {
     flight: Arc<Flight>,
     current: Option<FillPlan>,

@@ -11,7 +11,7 @@ use super::FillLimits;
 use super::source::{Source, SourceStream};
 use crate::error::PullError;
 
-/// Batch size, if that many bytes are available at once.
+/// Batch size, if that many bytes are available without waiting.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// The response of a source.

@@ -20,12 +20,13 @@ pub(crate) trait Source: Send + Sync {
     /// end. The fill handles timeouts: it drops the future or the stream, which must end the request.
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError>;
 
-    /// When clients may retry if this source breaks off; `None` for a cache node, since another one may have the blob.
+    /// When clients may retry if this source aborts its response; `None` for a cache node, since another node may have
+    /// the blob.
     fn retry_after(&self) -> Option<Duration> {
         None
     }
 
-    /// Timeout for progress; `None` for those of [`super::FillLimits`].
+    /// Timeout for progress; `None` to use the timeouts of [`super::FillLimits`].
     fn patience(&self) -> Option<Duration> {
         None
     }
@@ -72,7 +73,7 @@ pub(crate) struct SourceFailure {
     pub label: String,
     /// Bytes received until then, from all sources of the fill.
     pub received_bytes: u64,
-    /// How long the fill has waited for sources since the last byte, this one and earlier ones.
+    /// How long the fill has waited since the last byte, for this source and for earlier sources.
     pub silent_for: Duration,
     pub error: PullError,
 }

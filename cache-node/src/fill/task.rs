@@ -17,7 +17,7 @@ use super::{FillKey, Filled, Shared};
 use crate::blob_store::{BlobKey, BlobReader, BlobStat, VerifiedBlob, WriteError};
 use crate::error::PullError;
 
-/// Timeout for starting a new blob in the store. A hung disk must not block a pull.
+/// Timeout for starting a new blob in the blob store. A hung disk must not block a pull.
 const BEGIN_WRITE_DEADLINE: Duration = Duration::from_secs(2);
 
 pub(super) struct FillTask {
@@ -35,7 +35,7 @@ struct FlightGuard {
 /// The result of a successful fill.
 enum Outcome {
     Committed(BlobStat),
-    /// The blob was in the store already, or could not be stored.
+    /// The blob was in the blob store already, or could not be stored.
     Streamed,
 }
 
@@ -111,7 +111,7 @@ impl FillTask {
         let Some(verified) = verified else {
             return Ok(Outcome::Streamed);
         };
-        // An exclusive fill runs although the blob is stored, or beside other fills of the blob.
+        // An exclusive fill runs even if the blob is stored, and may run concurrently with other fills of the blob.
         if self.already_stored().await.is_some() {
             return Ok(Outcome::Streamed);
         }
@@ -129,7 +129,7 @@ impl FillTask {
 
     async fn already_stored(&self) -> Option<Arc<dyn BlobReader>> {
         let blob = self.shared.store.find(&self.flight.key.digest).await.ok()??;
-        // The store quarantines a corrupt copy, and this fill fetches the blob again.
+        // The blob store quarantines a corrupt replica, and this fill fetches the blob again.
         let reader = self.shared.store.open(&blob.key).await.ok()?;
         Some(Arc::from(reader))
     }

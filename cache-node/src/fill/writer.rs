@@ -1,4 +1,4 @@
-//! Writes the bytes of a fill to the store, or only hashes them if the store is full.
+//! Writes the bytes of a fill to the blob store, or only hashes them if the disk is full.
 
 use bytes::Bytes;
 use oci::Verifier;
@@ -19,7 +19,7 @@ pub(super) enum FillWriter {
 pub(super) enum AppendOutcome {
     Stored,
     Hashed,
-    /// The store failed. From now on bytes are only hashed.
+    /// The blob store failed. From now on bytes are only hashed.
     StoppedStoring(WriteError),
     Ended,
 }

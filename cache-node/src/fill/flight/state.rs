@@ -1,4 +1,4 @@
-//! The state of a fill. Decides which bytes a reader may get, and which bytes memory may drop.
+//! The state of a fill. Decides which bytes a reader may get, and which bytes may be dropped from memory.
 //!
 //! Pure: no clock, no waiting, no locks.
 
@@ -17,7 +17,7 @@ use crate::fill::window::Window;
 
 /// Bytes at the end of a blob that no reader gets before the digest is verified.
 pub(in crate::fill) const TAIL_BYTES: u64 = 64 << 10;
-/// Size of the window in memory while the blob is being stored. Older bytes are read from the store.
+/// Size of the window in memory while the blob is being stored. Older bytes are read from the blob store.
 const WINDOW_BYTES: u64 = 2 << 20;
 /// Size of the window while the blob cannot be stored. It is larger, to absorb different speeds of readers.
 pub(super) const UNSTORED_WINDOW_BYTES: u64 = 8 << 20;
@@ -29,9 +29,9 @@ pub(super) struct State {
     /// The length from the descriptor, regardless of the sources.
     pub(super) announced: Option<u64>,
     pub(super) window: Window,
-    /// Reads the part of the blob that is already in the store.
+    /// Reads the part of the blob that is already in the blob store.
     pub(super) stored: Option<Arc<dyn BlobReader>>,
-    /// Bytes are being stored, so `window` only needs those that cannot be read there yet.
+    /// Bytes are being stored, so `window` only needs the bytes that cannot be read from disk yet.
     pub(super) is_storing: bool,
     pub(super) phase: Phase,
     pub(super) failures: Vec<(Repository, PullError)>,
@@ -65,7 +65,7 @@ pub(super) struct Position {
 /// The next bytes for a reader.
 pub(in crate::fill) enum NextBytes {
     Bytes(Bytes),
-    /// Read up to this offset from the store.
+    /// Read up to this offset from the blob store.
     Stored(Arc<dyn BlobReader>, u64),
     /// The next byte has not arrived, or may not be returned yet.
     Wait,
