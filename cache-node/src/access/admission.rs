@@ -1,6 +1,6 @@
 //! Decides whether a namespace's pods may pull an image through the cache.
 //!
-//! A public repository is open to all, and a private one needs a grant. For an unknown repository, the source is
+//! A public repository is open to all, and a private repository needs a grant. For an unknown repository, the source is
 //! queried without credentials. Repositories for which the cache itself has a configured credential are open to
 //! everyone: that credential was configured for the whole cache. An image is admitted only if the cache can serve it a
 //! moment later.
@@ -38,10 +38,10 @@ const SOURCE_TIMEOUT: Duration = Duration::from_millis(900);
 const ANSWER_REUSED_FOR: Duration = Duration::from_secs(2);
 /// Maximum number of parallel requests to sources for one pod.
 const AT_ONCE: usize = 16;
-/// Maximum number of pending and reused answers.
+/// Maximum number of answers that are pending or kept for reuse.
 const ANSWERS_MAX: usize = 4096;
-/// Timeout for all images of a pod, with a request to the source and one commit that records its host. The webhook
-/// waits hardly longer.
+/// Timeout for all images of a pod, including a request to the source and one commit that records its host. The
+/// webhook's own timeout is only slightly longer.
 const ADMIT_TIMEOUT: Duration = Duration::from_millis(1100);
 /// Maximum number of grants of one repository that are searched for a credential that can be decrypted.
 const GRANTS_MAX: usize = 256;
@@ -56,7 +56,7 @@ pub(crate) struct Admissions {
 /// The parts of the node that [`Admissions`] uses.
 pub(crate) struct AdmissionParts {
     pub metadata: MetaHandle,
-    /// Queried where the replicated state does not decide.
+    /// Queried when the replicated state is not enough to decide.
     pub sources: Arc<Sources>,
     /// Records that a private repository has become public.
     pub proposals: Proposals,
@@ -77,7 +77,7 @@ impl Admissions {
             retry: RetryPolicy::NEVER,
         };
         // The client does not record its answers: anyone who can create pods could otherwise fill the state with names.
-        // A repository is recorded as public when something of it is fetched.
+        // A repository is recorded as public when content is fetched from it.
         let client = parts.sources.client().with_patience(patience).without_granted();
         let answers = Coalescer::new("admission", tasks.clone(), ANSWERS_MAX);
         Self { parts, client, answers }
@@ -96,8 +96,8 @@ impl Admissions {
         stream::iter(admissions).buffered(AT_ONCE).try_collect().await
     }
 
-    /// Decides about one image. If it is admitted, waits until its host is recorded, because the proxy requests it
-    /// right afterwards. Other hosts are not recorded: anyone can name any host.
+    /// Decides about one image. If it is admitted, waits until its host is recorded, because the proxy requests the
+    /// image right afterwards. The hosts of images that are not admitted are not recorded: anyone can name any host.
     async fn admit_one(
         &self,
         namespace: &str,
@@ -153,7 +153,7 @@ impl Admissions {
         })
     }
 
-    /// Whether this node can decrypt a credential of `repository`, of whichever namespace.
+    /// Whether this node can decrypt any namespace's credential for `repository`.
     fn can_decrypt_any(&self, state: &impl Read, repository: &Repository) -> Result<bool, ReadError> {
         let mut checked = BTreeSet::new();
         for grant in view::grants_of(state, repository, GRANTS_MAX)? {
@@ -205,11 +205,11 @@ impl Admissions {
         answer.unwrap_or(SourceAnswer::NoAnswer)
     }
 
-    /// Whether the source is down. Waits for the probe that is due, so that the first pod after an outage is rewritten.
-    /// If the caller gives up, the probe goes on in the background.
+    /// Whether the source is down. If a probe is due, waits for it, so that the first pod after an outage is rewritten.
+    /// If the caller gives up, the probe continues in the background.
     async fn is_source_down(&self, repository: &Repository, reference: &ManifestReference) -> bool {
         let sources = &self.parts.sources;
-        // Any tag will do: "not found" shows as well that the source responds.
+        // Any tag will do: "not found" also shows that the source responds.
         let tag = match reference {
             ManifestReference::Tag(tag) => tag.clone(),
             ManifestReference::Digest(_) => "latest".parse().expect("a valid tag"),
@@ -235,7 +235,7 @@ fn is_cached(state: &impl Read, image: &ImageReference) -> Result<bool, ReadErro
         return Ok(false);
     };
     let digest = match image.manifest() {
-        // Content that only other repositories contain is not available in this one.
+        // Content that only other repositories contain is not available in this repository.
         ManifestReference::Digest(digest) => view::is_linked(state, id, &digest)?.then_some(digest),
         ManifestReference::Tag(tag) => match view::tag(state, id, &tag)? {
             Some(record) => record.image_to_serve().cloned(),

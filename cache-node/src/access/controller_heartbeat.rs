@@ -1,8 +1,8 @@
 //! The controller's heartbeat. Without a controller, no further Kubernetes node gets access to private images.
 //!
-//! Every [`Place`](proto::v1::PlaceRequest) that could be committed is a heartbeat; the controller sends one every few
-//! seconds. The cache node that receives it forwards it to the others, because each of them may have to answer the
-//! webhook. The heartbeat is not stored: it is valid for seconds only.
+//! Every [`Place`](proto::v1::PlaceRequest) request that succeeds is a heartbeat; the controller sends one every few
+//! seconds. The cache node that receives it forwards it to the other cache nodes, because each of them may have to
+//! answer the webhook. The heartbeat is not stored: it is valid for seconds only.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -56,8 +56,8 @@ impl ControllerHeartbeat {
         }
     }
 
-    /// Records a heartbeat that this node has received, and forwards it to the other nodes, unless it has just forwarded
-    /// another one.
+    /// Records a heartbeat that this node has received, and forwards it to the other nodes, unless this node has just
+    /// forwarded a heartbeat.
     pub(crate) fn receive(self: &Arc<Self>) {
         self.record();
         if !is_due(&mut lock(&self.forwarded_at), Instant::now()) {

@@ -29,7 +29,7 @@ pub(crate) struct Login {
 impl EncryptionKey {
     pub(super) fn new(bytes: &[u8; KEY_BYTES]) -> Option<Self> {
         let cipher = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, bytes).ok()?);
-        // A key must not serve two purposes, so the ids have a derived one.
+        // A key must not serve two purposes, so the ids use a derived key.
         let root = hmac::Key::new(hmac::HMAC_SHA256, bytes);
         let derived = hmac::sign(&root, b"kuik credential names");
         let id_key = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());

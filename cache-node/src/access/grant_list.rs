@@ -24,7 +24,7 @@ pub(crate) struct GrantEntry {
     pub can_decrypt: bool,
 }
 
-/// Some grants, by repository and namespace.
+/// A page of grants, ordered by repository and namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GrantPage {
     pub entries: Vec<GrantEntry>,
@@ -46,7 +46,7 @@ impl GrantList {
         Self { metadata, keys }
     }
 
-    /// Returns the grants after `after`, as committed now. Without a quorum, returns those in this node's state if
+    /// Returns the grants after `after`, as committed now. Without a quorum, returns the grants in this node's state if
     /// `without_majority` allows it.
     ///
     /// # Errors

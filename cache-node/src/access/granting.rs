@@ -111,8 +111,8 @@ impl Granting {
         }
     }
 
-    /// Requests `image` from its source, first without credentials, then with each in order. Records a grant for the
-    /// first credential that works. If the source is slow, the check continues after this has returned.
+    /// Requests `image` from its source, first without credentials, then with each credential in order. Records a grant
+    /// for the first credential that works. If the source is slow, the check continues after this has returned.
     ///
     /// # Errors
     /// [`GrantError`] if the grant cannot be recorded.

@@ -1,7 +1,7 @@
-//! Which registry the host in a request path means. Clients request `reg.io:5000/a` as `reg.io-5000/a`, but another
+//! Resolves the host in a request path to a registry. Clients request `reg.io:5000/a` as `reg.io-5000/a`, but another
 //! registry may be called `reg.io-5000`. The path belongs to the registry whose images were cached first, and the cache
-//! serves no images of the other. A name that is hardly a registry's own ([`only_host_and_port`]) means host and port,
-//! unless images of a registry with that name are cached.
+//! serves no images of the other registry. A name that is unlikely to be a real host name ([`only_host_and_port`]) is
+//! read as host and port, unless images of a registry with that name are cached.
 //!
 //! A host with a port is recorded when its source has provided an image. A pod's spec is not enough: anyone can name
 //! any host, and records are never removed.
@@ -17,7 +17,7 @@ use upstream::RegistryClient;
 
 use crate::proposals::Proposals;
 
-/// Which registry the path of a host's images means to cache nodes and proxies.
+/// The registry to which cache nodes and proxies resolve the path of a host's images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PathMeaning {
     /// The host itself.
@@ -50,7 +50,8 @@ impl HostsWithPort {
         }
     }
 
-    /// Returns what the path of a host's images means now. Proposes to record the host if nothing else is missing.
+    /// Returns what the path of a host's images resolves to now. Proposes to record the host if only its record is
+    /// missing.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
@@ -82,7 +83,7 @@ impl HostsWithPort {
     }
 }
 
-/// Whether a path may mean this host: it is configured, recorded with its port, or has cached images.
+/// Whether a path may refer to this host: it is configured, recorded with its port, or has cached images.
 ///
 /// # Errors
 /// [`ReadError`] if the state cannot be read.
@@ -98,8 +99,8 @@ pub(crate) fn is_known(
         })
 }
 
-/// Returns the known hosts without a port whose names look like a host with one. Proxies need this list, because such a
-/// path would otherwise mean a host with a port.
+/// Returns the known hosts without a port whose names look like `host-port`. Proxies need this list, because they would
+/// otherwise read such a path as a host with a port.
 ///
 /// # Errors
 /// [`ReadError`] if the state cannot be read.

@@ -1,5 +1,5 @@
 //! Re-encrypts stored credentials after a key rotation. Every few seconds, the leader looks for credentials that are
-//! encrypted with a key other than the active one. It counts those whose key is missing, and logs each of them once.
+//! encrypted with a key other than the active key. It counts the credentials whose key is missing, and logs each once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

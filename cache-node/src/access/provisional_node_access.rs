@@ -12,8 +12,8 @@ use oci::Repository;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Node access expires this long after the controller's last heartbeat without a quorum. The controller sends one every
-/// few seconds, and once there is a quorum it has the access recorded within this time.
+/// Node access expires this long after the controller's last heartbeat without a quorum. The controller sends a
+/// heartbeat every few seconds, and once the quorum returns, it gets the node access recorded within this time.
 const VALID_FOR: Duration = Duration::from_secs(2 * 60);
 /// Maximum number of repositories of all nodes together: 5 000 nodes with a hundred each. They take some 50 MB.
 const REPOSITORIES_MAX: usize = 500_000;
@@ -59,14 +59,14 @@ impl Entries {
 #[error("without a quorum, the nodes' access to more than {REPOSITORIES_MAX} private repositories cannot be stored")]
 pub(crate) struct TooMany;
 
-/// The treatment of existing entries when new ones arrive.
+/// What happens to existing entries when new entries arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExistingEntries {
     /// Drop the entries of all nodes.
     DropAll,
     /// Replace the entries of the nodes that are named.
     Replace,
-    /// Keep all entries, and add the new ones.
+    /// Keep the existing entries, and add the new entries.
     Keep,
 }
 
@@ -84,10 +84,10 @@ impl ProvisionalNodeAccess {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores placements. A call without placements is a heartbeat, which keeps the existing entries valid.
+    /// Stores node access. A call without `placements` is a heartbeat, which keeps the existing entries valid.
     ///
     /// # Errors
-    /// [`TooMany`] at the first placement beyond the limit. Existing entries stay.
+    /// [`TooMany`] at the first entry beyond the limit. Existing entries stay.
     pub(crate) fn place(&self, placements: Vec<NodeAccess>, existing: ExistingEntries) -> Result<(), TooMany> {
         let mut entries = self.entries();
         if existing == ExistingEntries::DropAll || !entries.is_valid() {
@@ -109,7 +109,7 @@ impl ProvisionalNodeAccess {
         repositories.cloned().unwrap_or_default()
     }
 
-    /// Whether the controller has lately sent placements without a quorum.
+    /// Whether the controller has recently sent node access without a quorum.
     pub(crate) fn is_in_use(&self) -> bool {
         self.entries().is_valid()
     }
@@ -126,7 +126,7 @@ impl ProvisionalNodeAccess {
         repositories.is_some_and(|repositories| repositories.contains(repository))
     }
 
-    /// Returns a receiver that changes whenever placements arrive.
+    /// Returns a receiver that changes whenever node access arrives.
     pub(crate) fn changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }

@@ -1,8 +1,8 @@
 //! Decides which clients of the registry port may read a private repository.
 //!
-//! Other cache nodes may: they have already checked the client for which they request it. The proxy of a Kubernetes
-//! node may while an admitted pod on that node uses the repository. A newly scheduled pod is recorded a moment later,
-//! so an early request of its proxy waits.
+//! Other cache nodes may read it, because they have already checked the client on whose behalf they ask. The proxy of a
+//! Kubernetes node may read it while an admitted pod on that node uses the repository. A newly scheduled pod is
+//! recorded a moment later, so an early request of its proxy waits.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ pub(crate) struct ReadAccess {
     provisional_access: Arc<ProvisionalNodeAccess>,
     enforce: bool,
     /// The only repositories that anonymous clients may read, and only by digest. If `None`, they may read all public
-    /// ones.
+    /// repositories.
     open_repositories: Option<Arc<BTreeSet<Repository>>>,
 }
 
@@ -86,8 +86,8 @@ impl ReadAccess {
     /// `by_digest` tells that the content is requested by its digest, which the reader must know already.
     ///
     /// # Errors
-    /// [`PullError::Denied`] if it may not. [`PullError::Unavailable`] if another cache node may know of the node's
-    /// access, or this one has just joined. [`PullError::Internal`] if the state cannot be read.
+    /// [`PullError::Denied`] if the reader has no access. [`PullError::Unavailable`] if another cache node may know of
+    /// the node access, or this cache node has just joined. [`PullError::Internal`] if the state cannot be read.
     pub(crate) async fn authorize(
         &self,
         reader: &Reader,
@@ -102,7 +102,7 @@ impl ReadAccess {
                 "the cache denies access to {repository}: {reason}"
             )));
         }
-        // A node that joins with the blobs of an earlier life does not know yet which of them are private.
+        // A node that joins with blobs already on its disk does not know yet which of them are private.
         if self.enforce
             && !view::has_registered(&self.metadata.local(), self.metadata.member().node).map_err(unreadable)?
         {
@@ -122,8 +122,8 @@ impl ReadAccess {
         if self.wait_for_node_access(node, repository).await? {
             return Ok(());
         }
-        // Without a quorum, another cache node may know of a pod that this one does not. The proxy tries the others
-        // next.
+        // Without a quorum, another cache node may know of a pod that this node does not. The proxy tries the other
+        // cache nodes next.
         if !self.metadata.status().borrow().has_quorum {
             let reason = "the cache has no quorum, so it cannot give this node access";
             return Err(PullError::Unavailable {
@@ -189,7 +189,7 @@ fn denied(repository: &Repository, reason: &str) -> PullError {
     PullError::Denied(refusal(repository, reason))
 }
 
-/// Names the cache, so that nobody takes this for a refusal by the source registry.
+/// The message names the cache, so that nobody mistakes it for a refusal by the source registry.
 fn refusal(repository: &Repository, reason: &str) -> String {
     format!("the cache denies access to the private repository {repository}: {reason}")
 }

@@ -20,7 +20,7 @@ use crate::proposals::Proposals;
 const GRANTS_MAX: usize = 256;
 /// Maximum number of credentials for one request. Each costs a round trip.
 const CREDENTIALS_MAX: usize = 4;
-/// How long a proposal is not repeated. By then the first one is committed.
+/// Minimum time before the same proposal is repeated. By then the first proposal is committed.
 const PROPOSED_FOR: Duration = Duration::from_secs(30);
 /// Maximum number of proposals that are remembered.
 const PROPOSALS_MAX: usize = 4096;
@@ -33,7 +33,7 @@ pub(crate) struct StoredCredentials {
     recent: Mutex<HashMap<Finding, Instant>>,
 }
 
-/// The source refuses this credential for the repository. Without a credential: the repository is public.
+/// With a credential: the source refuses that credential for the repository. With `None`: the repository is public.
 type Finding = (Repository, Option<CredentialId>);
 
 impl StoredCredentials {
@@ -65,7 +65,7 @@ impl StoredCredentials {
             };
             match self.keys.decrypt(id, &stored.key_id, &stored.sealed) {
                 Some(login) => credentials.push((grant, Arc::new(login.credential()))),
-                // The leader warns of it once, and counts it.
+                // The leader logs one warning for this credential, and counts it.
                 None => tracing::debug!(
                     origin = stored.origin,
                     key_id = stored.key_id,
@@ -101,7 +101,7 @@ impl StoredCredentials {
         Ok(())
     }
 
-    /// Whether this finding was not proposed lately. Remembers it.
+    /// Whether this finding was not proposed recently. If so, remembers it as proposed now.
     fn is_new(&self, repository: &Repository, id: Option<CredentialId>) -> bool {
         let now = Instant::now();
         let mut recent = self.recent();
@@ -134,7 +134,7 @@ impl StoredCredentials {
     }
 }
 
-/// Sorts refused credentials last, and the others by the time at which they last worked, newest first.
+/// Sorts refused credentials last, and otherwise by the time at which a credential last worked, newest first.
 fn preference(grant: &Grant) -> (bool, std::cmp::Reverse<u64>) {
     let record = &grant.record;
     (

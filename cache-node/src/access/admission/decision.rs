@@ -32,7 +32,7 @@ pub(crate) enum NotReadyReason {
     HostNotRecorded,
     /// The maximum number of hosts with a port is recorded.
     TooManyHosts,
-    /// The path of the image means another registry.
+    /// The image's path in the cache refers to another registry.
     AmbiguousPath,
 }
 
@@ -53,7 +53,7 @@ impl fmt::Display for NotReadyReason {
 }
 
 impl Admission {
-    /// Admits an image only if its path means the image's own host.
+    /// Admits an image only if its path refers to the image's own host.
     pub(super) fn given_path_meaning(self, meaning: PathMeaning) -> Self {
         match (self, meaning) {
             (Self::Admitted, PathMeaning::NotRecorded) => Self::NotReady(NotReadyReason::HostNotRecorded),
@@ -128,8 +128,9 @@ impl Facts {
         }
     }
 
-    /// Without a controller, only nodes that already run such a pod can pull the image from the cache. The pod is
-    /// admitted all the same if the source is unreachable, because a direct pull would fail on every node.
+    /// Without a controller, only nodes that already run such a pod can pull the image from the cache. If the image is
+    /// cached and the source is unreachable, the pod is admitted anyway, because a direct pull would fail on every
+    /// node.
     fn decide_granted(self, answer: SourceAnswer) -> Admission {
         match self.node_gets_access || (self.is_cached && answer == SourceAnswer::NoAnswer) {
             true => Admission::Admitted,

@@ -1,7 +1,7 @@
 //! Checks of credentials at slow sources, which continue after the controller has got its answer.
 //!
-//! Each check runs as a task of the node until it ends, its grants are revoked or the node stops. The same check never
-//! runs twice at once, and their number is limited.
+//! Each check runs as a task of the node until it ends, its grants are revoked or the node stops. Identical checks
+//! never run concurrently, and the number of checks is limited.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Login;
 
-/// Maximum number of checks at once. Each has a connection to a source. The controller repeats a request whose check
+/// Maximum number of concurrent checks. Each has a connection to a source. The controller repeats a request whose check
 /// was dropped.
 const CHECKS_MAX: usize = 64;
 /// Maximum number of checks at one host, so that a host that never responds does not use up the limit.
@@ -36,7 +36,7 @@ pub(super) struct BackgroundChecks {
 #[derive(Default)]
 struct RunningChecks(Mutex<HashMap<BackgroundCheck, CancellationToken>>);
 
-/// Removes a check from the running ones when its task ends or is cancelled.
+/// Removes a check from the running checks when its task ends or is cancelled.
 struct RunningGuard {
     check: BackgroundCheck,
     running: Arc<RunningChecks>,
@@ -70,7 +70,7 @@ impl BackgroundChecks {
         });
     }
 
-    /// Cancels the checks of a namespace, or only those for one repository, so that they grant nothing any more.
+    /// Cancels the checks of a namespace, or only its checks for one repository, so that they record no grant.
     pub(super) fn cancel(&self, namespace: &str, repository: Option<&Repository>) {
         let running = self.running.lock();
         let revoked = running.iter().filter(|(check, _)| {

@@ -13,8 +13,8 @@ use upstream::{Identity, Phase, RegistryClient, UpstreamError};
 use super::{CREDENTIALS_MAX, GrantError, GrantOutcome, OfferedCredential, write};
 use crate::access::keys::KeyRing;
 
-/// No further logins are checked after this many requests without a response: the source will not respond to the next
-/// one either.
+/// No further logins are checked after this many requests without a response, because the source would not respond to
+/// further requests either.
 const NO_ANSWERS_MAX: usize = 3;
 
 /// Checks logins at source registries.
@@ -44,8 +44,8 @@ pub(super) struct NoAnswer {
 }
 
 impl LoginChecks {
-    /// Requests `image`, first without credentials, then with each in order. Returns [`NoAnswer`] if no login worked,
-    /// but the source did not respond to one that might have.
+    /// Requests `image`, first without credentials, then with each credential in order. Returns [`NoAnswer`] if no
+    /// login worked, but the source did not respond to a login that might have worked.
     pub(super) async fn grant(
         &self,
         namespace: &str,
