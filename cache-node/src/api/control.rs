@@ -57,7 +57,7 @@ pub(crate) struct ControlParts {
 /// Serves the controller and the webhook.
 pub(crate) struct ControlApi {
     parts: Arc<OnceLock<Arc<ControlParts>>>,
-    /// Gets the number of cache nodes until this one has joined them.
+    /// Receives the number of cache nodes from the controller, until this node has joined the cluster.
     n_nodes: watch::Sender<Option<u32>>,
     /// Without TLS there are no roles, and every client may make every call.
     has_tls: bool,
@@ -232,13 +232,13 @@ impl pb::control_server::Control for ControlApi {
             Err(status) if status.code() == tonic::Code::Unavailable => {
                 let n_nodes = Some(request.get_ref().replicas).filter(|replicas| *replicas > 0);
                 self.n_nodes.send_replace(n_nodes);
-                // The cluster itself has to know it, too.
+                // Fail anyway, so that the controller retries: the cluster itself must record the number, too.
                 return Err(status);
             }
             parts => parts?,
         };
         let mut request = request.into_inner();
-        // They are reported even if the number cannot be recorded, as without a quorum.
+        // Lost volumes are reported even if the number of nodes cannot be recorded, for example without a quorum.
         if let Some(lost) = request.lost_volumes.take() {
             parts.reports.receive_lost_volumes(lost.volumes);
         }

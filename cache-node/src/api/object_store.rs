@@ -9,7 +9,7 @@ use super::ControlParts;
 use super::control::wire::write_for_operator;
 use crate::object_store::{Objects, OtherOwner, recorded_home};
 
-/// Makes the changes of a request, on the leader.
+/// Applies the changes of a request. Only the leader does this.
 ///
 /// # Errors
 /// A status for the caller.
@@ -86,7 +86,7 @@ async fn check_take_over(objects: &Objects, home: Option<BlobHome>) -> Result<()
     Err(Status::failed_precondition(format!("{reason}; or add --force")))
 }
 
-/// Full disks would make the leader remove images, also from the store.
+/// Checks that the blobs fit on the disks. Full disks would make the leader evict images, also from the object store.
 async fn check_room(objects: Option<&Objects>, object_bytes: u64) -> Result<(), Status> {
     let Some(objects) = objects else {
         let reason = "only the object store has some blobs, and it is not configured. Configure it again; or add --force, \

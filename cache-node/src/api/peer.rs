@@ -1,4 +1,4 @@
-//! The gRPC service for other cache nodes: blobs, the controller's heartbeat, the end of an upgrade, and restarts.
+//! The gRPC service for other cache nodes: blobs, the controller's heartbeat, finalizing an upgrade, and restarts.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -87,7 +87,8 @@ impl Peer for PeerApi {
             }));
         }
         let blobs = self.blobs()?;
-        // Read before the copies are checked, so that it changes for the caller if one of them disappears meanwhile.
+        // Read the token before checking the replicas, so that the caller sees it change if a replica disappears
+        // meanwhile.
         let copies_token = blobs.copies_token();
         let held = blobs.are_stored(&digests).await;
         let held = held.ok_or_else(|| Status::unavailable("disk does not respond"))?;

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::ControlParts;
 use super::control::wire::{parse_references, write_for_operator};
 
-/// Makes the changes of a request, on the leader.
+/// Applies the changes of a request. Only the leader does this.
 ///
 /// # Errors
 /// A status for the caller.
@@ -37,7 +37,7 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
     let mut reply = ChangeImagesReply::default();
     let is_desired = |image: &ImageReference| view::desired(&metadata.local(), image).map_err(unreadable);
     for image in &unpin {
-        // The controllers end all other pins.
+        // If there is a controller, only inherited pins can be removed here. It removes all other pins itself.
         if is_desired(image)?.is_none_or(|record| has_controller && !record.is_inherited) {
             reply.unknown.push(image.to_string());
         }
@@ -73,7 +73,7 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         };
         write_for_operator(parts, Command::NoteUsage(usage)).await?;
     }
-    // A digest stays as long as a tag or an index has it.
+    // A digest stays as long as a tag or an index refers to it.
     for image in &remove {
         let Some(digest) = &image.digest else { continue };
         let keepers = view::keepers(&metadata.local(), digest, Some(&image.repository)).map_err(unreadable)?;

@@ -1,8 +1,8 @@
 //! The reports as the admin port serves them, without private repositories. That port has neither TLS nor
 //! authentication.
 //!
-//! Where access is enforced, an image of a private repository looks like one that was never cached, a fill does not
-//! name its repository, and the status reports neither the refusals of a source nor problems with credentials.
+//! Where access is enforced, an image of a private repository looks as if it was never cached, a fill does not name its
+//! repository, and the status reports neither the refusals of a source nor problems with credentials.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ impl RedactedReports {
                     HIDDEN.clone_into(&mut named.image);
                 }
             }
-            // These include repositories that are not known to be public.
+            // The answers include repositories that are not known to be public.
             for answer in &mut status.answered {
                 HIDDEN.clone_into(&mut answer.repository);
             }
@@ -69,13 +69,13 @@ impl RedactedReports {
     /// Returns [`Reports::images`] without private images.
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as the unredacted report.
     pub(crate) fn images(&self) -> Result<ImagesReport, AdminError> {
         let mut report = self.reports.images()?;
         if self.read_access.is_enforced() {
             report.images.retain(|image| !image.private);
             report.by_digest.retain(|image| !image.private);
-            // Nobody knows yet whether these are private.
+            // It is not known yet whether the failed images are private.
             report.failed.clear();
             let public = report.images.iter().chain(&report.by_digest).map(Image::name);
             report.damaged = public.filter(|name| report.damaged.contains(name)).collect();
@@ -86,7 +86,7 @@ impl RedactedReports {
     /// Returns [`Reports::explain`].
     ///
     /// # Errors
-    /// As there. Redacted images are [`AdminError::NotFound`].
+    /// The same errors as the unredacted report. Redacted images are [`AdminError::NotFound`].
     pub(crate) async fn explain(&self, image: &str) -> Result<ExplainReport, AdminError> {
         match image.parse::<ImageReference>() {
             Ok(reference) if self.read_access.is_enforced() && !self.is_visible(&reference) => Err(unknown(&reference)),
@@ -97,8 +97,8 @@ impl RedactedReports {
     /// Returns [`Reports::missing`].
     ///
     /// # Errors
-    /// As there. Where access is enforced, it tells only of repositories that are known to be public, and nothing of their
-    /// sources' answers: the report would show what others requested.
+    /// The same errors as the unredacted report. Where access is enforced, the report covers only repositories that are
+    /// known to be public, and omits the answers of their sources, which would show what other clients requested.
     pub(crate) fn missing(&self, image: &str) -> Result<MissingReport, AdminError> {
         let reference = image.parse::<ImageReference>().ok();
         let Some(reference) = reference.filter(|_| self.read_access.is_enforced()) else {

@@ -36,7 +36,7 @@ pub(crate) struct Registry {
 pub(crate) struct RegistryParts {
     /// The replicated state.
     pub metadata: MetaHandle,
-    /// Has the configured hosts, which a path `host-port` may mean. The state has the others.
+    /// Has the configured hosts that a path `host-port` may refer to. The state has the other known hosts.
     pub client: RegistryClient,
     /// Whether the cluster has no certificates, so that requests without TLS may come from kuik's own components.
     pub trusts_plain: bool,
@@ -66,7 +66,8 @@ impl Registry {
     ) -> Result<Repository, PullError> {
         let repository = Repository::from_path(name, context.ns.as_ref(), |host| self.is_known_host(host))
             .map_err(PullError::Name)?;
-        // Copies between nodes are recorded under this host. It would give clients access to blobs of any repository.
+        // Blobs that are copied between nodes are recorded under this host. It would give clients access to blobs of
+        // any repository.
         if repository.host.as_str() == RESERVED_HOST && self.scope(context).needs_proof() {
             return Err(PullError::NotFound);
         }
@@ -140,7 +141,7 @@ impl Registry {
     }
 }
 
-/// Whether a request counts as a use. Those of other cache nodes do not: these nodes note the use.
+/// Whether a request counts as a use. Requests from other cache nodes do not, because those nodes note the use.
 fn is_pull(request: RequestScope) -> bool {
     request.may_ask_owner() && request.urgency != Urgency::Background
 }
@@ -155,7 +156,7 @@ fn manifest_answer(raw: &RawManifest, notes: Notes, head: bool) -> ManifestAnswe
     }
 }
 
-/// Limits the wait of a client that can try the next host. The fetch that was started for it goes on.
+/// Limits the wait of a client that can try the next host. The fetch that was started for the client continues.
 async fn within_client_timeout<T>(
     request: RequestScope,
     answer: impl Future<Output = Result<T, PullError>>,

@@ -1,6 +1,6 @@
 //! The reports of this node for its admin port, in the formats of [`proto::report`].
 //!
-//! Blobs are reported as stored only after a check of the disk for this very report.
+//! A blob is reported as stored only if it is found on the disk while the report is built.
 
 mod degraded;
 mod explain;
@@ -48,7 +48,7 @@ const TROUBLES_MAX: usize = 100;
 pub(crate) struct Reports {
     parts: ReportParts,
     lost_volumes: LostVolumes,
-    /// The shortage in the last status.
+    /// The space deficit in the last status.
     shortage: Mutex<Option<Shortage>>,
 }
 
@@ -65,9 +65,9 @@ pub(crate) struct ReportParts {
     pub provenance: Arc<Provenance>,
     /// The source registries, and which of them are unavailable.
     pub sources: Arc<Sources>,
-    /// The counts of the last disk sweep.
+    /// The counts of the last disk scan.
     pub inventory: Sweeps,
-    /// The regular check of all blobs; `None` if it is disabled.
+    /// The scrub, which checks all replicas periodically; `None` if it is disabled.
     pub scrub: Option<Scrub>,
     /// The tasks of the object store; `None` if this node has none.
     pub objects: Option<Arc<Objects>>,
@@ -89,7 +89,7 @@ impl Reports {
         }
     }
 
-    /// Takes note of the volumes that the controller reports as lost, instead of those that it reported before.
+    /// Records the volumes that the controller reports as lost, replacing its previous report.
     pub(crate) fn receive_lost_volumes(&self, volumes: Vec<proto::v1::LostVolume>) {
         self.lost_volumes.replace(volumes);
     }
@@ -117,7 +117,7 @@ impl Reports {
         });
         let (mut problems, mut degraded): (Vec<_>, Vec<_>) = self.degraded(&raft, space).into_iter().unzip();
         problems.extend(std::iter::repeat_n(Problem::Source, self.n_unavailable_sources()));
-        // It belongs to the problem that there is no quorum, and is not another one.
+        // This reason explains the missing quorum, so it does not count as a further problem.
         let no_quorum_reason = self.parts.metadata.no_quorum_reason().borrow().clone();
         degraded.extend((!no_quorum_reason.is_empty()).then_some(no_quorum_reason));
         let cluster = view::cluster(&self.parts.metadata.local()).ok().flatten();
@@ -132,7 +132,7 @@ impl Reports {
         let status = NodeStatus {
             node_id: Some(raft.node.get()),
             ordinal: self.parts.peers.view().own(),
-            // It stays the same in all epochs.
+            // The storage id stays the same in all epochs.
             cluster_id: cluster.as_ref().map(|cluster| cluster.storage_id.to_string()),
             epoch: cluster.as_ref().map(|cluster| cluster.epoch),
             role: role(&raft),
@@ -167,7 +167,7 @@ impl Reports {
         (status, problems)
     }
 
-    /// Returns how many more cache nodes can fail before there is no quorum, or no copy of an image in use.
+    /// Returns how many more cache nodes can fail before there is no quorum, or no replica of an image in use.
     pub(crate) fn failure_tolerance(&self, raft: &RaftStatus) -> u32 {
         let peers = self.parts.peers.view();
         let is_up = |node: meta::NodeId| {
@@ -180,13 +180,13 @@ impl Reports {
         failure_tolerance::compute(raft, is_up, self.parts.status_log.fewest_copies())
     }
 
-    /// Returns why this node records nothing, if its disk is that full.
+    /// Returns the reason if this node's disk is so full that the node records nothing.
     pub(crate) fn exhausted_disk(&self) -> Option<String> {
         let is_exhausted = self.parts.disk.borrow().fullness == Fullness::Exhausted;
         self.disk_problem().filter(|_| is_exhausted)
     }
 
-    /// Returns what is wrong with this node's disk, with the way out.
+    /// Returns what is wrong with this node's disk, and how to fix it.
     pub(crate) fn disk_problem(&self) -> Option<String> {
         self.parts.disk.borrow().reasons().last()
     }
@@ -206,13 +206,13 @@ impl Reports {
         Some(self.object_store()?.problem?.message)
     }
 
-    /// Returns some of the images with a blob that was lately missing or corrupt in the object store.
+    /// Returns some of the images with a blob that was recently missing or corrupt in the object store.
     pub(crate) fn images_with_bad_objects(&self) -> Vec<String> {
         let objects = self.parts.objects.as_deref();
         objects.map(Objects::images_with_bad_objects).unwrap_or_default()
     }
 
-    /// Returns how many copies this node lacks. `None` before its first sweep.
+    /// Returns how many replicas this node lacks. `None` before its first scan.
     pub(crate) fn missing_copies(&self) -> Option<MissingCopies> {
         let copies = self.parts.inventory.inventory().copies;
         self.parts.inventory.has_searched().then_some(MissingCopies {
@@ -221,7 +221,7 @@ impl Reports {
         })
     }
 
-    /// Returns the copies on this node's disk that were lately found corrupt or missing. `None` if there are none.
+    /// Returns the replicas on this node's disk that were recently found corrupt or missing. `None` if there are none.
     pub(crate) fn bad_copies(&self) -> Option<BadCopies> {
         let scrub = self.parts.scrub.as_ref()?.status();
         scrub.bad_copy_found_ms_ago.map(|found_ms_ago| BadCopies {
@@ -230,7 +230,7 @@ impl Reports {
         })
     }
 
-    /// Returns the progress of the regular check of all blobs. `None` if it is disabled.
+    /// Returns the progress of the scrub. `None` if it is disabled.
     pub(crate) fn scrub_progress(&self) -> Option<ScrubProgress> {
         let scrub = self.parts.scrub.as_ref()?.status();
         Some(ScrubProgress {
@@ -240,8 +240,8 @@ impl Reports {
         })
     }
 
-    /// Returns the lack of space as of the last status, which the gauges request every few seconds. So this does not wait for
-    /// the disk.
+    /// Returns the space deficit as of the last status, without waiting for the disk. The gauges refresh the status
+    /// every few seconds.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         self.shortage.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -19,9 +19,9 @@ use crate::access::provisional_node_access::{ExistingEntries, ProvisionalNodeAcc
 /// How long an election may take. Until then the cluster may have no leader although enough nodes are up for a quorum.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Commits which private repositories each Kubernetes node may pull. A request without placements is a heartbeat. It is
-/// committed, too, because it must not count while node access cannot be recorded. Without a quorum, the placements are
-/// stored in memory if the controller allows it with `without_majority`.
+/// Commits which private repositories each Kubernetes node may pull. A request without entries is a heartbeat. It is
+/// committed, too, because a heartbeat must not count while node access cannot be recorded. Without a quorum, node
+/// access is stored in memory if the controller allows it with `without_majority`.
 pub(super) async fn place(
     metadata: &MetaHandle,
     provisional_access: &ProvisionalNodeAccess,
@@ -85,7 +85,7 @@ fn placement(placement: pb::Placement) -> Result<NodeAccess, Status> {
     })
 }
 
-/// Returns an empty placement for each recorded node that `placements` do not name, so that it loses its access.
+/// Returns an empty entry for each recorded node that `placements` does not name, so that the node loses its access.
 fn empty_placements_of_other_nodes(
     metadata: &MetaHandle,
     placements: &[NodeAccess],
@@ -101,8 +101,8 @@ fn empty_placements_of_other_nodes(
     Ok(others.map(empty).collect())
 }
 
-/// Adds to each placement the repositories that are already recorded for its node. Only the leading controller changes
-/// these records, so they do not change before the new placements are committed.
+/// Adds to each entry the repositories that are already recorded for its node. Only the leading controller changes
+/// these records, so they do not change before the new entries are committed.
 fn add_recorded(metadata: &MetaHandle, placements: &mut [NodeAccess]) -> Result<(), Status> {
     let state = metadata.local();
     for placement in placements {

@@ -46,7 +46,7 @@ pub(super) async fn change_all(metadata: &MetaHandle, request: pb::ChangeDesired
 /// Makes the blobs of these images the bootstrap set.
 pub(super) async fn set_bootstrap_images(metadata: &MetaHandle, references: &[String]) -> Result<(), Status> {
     let images = parse_references(references)?;
-    // A node that lags would remove the blobs of images that it does not know yet.
+    // A lagging node would remove from the set the blobs of images that it does not know yet.
     let current = metadata.linearizable().await;
     current.map_err(|error| Status::unavailable(one_line(&error)))?;
     let state = metadata.local();

@@ -12,9 +12,9 @@ use super::wire::write;
 use crate::membership::feature_level;
 use crate::peers::Peers;
 
-/// A node beyond the wanted number that has not responded for this long was removed.
+/// A node beyond the wanted number counts as removed if it has not responded for this long.
 const REMOVED_AFTER: Duration = Duration::from_secs(10);
-/// The same for a node of an earlier version: as long as an upgrade can be rolled back.
+/// The same timeout for a node of an earlier version. It equals the rollback window.
 const UPGRADED_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 pub(super) async fn set(metadata: &MetaHandle, peers: &Peers, request: &pb::SetSizeRequest) -> Result<(), Status> {
@@ -44,7 +44,8 @@ pub(super) async fn set(metadata: &MetaHandle, peers: &Peers, request: &pb::SetS
                 "an upgrade can still be rolled back: the number of nodes is recorded later",
             ));
         }
-        // Removed nodes would only stop, and their votes would be missing. So this ends the time for a rollback.
+        // Removed nodes would stop without being decommissioned, and their votes would be missing. So this ends the
+        // rollback window.
         let is_removed = |id| surplus.iter().any(|node| node.id == id && is_gone(node));
         let raised = feature_level::raise_without(metadata, FeatureLevel::REMOVAL, is_removed).await;
         raised.map_err(|error| Status::failed_precondition(one_line(&error)))?;
@@ -57,12 +58,13 @@ pub(super) async fn set(metadata: &MetaHandle, peers: &Peers, request: &pb::SetS
 struct Surplus {
     id: NodeId,
     slot: u32,
-    /// Whether its version can leave the cluster. An earlier one stopped long ago, or is still being upgraded.
+    /// Whether its version supports decommissioning. A node of an earlier version stopped long ago, or is still being
+    /// upgraded.
     can_leave: bool,
 }
 
 impl Surplus {
-    /// Returns the time without a response after which it was removed.
+    /// Returns the time without a response after which the node counts as removed.
     fn gone_after(&self) -> Duration {
         match self.can_leave {
             true => REMOVED_AFTER,

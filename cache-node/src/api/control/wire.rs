@@ -18,7 +18,8 @@ pub(in crate::api) async fn write(metadata: &MetaHandle, command: Command) -> Re
     outcome.accepted().map_err(|reason| rejected(&reason))
 }
 
-/// Writes for a command line, which does not retry: a full disk is no missing leader.
+/// Writes a command for the CLI, which does not retry. A full disk gets its own status, so that it is not mistaken for
+/// a missing leader.
 pub(in crate::api) async fn write_for_operator(parts: &ControlParts, command: Command) -> Result<Outcome, Status> {
     match parts.metadata.write(command).await {
         Ok(outcome) => outcome.accepted().map_err(|reason| rejected(&reason)),

@@ -78,8 +78,8 @@ impl Reports {
         reasons
     }
 
-    /// Counts the sources that failed. Leaves out those of which nothing is stored: a misspelt host
-    /// fails, too, and no image is missing for it. If the state is unreadable, counts all that failed.
+    /// Counts the sources that failed. Ignores sources from which nothing is cached: a misspelt host fails, too, and no
+    /// image is missing because of it. If the state is unreadable, counts all sources that failed.
     pub(super) fn n_unavailable_sources(&self) -> usize {
         let state = self.parts.metadata.local();
         let mut failed = self.parts.sources.failures();

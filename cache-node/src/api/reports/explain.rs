@@ -11,7 +11,7 @@ use super::{Reports, is_private, platform, unreadable};
 use crate::blob_store::Space;
 use crate::sources::last_answers::LastAnswer;
 
-/// Blobs of one manifest that are looked for on the disk at a time. It may have thousands.
+/// Number of a manifest's blobs that are looked up on the disk concurrently. A manifest may have thousands.
 const BLOBS_AT_ONCE: usize = 16;
 
 impl Reports {
@@ -109,7 +109,7 @@ impl Reports {
         let mut blobs = Vec::new();
         for named in record.references.blobs.chunks(BLOBS_AT_ONCE) {
             let reports = join_all(named.iter().map(|blob| self.blob(&blob.digest, blob.size, space))).await;
-            // Clients fetch some layers from the layer's own `urls`. Those do not count as missing.
+            // Clients fetch some layers from the layer's own `urls`. Such layers do not count as missing.
             let counted = reports
                 .into_iter()
                 .zip(named)
@@ -225,8 +225,8 @@ fn find(state: &impl Read, reference: &ImageReference) -> Result<Option<ImageRec
     Ok(record.map(|record| ImageRecords { digest, record, tag }))
 }
 
-/// Returns the source's last answer about a tag: the one to this node, or the one in the cluster's record, whichever is
-/// newer.
+/// Returns the source's last answer about a tag: the answer that this node received or the answer that the cluster
+/// recorded, whichever is newer.
 fn last_answer(record: &TagRecord, own_answer: Option<LastAnswer>) -> Option<LastAnswer> {
     // Some sources report a digest that does not match the content they send.
     let matches = |answer: &LastAnswer| [&record.serving, &record.candidate].contains(&&Some(answer.digest.clone()));

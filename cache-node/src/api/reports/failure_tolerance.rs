@@ -3,8 +3,8 @@
 use meta::NodeId;
 use raft::RaftStatus;
 
-/// Returns the number of nodes that can fail before there is no quorum, or no copy of the image in use that has the
-/// `fewest_copies`.
+/// Returns the number of nodes that can fail before there is no quorum, or an image in use has no replica left.
+/// `fewest_copies` is the lowest number of replicas of any image in use.
 pub(super) fn compute(raft: &RaftStatus, is_up: impl Fn(NodeId) -> bool, fewest_copies: Option<u32>) -> u32 {
     if !raft.has_quorum {
         return 0;
@@ -16,7 +16,7 @@ pub(super) fn compute(raft: &RaftStatus, is_up: impl Fn(NodeId) -> bool, fewest_
     fewest_copies.map_or(votes, |copies| votes.min(copies.saturating_sub(1)))
 }
 
-/// Whether a node with a new disk responds at the address of this one, and will get its vote.
+/// Whether a newer member, with a new disk, has the address of `node` and will take over its vote.
 fn is_replaced(raft: &RaftStatus, node: NodeId) -> bool {
     let address = |node: &NodeId| raft.members.get(node).map(|info| &info.address);
     let newer = raft.members.keys().filter(|other| **other > node);

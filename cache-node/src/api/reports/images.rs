@@ -11,11 +11,11 @@ use proto::v1::ImagePhase;
 
 use super::{Reports, is_private, platform, unreadable};
 
-/// Maximum number of tags in one report, and of images without one.
+/// Maximum number of tags in one report. The same limit applies to images without a tag.
 const IMAGES_MAX: usize = 10_000;
 /// Maximum number of bad objects whose images are looked up.
 const BAD_OBJECTS_MAX: usize = 1000;
-/// Records read at once while listing.
+/// Records read at a time while listing.
 const PAGE: usize = 500;
 
 impl Reports {
@@ -90,7 +90,7 @@ fn add_digests(state: &impl Read, report: &mut ImagesReport) -> Result<(), meta:
         let page = view::list_digest_images(state, cursor.as_ref(), PAGE)?;
         for (reference, usage) in &page.images {
             let Some(digest) = &reference.digest else { continue };
-            // Anyone can name a digest, and it may be that of a blob.
+            // Anyone can name a digest, and it may be the digest of a blob rather than a manifest.
             if view::Links::of(state, &reference.repository)?
                 .manifest(digest)?
                 .is_some()

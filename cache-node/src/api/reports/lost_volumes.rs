@@ -1,4 +1,4 @@
-//! The volumes of cache nodes that are lost. Only the controller can find out; it repeats them every few seconds.
+//! The lost volumes of cache nodes. Only the controller can detect them; it resends the list every few seconds.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -6,9 +6,9 @@ use std::time::Duration;
 use proto::report::LostVolume;
 use tokio::time::Instant;
 
-/// How long they are reported after the controller's last message. It covers the change to another controller.
+/// How long lost volumes are reported after the controller's last message. It covers a failover of the controller.
 const VALID_FOR: Duration = Duration::from_secs(120);
-/// More than there are cache nodes.
+/// Maximum number of volumes in the list, which is more than there are cache nodes.
 const VOLUMES_MAX: usize = 100;
 
 /// The last list, in memory only.

@@ -8,10 +8,11 @@ use proto::v1::{ImagePhase, ImageState};
 use crate::blob_store::Space;
 use crate::blob_store::disk::Thresholds;
 
-/// Images that are named in each list. Both must fit into the 1 KiB of an event.
+/// Number of images that are named in each list. Both lists must fit into the 1 KiB of an event.
 const NAMED_MAX: usize = 3;
 
-/// Returns the shortage of a node that lacks `copy_bytes` of copies, given the desired `images`. `None` if it has room.
+/// Returns the space deficit of a node that lacks `copy_bytes` of replicas, given the desired `images`. `None` if the
+/// node has enough free space.
 pub(super) fn compute<'a>(
     images: impl Iterator<Item = &'a ImageState>,
     space: Space,
