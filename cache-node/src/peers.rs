@@ -37,8 +37,8 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Starts with `view`, which has the nodes of the configuration, and with those in the replicated state. Follows their
-    /// changes and pings the nodes in `tasks`.
+    /// Starts with the configured nodes in `view` and the nodes in the replicated state. Follows their changes and
+    /// pings the nodes in `tasks`.
     pub(crate) fn start(
         view: PeerView,
         metadata: &MetaHandle,

@@ -17,7 +17,7 @@ pub struct PeerAddress {
     pub admin: Option<String>,
 }
 
-/// The addresses of any cache node, with [`AddressPattern::ORDINAL`] in place of its number.
+/// The addresses of any cache node, with [`AddressPattern::ORDINAL`] in place of its ordinal.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AddressPattern {
@@ -29,7 +29,7 @@ pub(crate) struct AddressPattern {
 impl AddressPattern {
     const ORDINAL: &str = "{ordinal}";
 
-    /// Returns the addresses of the node with that number.
+    /// Returns the addresses of the node with this ordinal.
     pub(crate) fn of(&self, ordinal: u32) -> PeerAddress {
         let address = |pattern: &String| pattern.replace(Self::ORDINAL, &ordinal.to_string());
         PeerAddress {

@@ -1,4 +1,4 @@
-//! The gRPC client to other cache nodes: which blobs they have or are to fetch.
+//! The gRPC client to other cache nodes. It asks which blobs they have, and tells them which blobs to fetch.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ pub(super) fn endpoint(address: &PeerAddress) -> Result<Endpoint, tonic::transpo
 }
 
 impl Peers {
-    /// Requests a node to store copies of blobs that can be fetched through `repository`. The node responds once it has
+    /// Asks a node to store replicas of blobs that can be fetched through `repository`. The node responds once it has
     /// started.
     pub(crate) async fn keep(
         &self,
@@ -78,14 +78,14 @@ impl Peers {
         Ok(self.held(ordinal, digests, None).await?.held)
     }
 
-    /// Queries a token that changes whenever a copy on the node may be gone. `None` from earlier versions, and while the
-    /// node's disk does not respond.
+    /// Queries a token that changes whenever a replica on the node may be gone. `None` from earlier versions, and while
+    /// the node's disk does not respond.
     pub(crate) async fn copies_token(&self, ordinal: Ordinal) -> Result<Option<u64>, PeerError> {
         Ok(self.held(ordinal, &[], None).await?.copies_token)
     }
 
-    /// Queries which blobs a node has, if it has `applied` that layout; none if it has not. The results are in the order of
-    /// the digests.
+    /// Queries which blobs a node has, provided that it has applied the layout `applied`; otherwise it reports no
+    /// blobs. The results are in the order of the digests.
     pub(crate) async fn have_blobs_under(
         &self,
         ordinal: Ordinal,
@@ -112,7 +112,7 @@ impl Peers {
         Ok(HeldReply { held, ..reply })
     }
 
-    /// Queries which copies a node has and keeps. The results are in the order of the digests.
+    /// Queries which replicas a node has and keeps. The results are in the order of the digests.
     pub(crate) async fn confirm_copies(
         &self,
         ordinal: Ordinal,
@@ -138,14 +138,14 @@ impl Peers {
         Ok(reply.into_inner())
     }
 
-    /// Queries the present start of a node.
+    /// Queries the current boot of a node: its node id, its boot count, and whether it is ready.
     pub(crate) async fn get_boot(&self, ordinal: Ordinal) -> Result<GetBootReply, PeerError> {
         let reply = self.grpc(ordinal)?.get_boot(Request::new(GetBootRequest {})).await;
         let reply = reply.map_err(|status| failed(ordinal, status))?;
         Ok(reply.into_inner())
     }
 
-    /// Asks the leader to remove unused images for this node. Returns whether that may happen now.
+    /// Asks the leader to evict unused images to free space on this node. Returns `false` if the leader postpones that.
     pub(crate) async fn request_room(&self, leader: Ordinal, request: RequestRoomRequest) -> Result<bool, PeerError> {
         let reply = self.grpc(leader)?.request_room(Request::new(request)).await;
         let reply = reply.map_err(|status| failed(leader, status))?;

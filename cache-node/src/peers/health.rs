@@ -1,4 +1,4 @@
-//! Which cache nodes are up: those that responded to the last ping or request.
+//! Tracks which cache nodes are up. A node is up if it responded to the last ping or request.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,11 +11,11 @@ use upstream::NodeClient;
 
 use super::view::{Ordinal, Peer, PeerView};
 
-/// How often each peer is pinged. A dead one is noticed by this or by the first request to it.
+/// How often each peer is pinged. A dead peer is noticed by a ping or by the first request to it.
 const PING_EVERY: Duration = Duration::from_millis(500);
-/// How long a starting node waits for the first response of the others. They ping each other every half second.
+/// How long a starting node waits for a first response from the other nodes. Nodes ping each other every half second.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
-/// How often it checks meanwhile.
+/// How often a starting node checks for these responses.
 const SETTLE_POLL: Duration = Duration::from_millis(20);
 /// A node that has been down for this long counts as gone. Restarting its pod takes less, also on another Kubernetes node.
 const GONE_AFTER: Duration = Duration::from_secs(10 * 60);
@@ -41,12 +41,12 @@ impl PeerView {
         ordinal == self.own || self.peer(ordinal).is_some_and(is_up)
     }
 
-    /// Whether a node has been down for so long that the others go on without it. It may come back all the same.
+    /// Whether a node has been down for so long that the other nodes continue without it. It may still come back.
     pub(crate) fn is_gone(&self, ordinal: Ordinal) -> bool {
         self.has_been_down_for(ordinal, GONE_AFTER)
     }
 
-    /// Whether a node has not responded for that long.
+    /// Whether a node has not responded for at least `time`.
     pub(crate) fn has_been_down_for(&self, ordinal: Ordinal, time: Duration) -> bool {
         self.down_for(ordinal).is_some_and(|down_for| down_for >= time)
     }
@@ -64,8 +64,8 @@ impl PeerView {
         }
     }
 
-    /// Waits until every other node has responded, at most [`SETTLE_MAX`]. Nodes that start together find each other down
-    /// at first, and one that served on that basis would fetch what another fetches too.
+    /// Waits until every other node has responded, at most [`SETTLE_MAX`]. Nodes that start together see each other as
+    /// down at first, and a node that served with that view would fetch blobs that another node also fetches.
     pub(crate) async fn settle(&self) {
         let has_responded = |peer: &Peer| peer.health.has_responded.load(Ordering::Relaxed);
         let all_up = async {
@@ -76,7 +76,7 @@ impl PeerView {
                 sleep(SETTLE_POLL).await;
             }
         };
-        // The result does not matter: a node that stays down must not hold up the others.
+        // The result does not matter: a node that stays down must not block the other nodes.
         timeout(SETTLE_MAX, all_up).await.ok();
     }
 }

@@ -10,8 +10,8 @@ use super::{Ordinal, Peers};
 use crate::error::PullError;
 use crate::request::{Hops, RequestScope, Urgency};
 
-/// Both methods return [`PullError::Unavailable`] if the node cannot answer, and another may. Every other error is that
-/// of the source registry, and the same from any node.
+/// Both methods return [`PullError::Unavailable`] if the node cannot answer but another node may. Every other error
+/// comes from the source registry, and would be the same from any node.
 impl Peers {
     /// Fetches a manifest and verifies it.
     pub(crate) async fn manifest(

@@ -1,4 +1,4 @@
-//! The list of the cache nodes in this node's replicated state, for the other programs and for this node itself.
+//! The list of the cache nodes in this node's replicated state, for the other components and for this node itself.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use raft::MetaHandle;
 
 use super::Ordinal;
 
-/// Returns the nodes that have a slot in the layout, at their recorded addresses.
+/// Returns the nodes that have an ordinal in the layout, at their recorded addresses.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -18,7 +18,7 @@ pub(crate) fn node_list(metadata: &MetaHandle) -> Result<NodeList, ReadError> {
     list(&metadata.local(), log_index)
 }
 
-/// Returns the nodes that are leaving the cluster and have not stopped yet: others still copy blobs from them.
+/// Returns the nodes that are being decommissioned and have not stopped yet. Other nodes still copy blobs from them.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -27,7 +27,7 @@ pub(super) fn leaving_nodes(metadata: &MetaHandle) -> Result<Vec<ListedNode>, Re
     leaving(&metadata.local(), &members)
 }
 
-/// Returns all nodes that may have blobs: those with a slot, and those that are leaving.
+/// Returns all nodes that may have blobs: the nodes in the layout, and the nodes that are being decommissioned.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -70,7 +70,7 @@ fn leaving(state: &impl Read, members: &BTreeSet<NodeId>) -> Result<Vec<ListedNo
     Ok(nodes)
 }
 
-/// Returns the URLs of a node. Its gRPC address is recorded without a scheme, which is that of its registry port.
+/// Returns the URLs of a node. Its gRPC address is recorded without a scheme, and uses the scheme of its registry URL.
 fn listed(ordinal: u32, addresses: &Addresses) -> ListedNode {
     let scheme = addresses
         .registry

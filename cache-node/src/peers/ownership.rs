@@ -1,4 +1,4 @@
-//! Which cache nodes own a key, by rendezvous hashing, and which of them store copies of it.
+//! Which cache node owns a key, by rendezvous hashing, and which nodes store its replicas.
 //!
 //! The owner of a digest fetches it from its source registry. Each node decides for itself which node that is, from the
 //! ranking and from the nodes that are up. A wrong decision costs a second fetch, never a wrong byte.
@@ -16,15 +16,15 @@ pub(crate) enum Owner {
 
 impl PeerView {
     /// All nodes in the order in which they are responsible for `key` (a digest, or `repository:tag`). Nodes that are
-    /// leaving the cluster come last.
+    /// being decommissioned come last.
     pub(crate) fn ranking(&self, key: &str) -> Vec<Ordinal> {
         let mut ranking = placement::rank(self.peers.iter().map(|peer| peer.ordinal), key.as_bytes());
         ranking.sort_by_key(|ordinal| self.is_leaving(*ordinal));
         ranking
     }
 
-    /// The nodes that store a copy of `key`. The next in rank replace nodes that are gone, so that there are enough copies
-    /// again before another node fails.
+    /// The replica nodes of `key`. A node that is gone is replaced by the next node in the ranking, so that there are
+    /// enough replicas again before another node fails.
     pub(crate) fn holders(&self, key: &str) -> Vec<Ordinal> {
         let mut ranking = self.ranking(key);
         ranking.sort_by_key(|ordinal| (self.is_leaving(*ordinal), self.is_gone(*ordinal)));
@@ -32,13 +32,14 @@ impl PeerView {
         ranking
     }
 
-    /// Whether this node stores a copy of `key`.
+    /// Whether this node is a replica node of `key`.
     pub(crate) fn is_holder(&self, key: &str) -> bool {
         self.holders(key).contains(&self.own)
     }
 
-    /// Whether this node is the owner of `key`, or is as soon as all nodes are up. Two nodes may disagree for a moment which
-    /// others are up: each may name the other as the owner, but this is true for at least one of them.
+    /// Whether this node is the owner of `key`, or will be once all nodes are up. Two nodes may briefly disagree about
+    /// which nodes are up, so each may name the other as the owner. This method still returns `true` on at least one of
+    /// them.
     pub(crate) fn may_own(&self, key: &str) -> bool {
         self.owner(key) == Owner::ThisNode || self.ranking(key).first() == Some(&self.own)
     }

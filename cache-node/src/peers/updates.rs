@@ -1,5 +1,5 @@
 //! Keeps the view of the cache nodes up to date with the replicated state. So nodes that join are pinged, own keys and
-//! store copies without a restart of this node.
+//! store replicas without a restart of this node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::{PeerAddress, health};
 /// Interval between checks of the list, which cost a few reads of small records.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The owner of the view.
+/// Maintains and publishes the view.
 pub(super) struct Updates {
     known: KnownNodes<PeerAddress>,
     has_tls: bool,
@@ -92,7 +92,7 @@ impl Updates {
         self.start_pings(&before.peers);
     }
 
-    /// Starts the pings of all other nodes of the view that were not among those `before`.
+    /// Starts pinging each other node in the view that is not in `before`.
     fn start_pings(&self, before: &[Arc<Peer>]) {
         let view = Arc::clone(&self.view.borrow());
         let is_new = |peer: &&Arc<Peer>| !before.iter().any(|known| Arc::ptr_eq(known, peer));
@@ -102,7 +102,7 @@ impl Updates {
     }
 }
 
-/// Returns the address of a listed node; `None` if it has no TLS although this node has, or the other way round.
+/// Returns the address of a listed node; `None` if only one of the listed node and this node uses TLS.
 fn address(node: &ListedNode, has_tls: bool) -> Option<PeerAddress> {
     (node.has_tls() == has_tls).then(|| PeerAddress {
         ordinal: node.ordinal,

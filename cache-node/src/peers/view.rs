@@ -13,24 +13,24 @@ use upstream::{NodeUrl, NodeUrlError};
 use super::health::PeerHealth;
 use super::{PeerAddress, grpc_client};
 
-/// How long another node may go on with a fetch that it took over while this one was down: enough for ten gigabytes at
+/// How long another node may continue a fetch that it took over while this node was down: enough for ten gigabytes at
 /// 100 Mb/s.
 const TAKEN_OVER_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// The number of a cache node, from 0. It is also the node's slot in the layout.
+/// The number of a cache node, from 0. It is also the node's key in the layout's `slots`.
 pub(crate) type Ordinal = u32;
 
-/// All cache nodes, and which of them are up. A new view replaces it when nodes join or leave.
+/// All cache nodes, and which of them are up. A new view replaces it when nodes join or are decommissioned.
 pub(crate) struct PeerView {
     pub(super) own: Ordinal,
     copies_max: NonZeroU8,
     pub(super) peers: Vec<Arc<Peer>>,
-    /// Those of them that are leaving the cluster. Others copy blobs from them, and nobody stores new ones there.
+    /// The nodes that are being decommissioned. Other nodes copy blobs from them, and no new blobs are placed on them.
     pub(super) leaving: BTreeSet<Ordinal>,
     restarted_at: Option<Instant>,
 }
 
-/// One cache node. The list has this node too. Views share it, as long as its address stays the same.
+/// One cache node, which may be this node. Successive views share it as long as its address stays the same.
 pub(crate) struct Peer {
     pub(crate) ordinal: Ordinal,
     pub(super) address: PeerAddress,
@@ -46,10 +46,10 @@ pub(crate) struct Peer {
 /// A URL of a peer is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerUrlError {
-    /// That of its registry port.
+    /// The URL of its registry port.
     #[error("registry url of peer {ordinal}")]
     Registry { ordinal: Ordinal, source: NodeUrlError },
-    /// That of its gRPC port.
+    /// The URL of its gRPC port.
     #[error("grpc url of peer {ordinal}")]
     Grpc {
         ordinal: Ordinal,
@@ -73,8 +73,8 @@ impl Peer {
 }
 
 impl PeerView {
-    /// Makes the view of node `own`. Peers count as up until a request fails. Each blob has `copies_max` copies, if there
-    /// are that many nodes.
+    /// Creates the view of node `own`. Peers count as up until a request fails. Each blob has `copies_max` replicas, if
+    /// there are enough nodes.
     ///
     /// # Errors
     /// [`PeerUrlError`] naming the peer.
@@ -97,8 +97,8 @@ impl PeerView {
         }
     }
 
-    /// Makes the view of the same node when the nodes at `addresses` are all there are, and some of them are `leaving`. It
-    /// leaves out those with an invalid URL.
+    /// Creates a new view for the same node, with exactly the nodes at `addresses`. The nodes in `leaving` are being
+    /// decommissioned. Nodes with an invalid URL are omitted.
     pub(super) fn with_nodes<'a>(
         &self,
         addresses: impl IntoIterator<Item = &'a PeerAddress>,
@@ -115,13 +115,14 @@ impl PeerView {
         }
     }
 
-    /// Number of copies of each blob: the configured one, but at most the number of nodes.
+    /// Number of replicas of each blob: the configured number, but at most the number of nodes that are not being
+    /// decommissioned.
     pub(crate) fn copies(&self) -> usize {
         let staying = self.peers.iter().filter(|peer| !self.is_leaving(peer.ordinal));
         usize::from(self.copies_max.get()).min(staying.count())
     }
 
-    /// The configured number of copies of each blob.
+    /// The configured number of replicas of each blob.
     pub(crate) fn copies_max(&self) -> NonZeroU8 {
         self.copies_max
     }
@@ -130,7 +131,7 @@ impl PeerView {
         self.leaving.contains(&ordinal)
     }
 
-    /// Whether another node may still be busy with a fetch that it took over while this one was down.
+    /// Whether another node may still be busy with a fetch that it took over while this node was down.
     pub(crate) fn has_restarted_recently(&self) -> bool {
         self.restarted_at.is_some_and(|at| at.elapsed() < TAKEN_OVER_MAX)
     }
@@ -175,7 +176,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// The view of node `own` among `n` nodes, which store three copies.
+    /// The view of node `own` among `n` nodes, with three replicas of each blob.
     pub(crate) fn view(own: Ordinal, n: u32) -> PeerView {
         let peers: Vec<_> = (0..n).map(address).collect();
         PeerView::new(own, NonZeroU8::new(3).unwrap(), &peers).unwrap()
