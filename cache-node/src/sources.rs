@@ -1,8 +1,7 @@
 //! The source registries as this node sees them: which are down, what their rate limits allow, and coalesced
 //! [`requests`] to them.
 //!
-//! A caller never waits for a source longer than it allows. A source that is known to be down is probed in the
-//! background only.
+//! A caller never waits for a source longer than its own timeout. A source that is known to be down gets only probes.
 
 pub(crate) mod coalesce;
 pub(crate) mod health;
@@ -62,19 +61,19 @@ impl Sources {
         &self.client
     }
 
-    /// The longest wait for a response about something that is not cached. A direct pull would wait as long while a
-    /// slow source makes progress; if it makes none, the registry client times out sooner.
+    /// The timeout for a response about content that is not cached. A direct pull would wait as long while a slow
+    /// source makes progress; if the source makes none, the registry client times out sooner.
     pub(crate) fn response_timeout(&self) -> Duration {
         self.client.patience().document()
     }
 
-    /// Returns whether `query` is known to fail. While a probe is due, one caller gets [`Health::ProbeDue`] and is to send
-    /// it.
+    /// Returns whether `query` is known to fail. When a probe is due, one caller gets [`Health::ProbeDue`] and must
+    /// send the probe.
     pub(crate) fn health(&self, repository: &Repository, query: &Query) -> Health {
         self.lock_health().check(repository, query, Instant::now())
     }
 
-    /// Whether `query` is known to fail, for callers that are not to send the probe that may be due.
+    /// Whether `query` is known to fail, for callers that will not send a probe even if one is due.
     pub(crate) fn is_down(&self, repository: &Repository, query: &Query) -> bool {
         self.lock_health().is_down(repository, query)
     }

@@ -1,8 +1,8 @@
 //! Coalesces requests: callers that need the same key at the same time share one fetch ("single flight").
 //!
-//! The fetch runs as a task of its own, so it goes on if a client disconnects. Its result can be cached for a moment,
-//! so that a burst of requests causes one request to the source. A caller that finds a fetch hanging starts another one
-//! ([`SharedWait`]).
+//! The fetch runs as a separate task, so it continues if a client disconnects. Its result can be cached for a moment,
+//! so that a burst of requests causes one request to the source. A caller that finds a fetch hanging sends a hedged
+//! request ([`SharedWait`]).
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -19,7 +19,7 @@ use upstream::SharedWait;
 /// Coalesces fetches of `V` by `K`.
 ///
 /// Guarantees: only one fetch of a key is in flight, unless it hangs; every caller of [`Coalescer::get`] gets the first
-/// result of the fetches that were in flight when it called, or one whose time to live had not expired.
+/// result of the fetches that were in flight when it called, or a cached result whose time to live had not expired.
 pub(crate) struct Coalescer<K, V> {
     /// The name of the tasks.
     name: &'static str,
@@ -28,7 +28,7 @@ pub(crate) struct Coalescer<K, V> {
     entries: Arc<Mutex<HashMap<K, Entry<V>>>>,
 }
 
-/// Receives the result of a fetch. Closed without one if the fetch panicked or was stopped.
+/// Receives the result of a fetch. The channel closes without a result if the fetch panicked or was stopped.
 type Fetch<V> = watch::Receiver<Option<V>>;
 
 enum Entry<V> {
@@ -52,8 +52,8 @@ where
         }
     }
 
-    /// Returns the cached result, or that of the fetch in flight, or starts `fetch`. `ttl` returns how long a result is
-    /// served to later callers.
+    /// Returns the cached result or the result of the fetch in flight, or else starts `fetch`. `ttl` returns how long a
+    /// result is served to later callers.
     ///
     /// Returns `None` if the fetch ended without a result, which only a panic or the end of the process causes.
     /// Dropping the future does not stop the fetch.
@@ -122,7 +122,7 @@ where
             let value = fetch.await;
             let ttl = ttl(&value);
             let mut entries = entries.lock().unwrap_or_else(PoisonError::into_inner);
-            // The result of a fetch that another one has overtaken may be outdated.
+            // If another fetch of the key finished first, this result may be outdated and is not cached.
             if entries.get(&key).is_some_and(|entry| entry.has(&sender.subscribe())) {
                 if ttl.is_zero() {
                     entries.remove(&key);
@@ -140,7 +140,7 @@ where
 enum Lookup<V> {
     Cached(V),
     InFlight(Vec<Fetch<V>>),
-    /// The caller is to start the last of these fetches.
+    /// The caller must start the last of these fetches.
     Reserved(watch::Sender<Option<V>>, Vec<Fetch<V>>),
     Full,
 }

@@ -13,17 +13,18 @@ use tokio::time::Instant;
 
 /// The pauses between the probes of a source that has failed.
 const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// Longest pause between probes that a source can request. One probe a minute is no load, and a source may be healthy
-/// again before the time that it named, with tags that have moved.
+/// Longest pause between probes that a source can request. One probe a minute is negligible load, and a source may
+/// recover earlier than it announced, and its tags may have moved by then.
 const REQUESTED_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// An outage whose probe has been due for this long may have ended long ago, and must not make the next rollout stale.
+/// An outage is forgotten once its probe is overdue by this long. It may have ended long ago, and must not make the
+/// next rollout get stale images.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 /// A host whose last failure is this old is no longer in use.
 const UNUSED_AFTER: Duration = Duration::from_secs(600);
-/// Maximum number of outages. One more is not recorded, which only costs its timeout again.
+/// Maximum number of outages. Further outages are not recorded, so their requests wait for the timeout again.
 const OUTAGES_MAX: usize = 10_000;
 
-/// A request whose response may change, and for which the cache may have an earlier one.
+/// A request whose response may change, and for which the cache may have an earlier response.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Query {
     Tag(Tag),
@@ -40,14 +41,14 @@ pub(crate) enum Extent {
     Registry,
 }
 
-/// The health of a source, and what a caller is to do about it.
+/// The health of a source, and what a caller should do about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Health {
     /// Not known to be down: send the request.
     Up,
     /// Down: do not wait for it.
     Down,
-    /// Down, and a probe is due: the caller is to send it, and not to wait for the source either.
+    /// Down, and a probe is due: the caller must send the probe, and waits for it briefly at most.
     ProbeDue,
 }
 
@@ -70,7 +71,7 @@ struct Outage {
     /// Time of the last probe, or of the first failure.
     last_probe_at: Instant,
     next_probe_at: Instant,
-    /// The current pause between probes. It doubles with each one.
+    /// The current pause between probes. It doubles with each probe.
     pause: Duration,
 }
 
@@ -97,8 +98,8 @@ impl SourceHealth {
     /// Records that a request failed or has no response yet, and the pause that the registry requested. `query` is `None`
     /// for a request by digest.
     ///
-    /// During an outage, only the pause changes the next probe. The pause is limited: steady requests must not postpone
-    /// the probe for ever.
+    /// During an outage, only a requested pause changes the time of the next probe. The pause is limited: steady
+    /// requests must not postpone the probe forever.
     pub(crate) fn record_failure(
         &mut self,
         (repository, query): (&Repository, Option<&Query>),
@@ -155,7 +156,7 @@ impl SourceHealth {
         if self.down.is_empty() {
             return None;
         }
-        // A query that fails by itself must not take the probes of its registry.
+        // Check the query first: a query with an outage of its own must not use up the probes of its registry.
         let subjects = [
             Subject::Query(repository.clone(), query.clone()),
             Subject::Registry(repository.host.clone()),
@@ -163,7 +164,7 @@ impl SourceHealth {
         subjects.into_iter().find(|subject| self.down.contains_key(subject))
     }
 
-    /// Removes what is no longer in use if the limit is reached. Returns whether there is room for one more outage.
+    /// Removes unused entries if the limit is reached. Returns whether one more outage fits.
     fn make_room(&mut self, now: Instant) -> bool {
         let is_full = |health: &Self| health.down.len().max(health.failed_at.len()) >= OUTAGES_MAX;
         if is_full(self) {

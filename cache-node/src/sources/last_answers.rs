@@ -11,9 +11,9 @@ use oci::{Digest, Repository, Tag};
 
 use crate::clock::now_ms;
 
-/// Maximum number of tags. For the others, reports show what the replicated state has recorded.
+/// Maximum number of tags. For further tags, reports show what the replicated state has recorded.
 const TAGS_MAX: usize = 10_000;
-/// After this time the replicated state is as recent.
+/// An entry may be dropped after this time, because the replicated state is then at least as recent.
 const EXPIRES_AFTER: Duration = Duration::from_secs(600);
 
 /// The digest that a source reported for a tag.
@@ -48,7 +48,7 @@ impl LastAnswers {
         self.missing.insert(now_ms(), repository, tag, ());
     }
 
-    /// Returns the last digest that the source reported, if that was recently.
+    /// Returns the last digest that the source reported, if this node still remembers it.
     pub(crate) fn last_digest(&self, repository: &Repository, tag: &Tag) -> Option<LastAnswer> {
         let digest = self.digests.get(repository, tag);
         digest.map(|(at_ms, digest)| LastAnswer { digest, at_ms })

@@ -1,4 +1,4 @@
-//! Shares out the rate limit of a source: background requests leave a reserve for clients that wait.
+//! Divides the rate limit of a source: background requests leave a reserve for clients that wait.
 
 use std::time::Duration;
 
@@ -36,8 +36,8 @@ impl Sources {
         urgency != Urgency::Background || !self.is_limiting(repository)
     }
 
-    /// Queries how much of the source's rate limit is left, if this node does not know yet: after a restart, or if
-    /// another node was to fetch the manifest.
+    /// Queries how much of the source's rate limit is left, if this node does not know yet: after a restart, or if it
+    /// fetches the manifest in place of another node.
     pub(crate) async fn learn_limit(&self, repository: &Repository, digest: &Digest) {
         if self.client.knows_budget(repository) {
             return;
@@ -50,8 +50,8 @@ impl Sources {
             .ok();
     }
 
-    /// Returns a client that waits for rate limits to end, unless a cached copy can be served at once. A caller that
-    /// joins a request in flight waits as long as that request does.
+    /// Returns a client that waits for rate limits to end, unless a cached answer can be served immediately. A caller
+    /// that joins a request in flight waits as long as that request does.
     pub(super) fn client_for(&self, urgency: Urgency) -> RegistryClient {
         let patience = self.client.patience();
         let retry = match urgency {

@@ -16,15 +16,15 @@ use crate::request::Urgency;
 
 /// How long the result of a tag check is served to later callers.
 const TAG_CHECK_TTL: Duration = Duration::from_secs(1);
-/// How long a "not found" is served to later callers. Short: images appear.
+/// How long a "not found" is served to later callers. It is short, because the image may be pushed at any time.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(1);
 /// A query without a response after this time counts as failed until the response arrives.
 const SLOW_AFTER: Duration = Duration::from_millis(1700);
 
 impl Sources {
-    /// Checks where `tag` points to, waiting at most `patience`. Results are shared for a second.
+    /// Checks what `tag` points to, with the timeout `patience`. Results are shared for a second.
     ///
-    /// The request itself goes on after that, so a late response still marks the source as up.
+    /// The request itself continues after the timeout, so a late response still marks the source as up.
     ///
     /// # Errors
     /// The source's error, or [`PullError::Timeout`].
@@ -38,8 +38,8 @@ impl Sources {
         within(patience, &repository.host, self.send_head(repository, tag, urgency)).await
     }
 
-    /// Probes a source that is down with a check of `tag`, in the background. Only the source's health takes note of
-    /// the result.
+    /// Probes a source that is down with a check of `tag`, in the background. No client gets the result, which updates
+    /// the source's health.
     pub(crate) fn probe(self: &Arc<Self>, repository: &Repository, tag: &Tag, tasks: &TaskSet) {
         let (sources, repository, tag) = (Arc::clone(self), repository.clone(), tag.clone());
         tasks.spawn("source probe", async move {
@@ -133,13 +133,13 @@ impl Sources {
         let (client, key) = (self.client.clone(), (repository.clone(), digest.clone()));
         let (repository, digest) = key.clone();
         let host = repository.host.clone();
-        // Another server often has the blobs, so the outcome says nothing about the registry's health.
+        // Blobs are often served by another server, so the outcome says nothing about the registry's health.
         let fetch = async move { client.head_blob(&repository, &digest).await };
         within(patience, &host, self.blob_heads.get(key, fetch, error_ttl)).await
     }
 
-    /// Returns one page of the tags of `repository` after `last`. All callers share one request, which goes on after
-    /// `patience`.
+    /// Returns one page of the tags of `repository` after `last`. All callers share one request, which continues after
+    /// the timeout `patience`.
     ///
     /// A long list takes time at a healthy source too, so a slow response does not count as being down here.
     ///
@@ -184,7 +184,7 @@ impl Sources {
     }
 }
 
-/// Waits for a request at most `patience`. A request returns `None` if its task ended without a result.
+/// Waits for a request, with the timeout `patience`. A request returns `None` if its task ended without a result.
 async fn within<T>(
     patience: Duration,
     host: &SourceHost,
