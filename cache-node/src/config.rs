@@ -24,20 +24,20 @@ use crate::object_store::recorded_home;
 use crate::peers::{AddressPattern, PeerAddress};
 use crate::pull::freshness::FreshnessPolicies;
 
-/// Default number of copies of each blob. A smaller cluster has one copy per node.
+/// Default number of replicas of each blob. A smaller cluster has one replica per node.
 pub(crate) const COPIES_DEFAULT: u8 = 3;
-/// Default rate of copies between cache nodes. It leaves more than half of a 1 Gb/s link to pulls, and copies 300 GB in
-/// 100 minutes.
+/// Default rate for copying blobs between cache nodes. It leaves more than half of a 1 Gb/s link to pulls, and copies
+/// 300 GB in 100 minutes.
 const COPY_BYTES_PER_SECOND_DEFAULT: NonZeroU64 = NonZeroU64::new(50_000_000).expect("not zero");
-/// Default time that a removed image stays: somebody may have removed it by mistake, or its pods are being replaced.
+/// Default grace period of a removed image: somebody may have removed it by mistake, or its pods are being replaced.
 const UNUSED_GRACE_DEFAULT: Duration = Duration::from_secs(3600);
 /// Default number of earlier versions of a tag that stay: enough to roll back twice.
 const VERSIONS_KEPT_DEFAULT: u32 = 2;
-/// Default time in which all blobs on the disk are checked. If the node is down or late for ten days, each is still read
-/// within a month.
+/// Default scrub interval, within which all blobs on the disk are checked. If the node is down or late for ten days,
+/// each blob is still read within a month.
 const SCRUB_INTERVAL_DEFAULT: Duration = Duration::from_secs(20 * 24 * 3600);
-/// Default time without a write of this cluster after which another one may take over its object store: far longer than an
-/// election, or the restart of all nodes.
+/// Default lease timeout: if this cluster writes nothing for this long, another cluster may take over its object store.
+/// It is far longer than an election, or the restart of all nodes.
 const OWNER_TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
 /// Environment variable with the node's name. If the configuration has no ordinal, the number at the end of this name
 /// is used, so that all pods of a StatefulSet can share one configuration.
@@ -52,7 +52,7 @@ pub struct Config {
     pub file: PathBuf,
     /// The node's name in logs.
     pub node_name: String,
-    /// The ordinal of this node in [`Config::peers`]; also its slot in the layout.
+    /// The ordinal of this node in [`Config::peers`] and in the layout.
     pub ordinal: u32,
     /// The directory for blobs, the Raft log and the replicated state.
     pub data_dir: PathBuf,
@@ -60,29 +60,30 @@ pub struct Config {
     pub quota_bytes: Option<u64>,
     /// The object store behind the disks, if there is one.
     pub object_store: Option<ObjectStoreSettings>,
-    /// Number of copies of each blob.
+    /// Number of replicas of each blob.
     pub copies: NonZeroU8,
-    /// Rate at which this node makes missing copies, in bytes per second.
+    /// Rate at which this node copies missing replicas, in bytes per second.
     pub copy_bytes_per_second: NonZeroU64,
     /// How long unused images stay.
     pub retention: Retention,
     /// Number of earlier versions of a tag that stay stored.
     pub versions_kept: u32,
-    /// Time in which all blobs on the disk are checked. `None`: only those that are served.
+    /// The scrub interval, within which all blobs on the disk are checked. If `None`, blobs are checked only when they
+    /// are served.
     pub scrub_interval: Option<Duration>,
-    /// Longest time that this node takes to leave the cluster when it is stopped and not to return. `None`: it stops at once,
-    /// and the others notice later that it left.
+    /// Maximum time for decommissioning this node when it is stopped permanently. If `None`, it stops immediately, and
+    /// the other nodes notice its removal later.
     pub leave_max: Option<Duration>,
-    /// Whether this node's disk is still there when it returns. `None`: it stops without waiting for others that restart.
-    /// Without [`Config::leave_max`] it never waits.
+    /// Whether this node keeps its disk across a restart. If `None`, it stops without waiting for other nodes that are
+    /// restarting. Without [`Config::leave_max`] it never waits.
     pub keeps_disk: Option<bool>,
-    /// Whether this node may create the cluster. Only the node with ordinal 0 ever does.
+    /// Whether this node may bootstrap the cluster. Only the node with ordinal 0 ever does.
     pub allow_genesis: bool,
     /// The addresses to listen on.
     pub listen: Listen,
     /// All cache nodes by ordinal, this one included.
     pub peers: Vec<PeerAddress>,
-    /// The nodes that there may be, whether or not they are in [`Config::peers`].
+    /// The addresses at which cache nodes may exist, whether or not they are in [`Config::peers`].
     pub searched: Vec<PeerAddress>,
     /// Certificates for connections between kuik's components. Without them, connections are plain, and the URLs of the
     /// peers must begin with `http://`.
@@ -95,7 +96,7 @@ pub struct Config {
     pub fill: FillLimits,
     /// Access to private images.
     pub access: AccessConfig,
-    /// The feature level that this node reports to the cluster: the highest that it supports, or a lower one in tests
+    /// The feature level that this node reports to the cluster: the highest that it supports, or a lower level in tests
     /// that simulate an older version.
     pub feature_level: FeatureLevel,
 }
@@ -217,8 +218,8 @@ impl Config {
         config.map(|config| Config { file, ..config })
     }
 
-    /// Returns the longest timeouts for a source, so that a node that fetches through this one does not give up before
-    /// it.
+    /// Returns the longest timeouts for a source, so that a node that fetches through this node does not time out
+    /// first.
     pub fn source_patience(&self) -> Patience {
         self.upstream.patience.or_longer(&Patience {
             headers: self.fill.first_byte,
@@ -227,7 +228,8 @@ impl Config {
         })
     }
 
-    /// Returns the gRPC addresses of the configured nodes, and of as many as an empty node searches.
+    /// Returns the gRPC addresses of the configured nodes, and of the further ordinals at which a node with an empty
+    /// disk looks for a cluster.
     pub(crate) fn grpc_addresses(&self) -> BTreeSet<&str> {
         let searched = self.searched.iter().filter(|node| node.ordinal < NODES_SEARCHED);
         let nodes = self.peers.iter().chain(searched);
@@ -240,7 +242,8 @@ impl Config {
         Some(recorded_home(settings.home.unwrap_or(Home::Store)))
     }
 
-    /// Returns the time without a write of this cluster after which another one may take over its object store.
+    /// Returns the lease timeout: if this cluster writes nothing for this long, another cluster may take over its
+    /// object store.
     pub(crate) fn owner_timeout(&self) -> Duration {
         let seconds = self.object_store.as_ref().and_then(|store| store.owner_timeout_seconds);
         seconds.map_or(OWNER_TIMEOUT_DEFAULT, |seconds| {

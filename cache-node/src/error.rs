@@ -22,7 +22,7 @@ pub(crate) enum PullError {
     /// The source registry does not have the content, and neither does the cache.
     #[error("not found")]
     NotFound,
-    /// The source registry does not respond, and had no such tag at its last response.
+    /// The source registry does not respond, and did not have the tag when it last responded.
     #[error("not found at the last check")]
     LastSeenMissing,
     /// The source registry or the cache denies access; the text says which.
@@ -31,7 +31,7 @@ pub(crate) enum PullError {
     /// No source can send the content now.
     #[error("{why}")]
     Unavailable {
-        /// For people: what was tried.
+        /// A human-readable description of what was tried.
         why: String,
         /// When to retry; `None` if the fault is not the source registry's.
         after: Option<Duration>,
@@ -39,7 +39,7 @@ pub(crate) enum PullError {
     /// The source registry's rate limit is reached, or the rest of it is reserved for waiting clients.
     #[error("{why}")]
     RateLimited {
-        /// For people: which registry limits what.
+        /// A human-readable description of the registry and its limit.
         why: String,
         /// When to retry, if the source registry says so.
         after: Option<Duration>,

@@ -35,7 +35,7 @@ impl<T> Write for PipeWriter<T> {
     }
 }
 
-/// Reads what arrives. An error of the connection is an error here, not an end.
+/// Reads what arrives. A connection error is returned as an error, not as the end of the stream.
 pub(crate) struct PipeReader {
     pieces: mpsc::Receiver<io::Result<Bytes>>,
     rest: Bytes,

@@ -2,8 +2,10 @@
 //!
 //! A pull never waits for a commit. Without a quorum, proposals wait in a queue of limited size. An old proposal with
 //! information from a source is applied only if the cluster has no newer information. An old report of a lost blob is
-//! dropped, as its copies are counted again. If a proposal is lost, background replication proposes the blob again
-//! ([`Proposals::has_lost_blob`]), and the next pull the manifest. Only a manifest waits for disk space, since images may be
+//! dropped, because the blob's replicas are counted again.
+//!
+//! If a proposal is lost, background replication proposes the blob again ([`Proposals::has_lost_blob`]), and the next
+//! pull proposes the manifest again. Only the proposal of a manifest waits for free disk space, since images may be
 //! evicted for its blobs.
 
 use std::collections::HashMap;
@@ -32,21 +34,23 @@ const IN_FLIGHT_MAX: usize = 32;
 const ATTEMPTS_MAX: u32 = 5;
 /// Pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// A manifest for which the log has no space is queued again after this pause, until it is so old. Evictions take a minute.
+/// If the log has no space for a manifest, its proposal is queued again after this pause, until it is `REQUEUE_FOR_MS`
+/// old. Evictions take a minute.
 const REQUEUE_AFTER: Duration = Duration::from_secs(2);
 const REQUEUE_FOR_MS: u64 = 300_000;
-/// Limit of the manifests that pause at once.
+/// Maximum number of manifests that wait at a time to be queued again.
 const REQUEUED_MAX: usize = 256;
 /// After this time, other nodes may have newer information from the source.
 const OLD_AFTER_MS: u64 = 30_000;
 
-/// The copies on this disk, some of which may be about to be deleted.
+/// The replicas on this disk, some of which may be about to be deleted.
 #[async_trait]
 pub(crate) trait StoredCopies: Send + Sync {
-    /// Keeps a copy of this blob from being deleted, as a record will name it. Returns whether there is one.
+    /// Protects the replica of this blob from deletion, because a record will name it. Returns whether the replica
+    /// exists.
     async fn claim(&self, digest: &Digest) -> bool;
 
-    /// Notes that a client reads the copy of a blob.
+    /// Notes that a client reads the replica of a blob.
     fn note_read(&self, digest: &Digest);
 }
 
@@ -56,7 +60,7 @@ pub(crate) struct Proposals {
     writer: Writer,
 }
 
-/// Writes proposals to the log. Clones write to the same.
+/// Writes proposals to the log. Clones share their state.
 #[derive(Clone)]
 struct Writer {
     metadata: MetaHandle,
@@ -103,7 +107,8 @@ impl Proposals {
                     return;
                 };
                 if needs_check(&proposal, &mut replayed, now_ms()) {
-                    // One after the other: if a tag had two manifests, the last one must become its candidate.
+                    // Old proposals are written one at a time: if a tag had two manifests, the later manifest must
+                    // become its candidate.
                     let queued_at_ms = proposal.queued_at_ms;
                     if let Some(command) = check_old(&writer.metadata, proposal, &mut replayed).await {
                         writer.write(QueuedProposal { command, queued_at_ms }).await;
@@ -120,7 +125,7 @@ impl Proposals {
         Self { writer: own }
     }
 
-    /// Sets the copies that the proposals of blobs are about. Must be called before the first of them.
+    /// Sets the replicas that proposals of blobs refer to. Must be called before the first such proposal.
     pub(crate) fn set_copies(&self, copies: Arc<dyn StoredCopies>) {
         // It is called once, when the node starts.
         self.writer.copies.set(copies).ok();
@@ -131,7 +136,8 @@ impl Proposals {
         self.writer.metadata.status().borrow().has_quorum
     }
 
-    /// Returns once whether a stored blob was not recorded, although the cluster has a quorum now.
+    /// Whether the proposal of a stored blob was lost and the cluster has a quorum now. Returning `true` resets the
+    /// flag.
     pub(crate) fn has_lost_blob(&self) -> bool {
         self.has_quorum() && self.writer.has_lost_blob.swap(false, Ordering::Relaxed)
     }
@@ -169,7 +175,7 @@ impl Writer {
                 }
             };
             match self.metadata.write(command).await {
-                // This node may not have applied the last collection yet.
+                // This node may not have applied the last GC run yet.
                 Ok(Outcome::Rejected(Rejected::CollectedSince { .. })) => sleep(RETRY_AFTER).await,
                 Ok(Outcome::Rejected(reason)) => {
                     tracing::debug!(command = name, reason = %reason, "proposal rejected");
@@ -189,7 +195,8 @@ impl Writer {
         self.note_lost(command);
     }
 
-    /// Queues a proposal again after a pause, so that it holds up no others, and is checked like any old one.
+    /// Queues a proposal again after a pause, so that it blocks no other proposals, and is checked like any old
+    /// proposal.
     fn requeue(&self, proposal: QueuedProposal) {
         let is_recent = now_ms().abs_diff(proposal.queued_at_ms) < REQUEUE_FOR_MS;
         let slot = Arc::clone(&self.requeue_slots).try_acquire_owned();
@@ -206,12 +213,12 @@ impl Writer {
         });
     }
 
-    /// Completes a command for the present state. Returns `None` if it is about a copy that is not there any more.
+    /// Completes a command from the current state. Returns `None` if it refers to a replica that no longer exists.
     async fn prepared(&self, command: &Command) -> Result<Option<Command>, ReadError> {
         let (Command::CommitBlob(commit), Some(copies)) = (command, self.copies.get()) else {
             return Ok(Some(command.clone()));
         };
-        // Read before the copy is claimed: it may be deleted after a later collection.
+        // Read the last GC run before claiming the replica, because the replica may be deleted after a later GC run.
         let collection = view::last_collection(&self.metadata.local())?;
         let is_stored = copies.claim(&commit.digest).await;
         Ok(is_stored.then(|| {
@@ -241,7 +248,8 @@ impl Writer {
     }
 }
 
-/// The candidates from old proposals that were just replayed, by tag. The state dates them as of the replay.
+/// The candidates from old proposals that were just replayed, by tag. The state records them with the time of the
+/// replay.
 type Replayed = HashMap<(Repository, Tag), Digest>;
 
 /// Whether the state may have newer information than a proposal. The first proposal that is not old ends the replay.
@@ -253,7 +261,7 @@ fn needs_check(proposal: &QueuedProposal, replayed: &mut Replayed, now_ms: u64) 
     is_old && may_be_outdated(&proposal.command)
 }
 
-/// Whether a proposal contains information from a source or about copies, which may have changed since.
+/// Whether a proposal contains information from a source or about replicas, which may have changed since.
 fn may_be_outdated(command: &Command) -> bool {
     match command {
         Command::PutManifest(put) => put.candidate_of.is_some(),
@@ -280,8 +288,8 @@ async fn check_old(metadata: &MetaHandle, proposal: QueuedProposal, replayed: &m
 }
 
 /// Removes outdated information from an old proposal. A manifest is always recorded, but not as the candidate of a tag
-/// that was checked since. Visibility and grants are dropped, as the next pull checks them again. So are losses: other
-/// nodes may have returned with their copies.
+/// that was checked since. Changes of visibility and grants are dropped, because the next pull checks them again.
+/// Reports of lost blobs are dropped too, because other nodes may have returned with their replicas.
 fn without_outdated(
     proposal: QueuedProposal,
     replayed: &mut Replayed,

@@ -8,7 +8,7 @@ pub(crate) use distribution::{Hops, Urgency};
 /// The timeout for a client that can try the next host of its mirror list. containerd itself has none.
 pub(crate) const NEXT_HOST_PATIENCE: Duration = Duration::from_secs(3);
 
-/// The limits that a request sets this node: which servers it may contact, and how long it may wait.
+/// The limits that a request sets for this node: which servers it may contact, and how long it may wait.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RequestScope {
     hops: Hops,
@@ -30,7 +30,7 @@ impl RequestScope {
         }
     }
 
-    /// Returns the scope for a client that gets the cached copy if this request fails.
+    /// Returns the scope for a client that gets the cached answer if this request fails.
     pub(crate) fn with_fallback(self) -> Self {
         let urgency = match self.urgency {
             Urgency::Needed | Urgency::CachedOnly => Urgency::Fresher,
@@ -47,14 +47,14 @@ impl RequestScope {
         }
     }
 
-    /// Whether this node may forward the request to the owner. If not, it goes to the source, so that requests do not
-    /// travel in circles.
+    /// Whether this node may forward the request to the owner. If not, the request goes to the source, so that it is
+    /// not forwarded in a loop.
     pub(crate) fn may_ask_owner(&self) -> bool {
         self.hops < Hops::Peer
     }
 
     /// Whether the repository in the request must be proven to have the requested blob. Requests from cache nodes for
-    /// copies need no proof: they are not made for a repository.
+    /// replicas need no proof: they are not made for a repository.
     pub(crate) fn needs_proof(&self) -> bool {
         self.hops < Hops::LocalOnly
     }
@@ -64,8 +64,8 @@ impl RequestScope {
         self.hops < Hops::LocalOnly
     }
 
-    /// Returns the scope for a request that claims to come from a cache node but does not: it has at most the rights of
-    /// a proxy's.
+    /// Returns the scope for a request whose client is not verified as a cache node. Whatever it claims, it has at most
+    /// the rights of a proxy.
     pub(crate) fn limited_to_proxy(self) -> Self {
         Self {
             hops: self.hops.min(Hops::Proxy),
@@ -73,9 +73,9 @@ impl RequestScope {
         }
     }
 
-    /// Returns the scope of a received request. Hops and urgency count only if they come from one of kuik's own
-    /// components: from one with a verified certificate or, if `trusts_plain`, from any client, because the cluster has
-    /// no certificates.
+    /// Returns the scope of a received request. Hops and urgency count only if they come from a kuik component: a
+    /// client with a verified certificate or, if `trusts_plain` is set because the cluster has no certificates, any
+    /// client without TLS.
     pub(crate) fn from_context(context: &RequestContext, trusts_plain: bool) -> Self {
         let is_trusted = context.client == Client::TlsVerified || (trusts_plain && context.client == Client::Plain);
         let (hops, urgency) = match is_trusted {
