@@ -193,7 +193,7 @@ impl Flight {
         }
     }
 
-    /// Disconnects the slowest readers, if there are faster ones.
+    /// Disconnects the slowest readers, if there are faster readers.
     pub(super) fn drop_slowest_readers(&self) {
         self.change(|state| {
             let next = |reader: &Position| (!reader.lagged).then_some(reader.next);

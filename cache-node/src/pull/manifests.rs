@@ -1,5 +1,5 @@
 //! Finds manifests by digest: in memory, in the replicated state or on disk, at the cache node that owns the digest, or
-//! at the source registry. Records new ones in the state.
+//! at the source registry. Records new manifests in the state.
 
 mod entry;
 mod storage;

@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn cluster_survives_as_many_failures_as_both_its_votes_and_its_copies_allow() {
-        // Voters, how many of them are up, the fewest copies of an image, and the failures that the cluster survives.
+        // Voters, how many of them are up, the fewest replicas of an image, and the failures the cluster survives.
         let table = [
             (1, 1, Some(1), 0),
             (3, 3, None, 1),
