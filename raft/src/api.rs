@@ -1,4 +1,4 @@
-//! How others use a member: this process through [`MetaHandle`](handle::MetaHandle), peers and joining nodes over gRPC.
+//! The interfaces of a member: [`MetaHandle`](handle::MetaHandle) for this process, gRPC for peers and joining nodes.
 
 pub(crate) mod handle;
 pub(crate) mod service;

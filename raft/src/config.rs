@@ -14,8 +14,8 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 const ELECTION_MIN: Duration = Duration::from_millis(400);
 /// Longest election timeout, and how long a follower trusts a leader after its last message.
 const ELECTION_MAX: Duration = Duration::from_millis(700);
-/// A leader without a quorum sends nothing for this long, so that the others can elect a new one: at least twice
-/// [`ELECTION_MAX`], and those of version 0.1.0 need up to 1.6 s.
+/// A leader without a quorum sends nothing for this long, so that the other nodes can elect a new one: at least twice
+/// [`ELECTION_MAX`], and nodes of version 0.1.0 need up to 1.6 s.
 const QUORUM_LOSS_PROBE: Duration = Duration::from_millis(1700);
 /// Entries between snapshots.
 const SNAPSHOT_ENTRIES: u64 = 50_000;
@@ -29,7 +29,8 @@ const PURGE_BATCH_ENTRIES: u64 = 1000;
 const SNAPSHOT_TRANSFER: Duration = Duration::from_secs(600);
 /// Length of openraft's queue of calls. Our own queue is shorter and sheds load before this one is full.
 const API_QUEUE_LEN: u64 = 8192;
-/// Most writes in flight per node. If this many wait, the disk is behind, and a longer queue helps nobody.
+/// Maximum number of writes in flight per node. If this many are waiting, the disk is behind, and a longer queue would
+/// not help.
 const WRITES_MAX: usize = 4096;
 /// Timeout of a write, from finding a leader to the commit; longer than an election.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
@@ -37,16 +38,16 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(5);
 const READ_DEADLINE: Duration = Duration::from_secs(3);
 /// Long enough for volumes that were not mounted to return.
 const RECOVER_AFTER: Duration = Duration::from_secs(300);
-/// An empty node looks for a cluster at the addresses of so many nodes, unless it was told that there are more. Each probe
-/// costs DNS queries for all of them.
+/// An empty node looks for a cluster at the addresses of this many nodes, unless it was told that there are more. Each
+/// round of probes costs a DNS query for every address.
 pub const NODES_SEARCHED: u32 = 9;
-/// Most voters. More would slow down every commit without surviving any further likely failure.
+/// Maximum number of voters. More voters would slow down every commit without surviving any further likely failure.
 const VOTERS_MAX: usize = 5;
 
 /// One of the nodes that are to form the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its number in the set, from 0. Only number 0 may found a cluster.
+    /// Its ordinal, from 0. Only the node with ordinal 0 may bootstrap a cluster.
     pub ordinal: u32,
     /// Stable name of its gRPC endpoint, `host:port`.
     pub address: String,
@@ -110,7 +111,7 @@ impl Default for Retention {
 /// Limits for callers of the handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Writes in flight on this node; more are refused at once.
+    /// Writes in flight on this node; more are refused immediately.
     pub writes_max: usize,
     /// Timeout of a write.
     pub write_deadline: Duration,
@@ -131,25 +132,25 @@ impl Default for Limits {
 /// Settings of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// This node's number among the peers.
+    /// This node's ordinal.
     pub ordinal: u32,
     /// Every node that is to form the cluster, this one included.
     pub peers: Vec<Peer>,
-    /// The nodes that there may be, if their number can change without a new configuration. Empty if it cannot. An empty node
-    /// also looks for a cluster at the first [`NODES_SEARCHED`] of them, and at as many as there are. It founds one only
-    /// once it was told the number of nodes.
+    /// The nodes that may exist, if the number of nodes can change without a new configuration; otherwise empty. An
+    /// empty node also looks for a cluster at the first [`NODES_SEARCHED`] of these nodes, or at more if it was told
+    /// that there are more. It bootstraps a cluster only after it has been told the number of nodes.
     pub search: Vec<Peer>,
     /// Where this node is reached. `grpc` is the stable name its peers know it by.
     pub addresses: Addresses,
     /// Failure domain; empty if not known.
     pub zone: String,
-    /// The feature level this node reports: the highest this program supports, or a lower one to stand in for an older
-    /// program.
+    /// The feature level this node reports: the highest this binary supports, or a lower level to stand in for an older
+    /// version.
     pub feature_level: FeatureLevel,
-    /// Whether this node may found a cluster, if it has number 0 and every peer is empty.
+    /// Whether this node may bootstrap a cluster, if it has ordinal 0 and every peer is empty.
     pub allow_genesis: bool,
-    /// How long lost disks may take to return: until this node continues a cluster without a quorum alone, or founds one
-    /// although `peers` has more nodes than there are.
+    /// How long to wait for lost disks to return. After this time, this node automatically recovers a cluster that has
+    /// lost its quorum, or bootstraps a cluster although `peers` lists nodes that have been removed.
     pub recover_after: Duration,
     /// Heartbeat and election timing of Raft.
     pub timing: Timing,
@@ -186,8 +187,8 @@ impl Config {
         self.peers.iter().filter(|peer| peer.ordinal != self.ordinal)
     }
 
-    /// Returns the other nodes if there are `n_nodes` now, as far as their addresses are known. `None` means as many as are
-    /// configured.
+    /// Returns the other nodes with known addresses, given that there are now `n_nodes` nodes. With `None`, returns the
+    /// other configured peers.
     pub(crate) fn others_of(&self, n_nodes: Option<u32>) -> Vec<&Peer> {
         let Some(n_nodes) = n_nodes else {
             return self.other_peers().collect();
@@ -218,7 +219,7 @@ impl Config {
             election_timeout_max: millis(self.timing.election_max),
             quorum_loss_probe_interval: Some(millis(self.timing.quorum_loss_probe)),
             enable_pre_vote: Some(true),
-            // Send an entry to the followers at once. openraft would first handle all waiting requests.
+            // Send an entry to the followers immediately. By default, openraft would first handle all waiting requests.
             broadcast_submitted_on_append: Some(true),
             install_snapshot_timeout: millis(SNAPSHOT_TRANSFER),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.retention.snapshot_entries),

@@ -10,7 +10,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 /// The time of day.
 pub trait Clock: Send + Sync + 'static {
-    /// Returns the milliseconds since the Unix epoch. They may jump; nothing here measures durations with them.
+    /// Returns the milliseconds since the Unix epoch. The clock may jump, so Raft's timeouts do not use it.
     fn now_ms(&self) -> u64;
 }
 

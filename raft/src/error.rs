@@ -6,10 +6,10 @@ use meta::{ClusterId, DecodeError, FeatureLevel};
 
 use crate::disk::data_dir::DataDirError;
 
-/// The way out for a node that could not join again by itself. Its blobs are still good.
+/// Instructions for a node that could not rejoin automatically. Its blobs are still intact.
 const JOINS_LATER: &str = "the node joins again by itself once the others have a quorum; a single node needs an empty \
                            data directory (docs/runbooks/lost-disk.md)";
-/// Instructions for a disk that the node cannot give up by itself.
+/// Instructions for a disk that the node cannot discard automatically.
 pub(crate) const EMPTY_THE_DISK: &str =
     "stop the node and empty its data directory, then it joins again (docs/runbooks/lost-disk.md)";
 
@@ -83,7 +83,7 @@ pub enum OpenError {
          rebuilt (docs/runbooks/corruption.md)"
     )]
     CorruptState(#[source] io::Error),
-    /// The cluster uses features that this program does not support.
+    /// The cluster uses features that this binary does not support.
     #[error(
         "this version is too old: the cluster's feature level is {level}, and it supports {}; start the version that ran \
          here before, or a newer one",
@@ -96,7 +96,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the log or the state on this disk is unusable, so that the node can only join again as a new one.
+    /// Whether the log or the state on this disk is unusable, so that the node can only join again as a new node.
     pub fn is_lost_disk(&self) -> bool {
         matches!(
             self,
@@ -139,7 +139,7 @@ pub enum FormationError {
         /// The setting that is wrong.
         reason: String,
     },
-    /// The data on this disk belongs to another cluster than the peers.
+    /// The data on this disk belongs to a different cluster from that of the peers.
     #[error(
         "the data of this node belongs to cluster {ours}, but {peer} is in cluster {theirs}: restore the node's own data"
     )]
@@ -159,7 +159,7 @@ pub enum FormationError {
         /// Cluster of other peers.
         other: ClusterId,
     },
-    /// The log did not give this node the id of a founder.
+    /// This node tried to bootstrap the cluster, but the log did not record it as the bootstrapping node.
     #[error("the cluster was founded, but not by this node: {reason}")]
     NotFounder {
         /// Outcome of the command that failed.

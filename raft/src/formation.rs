@@ -1,4 +1,4 @@
-//! How a node becomes a member: it founds a cluster, joins one, or returns to its own.
+//! How a node becomes a member: it bootstraps a cluster, joins a cluster, or returns to its own cluster.
 
 mod founding_wait;
 #[cfg(feature = "rocksdb")]
@@ -54,7 +54,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Interval between attempts to write while the leader's disk is full.
 const ROOM_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Requests to recover the cluster that wait. People send them one by one.
+/// Maximum number of queued recovery requests. Operators send them one at a time.
 const RECOVERIES_WAITING_MAX: usize = 1;
 
 /// Everything that a node needs from outside.
@@ -62,7 +62,7 @@ const RECOVERIES_WAITING_MAX: usize = 1;
 pub struct Dependencies {
     /// Connects to the other nodes.
     pub connect: Arc<dyn Connect>,
-    /// Gives commands their time.
+    /// Supplies the timestamps of commands.
     pub clock: Arc<dyn Clock>,
     /// Random numbers for ids.
     pub entropy: Arc<dyn Entropy>,
@@ -94,8 +94,8 @@ impl Formation {
         }
     }
 
-    /// Returns where to say how many nodes there should be. An empty node then no longer relies on its configuration, which
-    /// may be older.
+    /// Returns the channel that tells this node how many nodes there should be. Once told, an empty node no longer
+    /// relies on its configuration, which may be out of date.
     pub fn n_nodes(&self) -> Sender<Option<u32>> {
         self.n_nodes.clone()
     }
@@ -105,8 +105,9 @@ impl Formation {
         self.wait_reason.watch()
     }
 
-    /// Returns once this node is a running member. A node that was a member before returns at once, with or without a
-    /// quorum. An empty one waits until there is a cluster to join, or until it knows that there is none, and founds one.
+    /// Returns once this node is a running member. A node that was a member before returns immediately, with or without
+    /// a quorum. An empty node waits until there is a cluster to join, or until it knows that there is none, and then
+    /// bootstraps a cluster.
     ///
     /// # Errors
     /// [`FormationError`]; a retry cannot succeed.
@@ -183,7 +184,7 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
         Ok(node.handle)
     }
 
-    /// Waits until this empty node can found or join a cluster, and stores its membership on disk.
+    /// Waits until this empty node can bootstrap or join a cluster, and stores its membership on disk.
     async fn find_cluster(&mut self) -> Result<Member, FormationError> {
         let mut wait = FoundingWait::new();
         loop {
@@ -254,7 +255,8 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
         Ok(member)
     }
 
-    /// Refuses to start with the data of one cluster among the peers of another, unless they are behind.
+    /// Refuses to start if the data on this disk belongs to one cluster and the peers to another, unless the peers are
+    /// only in an earlier epoch.
     async fn refuse_another_cluster(&mut self, member: Member) -> Result<(), FormationError> {
         let n_nodes = *self.n_nodes.borrow();
         let peer_states = probe::all(&self.peers, &self.config.searched_addresses(n_nodes)).await;
@@ -276,12 +278,12 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
             return Ok(());
         }
         let mut clusters = epochs(&peer_states);
-        // The other epochs of this cluster: an earlier one, or a later one without a quorum.
+        // Ignore other epochs of this cluster: earlier epochs, and later epochs without a quorum.
         clusters.retain(|_, theirs| epoch.is_none_or(|epoch| epoch.storage != theirs.storage));
         let Some(theirs) = clusters.into_keys().next() else {
             return Ok(());
         };
-        // Its own cluster ended after it had left, and began again, empty.
+        // This node was decommissioned. Its cluster has since ended, and a new, empty cluster was bootstrapped.
         if view::layout(&self.state.store().latest()).is_ok_and(|layout| layout.left.contains_key(&member.node)) {
             return Err(follow(&*self.dependencies.on_fatal, ours, theirs));
         }
@@ -299,7 +301,8 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
     }
 }
 
-/// Ends the process, which joins `theirs` when it restarts: the cluster `ours` has lost its quorum and continues there.
+/// Ends the process, because the cluster `ours` has lost its quorum and was recovered as `theirs`. The node joins
+/// `theirs` when it restarts.
 fn follow(on_fatal: &dyn OnFatal, ours: ClusterId, theirs: ClusterId) -> FormationError {
     let reason = format!("cluster {ours} has lost its quorum and continues as {theirs}");
     on_fatal.lost_disk(&reason, Some(theirs));
@@ -319,7 +322,8 @@ async fn found_cluster(node: &RunningNode, joiner: &Joiner, epoch: u64) -> Resul
         reason: format!("{error:?}"),
     })?;
     kill_point!("cluster-initialized");
-    // Must be unique to this installation and never change: the id of its first cluster is as good as another number.
+    // The storage id must be unique to this installation and never change. The id of its first cluster meets both
+    // needs.
     let storage_id = epoch_of(&handle.local()).map_or(StorageId::new(member.cluster.get()), |epoch| epoch.storage);
     let init = InitCluster {
         cluster_id: member.cluster,

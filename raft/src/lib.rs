@@ -1,9 +1,9 @@
-//! Runs the state machine of `meta` under openraft: the replicated log, its stores, the network and how a cluster
-//! forms.
+//! Runs the state machine of `meta` under openraft: the replicated log, the log store and state store, the network and
+//! how a cluster forms.
 //!
-//! [`open`](fn@open) (or [`open_or_rejoin`]) returns two things. The first is a gRPC service: serve it at once, because
-//! peers ask it whether this node is empty. The second is a [`Formation`]: it founds a cluster, joins one or returns to
-//! its own, and ends in a [`MetaHandle`]. No type of openraft leaves this crate.
+//! [`open`](fn@open) (or [`open_or_rejoin`]) returns two things. The first is a gRPC service: serve it immediately,
+//! because peers ask it whether this node is empty. The second is a [`Formation`]: it bootstraps a cluster, joins one
+//! or returns to its own, and ends in a [`MetaHandle`]. No type of openraft leaves this crate.
 //!
 //! Modules import downwards in this list: `open`, `formation`, `api`, `node`, `network`, `state` and `log`, `snapshot`,
 //! `disk` and `environment`.

@@ -40,7 +40,7 @@ pub(crate) use wire::{
     vote_response_to_wire,
 };
 
-/// Timeout of an append. openraft proposes the interval of heartbeats, which a slow disk or link exceeds. Each retry would
+/// Timeout of an append. openraft suggests the heartbeat interval, which a slow disk or link exceeds. Each retry would
 /// bring newer entries and time out again, so nothing would be committed. Heartbeats do not wait behind an append.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 

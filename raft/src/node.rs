@@ -1,4 +1,4 @@
-//! One running member: openraft with our stores, behind an interface that names neither.
+//! One running member: openraft with our log store and state store, behind an interface that names neither.
 
 mod comparison;
 mod early_election;
@@ -46,7 +46,7 @@ const HAND_OVER_DEADLINE: Duration = Duration::from_secs(3);
 /// Interval between attempts to transfer leadership.
 const HAND_OVER_RETRY: Duration = Duration::from_millis(500);
 const HAND_OVER_POLL: Duration = Duration::from_millis(20);
-/// How long the stores may take to close.
+/// How long the log store may take to close.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The outcome of a command, and its log index.
@@ -69,7 +69,7 @@ pub(crate) enum ReplicaError {
     Stopped,
 }
 
-/// The interface of a member for the handle and the gRPC service. Hides the runtime and the stores it runs on.
+/// The interface of a member for the handle and the gRPC service. Hides the runtime and the state store it runs on.
 #[tonic::async_trait]
 pub(crate) trait Replica: Protocol + Send + Sync + 'static {
     fn member(&self) -> Member;
@@ -111,7 +111,8 @@ pub(crate) struct Node<RT: Runtime, S: StateStore> {
     pub(crate) membership: mpsc::Sender<Request>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) contact_max: Duration,
-    /// Whether a heartbeat since the start has named the entry this node acknowledged last, and the node had it.
+    /// Whether a heartbeat has confirmed, since this node started, that its log has the last entry that it
+    /// acknowledged.
     pub(crate) log_verified: AtomicBool,
     pub(crate) stop: CancellationToken,
     pub(crate) closed: Mutex<Option<CloseWaiter>>,
@@ -166,7 +167,7 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
         true
     }
 
-    /// Returns the nodes that have left the cluster or are leaving it. Nobody, if the state is unreadable.
+    /// Returns the nodes that are decommissioned or being decommissioned. Empty if the state is unreadable.
     fn left(&self) -> BTreeSet<u64> {
         let layout = meta::view::layout(&self.state.store().view()).unwrap_or_else(|error| {
             tracing::error!(%error, "replicated state unreadable");

@@ -41,7 +41,7 @@ pub struct Storage<IO, S> {
     pub log: IO,
     /// Runs the log's writer.
     pub driver: Driver,
-    /// Store of the replicated state.
+    /// The state store.
     pub state: S,
 }
 
@@ -97,7 +97,7 @@ pub fn open<RT: Runtime, IO: LogIo, S: StateStore>(
     })
 }
 
-/// Refuses a state with a feature level above this program's: the node would stop at the next log entry.
+/// Refuses a state with a feature level above this binary's: the node would stop at the next log entry.
 fn check_feature_level(state: &impl Read) -> Result<(), OpenError> {
     let cluster = view::cluster(state).map_err(|error| OpenError::State(io::Error::other(error)))?;
     match cluster.map(|cluster| cluster.feature_level) {
@@ -106,7 +106,7 @@ fn check_feature_level(state: &impl Read) -> Result<(), OpenError> {
     }
 }
 
-/// Increments the boot count, and draws a join nonce on an empty disk.
+/// Increments the boot count, and generates a join nonce on an empty disk.
 fn start_boot(store: &dyn IdentityStore, entropy: &dyn Entropy) -> io::Result<Identity> {
     let mut identity = match store.load()? {
         Some(identity) => identity,

@@ -20,7 +20,7 @@ pub(crate) use directory::SnapshotDir;
 pub(crate) use directory::SnapshotRoot;
 pub use writer::SnapshotWriter;
 
-/// Most bytes per message of a transfer.
+/// Maximum bytes per message of a transfer.
 pub(crate) const PART_BYTES_MAX: usize = 1 << 20;
 
 /// The files of a snapshot, and the log entry up to which it contains the state.

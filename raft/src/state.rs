@@ -1,4 +1,4 @@
-//! The replicated state: openraft's state machine on a port, the stores behind that port, and an offline check.
+//! The replicated state: openraft's state machine on a port, the state stores behind that port, and an offline check.
 
 #[cfg(feature = "rocksdb")]
 pub(crate) mod backup;

@@ -43,7 +43,7 @@ pub struct RaftStatus {
     pub cluster_committed: u64,
     /// Index up to which it has applied entries.
     pub applied: u64,
-    /// The voters. During a membership change: those that vote both before and after it.
+    /// The voters. During a membership change: the nodes that vote both before and after it.
     pub voters: BTreeSet<NodeId>,
     /// Whether this node votes according to the last committed membership. A change of the voters is committed later than
     /// `voters` shows it.
@@ -52,7 +52,7 @@ pub struct RaftStatus {
     pub learners: BTreeSet<NodeId>,
     /// Address and zone of each member.
     pub members: BTreeMap<NodeId, NodeInfo>,
-    /// How far each other node's log matches this one's. Only on the leader.
+    /// How far each other node's log matches this node's log. Only on the leader.
     pub matched: BTreeMap<NodeId, u64>,
     /// On the leader: a quorum responded recently. On other nodes: a message of a leader arrived recently.
     pub has_quorum: bool,

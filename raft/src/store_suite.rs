@@ -1,4 +1,4 @@
-//! openraft's own suite, over our stores.
+//! openraft's own test suite, run against our log stores and state stores.
 
 use std::sync::Arc;
 

@@ -36,7 +36,7 @@ pub struct MetaHandle {
 
 pub(crate) struct Inner {
     pub(crate) replica: Arc<dyn Replica>,
-    /// Takes this handle out of the gRPC service, which refuses every request from then on.
+    /// Removes this handle from the gRPC service, which refuses every request from then on.
     pub(crate) leave_service: Box<dyn Fn() + Send + Sync>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<RaftStatus>,
@@ -46,7 +46,7 @@ pub(crate) struct Inner {
     pub(crate) requests: Requests,
     pub(crate) limits: Limits,
     pub(crate) writes: Semaphore,
-    /// Why the cluster has no quorum, and this node does not continue it.
+    /// Why the cluster has no quorum, and this node does not recover it.
     pub(crate) no_quorum_reason: watch::Sender<String>,
 }
 
@@ -151,7 +151,7 @@ impl MetaHandle {
             .map_err(|_| ReadError::TimedOut)?
     }
 
-    /// Follows the changes of the local state of which `is_followed` is true, from now on.
+    /// Subscribes to future changes of the local state for which `is_followed` returns true.
     pub fn follow_changes(&self, is_followed: fn(&Change) -> bool) -> ChangeFollower {
         self.inner.changes.follow(is_followed)
     }
@@ -161,8 +161,8 @@ impl MetaHandle {
         self.inner.status.clone()
     }
 
-    /// Returns a watch on the reason why the cluster has no quorum, and this node does not continue it, in one line. Empty
-    /// if there is a leader, and for the first seconds without one.
+    /// Returns a watch on the reason why the cluster has no quorum, and this node does not recover it, in one line.
+    /// Empty if there is a leader, and for the first seconds without one.
     pub fn no_quorum_reason(&self) -> watch::Receiver<String> {
         self.inner.no_quorum_reason.subscribe()
     }
@@ -183,7 +183,7 @@ impl MetaHandle {
         self.inner.applied.clone()
     }
 
-    /// Returns the index of the last applied entry, and the hash of the state after it. Replicas at the same index have
+    /// Returns the index of the last applied entry, and the hash of the state after it. Nodes at the same index have
     /// the same hash.
     pub fn state_hash(&self) -> (u64, StateHash) {
         self.inner.replica.state_hash()
@@ -199,7 +199,7 @@ impl MetaHandle {
         self.inner.replica.member()
     }
 
-    /// Returns how often a node has started on this disk, this time included.
+    /// Returns how many times a node has started on this disk, including this start.
     pub fn boot_count(&self) -> u64 {
         self.inner.boot_count
     }
@@ -210,9 +210,9 @@ impl MetaHandle {
         self.inner.replica.hand_over().await
     }
 
-    /// Gives the vote of this node, if it is the leader and nobody else votes, to a learner that has caught up. Call this
-    /// before a planned shutdown, or nothing can be recorded until this node has returned. It stays a member. Returns within
-    /// a few seconds: true if the other node has the vote.
+    /// Transfers this node's vote to a learner that has caught up, if this node is the leader and the only voter. Call
+    /// this before a planned shutdown, or nothing can be committed until this node is back. This node stays a member.
+    /// Returns within a few seconds: true if the learner now has the vote.
     pub async fn transfer_only_vote(&self, to: NodeId) -> bool {
         let transferred = self.inner.replica.transfer_vote(to.get()).await;
         if let Err(error) = &transferred {
@@ -221,8 +221,8 @@ impl MetaHandle {
         transferred.is_ok()
     }
 
-    /// Whether this node could stay the leader if it became one: its disk has room and does not hang, and its state is that
-    /// of the others.
+    /// Whether this node could stay the leader if elected: its disk has free space and does not hang, and its state
+    /// matches that of the other nodes.
     pub fn could_lead(&self) -> bool {
         self.inner.replica.could_lead()
     }

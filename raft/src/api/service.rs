@@ -75,7 +75,8 @@ impl RaftService {
         self.slot.state.write().unwrap_or_else(PoisonError::into_inner).handle = handle;
     }
 
-    /// Accepts joining nodes from now on. A founder does so only after it has registered itself as the first node.
+    /// Accepts joining nodes from now on. The node that bootstraps a cluster does so only after it has registered
+    /// itself as the first node.
     pub(crate) fn accept_joins(&self) {
         self.slot
             .state
@@ -132,7 +133,7 @@ async fn describe(member: Member, handle: Option<MetaHandle>) -> pb::ProbeMember
         let status = handle.status().borrow().clone();
         report.leader = status.leader.map_or(0, meta::NodeId::get);
         report.no_quorum = !status.has_quorum;
-        // A node without space for new entries cannot continue a cluster that has lost its quorum.
+        // A node without space for new entries cannot recover a cluster that has lost its quorum.
         if handle.replica().has_room() {
             report.last_log = handle.replica().last_log().await.map(|last| pb::LogId {
                 term: last.term,
@@ -141,14 +142,15 @@ async fn describe(member: Member, handle: Option<MetaHandle>) -> pb::ProbeMember
         }
         if let Ok(Some(cluster)) = meta::view::cluster(&handle.local()) {
             report.storage_id = cluster.storage_id.to_string();
-            // A founder belongs to its epoch before the state does.
+            // A node that is bootstrapping an epoch already belongs to it, although the state does not record the epoch
+            // yet.
             report.epoch = member.founding.unwrap_or(cluster.epoch);
         }
     }
     report
 }
 
-/// Turns an error into a response that names the leader, or into a status if the cause is another.
+/// Turns `NotLeader` into a response that names the leader, and any other error into a status.
 fn not_leader(error: ReplicaError) -> Result<pb::NotLeader, Status> {
     match error {
         ReplicaError::NotLeader(leader) => Ok(pb::NotLeader {
@@ -347,8 +349,8 @@ impl Raft for RaftService {
 
 /// Gets an id for a joining node from the log.
 ///
-/// The founder votes under the first id before the log has recorded it. Until then, no other node may get an id: it
-/// would be the same one.
+/// The bootstrapping node votes under the first id before the log has recorded that id. Until then, no other node may
+/// get an id, because it would get the same id.
 async fn allocate(handle: &MetaHandle, request: pb::JoinRequest) -> Result<pb::Joined, Status> {
     let founder = meta::view::node(&handle.local(), meta::NodeId::FIRST);
     if founder

@@ -26,7 +26,7 @@ use super::sync_dir;
 const LOCK: &str = "lock";
 pub(super) const IDENTITY: &str = proto::prepared_restore::MARKER;
 const FORMAT_VERSION: u32 = 1;
-/// Epoch of clusters that were founded before founders stored theirs.
+/// Epoch of clusters that were bootstrapped by a release that did not store the epoch in the identity.
 const LEGACY_EPOCH: u64 = 1;
 
 /// Why a data directory cannot be used.
@@ -79,7 +79,7 @@ struct MemberDocument {
     node_id: u64,
     #[serde(default)]
     is_founding: bool,
-    /// Only while founding.
+    /// Only set while the node bootstraps an epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     epoch: Option<u64>,
 }
@@ -147,7 +147,7 @@ impl DataDir {
         }
     }
 
-    /// Replaces the file `name` durably, all of it or nothing.
+    /// Replaces the file `name` atomically and durably.
     pub(super) fn write_json(&self, name: &str, document: &impl Serialize) -> io::Result<()> {
         let unfinished = self.join(&format!("{name}.tmp"));
         let mut file = File::create(&unfinished)?;
@@ -157,7 +157,7 @@ impl DataDir {
         sync_dir(&self.path)
     }
 
-    /// Returns whether the node of `path`, which may run, has joined a cluster.
+    /// Returns whether the node with the data directory `path` has joined a cluster. The node may be running.
     #[cfg(feature = "rocksdb")]
     pub(crate) fn is_member(path: &Path) -> io::Result<bool> {
         match fs::read_to_string(path.join(IDENTITY)) {

@@ -15,16 +15,16 @@ pub struct Member {
     pub cluster: ClusterId,
     /// Id of the node in that cluster.
     pub node: NodeId,
-    /// The epoch with which this node is founding the cluster. `None` once that is done, and on nodes that joined.
+    /// The epoch that this node is bootstrapping. `None` once the bootstrap is done, and on nodes that joined.
     pub founding: Option<u64>,
 }
 
 /// Identifies a disk; written before anything else.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Drawn when the disk was empty.
+    /// Generated randomly when the disk was empty.
     pub nonce: JoinNonce,
-    /// How often a node started on this disk, this time included.
+    /// How many times a node has started on this disk, including this start.
     pub boot_count: u64,
     /// Set once the node has an id.
     pub member: Option<Member>,
@@ -39,7 +39,7 @@ pub trait IdentityStore: Send + Sync + 'static {
     fn load(&self) -> io::Result<Option<Identity>>;
     /// Replaces the stored identity.
     fn store(&self, identity: &Identity) -> io::Result<()>;
-    /// Makes this node found `next` when it restarts.
+    /// Makes this node bootstrap the epoch `next` when it restarts.
     ///
     /// # Errors
     /// If the storage cannot do that.

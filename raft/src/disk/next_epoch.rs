@@ -1,4 +1,4 @@
-//! Records that a node is to found the next epoch of its cluster at its next start.
+//! Records that a node is to bootstrap the next epoch of its cluster at its next start.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,22 +12,23 @@ use super::sync_dir;
 
 const FILE: &str = "next-epoch.json";
 
-/// The next epoch of a cluster that has lost its quorum for good.
+/// The next epoch of a cluster that has permanently lost its quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NextEpoch {
     /// Id of the cluster in that epoch.
     pub cluster: ClusterId,
     /// Number of the epoch, greater than the current one.
     pub epoch: u64,
-    /// When this was planned, by the clock of the node that founds it. The clock may have been wrong.
+    /// When the epoch was planned, by the clock of the node that bootstraps it. That clock may have been wrong.
     pub planned_at_ms: u64,
-    /// Address of the node that founds it, as in its last membership.
+    /// Address of the node that bootstraps the epoch, according to its last membership.
     pub address: String,
     /// Failure domain of that node.
     pub zone: String,
-    /// The voters whose disks are lost. If one of them returns before the epoch begins, it does not begin.
+    /// The voters whose disks are lost. If one of them returns before the epoch begins, the plan is dropped.
     pub gone: BTreeSet<u64>,
-    /// Addresses of the nodes whose disks a person has declared lost. The same applies to them.
+    /// Addresses of the nodes whose disks an operator has declared lost. The plan is also dropped if one of these disks
+    /// returns.
     pub declared_lost: BTreeSet<String>,
     /// Addresses of the other nodes.
     pub others: BTreeSet<String>,
@@ -38,7 +39,7 @@ pub struct NextEpoch {
 struct Document {
     cluster_id: String,
     epoch: u64,
-    /// Earlier releases do not write it. Their plans count as old.
+    /// Earlier releases do not write this field. Their plans count as old.
     #[serde(default)]
     planned_at_ms: u64,
     address: String,

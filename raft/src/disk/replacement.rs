@@ -1,8 +1,9 @@
 //! Gives a lost disk a new identity, and removes the log and the state that belong to the old one.
 //!
 //! A node must never start with its old id and without its log, since it would forget votes and entries that it has
-//! acknowledged, nor with a new id and the old log. So `identity.json` first gets another version, which only this module
-//! reads: a crash, even one followed by the start of an earlier release, leaves nothing that could run.
+//! acknowledged, nor with a new id and the old log. So `identity.json` is first rewritten with a format version that
+//! only this module reads. After a crash, no node can start on the half-replaced data, not even a node of an earlier
+//! release.
 
 use std::fs;
 use std::io;
@@ -18,7 +19,7 @@ use super::identity::{Identity, IdentityStore};
 const LOST: &str = "lost-disk.json";
 /// Version of `identity.json` while an identity is being replaced.
 const REPLACING: u32 = 2;
-/// Directories of an identity. The blobs stay: they are the same for every node.
+/// The directories that belong to one identity. The blobs stay: they are the same for every node.
 const REMOVED: [&str; 3] = ["log", "state", "snap"];
 /// A disk that is lost again so soon is probably faulty, and each loss makes the node copy the state again.
 pub(crate) const REPLACED_AGAIN_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
@@ -33,7 +34,7 @@ struct Replacing {
 /// `lost-disk.json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LostDisk {
-    /// Whether the disk is lost now. Otherwise this is about the last loss.
+    /// Whether the disk is lost now. Otherwise the record describes the last loss.
     pub(crate) is_lost: bool,
     /// The defect of the disk.
     pub(crate) reason: String,
@@ -45,7 +46,7 @@ pub(crate) struct LostDisk {
     pub(crate) replaced_at_ms: Option<u64>,
 }
 
-/// Returns the new identity if `text` is that of a replacement that was interrupted.
+/// Returns the new identity if `text` is the `identity.json` of an interrupted replacement.
 pub(super) fn unfinished_replacement(text: &str) -> Option<Identity> {
     let document: Replacing = serde_json::from_str(text).ok()?;
     (document.version == REPLACING).then(|| parse(document.replaced_by.get()).ok())?
@@ -70,13 +71,13 @@ impl DataDir {
         Ok(lost.is_lost.then_some(lost.reason))
     }
 
-    /// Whether this disk counts as lost only because its cluster continues in another epoch.
+    /// Whether this disk counts as lost only because its cluster was recovered in another epoch.
     pub(crate) fn has_successor(&self) -> io::Result<bool> {
         let lost = self.lost_disk()?;
         Ok(lost.is_lost && lost.successor.is_some())
     }
 
-    /// Lets the node start on this disk again, which is not lost after all.
+    /// Clears the mark that this disk is lost, so that the node can start on it again.
     pub(crate) fn keep_identity(&self) -> io::Result<()> {
         let lost = LostDisk {
             is_lost: false,
@@ -115,7 +116,7 @@ impl DataDir {
         self.finish_replacement(identity).map(|_| ())
     }
 
-    /// Returns `identity` once it is the only one that this disk has data of.
+    /// Removes the data of the old identity, then stores and returns `identity`.
     pub(super) fn finish_replacement(&self, identity: &Identity) -> io::Result<Identity> {
         for name in REMOVED {
             match fs::remove_dir_all(self.join(name)) {

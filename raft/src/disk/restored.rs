@@ -12,7 +12,7 @@ use super::sync_dir;
 
 /// The directory with the restored files. It has this name once it is complete.
 pub(crate) const RESTORED: &str = prepared_restore::DIRECTORY;
-/// Its name until then. The process that restores a backup has locked it.
+/// The name of that directory while it is incomplete. The process that restores the backup holds its lock.
 pub(crate) const UNFINISHED: &str = "restored.tmp";
 
 impl DataDir {
@@ -33,7 +33,7 @@ impl DataDir {
             fs::rename(&restored, &unfinished)?;
             return fs::remove_dir_all(&unfinished);
         }
-        // First the identity: until the log follows, this node has no majority in any cluster.
+        // The identity goes first: until the log is replaced too, this node has no majority in any cluster.
         for name in [IDENTITY, "log", "state", "snap"] {
             let from = restored.join(name);
             if from.exists() {

@@ -4,22 +4,22 @@ use std::io;
 
 use rocksdb::{BlockBasedOptions, Cache, ColumnFamily, DB, DBCompressionType, DBRecoveryMode, Options};
 
-/// Write-ahead logs above this size force a flush of old memory tables, so that opening never replays more. A new
-/// log may reserve as much at once, which must fit into the part of the smallest quota that is free of blobs.
+/// Write-ahead logs above this size force a flush of old memory tables, so that opening never replays more. A new log
+/// may reserve this much space up front, which must fit into the part of the smallest quota that blobs may not use.
 const WAL_BYTES_MAX: u64 = 8 << 20;
-/// Space that the list of tables reserves at a time, instead of 4 MiB.
+/// Space that RocksDB preallocates at a time for its MANIFEST, the list of tables. The default is 4 MiB.
 const MANIFEST_RESERVED_BYTES: usize = 256 << 10;
-/// Size at which that list is written anew without its history, instead of 1 GiB.
+/// Size at which the MANIFEST is rewritten without its history. The default is 1 GiB.
 const MANIFEST_BYTES_MAX: usize = 2 << 20;
-/// Most tables that a database keeps open, of those that fit into 4 GB of state; each takes a file descriptor. It opens
-/// others when it reads them.
+/// Maximum number of tables that a database keeps open, out of all the tables of a state of up to 4 GB. Each takes a
+/// file descriptor. Further tables are opened when they are read.
 const OPEN_TABLES_MAX: usize = 512;
-/// The tables of one database may take one in this many of the process's file descriptors.
+/// The tables of one database may use the process's file descriptor limit divided by this number.
 const DESCRIPTORS_SHARE: usize = 16;
 /// Size and number of the info logs that RocksDB writes, per database.
 const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 const INFO_LOG_FILES: usize = 2;
-/// Tables go to the disk in steps of this size. At once, up to 64 MiB would be ahead of the next sync of the log.
+/// Tables are synced in steps of this size. Otherwise, the next sync of the log could wait behind up to 64 MiB.
 const TABLE_BYTES_PER_SYNC: u64 = 1 << 20;
 const BACKGROUND_JOBS: i32 = 2;
 const BLOOM_BITS_PER_KEY: f64 = 10.0;

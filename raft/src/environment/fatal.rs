@@ -19,8 +19,8 @@ pub trait OnFatal: Send + Sync + 'static {
     /// Called once per failure, from any thread. It may return only in tests: the caller then stays failed.
     fn fatal(&self, reason: &str);
 
-    /// Called instead if the disk lacks what this node has acknowledged, or contains something corrupt, or belongs to an
-    /// epoch that is over. Then `successor` is the cluster that continues it.
+    /// Called instead of `fatal` if the disk lacks something that this node has acknowledged, is corrupt, or belongs to
+    /// an epoch that has ended. In the last case, `successor` is the recovered cluster.
     fn lost_disk(&self, reason: &str, successor: Option<ClusterId>) {
         match successor {
             Some(_) => self.restart(&format!(
@@ -30,7 +30,7 @@ pub trait OnFatal: Send + Sync + 'static {
         }
     }
 
-    /// Called instead if nothing has failed, but the next epoch needs a new process.
+    /// Called instead of `fatal` if nothing has failed, but the next epoch needs a new process.
     fn restart(&self, reason: &str) {
         self.fatal(reason);
     }

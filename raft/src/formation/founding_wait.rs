@@ -1,4 +1,4 @@
-//! Makes sure that an empty node finds no cluster before it founds one, and knows where to look.
+//! Delays a bootstrap until an empty node knows how many nodes there are and is sure that no cluster exists.
 
 use std::time::Duration;
 
@@ -6,9 +6,9 @@ use tokio::time::Instant;
 
 use crate::config::Config;
 
-/// Probes in a row that must find no member, since members at further addresses may miss one.
+/// Consecutive rounds of probes that must find no member, since a member outside the configured peers may miss a probe.
 const ROUNDS: u32 = 5;
-/// If other probes fail for less than this, the long wait goes on: the process of another node may restart in between.
+/// Failed probes restart the long wait only if they last longer than this, because another node may just be restarting.
 const GAP_MAX: Duration = Duration::from_secs(10);
 
 /// How long a node has found nothing but empty nodes.
@@ -27,13 +27,13 @@ impl FoundingWait {
         }
     }
 
-    /// Takes a probe that found no member either, but that some node missed.
+    /// Records a round of probes that found no member, but that some node did not answer.
     pub(super) fn miss(&mut self) {
         self.n_rounds = 0;
     }
 
-    /// Counts another probe that found no member. Returns why the node does not found a cluster yet; `None` if it does.
-    /// `n_nodes` is how many nodes there should be, if this node was told.
+    /// Counts another round of probes that found no member. Returns why the node does not bootstrap a cluster yet;
+    /// `None` if it does. `n_nodes` is how many nodes there should be, if this node was told.
     pub(super) fn next(&mut self, config: &Config, n_nodes: Option<u32>) -> Option<String> {
         self.n_rounds += 1;
         if self.last_round.elapsed() > GAP_MAX {
@@ -44,7 +44,7 @@ impl FoundingWait {
         if !config.search.is_empty() && self.n_rounds < ROUNDS {
             return Some("looking for a cluster at further addresses".to_owned());
         }
-        // The configuration may be older than nodes that were added since then, which may all be unreachable.
+        // Nodes may have been added since the configuration was written, and they may all be unreachable.
         if !config.search.is_empty() && n_nodes.is_none() {
             return Some("waiting for a controller to say how many cache nodes there are: check its pods".to_owned());
         }

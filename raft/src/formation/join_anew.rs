@@ -1,7 +1,7 @@
-//! Lets the node of a lost disk join its cluster again as a new one.
+//! Lets the node of a lost disk join its cluster again as a new node.
 //!
-//! The other nodes first commit the registration of the new node. So they have a quorum without this one, and nothing is
-//! removed here that only this disk has.
+//! The other nodes first commit the registration of the new node. That proves that they have a quorum without this
+//! node, so nothing that exists only on this disk is removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use crate::network::connect::Peers;
 /// How long the other nodes may take to register the new node: longer than an election.
 const REGISTRATION_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Why the node of a lost disk cannot join its cluster again by itself.
+/// Why the node of a lost disk cannot join its cluster again automatically.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinAnewError {
     /// The disk has never belonged to a cluster.
     #[error("the disk belongs to no cluster")]
     NoCluster,
-    /// The others cannot record a new node, or there are none.
+    /// The other nodes cannot register a new node, or there are no other nodes.
     #[error("the other nodes of the cluster have no quorum, or none responds")]
     NoQuorum,
     /// The disk was lost a short time ago.
@@ -37,7 +37,7 @@ pub(crate) enum JoinAnewError {
 }
 
 /// Replaces the identity, the log and the state on a disk that counts as lost for `reason`. The node that then starts
-/// on it joins the same cluster with a new id and takes over the vote of the old one. Blobs stay.
+/// on it joins the same cluster with a new id and takes over the vote of the old id. Blobs stay.
 ///
 /// # Errors
 /// [`JoinAnewError`]. The disk is then as it was, except after [`JoinAnewError::Disk`].

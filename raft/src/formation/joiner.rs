@@ -50,7 +50,7 @@ impl Joiner {
         Err(refusal)
     }
 
-    /// Requests to become a learner until the node is a member. Returns at once if it was one before.
+    /// Asks repeatedly to become a learner, until the node is a member. Returns immediately if it already is a member.
     pub(super) async fn join_as_learner(
         &self,
         handle: &MetaHandle,
@@ -79,7 +79,7 @@ impl Joiner {
         }
     }
 
-    /// Requests that the leader makes this node, `member`, a member unless it is one. Returns whether it is.
+    /// Asks the leader to add this node, `member`, unless it is a member already. Returns whether it is a member now.
     pub(super) async fn request_membership(&self, member: Member, through: &[String]) -> bool {
         for address in through {
             let request = pb::JoinRequest {

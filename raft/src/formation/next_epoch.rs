@@ -1,4 +1,4 @@
-//! Begins the next epoch of a cluster that has lost its quorum for good, as an earlier process of this node planned.
+//! Begins the next epoch of a cluster that has permanently lost its quorum, as an earlier process of this node planned.
 
 use std::io;
 use std::time::Duration;
@@ -20,17 +20,18 @@ use crate::log::rocks::RocksLog;
 use crate::network::connect::Peers;
 use crate::types::NodeInfo;
 
-/// How often the other nodes are probed, once a second, until all respond whose disks are not declared lost.
+/// Maximum rounds of probes, one per second, to get a response from every node whose disk is not declared lost.
 const ATTEMPTS: u32 = 20;
-/// Probes in a row that a node declared lost must miss. A single one proves little: the network may not be up yet.
+/// Consecutive probes that a node must miss if it was declared lost. One missed probe proves little: the network may
+/// not be up yet.
 const SILENT_ROUNDS: u32 = 5;
 /// Plans older than this are dropped. A node restarts much faster, even if it crashes a few times. After a longer time,
-/// the others may have a quorum again.
+/// the other nodes may have a quorum again.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(600);
 /// Timeout of a connection to this node's own address.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Makes this node the founder of the planned epoch, if there is one. The plan is dropped if it is old, or if a lost disk
+/// Makes this node bootstrap the planned epoch, if there is one. The plan is dropped if it is old, or if a lost disk
 /// has returned in the meantime: the old epoch may have a quorum again.
 pub(crate) async fn begin_planned_epoch(
     config: &Config,
@@ -45,7 +46,7 @@ pub(crate) async fn begin_planned_epoch(
     let Some(member) = identity.member else {
         return Ok(());
     };
-    // After a crash in between, this node belongs to the next epoch already.
+    // If an earlier attempt crashed halfway, this node already belongs to the next epoch.
     let has_begun = member.cluster == next.cluster;
     if !has_begun && let Err(reason) = check_need(config, &next, member.cluster, dependencies).await {
         tracing::warn!(reason, "plan dropped, the cluster does not begin a new epoch now");
@@ -57,7 +58,7 @@ pub(crate) async fn begin_planned_epoch(
         node: member.node,
         founding: Some(next.epoch),
     };
-    // First the identity: until the log follows, this node has no majority in either cluster.
+    // The identity goes first: until the log is written too, this node has no majority in either cluster.
     let identity = Identity {
         member: Some(founder),
         ..identity
@@ -74,7 +75,7 @@ pub(crate) async fn begin_planned_epoch(
     directory.forget_epoch().map_err(OpenError::Identity)
 }
 
-/// Checks that the plan is recent, and that the other nodes are still as they were then.
+/// Checks that the plan is recent, and that the other nodes have not changed since it was made.
 ///
 /// # Errors
 /// The reason why the epoch does not begin.
@@ -107,8 +108,8 @@ fn is_recent(next: &NextEpoch, now_ms: u64) -> bool {
     Duration::from_millis(next.planned_at_ms.abs_diff(now_ms)) <= PLAN_AGE_MAX
 }
 
-/// Whether this node's own address leads to a host. If not, the names of others may not resolve yet either. This node
-/// serves nothing yet, so a refused connection is as good as an open one.
+/// Whether this node's own address leads to a host. If not, the names of other nodes may not resolve yet either. This
+/// node serves nothing yet, so a refused connection is as good as an open one.
 async fn reaches_itself(address: &str) -> bool {
     match timeout(CONNECT_DEADLINE, TcpStream::connect(address)).await {
         Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
@@ -124,7 +125,7 @@ struct Rounds {
 }
 
 impl Rounds {
-    /// Takes the states of the other nodes. Returns whether the epoch begins; `None` if another probe has to tell.
+    /// Records one round of probes. Returns whether the epoch begins; `None` if another round is needed.
     fn next(&mut self, next: &NextEpoch, ours: ClusterId, peers: &PeerStates, reaches_itself: bool) -> Option<bool> {
         let decision = decide(next, ours, peers);
         if decision == Some(true) && peers.values().any(Option::is_none) {

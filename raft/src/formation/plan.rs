@@ -7,7 +7,7 @@ use meta::{ClusterId, LogPosition, NodeId, StorageId};
 use crate::config::Config;
 use crate::error::FormationError;
 
-/// Only this node founds a cluster, so that there is never a second one.
+/// Only this node bootstraps a cluster, so that there is never a second cluster.
 const FOUNDER_ORDINAL: u32 = 0;
 
 /// The state that a peer reports.
@@ -22,15 +22,15 @@ pub(super) enum PeerState {
 pub(super) struct PeerMember {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
-    /// Whether it is a leader with a quorum. Earlier releases do not tell.
+    /// Whether it is a leader with a quorum. Earlier releases do not report this.
     pub(super) leads: bool,
     /// `None` if it has no state yet.
     pub(super) epoch: Option<Epoch>,
-    /// The end of its log, unless it is of an earlier release.
+    /// The end of its log, unless it runs an earlier release.
     pub(super) last_log: Option<LogPosition>,
 }
 
-/// The epoch of a cluster. Epochs with the same storage are the same cluster, which lost its quorum in between.
+/// The epoch of a cluster. Epochs with the same storage id belong to one cluster, which was recovered in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Epoch {
     pub(super) storage: StorageId,
@@ -38,16 +38,16 @@ pub(super) struct Epoch {
 }
 
 impl Epoch {
-    /// Whether this one continues the cluster after `other`.
+    /// Whether this is a later epoch of the same cluster as `other`.
     pub(super) fn continues(&self, other: &Self) -> bool {
         self.storage == other.storage && self.number > other.number
     }
 }
 
-/// The peers' states by address; `None` for those that did not respond.
+/// The peers' states by address; `None` for peers that did not respond.
 pub(super) type PeerStates = BTreeMap<String, Option<PeerState>>;
 
-/// Returns the epoch of each cluster that a peer belongs to. A node that is catching up reports an earlier one.
+/// Returns the epoch of each cluster that a peer belongs to. A node that is catching up reports an earlier epoch.
 pub(super) fn epochs(peers: &PeerStates) -> BTreeMap<ClusterId, Epoch> {
     let mut epochs: BTreeMap<ClusterId, Epoch> = BTreeMap::new();
     for (_, member) in members(peers) {
@@ -58,13 +58,14 @@ pub(super) fn epochs(peers: &PeerStates) -> BTreeMap<ClusterId, Epoch> {
     epochs
 }
 
-/// Returns the clusters of which a leader with a quorum responds.
+/// Returns the clusters in which a responding peer is a leader with a quorum.
 fn led(peers: &PeerStates) -> BTreeSet<ClusterId> {
     let leaders = members(peers).filter(|(_, member)| member.leads);
     leaders.map(|(_, member)| member.cluster).collect()
 }
 
-/// Returns the cluster that a node without any state should join instead of `ours`: the peers have left that one behind.
+/// Returns the cluster that a node without any state should join instead of `ours`, because the peers have abandoned
+/// `ours`.
 pub(super) fn replacement(ours: ClusterId, peers: &PeerStates) -> Option<ClusterId> {
     if members(peers).any(|(_, member)| member.cluster == ours && member.epoch.is_some()) {
         return None;
@@ -75,11 +76,11 @@ pub(super) fn replacement(ours: ClusterId, peers: &PeerStates) -> Option<Cluster
     }
 }
 
-/// Returns the cluster that continues `ours` in a later epoch than `own`, if it has a quorum. Without one, `ours` may be
-/// needed again.
+/// Returns the cluster that replaces `ours` in a later epoch than `own`, if that cluster has a quorum. If it has none,
+/// `ours` may be needed again.
 pub(super) fn successor(ours: ClusterId, own: Epoch, peers: &PeerStates) -> Option<ClusterId> {
     let mut epochs = epochs(peers);
-    // The state of this node may be behind, also behind its own cluster.
+    // This node's state may lag, even behind the epoch of its own cluster.
     let own = epochs
         .remove(&ours)
         .filter(|epoch| epoch.continues(&own))
@@ -101,7 +102,7 @@ pub(super) fn members(peers: &PeerStates) -> impl Iterator<Item = (&String, &Pee
 /// The next step of an empty node.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Plan {
-    /// Found a cluster, after the [`FoundingWait`](super::FoundingWait).
+    /// Bootstrap a cluster, after the [`FoundingWait`](super::FoundingWait).
     Found,
     /// Request an id from these members, in turn.
     Join {
@@ -114,7 +115,7 @@ pub(super) enum Plan {
 }
 
 /// `n_nodes` is how many nodes there should be, if this node was told. `peers` has the state of each peer by address;
-/// `None` for those that did not respond.
+/// `None` for peers that did not respond.
 pub(super) fn plan(config: &Config, n_nodes: Option<u32>, peers: &PeerStates) -> Result<Plan, FormationError> {
     if let Some(join) = join(peers)? {
         return Ok(join);
@@ -149,7 +150,8 @@ pub(super) fn plan(config: &Config, n_nodes: Option<u32>, peers: &PeerStates) ->
     Ok(Plan::Found)
 }
 
-/// Plans to join the cluster of the peers. Among epochs of one cluster, the last one counts, or the last one with a quorum.
+/// Plans to join the cluster of the peers. If they are in several epochs of one cluster, chooses the latest epoch with
+/// a quorum, or else the latest epoch.
 fn join(peers: &PeerStates) -> Result<Option<Plan>, FormationError> {
     let led = led(peers);
     let mut last: Option<(ClusterId, Epoch)> = None;

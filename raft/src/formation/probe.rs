@@ -1,4 +1,4 @@
-//! Requests to peers during the formation: which cluster they are in, and to join it.
+//! Requests to peers during the formation: probes, which ask for their cluster, and requests to join.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tonic::Status;
 use super::plan::{Epoch, PeerMember, PeerState, PeerStates};
 use crate::network::connect::{Lane, Peers};
 
-/// Timeout of a probe. A healthy peer responds at once.
+/// Timeout of a probe. A healthy peer responds immediately.
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
 /// Timeout of a request to join: longer than a commit and an election.
 const JOIN_DEADLINE: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ async fn one(peers: &Peers, address: &str) -> Option<PeerState> {
         pb::probe_response::State::Member(member) => Some(PeerState::Member(PeerMember {
             cluster: member.cluster_id.parse().ok()?,
             node: NodeId::new(member.node_id),
-            // Followers hear from a leader without a quorum, too, so only its own word counts.
+            // Only the leader's own report counts, because followers also hear from a leader that has lost its quorum.
             leads: member.knows_epochs && member.leader == member.node_id && !member.no_quorum,
             epoch: epoch(&member),
             last_log: member.last_log.map(|last| LogPosition {

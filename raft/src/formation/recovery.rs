@@ -1,8 +1,9 @@
-//! Decides whether this node is to continue a cluster that has lost its quorum for good. No IO.
+//! Decides whether this node is to recover a cluster that has permanently lost its quorum. No IO.
 //!
-//! Another majority must be impossible: so many voters must have lost their disks that the others can never elect a
-//! leader. A disk is lost if another one is in its place. A node that does not respond may only be away, and return with
-//! its disk, or continue the cluster on the other side of a broken network. So only a person can declare its disk lost.
+//! Recovery is safe only if no other majority can form: so many voters must have lost their disks that the remaining
+//! voters can never elect a leader. A disk counts as lost if the node at its address now has a different disk. A node
+//! that does not respond may return with its disk, or may be recovering the cluster on the other side of a network
+//! partition. So only an operator can declare its disk lost.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ pub(super) struct Survivor<'a> {
     pub(super) addresses: BTreeMap<u64, String>,
 }
 
-/// The way out for a node whose cluster has lost its quorum for good.
+/// What a node can do when its cluster has permanently lost its quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum WayOut {
     /// Begin the next epoch.
@@ -33,28 +34,29 @@ pub(super) enum WayOut {
     Join(ClusterId),
 }
 
-/// The disks that a cluster must do without to continue.
+/// The disks that a recovery gives up as lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Lost {
-    /// The voters among them.
+    /// The voters whose disks are lost.
     pub(super) voters: BTreeSet<u64>,
     /// Addresses of the nodes that do not respond, voters or not. Their disks may still exist.
     pub(super) silent: BTreeSet<String>,
 }
 
-/// Why there is no way out now.
+/// Why this node can neither recover the cluster nor join another epoch now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Hold {
     /// A node does not respond now.
     Silent(String),
     /// The cluster has a leader, or can elect one.
     NotNeeded(String),
-    /// Another node may continue the cluster, but not this one.
+    /// Another node may recover the cluster, but this node may not.
     NotThisNode(String),
 }
 
 impl WayOut {
-    /// Returns the way out that a node takes by itself, after a while: one that depends on no silent node.
+    /// Returns the action if a node may take it automatically after a wait, which requires that it gives up no
+    /// unresponsive node.
     pub(super) fn without_a_person(self) -> Result<Self, Hold> {
         let silent = match &self {
             Self::Continue(lost) => lost.silent.first(),
@@ -69,7 +71,7 @@ impl WayOut {
     }
 }
 
-/// Returns the way out for this node, whose cluster has no leader. It counts nodes that do not respond as lost.
+/// Decides what this node can do about a cluster without a leader. Nodes that do not respond count as lost.
 pub(super) fn check(node: &Survivor<'_>, peers: &PeerStates) -> Result<WayOut, Hold> {
     let not_needed = |reason: String| Err(Hold::NotNeeded(reason));
     let not_this_node = |reason: String| Err(Hold::NotThisNode(reason));
@@ -108,7 +110,7 @@ pub(super) fn check(node: &Survivor<'_>, peers: &PeerStates) -> Result<WayOut, H
     }
 }
 
-/// Returns the disks that do not respond, and the voters in whose place another disk is.
+/// Returns the nodes that do not respond, and the voters whose disks are unreachable or have been replaced.
 pub(super) fn lost(node: &Survivor<'_>, peers: &PeerStates) -> Lost {
     let is_lost = |voter: &u64| match node.addresses.get(voter) {
         Some(address) if address == node.address => *voter != node.member.node.get(),

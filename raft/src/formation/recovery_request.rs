@@ -1,7 +1,7 @@
-//! Answers people who want to recover a cluster that has lost its quorum.
+//! Answers an operator's requests to recover a cluster that has lost its quorum.
 //!
-//! They name the lost disks. The node continues the cluster only if it finds the same ones: so nobody confirms a plan that
-//! has changed.
+//! A request names the lost disks. The node recovers the cluster only if it finds that exactly these disks are lost, so
+//! an operator never confirms a plan that has since changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,12 +19,12 @@ use crate::api::service::RecoverCall;
 /// Time for the reply to arrive before the process ends.
 const REPLY_TIME: Duration = Duration::from_millis(500);
 
-/// The names of nodes by address: ordinals, as people know them.
+/// The names of nodes by address. A name is the ordinal, by which operators know the node.
 type Names = BTreeMap<String, String>;
 
 impl ClusterWatch {
-    /// Reports how the cluster can be recovered. If the request is to do it, plans the next epoch, ends the process and
-    /// returns true.
+    /// Reports how the cluster can be recovered. If the request confirms the recovery, plans the next epoch, ends the
+    /// process and returns true.
     pub(super) async fn answer(&self, call: RecoverCall) -> bool {
         let peers = probe::all(&self.joiner.peers, &self.others()).await;
         let names = self.names();
@@ -112,7 +112,7 @@ fn name(names: &Names, address: &String) -> String {
     names.get(address).unwrap_or(address).clone()
 }
 
-/// Describes all nodes: first this one, then the others in the order of their names.
+/// Describes all nodes: first this node, then the other nodes in the order of their names.
 fn report(node: &Survivor<'_>, peers: &PeerStates, names: &Names) -> Vec<pb::RecoveryNode> {
     let lost = recovery::lost(node, peers);
     let votes = |address: &str, voters: &BTreeSet<u64>| {

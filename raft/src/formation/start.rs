@@ -126,8 +126,8 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
     }
 }
 
-/// Runs a part of consensus as a task that the process cannot do without. If only the node is shut down, the process
-/// goes on.
+/// Runs a part of consensus as a critical task, whose end stops the process. If only the node is shut down, the task
+/// stays alive so that the process keeps running.
 fn spawn_critical(tasks: &daemon::task::TaskSet, name: &'static str, part: impl Future<Output = ()> + Send + 'static) {
     let stop = tasks.stop_token();
     tasks.spawn_critical(name, async move {

@@ -1,5 +1,5 @@
-//! Watches the cluster that this node belongs to: returns to it after a removal, and continues it if its quorum is lost
-//! for good.
+//! Watches the cluster that this node belongs to: rejoins it after a removal, and recovers it if its quorum is
+//! permanently lost.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -22,7 +22,8 @@ use crate::disk::next_epoch::NextEpoch;
 
 /// Interval between checks.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// A node that misses so many probes in a row does not respond. Fewer do not restart the wait for lost disks.
+/// A node counts as unresponsive after this many consecutive missed probes. Fewer misses do not restart the wait for
+/// lost disks.
 const MISSED_PROBES_MAX: u32 = 3;
 
 /// The dependencies of the watch.
@@ -31,7 +32,7 @@ pub(super) struct ClusterWatch {
     pub(super) joiner: Joiner,
     pub(super) identities: Arc<dyn IdentityStore>,
     pub(super) dependencies: Dependencies,
-    /// Requests of people.
+    /// Recovery requests from operators.
     pub(super) recoveries: mpsc::Receiver<RecoverCall>,
 }
 
@@ -44,7 +45,7 @@ pub(super) fn epoch_of(state: &impl meta::Read) -> Option<Epoch> {
     })
 }
 
-/// The time for which the cluster has been without hope of a quorum.
+/// Tracks how long the cluster has been unable to regain a quorum.
 #[derive(Default)]
 struct RecoveryWait {
     since: Option<Instant>,
@@ -54,8 +55,9 @@ struct RecoveryWait {
 }
 
 impl RecoveryWait {
-    /// Takes the result of a check. Returns the way out once the wait has lasted for `wanted`. A follower of an earlier
-    /// release's leader knows from that leader alone that all `is_fine`; nothing is logged then.
+    /// Records the result of a check. Returns the action to take once the wait has lasted for `wanted`. `is_fine` means
+    /// that this node hears from a leader. A leader of an earlier release does not report its quorum to probes, so no
+    /// missing quorum is logged in that case.
     fn next(&mut self, checked: Result<WayOut, Hold>, wanted: Duration, is_fine: bool) -> Option<WayOut> {
         let reason = match checked {
             Ok(way_out) => {
@@ -87,8 +89,8 @@ impl RecoveryWait {
     }
 }
 
-/// Returns the next request of a person, or `None` once the next check is due. Requests do not delay that check, however
-/// many there are. `next_check` is `None` after a check; the pause then begins here.
+/// Returns the next request of an operator, or `None` once the next check is due. Requests do not delay that check,
+/// however many there are. `next_check` is `None` after a check; the pause then begins here.
 async fn next_call(
     recoveries: &mut mpsc::Receiver<RecoverCall>,
     next_check: &mut Option<Instant>,
@@ -124,7 +126,7 @@ impl RunningNode {
 impl ClusterWatch {
     async fn run(mut self) {
         let mut wait = RecoveryWait::default();
-        // No leader sends anything to a node that has left. It has to ask.
+        // No leader contacts a decommissioned node, so such a node checks immediately and asks to rejoin.
         let mut next_check = self.has_left().then(Instant::now);
         loop {
             if let Some(call) = next_call(&mut self.recoveries, &mut next_check).await {
@@ -172,7 +174,7 @@ impl ClusterWatch {
         }
     }
 
-    /// Returns the cluster that continues this node's one.
+    /// Returns the cluster that has replaced this node's cluster, if there is one.
     fn successor(&self, peers: &PeerStates) -> Option<ClusterId> {
         match epoch_of(&self.handle.local()) {
             Some(epoch) => successor(self.handle.member().cluster, epoch, peers),
@@ -180,14 +182,14 @@ impl ClusterWatch {
         }
     }
 
-    /// Whether this node had left the cluster when it stopped.
+    /// Whether this node had been decommissioned when it stopped.
     fn has_left(&self) -> bool {
         let layout = view::layout(&self.handle.local()).unwrap_or_default();
         layout.left.contains_key(&self.handle.member().node)
     }
 
-    /// Returns the addresses of all nodes but this one: the configured ones that have not left, and members that joined
-    /// later.
+    /// Returns the addresses of all other nodes: the configured peers that are not decommissioned, and members that
+    /// joined later.
     pub(super) fn others(&self) -> BTreeSet<String> {
         let layout = view::layout(&self.handle.local()).unwrap_or_default();
         let has_left = |slot: &u32| !layout.slots.contains_key(slot) && layout.left.values().any(|left| left == slot);
@@ -208,7 +210,7 @@ impl ClusterWatch {
         recovery::check(&self.survivor().await?, peers)
     }
 
-    /// Returns what decides whether this node can continue the cluster.
+    /// Returns the facts that decide whether this node can recover the cluster.
     pub(super) async fn survivor(&self) -> Result<Survivor<'_>, Hold> {
         let not_this_node = |reason: &str| Hold::NotThisNode(reason.to_owned());
         if self.dependencies.disk.room() > LogRoom::Enough {
@@ -233,7 +235,7 @@ impl ClusterWatch {
         })
     }
 
-    /// Records that this node founds the next epoch when it restarts. Returns false if that is not possible.
+    /// Records that this node bootstraps the next epoch when it restarts. Returns false if that is not possible.
     pub(super) fn plan_epoch(&self, lost: &Lost) -> bool {
         let status = self.handle.status().borrow().clone();
         let epoch = epoch_of(&self.handle.local()).map_or(0, |epoch| epoch.number);
@@ -258,7 +260,7 @@ impl ClusterWatch {
         true
     }
 
-    /// Ends the process, which then begins the planned epoch.
+    /// Ends the process. The next process begins the planned epoch.
     pub(super) fn restart(&self) {
         self.dependencies.on_fatal.restart(
             "most voters have lost their disks: restarting to continue the cluster with the state of this node",

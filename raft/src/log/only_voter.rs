@@ -1,4 +1,4 @@
-//! Makes a node the only voter of its cluster, without the consent of the others.
+//! Makes a node the only voter of its cluster, without the consent of the other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -10,8 +10,8 @@ use super::store::Tail;
 use crate::codec;
 use crate::types::{CommittedLeaderId, Entry, LogId, Membership, NodeInfo, Payload, Vote};
 
-/// Appends a membership of `node` alone to the log of a stopped node, in a new term. When the node starts, it elects
-/// itself and commits all that its log has: entries of which it does not know whether they were committed may have been.
+/// Appends a membership with only `node` to the log of a stopped node, in a new term. When the node starts, it elects
+/// itself and commits its whole log, because any entry may have been committed without its knowledge.
 pub(crate) fn become_only_voter(log: &impl LogIo, node: u64, info: NodeInfo) -> io::Result<()> {
     let Tail { vote, last, .. } = Tail::recover(log.recover()?)?;
     let last_term = last.map_or(0, |last| last.leader_id.term);

@@ -44,7 +44,7 @@ impl RocksLog {
 
     /// Runs `work`, a write or a sync, which may run twice.
     ///
-    /// Once RocksDB could not open a file, it accepts no more writes. Earlier writes are in its files all the same, and
+    /// After RocksDB fails to open a file, it accepts no more writes. Earlier writes are still in its files, and
     /// durable once it has reopened them. `work` was applied completely or not at all, and is repeated. A sync that
     /// fails at the disk is another error, and ends the node. The node's disk guard ends a wait that takes too long.
     fn change<T>(&self, work: impl Fn(&Database) -> io::Result<T>) -> io::Result<T> {

@@ -1,8 +1,8 @@
 //! openraft's log storage, on a [`LogIo`].
 //!
 //! Every change goes through one queue to one writer, which writes and syncs changes in groups and confirms them in
-//! order. Queued entries can be read at once from the tail in memory. It also keeps recent entries, so that replication
-//! to followers that keep up never reads the disk.
+//! order. Queued entries can be read immediately from the tail in memory. The tail also keeps recent entries, so that
+//! replication to followers that keep up never reads the disk.
 
 mod tail;
 #[cfg(test)]
@@ -31,11 +31,12 @@ pub(in crate::log) use tail::Tail;
 pub use writer::{Driver, SyncDelay};
 use writer::{Request, Writer};
 
-/// Most bytes of entries in one read for replication. This keeps messages far below the gRPC limit, and one slow
+/// Maximum bytes of entries in one read for replication. This keeps messages far below the gRPC limit, and one slow
 /// follower takes little memory.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// Most changes waiting for the writer. openraft awaits each vote and bounds its appends, so this only smooths bursts.
+/// Maximum number of changes waiting for the writer. openraft awaits each vote and bounds its appends, so this only
+/// smooths bursts.
 const QUEUE_LEN_MAX: usize = 4096;
 
 /// The commit index waits at most this long for an append to share a write with. A node that is killed meanwhile has the
@@ -104,7 +105,8 @@ impl<IO: LogIo> LogStore<IO> {
             .map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
-    /// Queues the commit index after [`COMMIT_DELAY`], unless an append has taken it along. The log stays open until then.
+    /// Queues the commit index after [`COMMIT_DELAY`], unless an append has already included it. The log stays open
+    /// until then.
     async fn queue_commit_later(self) {
         tokio::time::sleep(COMMIT_DELAY).await;
         let Ok(place) = self.queue.reserve().await else { return };
@@ -125,7 +127,8 @@ impl<IO: LogIo> LogStore<IO> {
         }
         let shared = Arc::clone(&self.shared);
         let mut entries = offload::<IO, _>(move || shared.read_disk(on_disk, bytes_max)).await?;
-        // A read of limited size ends with the part from the disk: it may have been cut short, and is large enough.
+        // A size-limited read returns only the entries from the disk: they may stop short of the entries in memory, and
+        // they are enough for one read.
         if bytes_max == usize::MAX || entries.is_empty() {
             entries.append(&mut in_memory);
         }

@@ -1,5 +1,5 @@
-//! Sends appends to one follower, one after the other. Those that follow each other closely share a gRPC stream, in which a
-//! message costs far less than a call.
+//! Sends appends to one follower sequentially. Appends in quick succession share a gRPC stream, because a message in a
+//! stream costs far less than a call.
 
 use std::time::Duration;
 
@@ -11,9 +11,10 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-/// A stream is opened for an append that follows the last one within this time. Heartbeats never do.
+/// A stream is opened for an append that follows the previous append within this time. Heartbeats are never that close
+/// together.
 const CLOSELY: Duration = Duration::from_millis(20);
-/// A stream is used for so long, since a follower that shuts down waits for it.
+/// How long one stream is used. It is short because a follower that shuts down waits for the stream to end.
 const STREAM_USED_FOR: Duration = Duration::from_millis(250);
 /// The follower ends a stream without requests after this time.
 pub(crate) const STREAM_IDLE_MAX: Duration = STREAM_USED_FOR.saturating_mul(2);
@@ -34,8 +35,8 @@ struct AppendStream {
 }
 
 impl Appender {
-    /// Sends an append and returns the response. Cancel safe: the stream is closed then, so no response is taken for that
-    /// of a later request.
+    /// Sends an append and returns the response. Cancel safe: cancellation closes the stream, so a response is never
+    /// mistaken for the response to a later request.
     pub(super) async fn append(
         &mut self,
         mut client: RaftClient<Channel>,

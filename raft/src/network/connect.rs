@@ -10,7 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 /// Largest gRPC message. One with 1 MiB of entries is far smaller; a single entry may have 4 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
-/// Timeout of a connection attempt. A healthy peer accepts at once; a longer wait only delays an election.
+/// Timeout of a connection attempt. A healthy peer accepts immediately; a longer wait only delays an election.
 const CONNECT_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Idle time after which a connection is checked, and the timeout of that check. It detects a peer that vanished

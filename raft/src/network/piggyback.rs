@@ -1,4 +1,4 @@
-//! Lets the news of a commit travel with the next entry, if that follows at once.
+//! Piggybacks the commit index on the next entry, if that entry follows immediately.
 //!
 //! Requests to a follower are sent one after the other. A client that writes again as soon as its last write is committed
 //! would find a request without entries in flight each time, and wait for two round trips instead of one.
@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt, stream};
 use tokio::time::timeout;
 
-/// How much later followers may learn of a commit. This is the resolution of the timer.
+/// The longest delay before followers learn of a commit. This is the resolution of the timer.
 const WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// The content of a request to a follower.
@@ -18,11 +18,12 @@ pub(super) enum Content {
     Empty,
     /// Writes of clients.
     Writes,
-    /// Entries of Raft itself. Their commit is announced at once, since it may end the replication to this follower.
+    /// Entries of Raft itself. Their commit is announced immediately, since it may end the replication to this
+    /// follower.
     Protocol,
 }
 
-/// Leaves out each empty request between writes and a request that follows at once.
+/// Drops an empty request that follows writes, if another request follows immediately.
 pub(super) fn piggyback<T>(
     requests: impl Stream<Item = T> + Unpin,
     content: fn(&T) -> Content,

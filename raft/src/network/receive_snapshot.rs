@@ -16,7 +16,7 @@ use crate::state::store::StateStore;
 /// Longest pause between two parts. A sender that takes longer has failed, and starts again.
 const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Turns a failure of the store into the status for the sender.
+/// Turns a failure of the state store into the status for the sender.
 pub(crate) fn not_stored(error: io::Error) -> Status {
     let failure = match error.kind() {
         io::ErrorKind::InvalidData => Failure::Corrupt,

@@ -25,7 +25,7 @@ use crate::types::Vote;
 /// A transfer without progress for this long is aborted, and retried later.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
-/// Most bytes per second: a tenth of a fast link, so that heartbeats to the followers are not delayed.
+/// Maximum bytes per second: a tenth of a fast link, so that heartbeats to the followers are not delayed.
 const BYTES_PER_SECOND_MAX: u64 = 100 << 20;
 
 /// Timeout for the receiver to hash the files it has kept: enough for the largest planned state on a slow disk. After
@@ -60,7 +60,8 @@ pub(super) async fn send(
     }
 }
 
-/// Queries which files of the snapshot the receiver has. None if it cannot say: its version may not know the request.
+/// Queries which files of the snapshot the receiver has. Empty if the receiver cannot say: its version may not know the
+/// request.
 async fn query_kept(client: &mut RaftClient<Channel>, route: pb::Route, snapshot: &Snapshot) -> Vec<String> {
     let request = pb::SnapshotKeptRequest {
         route: Some(route),

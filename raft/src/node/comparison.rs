@@ -1,9 +1,7 @@
-//! Regularly compares the state of this node with that of the voters: replicas at the same log index have the same
-//! state.
+//! Regularly compares the state of this node with that of the voters: nodes at the same log index have the same state.
 //!
-//! A difference means that a program or a disk made an error that no checksum has detected. Only a node whose state
-//! differs from the one that a majority of the voters agrees on reports it. So whatever happens, a majority goes on
-//! serving tags.
+//! A difference means that a bug or a disk fault went undetected by the checksums. A node reports a difference only if
+//! a majority of the voters agrees on another state. So whatever happens, a majority keeps serving tags.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +21,10 @@ use crate::types::NodeInfo;
 
 /// Interval between comparisons. Each takes a few small messages and does not affect requests.
 const COMPARE_EVERY: Duration = Duration::from_secs(10);
-/// After this long, the others have applied what this node has. If they are still behind, the next comparison will do.
+/// Time for the other nodes to apply the entries that this node has applied. If they still lag, the next comparison
+/// checks again.
 const OTHERS_FOLLOW_WITHIN: Duration = Duration::from_secs(1);
-/// Timeout of a query to another node. A healthy one responds at once.
+/// Timeout of a query to another node. A healthy node responds immediately.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Whether the state `own` differs from that of a majority of the `voters`; `None` if no majority agrees on any state.

@@ -1,8 +1,8 @@
 //! Starts an election early if the leader has crashed.
 //!
-//! A silent leader may only be busy, so followers wait for its lease to end and then for an election timeout. A leader that
-//! refuses connections is not busy: the end of its lease is enough. The election begins with a pre-vote, so a node that is
-//! wrong disturbs nobody.
+//! A silent leader may only be busy, so followers wait for its lease to end and then for an election timeout. A leader
+//! that refuses connections is not busy: the end of its lease is enough. The election begins with a pre-vote, so a
+//! false alarm does not disrupt the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::state::store::StateStore;
 
 /// The leases of other followers may end this much later, and they refuse to vote until then.
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
-/// Followers stand one after the other, so that they do not split the vote. This is enough for a pre-vote and a vote.
+/// Followers start their elections this far apart, so that they do not split the vote. This is enough for a pre-vote
+/// and a vote.
 const TURN: Duration = Duration::from_millis(100);
 
 impl<RT: Runtime, S: StateStore> Node<RT, S> {
@@ -43,7 +44,7 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
         if silence < due {
             return due - silence;
         }
-        // After that, the usual elections have begun.
+        // After this node's turn, the regular election timeouts take over.
         if silence < due + TURN && self.refuses_connections(&address).await {
             tracing::info!(address, "leader unreachable, starting an election");
             // If this fails, consensus has stopped.
@@ -52,7 +53,8 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
         lease
     }
 
-    /// Returns the leader's address, and how many other followers stand before this one. `None` if this is no follower.
+    /// Returns the leader's address, and how many other followers start an election before this node. `None` if this
+    /// node is not a follower.
     fn leader_and_turn(&self) -> Option<(String, u32)> {
         let metrics = self.metrics();
         let leader = metrics

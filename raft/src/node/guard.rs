@@ -1,6 +1,6 @@
 //! Watches the disk of a node: a leader whose disk is full or hangs transfers leadership.
 //!
-//! A leader with a hanging disk still sends heartbeats, so the others would never replace it, although nothing it
+//! A leader with a hanging disk still sends heartbeats, so the other nodes would never replace it, although nothing it
 //! proposes is applied. A follower with such a disk delays nobody, and goes on serving what it can read.
 
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::state::store::StateStore;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// A disk hangs if one operation takes longer: ten heartbeats, and far longer than any sync of a healthy disk.
 const HANGS_AFTER: Duration = Duration::from_secs(2);
-/// A leader that could not transfer leadership by then ends, so that the others elect a new one, if they can.
+/// A leader whose disk has hung this long aborts, so that the other nodes elect a new leader, provided that they can.
 const ABORT_AFTER: Duration = Duration::from_secs(10);
 /// Interval between attempts to transfer leadership.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(3);
-/// Interval between attempts with the same node: if every disk is full, leadership goes round once in this time.
+/// Interval between attempts with the same node: if every disk is full, leadership visits each voter once per interval.
 const SAME_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// The leader's reaction to the state of its disk.
@@ -33,8 +33,8 @@ enum Action {
     Abort,
 }
 
-/// Decides what to do. `stall` is the oldest running disk operation, `replaceable` whether the others could elect a
-/// leader without this node.
+/// Decides what to do. `stall` is the oldest running disk operation, `replaceable` whether the other nodes could elect
+/// a leader without this node.
 fn decide(room: LogRoom, stall: Option<Stall>, is_leader: bool, replaceable: bool) -> Action {
     let lasts = stall.map_or(Duration::ZERO, |stall| stall.lasts);
     match is_leader {

@@ -1,4 +1,4 @@
-//! The only place that changes the Raft membership: makes the changes that others request, one by one, and those that
+//! The only place that changes the Raft membership: it makes requested changes one at a time, and the changes that
 //! [`voters`] decides on.
 //!
 //! It runs on every node and acts on the leader. Every change is tied to the membership it was decided on, so that two
@@ -20,7 +20,7 @@ use crate::environment::runtime::Runtime;
 use crate::state::store::StateStore;
 use crate::types::{NodeInfo, TypeConfig};
 
-/// Most requests that wait, nearly all of them from nodes that join. Others have to retry.
+/// Maximum number of queued requests, nearly all of them from joining nodes. Further callers have to retry.
 pub(crate) const REQUESTS_MAX: usize = 64;
 /// How often the leader checks whether the voters should change.
 const STEP_INTERVAL: Duration = Duration::from_millis(200);
@@ -29,10 +29,10 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
 /// A learner this close to the leader's log has caught up: the missing entries fit into one message.
 const CAUGHT_UP_ENTRIES: u64 = 100;
 
-/// Since when this node has led and each member has belonged to the cluster. Before that, a member owes no response.
+/// For each member, when this leader first saw it in the membership. A member's silence is counted only from then.
 type KnownSince = BTreeMap<u64, Instant>;
 
-/// The knowledge of a leader that lasts from one step to the next.
+/// What a leader remembers from one step to the next.
 #[derive(Default)]
 struct Leadership {
     known: KnownSince,

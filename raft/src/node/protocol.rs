@@ -57,9 +57,9 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
     /// snapshot. It would vote as if that entry had never existed, and entries committed thanks to its acknowledgement
     /// could be lost.
     ///
-    /// This is not detected if another node has become the leader since, because that one may not know what this node
-    /// acknowledged. But by then that leader has committed an entry of its own, without this node, and with it
-    /// everything before it.
+    /// This is not detected if another node has become the leader since, because the new leader may not know what this
+    /// node acknowledged. But by then that leader has committed an entry of its own, without this node, and thereby all
+    /// earlier entries.
     fn end_after_lost_entry(&self, acknowledged: u64) -> Status {
         self.stop.cancel();
         let reason = format!("log entry {acknowledged} was acknowledged but is missing on this disk");
@@ -103,7 +103,7 @@ impl<RT: Runtime, S: StateStore> Protocol for Node<RT, S> {
                 return Err(self.end_after_lost_entry(acknowledged.index));
             }
             // Only a heartbeat tells whether the missing entry was acknowledged, and openraft's leader cannot handle
-            // the loss of one that was.
+            // the loss of an acknowledged entry.
             (Some(pb::append_response::Result::Conflict(_)), None) if !self.log_verified.load(Ordering::Relaxed) => {
                 return Err(Failure::Unavailable.status("no heartbeat received since this node started"));
             }

@@ -17,9 +17,10 @@ use crate::state::store::StateStore;
 use crate::status::{RaftStatus, Role};
 use crate::types::{StoredMembership, TypeConfig};
 
-/// How often the status is checked without news from openraft: time alone can make the last contact too old.
+/// How often the status is checked when openraft reports no change, because the last contact can expire without any
+/// event.
 const REFRESH: Duration = Duration::from_millis(200);
-/// Shortest time between two statuses. Each write brings several pieces of news.
+/// Shortest interval between two status updates. Each write changes openraft's metrics several times.
 const PAUSE: Duration = Duration::from_millis(4);
 
 impl<RT: Runtime, S: StateStore> Node<RT, S> {

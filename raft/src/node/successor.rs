@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use crate::types::TypeConfig;
 
-/// Entries that a successor may be behind the most up-to-date voter: it has the time of an election to catch up.
+/// How many entries a successor may lag behind the most up-to-date voter. It can catch up during the election.
 const BEHIND_MAX: u64 = 100;
 
-/// When each voter was last tried as successor. All others are tried before one is tried again.
+/// When each voter was last tried as successor. All other voters are tried before a voter is tried again.
 #[derive(Debug, Default)]
 pub(super) struct TriedSuccessors(BTreeMap<u64, Instant>);
 
@@ -46,8 +46,8 @@ fn responsive_nodes<RT: crate::environment::runtime::Runtime>(
         .collect()
 }
 
-/// Returns the voter that should replace `myself` as the leader; none that was tried within `again_after`, and one that is
-/// `leaving` the cluster only if there is no other.
+/// Returns the voter that should replace `myself` as the leader. Skips voters that were tried within `again_after`.
+/// Chooses a voter that is being decommissioned (`leaving`) only if there is no other.
 pub(super) fn successor<RT: crate::environment::runtime::Runtime>(
     metrics: &RaftMetrics<TypeConfig<RT>>,
     myself: u64,
@@ -96,7 +96,8 @@ fn choose(voters: &[Voter], again_after: Duration) -> Option<u64> {
     let near = |voter: &&Voter| voter.matched.saturating_add(BEHIND_MAX) >= best;
     let rested = |voter: &&Voter| voter.tried.is_none_or(|ago| ago >= again_after);
     let eligible = voters.iter().filter(near).filter(rested);
-    // Voters never tried come first, then the one tried longest ago; among equals, the most up-to-date one.
+    // Prefer voters that are not being decommissioned, then voters never tried, then the voter tried longest ago, then
+    // the most up-to-date voter.
     let chosen = eligible.max_by_key(|voter| (!voter.leaves, voter.tried.unwrap_or(Duration::MAX), voter.matched));
     chosen.map(|voter| voter.id)
 }

@@ -1,8 +1,8 @@
-//! Decides which members vote and which ones leave. No IO, no memory: a leader that takes over decides the same.
+//! Decides which members vote and which are removed. No IO and no state, so a new leader reaches the same decision.
 //!
-//! A member's address is its place in the cluster. If a disk is lost, its node returns to the same place with a new id
-//! and takes over the vote. Silence alone never reduces the number of voters: a node that does not respond may be
-//! restarting. Only nodes that leave the cluster do, and an even number that cannot become odd otherwise.
+//! A member's address identifies its position in the cluster. If a disk is lost, its node returns at the same address
+//! with a new id and takes over the vote. An unresponsive node never reduces the number of voters, because it may be
+//! restarting. The number only drops when nodes are decommissioned, or when it is even and no learner can make it odd.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::config::voters_for;
 
 /// After this time without a response, a voter loses its vote to a learner at another address, if there is one.
 pub(super) const SILENT_TOO_LONG: Duration = Duration::from_secs(600);
-/// After this time without a response, a node that leaves the cluster has stopped.
+/// A decommissioned node counts as stopped after this time without a response.
 const STOPPED_AFTER: Duration = Duration::from_secs(10);
 
 /// A member as the leader sees it.
@@ -22,11 +22,11 @@ pub(super) struct Member<'a> {
     pub(super) zone: &'a str,
     pub(super) votes: bool,
     pub(super) leads: bool,
-    /// It leaves the cluster: the replicated state does not count it any more.
+    /// It is being decommissioned: the replicated state no longer counts it.
     pub(super) leaves: bool,
     /// It responded to the leader within a few heartbeats.
     pub(super) responds: bool,
-    /// Since when it has not responded; not longer than the leader has led and it has been a member.
+    /// How long it has not responded, counted at most from when the leader took over or the member joined.
     pub(super) silent_for: Duration,
     /// Its log is as long as the leader's, up to a few entries.
     pub(super) caught_up: bool,
@@ -44,9 +44,9 @@ impl Member<'_> {
 pub(super) enum Change {
     /// These members are to vote, and no others.
     SetVoters(BTreeSet<u64>),
-    /// Other nodes have replaced these ones, or they have left.
+    /// Remove these members, which were replaced by other nodes or decommissioned.
     Remove(BTreeSet<u64>),
-    /// The leader leaves, and must transfer leadership first.
+    /// The leader is being decommissioned, and must transfer leadership first.
     HandOver,
 }
 
@@ -80,8 +80,8 @@ pub(super) fn next_change(members: &[Member<'_>]) -> Option<Change> {
     (!removed.is_empty()).then_some(Change::Remove(removed))
 }
 
-/// Returns the voters after the leader, the only voter, has given its vote to `successor`; `None` if it cannot. The leader
-/// stays a member. There is no reason to change this back, so the successor keeps the vote.
+/// Returns the voters after the leader, the only voter, has given its vote to `successor`; `None` if it cannot. The
+/// leader stays a member. Nothing reverts this change, so the successor keeps the vote.
 pub(super) fn after_transfer(members: &[Member<'_>], successor: u64) -> Option<BTreeSet<u64>> {
     let only_leader_votes = members.iter().all(|member| member.votes == member.leads);
     let mut candidates = members.iter().filter(|member| member.is_candidate());
@@ -89,16 +89,16 @@ pub(super) fn after_transfer(members: &[Member<'_>], successor: u64) -> Option<B
     (only_leader_votes && can_vote).then(|| BTreeSet::from([successor]))
 }
 
-/// Returns the present voters and one more, to which a leader that leaves can transfer leadership.
+/// Returns the current voters plus one learner, to which a leader that is being decommissioned can transfer leadership.
 fn with_successor(members: &[Member<'_>], current: &BTreeSet<u64>) -> BTreeSet<u64> {
     let successor = members.iter().filter(|member| member.is_candidate());
     let successor = successor.map(|member| member.id).min();
     current.iter().copied().chain(successor).collect()
 }
 
-/// Returns the members that should vote: the present voters, as far as no other node has replaced them and they do not
-/// leave, and learners up to the largest odd number that is possible. If all nodes of an even number vote, one gives up its
-/// vote.
+/// Returns the members that should vote: the current voters that are neither replaced nor being decommissioned, plus
+/// learners up to the largest possible odd number. If the number of nodes is even and all of them vote, one gives up
+/// its vote.
 fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
     let mut voters: BTreeMap<u64, &Member<'_>> = members
         .iter()
@@ -118,7 +118,7 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
             voters.insert(successor.id, successor);
         }
     }
-    // The others at an address with a vote must not get a second one.
+    // An address that already has a voter must not get a second vote.
     candidates.retain(|candidate| voters.values().all(|voter| voter.address != candidate.address));
 
     let silent: Vec<&Member<'_>> = voters
@@ -138,7 +138,7 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
 
     let staying = members.iter().filter(|member| !member.leaves);
     let places: BTreeSet<&str> = staying.map(|member| member.address).collect();
-    // An even number survives no more failures than the odd one below it.
+    // An even number of voters tolerates no more failures than the odd number below it.
     let possible = voters_for(places.len().min(voters.len() + candidates.len()));
     while voters.len() < possible {
         let Some(candidate) = take_best(&mut candidates, &voters) else {
@@ -146,7 +146,8 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
         };
         voters.insert(candidate.id, candidate);
     }
-    // All nodes of an even number vote if some have left, or if the last leader was to leave and is wanted again.
+    // There can be too many voters after a decommission, or after the decommission of the previous leader was
+    // cancelled.
     while voters.len() > voters_for(places.len()) {
         let least_useful = voters
             .values()
@@ -160,8 +161,8 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
     voters.into_keys().collect()
 }
 
-/// Takes the candidate that is the most useful voter beside `voters`: one in a zone with few of them, then the one with
-/// the lowest id. Takes the others at its address, too.
+/// Removes and returns the best candidate to add to `voters`: from the zone with the fewest voters, then with the
+/// lowest id. Also removes the other candidates at its address.
 fn take_best<'a>(
     candidates: &mut Vec<&'a Member<'a>>,
     voters: &BTreeMap<u64, &'a Member<'a>>,

@@ -43,7 +43,7 @@ pub async fn open_or_rejoin(
     let directory = DataDir::open(&path).map_err(OpenError::DataDir)?;
     match join_anew(&config, &dependencies, &directory, &defect).await {
         Ok(()) => {}
-        // This disk is intact. The next epoch is gone, so the last one may be needed again.
+        // This disk is intact. The new epoch has no quorum, so this disk's epoch may be needed again.
         Err(JoinAnewError::NoQuorum) if directory.has_successor().map_err(OpenError::Identity)? => {
             directory.keep_identity().map_err(OpenError::Identity)?;
         }
@@ -85,7 +85,7 @@ pub fn open_on_disk(config: Config, dependencies: Dependencies, directory: DataD
     open::<Tokio, _, _>(config, dependencies, storage)
 }
 
-/// Records the loss of a disk on that disk before the process ends, so that the next one does not start on it.
+/// Records the loss of a disk on that disk before the process ends, so that the next process does not start on it.
 struct MarkLost {
     directory: Arc<DataDir>,
     on_fatal: Arc<dyn OnFatal>,

@@ -1,9 +1,9 @@
-//! Unpacks a backup on the disk of one node. It can then be read for a merge (ADR 32), or replace the node's state. In that
-//! case the node continues its cluster alone, in a new epoch, and the other nodes join it, as after a lost quorum (ADR 22,
-//! ADR 23).
+//! Unpacks a backup on the disk of one node. It can then be read for a merge (ADR 32), or replace the node's state. In
+//! that case the node recovers its cluster alone, in a new epoch, and the other nodes join it, as after a lost quorum
+//! (ADR 22, ADR 23).
 //!
-//! Only blobs in the object store count as stored afterwards, since a backup cannot know which ones are still on disks. The
-//! nodes record again those that they have.
+//! Only blobs in the object store count as stored afterwards, since a backup cannot know which blobs are still on
+//! disks. The nodes then record the blobs that they have again.
 
 mod surroundings;
 
@@ -36,7 +36,7 @@ use crate::state::rocks::{LatestReader, RocksState};
 use crate::state::store::{LocalView, StateStore};
 use crate::types::{CommittedLeaderId, LogId, Membership, NodeInfo, StoredMembership};
 
-/// Most records that are written at once.
+/// Maximum number of records per write.
 const BATCH_LEN: usize = 1000;
 
 /// Why a backup could not be restored. The data of the node is unchanged.
@@ -66,7 +66,7 @@ pub enum RestoreError {
     /// Nodes of the previous version would not follow.
     #[error("the last upgrade can still be rolled back: end that with kuik finalize-upgrade, then restore the backup")]
     NotSettled,
-    /// Without a quorum, nobody knows all that the cluster would forget.
+    /// Without a quorum, the backup can only replace the state, and it is unknown how much the cluster would lose.
     #[error(
         "nothing restored: this node has no quorum, so the backup could only replace the state. The cache would forget all \
          images that the backup lacks; this node knows {}{}. Start the cache nodes or use kuik recover, and then restore; or \
@@ -75,7 +75,7 @@ pub enum RestoreError {
         .0.example.as_ref().map(|image| format!(", such as {image}")).unwrap_or_default()
     )]
     WouldForget(Missing),
-    /// It is unknown which cluster the backup would continue.
+    /// The node's current state cannot be read, so it is unknown which cluster the backup would recover.
     #[error(
         "read the present state in {}: try again, or restore the backup on another node or an empty disk",
         path.display()
@@ -91,7 +91,8 @@ pub enum RestoreError {
     Disk(#[from] io::Error),
 }
 
-/// Replaces the state in the data directory `path` by `backup`, whatever that lacks. See [`Unpacked::replace_state`].
+/// Replaces the state in the data directory `path` with `backup`, even if the backup lacks images. See
+/// [`Unpacked::replace_state`].
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -105,7 +106,7 @@ pub struct Unpacked {
     scratch: Scratch,
 }
 
-/// The directory of an unpacked backup. Its lock allows one at a time.
+/// The directory of an unpacked backup. Its lock allows only one restore at a time.
 struct Scratch {
     /// The data directory of the node.
     parent: PathBuf,
@@ -144,7 +145,8 @@ impl Unpacked {
         self.state.view()
     }
 
-    /// Lets the node of `config` take over the backup's images instead of its own, if it starts within two minutes. Blocks.
+    /// Replaces the images of the node of `config` with the images of the backup, provided that the node starts within
+    /// two minutes. Blocks.
     ///
     /// # Errors
     /// [`RestoreError`]; always [`RestoreError::WouldForget`] without `force`.
@@ -190,7 +192,7 @@ fn present_state(path: &Path) -> io::Result<Option<LatestReader>> {
     read().or_else(|_| read()).or_else(|_| read()).map(Some)
 }
 
-/// Creates the log and the identity of a node that continues its cluster with `state`.
+/// Creates the log and the identity of a node that recovers its cluster with `state`.
 fn prepare(config: &Config, directory: &DataDir, state: &RocksState) -> Result<(), RestoreError> {
     let cluster = view::cluster(&state.latest()).map_err(other)?;
     let cluster = cluster.ok_or(RestoreError::Empty)?;
@@ -236,7 +238,7 @@ fn commit(state: &RocksState, mutations: Vec<Mutation>) -> io::Result<()> {
 
 /// Marks all blobs that are not in the object store as lost, which demotes the images that rely on them.
 fn forget_copies(state: &RocksState, now_ms: u64) -> io::Result<()> {
-    // A client of its own: the state remembers the requests of earlier restores.
+    // Use a new client id, because the state remembers the requests of earlier restores.
     let bytes = System.draw().to_be_bytes();
     let client = u64::from_be_bytes(*bytes.first_chunk().expect("16 bytes have 8"));
     let mut sequence = 0;

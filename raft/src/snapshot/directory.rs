@@ -1,5 +1,5 @@
-//! Snapshots as directories: `<root>/<index>-<n>/` with the files and `manifest`. Unfinished ones end in `.tmp`, or in
-//! `.part` if they come from another node.
+//! Snapshots as directories: `<root>/<index>-<n>/` with the files and `manifest`. Unfinished snapshots end in `.tmp`,
+//! or in `.part` if they come from another node.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -65,8 +65,8 @@ pub(crate) struct SnapshotRoot {
 
 #[cfg_attr(not(feature = "rocksdb"), allow(dead_code, reason = "used by the store on disk"))]
 impl SnapshotRoot {
-    /// Opens the directory, keeps the newest complete snapshot and one that was being received, and deletes everything
-    /// else.
+    /// Opens the directory, keeps the newest complete snapshot and a snapshot that was being received, and deletes
+    /// everything else.
     pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&path)?;
         let mut newest: Option<Snapshot> = None;
@@ -172,8 +172,8 @@ impl SnapshotRoot {
     }
 }
 
-/// Returns how the names of snapshots from other nodes begin. They never take the name of a local checkpoint that is
-/// being made.
+/// Returns the name prefix for snapshots from other nodes. It keeps their names distinct from the name of a local
+/// checkpoint in progress.
 fn received_stem(manifest: &Manifest) -> String {
     format!("{}-received", manifest.index())
 }
@@ -231,7 +231,8 @@ fn shared_entry(snapshot: &Snapshot, name: &str, file: &fs::Metadata) -> Option<
     (other.ino() == file.ino() && entry.size_bytes == file.len()).then(|| entry.clone())
 }
 
-/// Reads only the files that are new since the `last` snapshot: the others may be gigabytes.
+/// Lists and hashes the files in `directory`. Reads only the files that are new since the `last` snapshot: the
+/// unchanged files may be gigabytes.
 fn hash_files(directory: &Path, last: Option<&Snapshot>) -> io::Result<Vec<pb::SnapshotFile>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {

@@ -1,8 +1,8 @@
 //! Partly received snapshots, kept so that the next transfer need not send their complete files again.
 //!
 //! Each is in `<index>-<hash of its manifest>.part`, so only a transfer of the same snapshot, with the same files,
-//! continues it. At most one is kept, besides those being received. Its files are trusted only after they are hashed
-//! again.
+//! resumes it. At most one partial snapshot is kept, besides the snapshots being received. Its files are trusted only
+//! after they are hashed again.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -68,7 +68,7 @@ impl Partials {
         path.extension().is_some_and(|extension| extension == PARTIAL)
     }
 
-    /// Returns the names of the files that an earlier transfer of the snapshot has brought complete. Empty while
+    /// Returns the names of the files that an earlier transfer of the snapshot delivered completely. Empty while
     /// another transfer of it runs.
     pub(super) fn check(self: &Arc<Self>, manifest: &Manifest) -> io::Result<Vec<String>> {
         check_names(manifest)?;
@@ -87,8 +87,8 @@ impl Partials {
         Ok(complete)
     }
 
-    /// Leases a directory to continue in, with the `kept_files` that the last check found, and deletes the others that
-    /// are not in use. `None` while another transfer of the snapshot runs.
+    /// Leases a directory in which to resume the transfer, with the `kept_files` that the last check found, and deletes
+    /// the other partial snapshots that are not in use. `None` while another transfer of the snapshot runs.
     ///
     /// # Errors
     /// If `kept_files` names a file that the last check did not find, or the disk fails.
@@ -116,7 +116,8 @@ impl Partials {
         Ok(lease)
     }
 
-    /// Deletes all but the newest, and that one too unless it is beyond `index`, where the current snapshot ends.
+    /// Deletes all idle partial snapshots except the newest. Deletes the newest too, unless it ends after `index`, the
+    /// end of the current snapshot.
     pub(super) fn trim(&self, index: u64) -> io::Result<()> {
         let newest = self.idle(&self.state())?.into_iter().max_by_key(|path| index_of(path));
         self.remove(|path| index_of(path) <= Some(index) || newest.as_deref() != Some(path))
@@ -149,7 +150,7 @@ impl Partials {
     }
 
     fn remove(&self, is_useless: impl Fn(&Path) -> bool) -> io::Result<()> {
-        // Stays locked, so that none of them is leased meanwhile.
+        // Hold the lock, so that no directory is leased while it is deleted.
         let state = self.state();
         self.idle(&state)?
             .into_iter()

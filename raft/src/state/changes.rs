@@ -7,10 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use meta::{Change, Mutation};
 use tokio::sync::Notify;
 
-/// Limit of changes that wait for one follower, a few megabytes. One that lets more wait reads all records instead.
+/// Maximum number of pending changes per subscriber, a few megabytes. A subscriber that falls further behind has to
+/// read all records instead.
 const WAITING_MAX: usize = 50_000;
 
-/// The changes since a follower last looked.
+/// The changes since a subscriber last checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changes {
     /// Only these records were changed.
@@ -19,19 +20,20 @@ pub enum Changes {
     Everything,
 }
 
-/// Follows the changes of the state on this node. Those before its creation do not count, so read the state afterwards.
+/// Subscribes to changes of the state on this node. Changes before the subscription are not reported, so read the state
+/// after subscribing.
 #[derive(Debug)]
 pub struct ChangeFollower {
     waiting: Arc<Waiting>,
 }
 
-/// All followers of one state.
+/// All subscribers of one state.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeFeed {
     followers: Mutex<Vec<Weak<Waiting>>>,
 }
 
-/// The changes that wait for one follower.
+/// The pending changes of one subscriber.
 #[derive(Debug)]
 struct Waiting {
     /// The kinds of changes that it follows.
@@ -85,7 +87,7 @@ impl ChangeFeed {
     /// Returns the changes to publish once `mutations` are committed.
     pub(crate) fn changes_of(&self, mutations: &[Mutation]) -> Changes {
         if self.followers().is_empty() {
-            // The first follower may come before the commit, and read the state before it too.
+            // The first subscriber may arrive and read the state before this commit, and must not miss the commit.
             return Changes::Everything;
         }
         let changes = mutations.iter().filter_map(|mutation| Change::of(mutation).transpose());

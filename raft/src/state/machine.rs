@@ -21,7 +21,7 @@ use crate::state::store::StateStore;
 use crate::types::{Entry, LogId, Payload, Reply, SnapshotMeta, StoredMembership, TypeConfig};
 pub(crate) use applied::{AppliedCell, AppliedState};
 
-/// Most entries that share one commit of the state store. Bounds the memory that a commit takes.
+/// Maximum number of entries that share one commit of the state store. Bounds the memory that a commit takes.
 const APPLY_BATCH_LEN: usize = 256;
 
 /// openraft's form of our snapshots.
@@ -49,7 +49,7 @@ impl<S> Clone for StateMachine<S> {
 }
 
 impl<S: StateStore> StateMachine<S> {
-    /// Reads the applied record of the store.
+    /// Reads the applied record of the state store.
     pub(crate) fn open(store: S, disk: LogDisk) -> io::Result<Self> {
         let applied = match store.applied()? {
             Some(record) => AppliedState::decode(record)?,
@@ -74,7 +74,7 @@ impl<S: StateStore> StateMachine<S> {
         self.shared.applied.watch()
     }
 
-    /// Returns the feed of the records that were changed. It is fed before [`watch_applied`](Self::watch_applied).
+    /// Returns the feed of the records that were changed. It is updated before [`watch_applied`](Self::watch_applied).
     pub(crate) fn changes(&self) -> Arc<ChangeFeed> {
         Arc::clone(&self.shared.changes)
     }
@@ -188,7 +188,8 @@ impl<RT: Runtime, S: StateStore> RaftStateMachine<TypeConfig<RT>> for StateMachi
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder<S>> {
-        // Begin here, not in the builder: only here no entry is applied between reading the applied record and the call.
+        // Begin the checkpoint here, not in the builder: only here can no entry be applied between reading the applied
+        // record and beginning the checkpoint.
         let checkpoint = self.offload(|shared| shared.store.checkpoint(shared.manifest())).await;
         Some(SnapshotBuilder {
             state_machine: self.clone(),

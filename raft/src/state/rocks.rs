@@ -60,13 +60,13 @@ impl RocksState {
         })
     }
 
-    /// Keeps `directory` locked until this store is dropped.
+    /// Keeps `directory` locked until this state store is dropped.
     pub(crate) fn keep_locked(mut self, directory: Arc<DataDir>) -> Self {
         self.directory = Some(directory);
         self
     }
 
-    /// Opens a state that no process uses, without changing it. Returns a reader and the applied record.
+    /// Opens a state without changing it, even if a running node uses it. Returns a reader and the applied record.
     pub(crate) fn read_only(state: PathBuf) -> io::Result<(LatestReader, Option<Bytes>)> {
         let generation = Generations::open_read_only(state)?;
         let applied = generation.applied()?;

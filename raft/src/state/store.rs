@@ -11,13 +11,13 @@ use tokio::sync::oneshot;
 
 use crate::snapshot::{Manifest, Snapshot, SnapshotWriter};
 
-/// A store for the state.
+/// The state store.
 ///
 /// An adapter must guarantee:
-/// - [`commit`](StateStore::commit) makes the mutations and the applied record visible at once, all or none. After a
-///   crash, the store contains the state after some earlier commit, never a mix of two.
+/// - [`commit`](StateStore::commit) makes the mutations and the applied record visible atomically. After a crash, the
+///   state store contains the state after some earlier commit, never a mix of two.
 /// - A snapshot is durable once [`seal`](StateStore::seal) or [`install`](StateStore::install) returned.
-/// - Only one caller at a time commits, checkpoints or installs; reads go on beside it.
+/// - Only one caller at a time commits, checkpoints or installs; reads may run concurrently.
 pub trait StateStore: Send + Sync + 'static {
     /// Whether calls may block on a device, and so must stay off the async threads.
     const BLOCKING: bool;
@@ -41,15 +41,15 @@ pub trait StateStore: Send + Sync + 'static {
     /// Begins a snapshot of the state, which `manifest` describes. Must be quick, since no entry is applied meanwhile.
     fn checkpoint(&self, manifest: Manifest) -> io::Result<Self::Checkpoint>;
 
-    /// Makes a checkpoint the current snapshot, and drops the older one. It may include commits since the checkpoint;
-    /// its manifest then describes the last of them.
+    /// Makes a checkpoint the current snapshot, and drops the previous snapshot. The snapshot may include commits made
+    /// since the checkpoint; its manifest then describes the last of these commits.
     fn seal(&self, checkpoint: Self::Checkpoint) -> io::Result<Snapshot>;
 
     /// Returns the newest snapshot, if there is one.
     fn current_snapshot(&self) -> Option<Snapshot>;
 
-    /// Returns the names of the files of another node's snapshot that an interrupted transfer has already brought
-    /// complete.
+    /// Returns the names of the files of another node's snapshot that an interrupted transfer has already delivered
+    /// completely.
     fn kept(&self, manifest: &Manifest) -> io::Result<Vec<String>>;
 
     /// Starts to receive a snapshot from another node. The sender leaves out `kept_files`: the last result of
@@ -62,14 +62,15 @@ pub trait StateStore: Send + Sync + 'static {
 
 /// The state of this node as it was at one moment.
 ///
-/// Each read of a record that is not in memory changes threads. Callers that need several records fast try
-/// [`read_from_memory`](Self::read_from_memory), and then [`read_from_disk`](Self::read_from_disk), which does so once.
+/// Each read of a record that is not in memory costs a thread switch. Callers that need several records fast try
+/// [`read_from_memory`](Self::read_from_memory), and then [`read_from_disk`](Self::read_from_disk), which switches
+/// threads only once.
 pub struct LocalView(Box<dyn View>);
 
 /// Several reads, which may wait for the disk.
 pub(crate) type Reads = Box<dyn FnOnce(&dyn Read) + Send>;
 
-/// The state of a store at one moment. The provided methods are those of a store in memory.
+/// The content of a state store at one moment. The default methods suit a state store in memory.
 pub(crate) trait View: Read + Send + Sync {
     /// Runs `reads` without the disk. Returns `false` if one of them failed for that reason.
     fn read_from_memory(&self, reads: &mut dyn FnMut(&dyn Read)) -> bool {

@@ -1,7 +1,7 @@
-//! Frees the space of truncated entries, on a thread beside the writer.
+//! Reclaims the space of truncated entries, on a separate thread from the writer.
 //!
-//! Indexes are reused after a truncation, so files in the range may contain newer entries. Compaction keeps those; such
-//! files are never deleted as a whole.
+//! Indexes are reused after a truncation, so files in the range may contain newer entries. Compaction keeps the newer
+//! entries; such files are never deleted as a whole.
 
 use std::io;
 use std::ops::Range;
@@ -14,8 +14,8 @@ use rocksdb::{CompactOptions, DB};
 
 use crate::disk::rocks;
 
-/// Truncations follow changes of the leader, so there are few. RocksDB sooner or later compacts what does not fit by
-/// itself.
+/// Truncations only follow leader changes, so they are rare. If the queue is full, RocksDB eventually compacts the
+/// range automatically.
 const QUEUE_LEN: usize = 4;
 
 /// A thread that compacts ranges of entries. When this is dropped, it ends after the current range.
@@ -43,7 +43,7 @@ impl Compactor {
     /// Queues a range for compaction. Never blocks.
     pub(super) fn add(&self, range: Range<u64>) {
         if let Some(ranges) = &self.ranges {
-            // A full queue is no failure: the space is freed later.
+            // A full queue is not an error: the space is reclaimed later.
             ranges.try_send(range).ok();
         }
     }

@@ -88,8 +88,8 @@ impl Database {
     }
 
     /// Deletes the files that contain only purged entries, which the range delete has hidden already. Call it only once
-    /// that delete is durable: files are deleted at once, and a log that lacks entries without a record of their purge
-    /// cannot be opened.
+    /// that delete is durable: files are deleted immediately, and a log that lacks entries without a record of their
+    /// purge cannot be opened.
     pub(super) fn drop_files(&self, upto: u64) -> io::Result<()> {
         let (first, end) = (0u64.to_be_bytes(), upto.to_be_bytes());
         self.db

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-/// How long a read waits for a descriptor. Others are closed soon.
+/// How long a read waits for a descriptor. Other descriptors are likely to be closed soon.
 pub(super) const READ_DEADLINE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 

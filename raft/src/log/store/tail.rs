@@ -11,7 +11,7 @@ use crate::codec;
 use crate::log::io::Recovered;
 use crate::types::{Entry, LogId, Vote};
 
-/// Most bytes of written entries that are kept for readers. Followers that keep up read only the last few entries.
+/// Maximum bytes of written entries that are kept for readers. Followers that keep up read only the last few entries.
 const CACHED_BYTES_MAX: usize = 4 << 20;
 
 /// The part of the log that can be read without the disk.
@@ -28,7 +28,7 @@ pub(in crate::log) struct Tail {
     // A contiguous tail of the log. Entries that are neither here nor purged are on disk.
     entries: BTreeMap<u64, CachedEntry>,
     bytes: usize,
-    // Number of the last append; entries up to `written` have been handed to the disk.
+    // Number of the last append; appends up to `written` have been passed to the disk.
     sequence: u64,
     written: u64,
 }

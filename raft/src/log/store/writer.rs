@@ -13,10 +13,11 @@ use super::Shared;
 use crate::log::io::{LogIo, LogOp};
 use crate::metrics;
 
-/// Most changes that share one sync. A full group is large enough to make the cost of the sync per change small.
+/// Maximum number of changes that share one sync. A full group is large enough to make the cost of the sync per change
+/// small.
 const GROUP_LEN_MAX: usize = 512;
 
-/// Most bytes that share one sync, so that a vote never waits long behind one group.
+/// Maximum number of bytes that share one sync, so that a vote never waits long behind one group.
 const GROUP_BYTES_MAX: usize = 8 << 20;
 
 pub(super) enum Request {

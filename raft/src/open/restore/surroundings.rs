@@ -1,4 +1,5 @@
-//! A backup that replaces the state brings back images. The object store, the size, the grants and the time stay as they are now.
+//! Adapts a backup that replaces the state. The images come from the backup, while the object store, the cluster size,
+//! the grants and the logical time keep their current values.
 
 use std::io;
 
@@ -11,12 +12,12 @@ use super::{BATCH_LEN, commit, other};
 use crate::state::rocks::{LatestReader, RocksState};
 use crate::state::store::StateStore;
 
-/// Changes the unpacked `backup` so that it fits the `present` state of its node, if that has one.
+/// Changes the unpacked `backup` so that it fits the `present` state of its node, if the node has a state.
 pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::Result<()> {
     let cluster_of = |state: &LatestReader| view::cluster(state).map_err(other)?.ok_or_else(|| other("no cluster"));
     let old = cluster_of(&backup.latest())?;
     let now = present.map_or_else(|| Ok(old.clone()), cluster_of)?;
-    // The nodes claim their slots again, and garbage is found by listing the store.
+    // The nodes claim their ordinals again, and garbage is found by listing the object store.
     clear(backup, Family::Layout)?;
     clear(backup, Family::LooseObjects)?;
     if let Some(present) = present {
@@ -29,7 +30,7 @@ pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::R
             };
             Ok(put(Family::Layout, (key, encoded(&layout))))
         })?;
-        // As in a merge, only a cluster that has never had a grant takes those of the backup.
+        // As in a merge, only a cluster that has never had a grant takes the grants of the backup.
         if now.proofs_since_ms.is_some() || !view::list_grants(present, None, 1).map_err(other)?.is_empty() {
             for family in [Family::Grants, Family::Credentials, Family::NodeAccess] {
                 copy(present, backup, family)?;
@@ -55,7 +56,8 @@ pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::R
         object_store: now.object_store.map(|store| ObjectStoreRecord {
             n_objects,
             object_bytes,
-            // The right to replace another owner of the store was for the time of the backup.
+            // The right to take over the object store's lease from another cluster applied only when the backup was
+            // made.
             claim: match (store.claim, present) {
                 (StoreClaim::Founded | StoreClaim::TakeOver, None) => StoreClaim::Wanted,
                 (claim, _) => claim,
@@ -69,7 +71,8 @@ pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::R
     commit(backup, vec![put(Family::Cluster, (Vec::new(), encoded(&cluster)))])
 }
 
-/// Forgets the copies of each blob, and gives it the object that it has now. Returns the number and the size of the objects.
+/// Forgets the replicas of each blob, and takes its object from the current state. Returns the number and the total
+/// size of the objects.
 fn convert_blobs(backup: &RocksState, present: Option<&LatestReader>, has_store: bool) -> io::Result<(u64, u64)> {
     let (mut n_objects, mut object_bytes, generation) = (0, 0, Gen::NO_COPY);
     rewrite(&backup.latest(), backup, Family::Blobs, |(key, value)| {

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 use crate::codec::{self, CodecError};
 use crate::types::{LogId, StoredMembership};
 
-/// Recent state hashes kept, so that replicas at different indexes can still compare their state at the same one.
+/// Number of recent state hashes to keep, so that nodes at different indexes can still compare their state at the same
+/// index.
 const HASHES_LEN_MAX: usize = 4096;
 
 /// The record that a state store commits together with the state.
@@ -89,7 +90,7 @@ impl AppliedCell {
         Some(current.hashes[at].1)
     }
 
-    /// Replaces the record by `applied`; `hashes` are those after each entry applied since, in order.
+    /// Replaces the record by `applied`; `hashes` are the state hashes after each entry applied since, in order.
     pub(super) fn advance(&self, applied: AppliedState, hashes: Vec<(u64, StateHash)>) {
         let index = applied.index();
         let mut current = self.current();

@@ -1,7 +1,7 @@
 //! The database of a generation, with a column family for each family of records.
 //!
 //! RocksDB does not open a database that has a column family its caller does not name. A family created when a new
-//! version starts would therefore lock out older versions: those on other nodes that receive its snapshot, and the one
+//! version starts would therefore lock out older versions: on other nodes that receive its snapshot, and the version
 //! that a rollback returns to. So a family is created with its first record, which is only written once no older
 //! version is left in the cluster. Until then it reads as empty.
 
@@ -97,7 +97,7 @@ impl Database {
             let n_before = n_families();
             let checkpoint = Checkpoint::new(&self.inner).map_err(to_io)?;
             checkpoint.create_checkpoint(path).map_err(to_io)?;
-            // It would silently lack the records of a family that was created in the meantime.
+            // The checkpoint would silently lack the records of a family that was created in the meantime.
             if n_families() == n_before {
                 break;
             }

@@ -140,7 +140,7 @@ fn scan(
     };
     // Without an end, the scan would step over all deleted records up to the next one that exists.
     options.set_iterate_range(PrefixRange(prefix));
-    // A walk over a family must not displace the records that pulls read.
+    // A scan of a whole family must not displace the records that pulls read from the cache.
     options.fill_cache(!prefix.is_empty() || start_after.is_none());
     let from = start_after.map_or(prefix, |start| start.max(prefix));
     let iterator = db.iterator_cf_opt(&column, options, IteratorMode::From(from, Direction::Forward));

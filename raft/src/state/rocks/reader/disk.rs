@@ -1,8 +1,8 @@
 //! Reads that may wait for the disk of the state.
 //!
-//! Callers read the state between two awaits and expect the result at once. Most records are in memory. The few other
-//! reads run on a thread of their own, so that a hanging disk costs their callers a timeout and an error, and affects
-//! nothing else: a node whose async workers all wait for its disk could not even answer a liveness probe.
+//! Callers read the state between two awaits and expect the result immediately. Most records are in memory. The few
+//! other reads run on a thread of their own, so that a hanging disk costs their callers a timeout and an error, and
+//! affects nothing else: a node whose async workers all wait for its disk could not even answer a liveness probe.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout};
 const READ_MAX: Duration = Duration::from_secs(5);
 /// Timeout while another read hangs. Reads from the page cache are far faster.
 const READ_MAX_WHILE_HUNG: Duration = Duration::from_millis(100);
-/// Most threads that hanging reads may occupy; further reads fail at once. Others need threads too, for DNS lookups for
-/// example.
+/// Maximum number of threads that hanging reads may occupy; further reads fail immediately. Other work needs threads
+/// too, for example DNS lookups.
 const HUNG_MAX: usize = BLOCKING_THREADS_MAX / 4;
 
 /// The reads of one disk.
@@ -29,7 +29,7 @@ const HUNG_MAX: usize = BLOCKING_THREADS_MAX / 4;
 pub(in crate::state::rocks) struct DiskReads {
     /// Reads that timed out and have not ended.
     hung: Arc<AtomicUsize>,
-    /// Limits the reads that callers await, of which any number may begin before the first one times out.
+    /// Limits concurrent async reads. Otherwise, any number of them could begin before the first one times out.
     threads: Arc<Semaphore>,
     read_max: Duration,
 }
@@ -53,13 +53,13 @@ impl DiskReads {
     /// workers take over its tasks meanwhile.
     ///
     /// # Errors
-    /// Those of `read`; [`io::ErrorKind::TimedOut`] if it does not end in time. It then runs on in the background.
+    /// The errors of `read`; [`io::ErrorKind::TimedOut`] if it does not end in time. It then runs on in the background.
     pub(super) fn run<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let Ok(runtime) = Handle::try_current() else {
-            // This is no async thread but, for example, that of a command line tool.
+            // This is not an async thread. It may belong to a command line tool, for example.
             return read();
         };
         let limit = self.limit()?;
@@ -85,7 +85,8 @@ impl DiskReads {
         }
     }
 
-    /// Does the same as [`run`](Self::run) for a caller that can await the end, which saves a change of threads. Cancel safe.
+    /// Does the same as [`run`](Self::run) for a caller that can await the end, which saves a thread switch. Cancel
+    /// safe.
     pub(super) async fn run_async(&self, read: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let limit = self.limit()?;
         let running = Arc::new(OnceLock::new());
