@@ -55,13 +55,12 @@ impl From<ReadError> for Refusal {
 
 /// Returns the outcome of `envelope` and its changes to `state`.
 ///
-/// Total and deterministic: for equal states and envelopes every replica returns the same, and no command panics. A
+/// Total and deterministic: for equal states and envelopes every node returns the same, and no command panics. A
 /// request that is still remembered gets its first outcome again and changes nothing. The mutations name each record at
 /// most once, ordered by family and key.
 ///
 /// # Errors
-/// [`ReadError`] if this replica cannot continue: its storage failed, or it is too old for the entry. Nothing is
-/// changed.
+/// [`ReadError`] if this node cannot continue: its storage failed, or it is too old for the entry. Nothing is changed.
 pub fn apply(state: &impl Read, envelope: &Envelope) -> Result<(Outcome, Vec<Mutation>), ReadError> {
     if let Some(outcome) = requests::remembered(state, envelope.request)? {
         return Ok((outcome, Vec::new()));
@@ -123,7 +122,7 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
     }
 }
 
-/// Rejects a command that not every node supports, and stops a replica that is itself too old for the cluster.
+/// Rejects a command that not every node supports, and stops a node that is itself too old for the cluster.
 fn check_feature_level<R: Read>(tx: &Transaction<R>, command: &Command) -> Result<(), Refusal> {
     let required = command.feature_level();
     let cluster = match (tx.cluster(), command) {

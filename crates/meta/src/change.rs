@@ -1,4 +1,4 @@
-//! Changes of the state, as background tasks follow them instead of reading all records again and again.
+//! Changes of the state. Background tasks subscribe to them instead of repeatedly reading all records.
 
 use oci::{Digest, ImageReference, Repository, Tag};
 

@@ -38,7 +38,7 @@ pub(crate) fn from_slice<'b, T: Decode<'b, ()>>(what: &'static str, bytes: &'b [
 }
 
 /// For `#[cbor(with = "crate::codec::text")]`: validated names as their text, alone, in a list, or optional. An
-/// optional one needs `default`, so that a field which an older version did not write is `None`.
+/// optional name needs `default`, so that a field which an older version did not write is `None`.
 pub(crate) mod text {
     use std::fmt::Display;
     use std::str::FromStr;

@@ -53,7 +53,7 @@ pub enum Command {
     /// Records that a node started.
     #[n(3)]
     BootNode(#[n(0)] BootNode),
-    /// Replaces which node is in which slot.
+    /// Replaces the assignment of ordinals to nodes.
     #[n(4)]
     SetLayout(#[n(0)] SetLayout),
     /// Stores a manifest and links it to its repository.
@@ -71,8 +71,8 @@ pub enum Command {
     /// Records that no node has the bytes of a blob any more.
     #[n(9)]
     MarkLost(#[n(0)] MarkLost),
-    /// Records which digest a tag has upstream. No program proposes it now, as [`PutManifest`] does the same at once; it
-    /// stays because every released program can apply it.
+    /// Records which digest a tag has upstream. No component proposes it now, because [`PutManifest`] does the same in
+    /// one step. It stays because every released version can apply it.
     #[n(10)]
     SetCandidate(#[n(0)] SetCandidate),
     /// Makes a tag serve its candidate.
@@ -102,7 +102,7 @@ pub enum Command {
     /// Records whether the source refuses a credential.
     #[n(19)]
     MarkGrants(#[n(0)] MarkGrants),
-    /// Replaces a credential's ciphertext by one for another key.
+    /// Replaces a credential's ciphertext with a ciphertext for another key.
     #[n(20)]
     ResealCredential(#[n(0)] ResealCredential),
     /// Records which private repositories the pods of Kubernetes nodes use.
@@ -114,16 +114,16 @@ pub enum Command {
     /// Sets the wanted number of nodes.
     #[n(23)]
     SetSize(#[n(0)] SetSize),
-    /// Removes nodes from the cluster.
+    /// Decommissions nodes.
     #[n(24)]
     RemoveNodes(#[n(0)] RemoveNodes),
-    /// Records which images are used, and which ones are removed.
+    /// Records which images are used, and which images somebody has removed.
     #[n(25)]
     NoteUsage(#[n(0)] NoteUsage),
     /// Removes unused images and what only they needed.
     #[n(26)]
     CollectGarbage(#[n(0)] CollectGarbage),
-    /// Sets where blobs should be, and whose the object store is.
+    /// Sets where blobs should be, and the cluster's claim to the object store.
     #[n(27)]
     SetObjectStore(#[n(0)] SetObjectStore),
     /// Records an upload to the object store.
@@ -138,10 +138,10 @@ pub enum Command {
     /// Records that objects were deleted.
     #[n(31)]
     ForgetObjects(#[n(0)] ForgetObjects),
-    /// Changes which blobs keep their copies although they are in the object store.
+    /// Changes which blobs keep their replicas although they are in the object store.
     #[n(32)]
     ChangeBootstrapSet(#[n(0)] ChangeBootstrapSet),
-    /// Records that the source of a repository has delivered a blob of which no new copy was stored.
+    /// Records that the source of a repository has delivered a blob of which no new replica was stored.
     #[n(33)]
     ProveLink(#[n(0)] Link),
     /// Records the last answer about a signature or the referrers of a manifest.
@@ -150,10 +150,11 @@ pub enum Command {
     /// Adds a part of another state.
     #[n(35)]
     Merge(#[n(0)] Merge),
-    /// Records which saved states this one contains.
+    /// Records which saved states this state contains.
     #[n(36)]
     NoteSaves(#[n(0)] NoteSaves),
-    /// A command that this version is too old to decode. It is never written as such: its own bytes are.
+    /// A command that this version is too old to decode. This variant is never encoded: the command's original bytes
+    /// are written instead.
     #[n(65535)]
     Newer(#[n(0)] NewerCommand),
 }
@@ -202,7 +203,8 @@ impl Command {
         }
     }
 
-    /// Whether it can make room on full disks. A leader without room for anything else proposes it all the same.
+    /// Whether the command can reclaim space on full disks. A leader that is low on space refuses other commands, but
+    /// still proposes this one.
     pub fn makes_room(&self) -> bool {
         matches!(
             self,

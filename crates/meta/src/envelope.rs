@@ -46,10 +46,10 @@ impl Envelope {
     }
 
     /// Decodes what [`Envelope::encode`] returned. A command above the feature level that this version supports becomes
-    /// [`Command::Newer`], so that a replica too old to decode it rejects it as the others do.
+    /// [`Command::Newer`], so that a node too old to decode it rejects it as the other nodes do.
     ///
     /// # Errors
-    /// [`DecodeError`] for anything else. A replica that finds such an entry in its log must stop.
+    /// [`DecodeError`] for anything else. A node that finds such an entry in its log must stop.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let body = match bytes.split_first() {
             Some((&FORMAT_VERSION, body)) => body,

@@ -23,9 +23,11 @@ pub enum Family {
     ManifestBytes = 6,
     /// Digest to [`BlobRecord`](crate::BlobRecord).
     Blobs = 7,
-    /// Blob, held or not, manifest: the inverse of the blobs that manifests name. Values are empty.
+    /// Keys are a blob, whether the reference is held, and a manifest: the inverse of the blobs that manifests name.
+    /// Values are empty.
     BlobReferences = 8,
-    /// Child manifest, held or not, index: the inverse of the children that indexes name. Values are empty.
+    /// Keys are a child manifest, whether the reference is held, and an index: the inverse of the children that indexes
+    /// name. Values are empty.
     ManifestParents = 9,
     /// Repository id, and a digest that it has. Values are empty for a proof, and one byte for a claim.
     Links = 10,
@@ -55,16 +57,18 @@ pub enum Family {
     NodeAccess = 22,
     /// Source hosts with a port. Values are empty.
     KnownHosts = 23,
-    /// Manifest, repository and tag: the inverse of the manifests that tags keep. Also manifests and blobs that are kept
-    /// because they were pulled by digest; their values are a [`Usage`](crate::Usage), others are empty.
+    /// Manifest, repository and tag: the inverse of the manifests that tags keep. Also manifests and blobs that are
+    /// kept because they were pulled by digest; their values are a [`Usage`](crate::Usage), and all other values are
+    /// empty.
     ManifestUses = 24,
-    /// Manifests and blobs that nothing may need any more. Values are the first collection that may remove them.
+    /// Manifests and blobs that may no longer be needed. Values are the number of the first GC run that may remove
+    /// them.
     Unneeded = 25,
     /// The one [`CollectionRecord`](crate::CollectionRecord).
     Collection = 26,
     /// Object name to [`LooseObjectRecord`](crate::LooseObjectRecord).
     LooseObjects = 27,
-    /// Digests of blobs that keep their copies although they are in the object store. Values are empty.
+    /// Digests of blobs that keep their replicas although they are in the object store. Values are empty.
     BootstrapBlobs = 28,
     /// Digest to the id of a repository that is proven to have it, and was not private then.
     PublicDigests = 29,

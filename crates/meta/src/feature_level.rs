@@ -6,8 +6,8 @@ use minicbor::{Decode, Encode};
 
 /// How much of the command set a version, or a whole cluster, supports.
 ///
-/// The cluster's level is at most the lowest of its nodes, and only a log entry raises it. Every replica rejects a
-/// command above it, even one that is too old to decode the command.
+/// The cluster's level is at most the lowest level of its nodes, and only a log entry raises it. Every node rejects a
+/// command above that level, even a node that is too old to decode the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct FeatureLevel(#[n(0)] u32);
@@ -15,14 +15,14 @@ pub struct FeatureLevel(#[n(0)] u32);
 impl FeatureLevel {
     /// The level that every version supports.
     pub const FIRST: Self = Self(1);
-    /// Desired images, grants, sealed credentials, placements.
+    /// Desired images, grants, sealed credentials, node access.
     pub const ACCESS: Self = Self(2);
     /// Hosts with a port are recorded by an explicit command, and no longer because an image is desired: anyone may
     /// create a pod that names a host, and recorded hosts are never removed.
     pub const HOSTS: Self = Self(3);
-    /// A cluster that has lost its quorum for good can begin a new epoch with the state of one node.
+    /// A cluster that has permanently lost its quorum can begin a new epoch with the state of one node.
     pub const RECOVERY: Self = Self(4);
-    /// The number of nodes can be reduced: the layout has the wanted number, and the nodes that have left.
+    /// The number of nodes can be reduced: the layout has the wanted number, and the decommissioned nodes.
     pub const REMOVAL: Self = Self(5);
     /// The state knows what each manifest is kept for, and images that are not used are removed.
     pub const COLLECTION: Self = Self(6);
@@ -32,7 +32,8 @@ impl FeatureLevel {
     pub const PROOFS: Self = Self(8);
     /// The state keeps the last answers about the signatures and referrers of a manifest.
     pub const LOOKUPS: Self = Self(9);
-    /// Reasons to keep an image add up, and the images of another state can be merged into this one.
+    /// An image can be kept for several reasons at the same time, and the images of another state can be merged into
+    /// this one.
     pub const KEEPING: Self = Self(10);
     /// The highest level that this version supports.
     pub const SUPPORTED: Self = Self::KEEPING;

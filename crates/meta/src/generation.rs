@@ -1,29 +1,30 @@
-//! Generations: each copy that was written of a blob's bytes.
+//! Generations, which distinguish each write of a blob's bytes.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::id::NodeId;
 
-/// Identifies one written copy of a blob; part of its file name and of its object key.
+/// Identifies one write of a blob; part of its file name and of its object key.
 ///
-/// The writing node creates it alone, without a log entry. It is unique because each boot of a node increments one
-/// number, and each copy written during a boot another. The bytes of a generation are written only once, so a late
-/// delete of an old generation can never hit a newer one. Printed as `epoch-node-boot-counter` in decimal.
+/// The writing node creates it alone, without a log entry. It is unique because each boot of a node increments
+/// `boot_count`, and each write during a boot increments `counter`. The bytes of a generation are written only once, so
+/// a late delete of an old generation can never hit a newer generation. Printed as `epoch-node-boot-counter` in
+/// decimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Gen {
     /// Epoch of the cluster that the writer belonged to.
     pub epoch: u64,
-    /// The node that wrote the copy.
+    /// The node that wrote the bytes.
     pub node: NodeId,
     /// Boot of the node during which it was written.
     pub boot_count: u64,
-    /// Number of the copy within that boot.
+    /// Number of the write within that boot.
     pub counter: u64,
 }
 
 impl Gen {
-    /// The generation of a blob of which no copy is known. No node has this id, so it is never that of a copy.
+    /// The generation of a blob with no known replica. No node has the id 0, so no real replica has this generation.
     pub const NO_COPY: Self = Self {
         epoch: 0,
         node: NodeId::new(0),

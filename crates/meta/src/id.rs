@@ -15,7 +15,7 @@ pub struct NodeId(#[n(0)] u64);
 #[cbor(transparent)]
 pub struct RepositoryId(#[n(0)] u64);
 
-/// Distinguishes clusters. Drawn at random when a cluster is created, printed as 32 hex digits.
+/// Distinguishes clusters. Generated randomly when a cluster is created, printed as 32 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ClusterId(#[n(0)] u128);
@@ -25,13 +25,13 @@ pub struct ClusterId(#[n(0)] u128);
 #[cbor(transparent)]
 pub struct StorageId(#[n(0)] u128);
 
-/// Drawn at random by an empty node before it first joins, so that a repeated request gives it the same id.
+/// Generated randomly by an empty node before it first joins, so that a repeated request gives it the same id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct JoinNonce(#[n(0)] u128);
 
-/// Id of a stored credential: computed from its content with a secret key, so that equal ones are stored once and
-/// nobody can guess a credential from its id. Printed as 32 hex digits.
+/// Id of a stored credential: computed from its content with a secret key, so that equal credentials are stored once
+/// and nobody can guess a credential from its id. Printed as 32 hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct CredentialId(#[n(0)] u128);
@@ -39,7 +39,7 @@ pub struct CredentialId(#[n(0)] u128);
 /// Id of a request to change the state. A retry has the id of the first attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct RequestId {
-    /// Drawn at random when the requesting process started.
+    /// Generated randomly when the requesting process started.
     #[n(0)]
     pub client: u64,
     /// Counts the requests of that process.

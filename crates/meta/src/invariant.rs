@@ -1,8 +1,8 @@
 //! The invariants of the state, one function each, as far as the state alone can tell.
 //!
 //! For property tests, the simulation and checks of a cluster on disk; they read everything. Numbers I1 to I5 are those
-//! of `docs/design/architecture.md`. Whether the bytes of a Present blob are really there (I2, I3) is checked by nodes on
-//! their disks, and whether replicas agree (I6) by comparing [`StateHash`](crate::StateHash).
+//! of `docs/design/architecture.md`. Whether the bytes of a Present blob are really there (I2, I3) is checked by nodes
+//! on their disks, and whether the nodes' states agree (I6) by comparing [`StateHash`](crate::StateHash).
 
 mod access;
 mod identities;

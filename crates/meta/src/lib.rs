@@ -1,12 +1,12 @@
 //! The replicated state machine: everything that the cache nodes agree on.
 //!
 //! [`apply`](fn@apply) is a function from (state, envelope) to (outcome, mutations). It does no IO, reads no clock,
-//! draws no random number and never depends on hash-map order, so every replica that applies the same log has the same
+//! draws no random number and never depends on hash-map order, so every node that applies the same log has the same
 //! bytes. It reads the state through [`Read`]. Only [`MemoryState`], for tests and the simulation, has all of it in
 //! memory.
 //!
-//! Left out on purpose: which nodes have the bytes of a blob, and access times. That is each node's own
-//! business, not the log's.
+//! Left out on purpose: which nodes have the bytes of a blob, and access times. Each node tracks these itself, outside
+//! the log.
 
 #![warn(missing_docs)]
 

@@ -1,7 +1,7 @@
 //! Plans how the images of another state are added to this one (ADR 32). Pure.
 //!
-//! The plan reads the other state family by family, so its memory does not depend on the number of images. Each step needs
-//! only earlier ones, and can be repeated: an interrupted merge leaves a valid state, and is begun again.
+//! The plan reads the other state family by family, so its memory does not depend on the number of images. Each step
+//! needs only earlier steps, and can be repeated: an interrupted merge leaves a valid state, and is restarted.
 
 use oci::{Digest, ImageReference, Repository};
 
@@ -24,7 +24,7 @@ const PAGE: usize = 200;
 /// A command ends with the step that takes it beyond this size.
 const BYTES_MAX: usize = 256 << 10;
 
-/// One reading of a family.
+/// One pass over a family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
     Proofs,
@@ -34,7 +34,7 @@ enum Pass {
     Manifests,
     Blobs,
     Objects,
-    /// The manifests with so many levels of indexes below them.
+    /// The manifests with this many levels of indexes below them.
     Completed(u32),
     Tags,
     DigestImages,
@@ -42,16 +42,17 @@ enum Pass {
     Pins,
 }
 
-/// The rest of a merge.
+/// The remaining work of a merge.
 #[derive(Debug)]
 pub struct Plan {
-    /// The last one is under way.
+    /// The remaining passes in reverse order: the last element is the current pass.
     passes: Vec<Pass>,
     after: Option<Vec<u8>>,
 }
 
 impl Plan {
-    /// Begins a merge into the state `ours`. Grants are merged only if that has never had one, so that it has revoked none.
+    /// Begins a merge into the state `ours`. Grants are merged only if `ours` has never had a grant, and so cannot have
+    /// revoked any.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -67,7 +68,8 @@ impl Plan {
         Ok(Self { passes, after: None })
     }
 
-    /// Returns the next command, which may have no steps; `None` after the last one. `ours` must include the earlier ones.
+    /// Returns the next command, which may have no steps; `None` after the last one. `ours` must include the effects of
+    /// the earlier commands.
     ///
     /// # Errors
     /// [`ReadError`].

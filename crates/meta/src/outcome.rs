@@ -8,10 +8,10 @@ use crate::feature_level::FeatureLevel;
 use crate::generation::Gen;
 use crate::id::{ClusterId, LogPosition, NodeId, RepositoryId};
 
-/// Largest manifest whose bytes are part of the state. Larger ones are stored as a blob with the same digest.
+/// Largest manifest whose bytes are part of the state. A larger manifest is stored as a blob with the same digest.
 pub const MANIFEST_INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// The result of a command; the same on every replica and for every retry.
+/// The result of a command; the same on every node and for every retry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
     /// The command was refused and changed nothing.
@@ -50,7 +50,8 @@ pub enum Outcome {
     /// The generation is the current one of the blob.
     #[n(7)]
     BlobCommitted,
-    /// Another generation was committed first, and the repository was linked to it. The proposer's copy is of no use.
+    /// Another generation was committed first, and the repository was linked to it. The proposer's replica is of no
+    /// use.
     #[n(8)]
     AlreadyPresent {
         /// The current generation.
@@ -122,7 +123,7 @@ pub enum Outcome {
     /// The garbage is collected.
     #[n(27)]
     GarbageCollected {
-        /// More records are to be removed or indexed: propose another collection.
+        /// More records are to be removed or indexed: propose another GC run.
         #[n(0)]
         pending: bool,
     },
@@ -215,7 +216,7 @@ pub enum Rejected {
         #[n(0)]
         version: u64,
     },
-    /// A node has two slots, or there are too many slots.
+    /// A node has two ordinals, or there are too many ordinals.
     #[error("the layout names a node twice or has too many slots")]
     #[n(8)]
     LayoutInvalid,
@@ -290,7 +291,7 @@ pub enum Rejected {
         #[n(0)]
         known: u64,
     },
-    /// The generation may not be committed any more, or cannot exist yet. Write the bytes again as a new one.
+    /// The generation may not be committed any more, or cannot exist yet. Write the bytes again as a new generation.
     #[error("the generation is abandoned, lost or unknown")]
     #[n(21)]
     GenRefused,
@@ -354,11 +355,11 @@ pub enum Rejected {
     #[error("the credential is encrypted with another key now")]
     #[n(32)]
     KeyChanged,
-    /// The copy may have been deleted since it was seen. Look again.
+    /// The replica may have been deleted since it was seen. Check the disk again.
     #[error("garbage was collected since the copy was seen")]
     #[n(33)]
     CollectedSince {
-        /// Number of the last collection.
+        /// Number of the last GC run.
         #[n(0)]
         collection: u64,
     },

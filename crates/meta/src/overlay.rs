@@ -9,7 +9,7 @@ use crate::read::{Entry, Read, ReadError};
 /// A state with changes that are not written yet.
 ///
 /// It allows a batch of entries to be applied before any of it is written: push each entry's mutations, apply the next
-/// entry to the overlay, then write [`Overlay::into_mutations`] at once.
+/// entry to the overlay, then write [`Overlay::into_mutations`] in one commit.
 #[derive(Debug)]
 pub struct Overlay<R> {
     base: R,
@@ -77,7 +77,7 @@ impl<R: Read> Read for Overlay<R> {
         let after = |key: &[u8]| start_after.is_none_or(|start| key > start);
         let changes: Vec<_> = self.changes_in(family, prefix).filter(|(key, _)| after(key)).collect();
         let deleted = changes.iter().filter(|(_, value)| value.is_none()).count();
-        // Read so many entries that `limit` remain even if the changes delete as many as possible.
+        // Read enough entries that `limit` remain even if the changes delete as many as possible.
         let base_limit = limit.saturating_add(deleted);
         let base = self.base.scan(family, prefix, start_after, base_limit)?;
         let mut merged: BTreeMap<Vec<u8>, Vec<u8>> = base.into_iter().collect();

@@ -1,8 +1,8 @@
 //! Placement: which cache nodes a key belongs to.
 //!
-//! Rendezvous hashing over the slots of the layout. A slot's score for a key depends only on these two. So when a node
-//! is replaced, its slot's keys go to the replacement and no others move. When a slot is added, it takes its share from
-//! all others, and no keys move between those.
+//! Rendezvous hashing over the ordinals of the layout. The score depends only on the ordinal and the key. So when a
+//! node is replaced, its keys go to the replacement and no other keys move. When an ordinal is added, it takes its
+//! share of keys from all existing ordinals, and no keys move between existing ordinals.
 
 use std::cmp::Reverse;
 
@@ -13,8 +13,8 @@ use crate::record::LayoutRecord;
 
 /// Returns the `n` nodes that `key` belongs to, best first; all nodes if there are fewer.
 ///
-/// Cache nodes and proxies rank the slots that they know with [`rank`]. Both use the same hash, which must never change,
-/// since it determines which node stores which copy.
+/// Cache nodes and proxies rank the ordinals that they know with [`rank`]. Both use the same hash, which must never
+/// change, since it determines which node stores which replica.
 pub fn owners(layout: &LayoutRecord, key: &[u8], n: usize) -> Vec<NodeId> {
     let ranked = rank(layout.slots.keys().copied(), key).into_iter();
     ranked
@@ -23,8 +23,8 @@ pub fn owners(layout: &LayoutRecord, key: &[u8], n: usize) -> Vec<NodeId> {
         .collect()
 }
 
-/// Returns the slots in the order in which they are responsible for `key`, as used by [`owners`]. For callers that know
-/// nodes by their slot.
+/// Returns the ordinals in the order in which they are responsible for `key`, as used by [`owners`]. For callers that
+/// know nodes by their ordinal.
 pub fn rank(slots: impl IntoIterator<Item = u32>, key: &[u8]) -> Vec<u32> {
     let mut ranked: Vec<_> = slots
         .into_iter()
@@ -39,7 +39,7 @@ pub fn digest_key(digest: &Digest) -> Vec<u8> {
     digest.as_str().as_bytes().to_vec()
 }
 
-/// Returns the key of a tag, for the work that one node does for all: to query upstream.
+/// Returns the key of a tag, which selects the one node that queries the source registry for all nodes.
 pub fn tag_key(repository: &Repository, tag: &Tag) -> Vec<u8> {
     format!("{repository}:{tag}").into_bytes()
 }

@@ -35,7 +35,8 @@ pub trait Read {
     ) -> Result<Vec<Entry>, ReadError>;
 }
 
-/// Why the state could not be read. A replica that gets one while applying must stop; the others continue without it.
+/// Why the state could not be read. A node that gets this error while applying an entry must stop; the other nodes
+/// continue without it.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The storage failed.

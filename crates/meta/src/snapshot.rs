@@ -31,7 +31,7 @@ pub enum SnapshotError {
     /// The state to be written could not be read.
     #[error("read state for snapshot")]
     Read(#[from] ReadError),
-    /// The stream is no snapshot, or of a version that this program does not support.
+    /// The stream is not a snapshot, or has a version that this binary does not support.
     #[error("it is no backup of kuik, or one of a newer version")]
     UnknownFormat,
     /// The bytes are not those that were written.
@@ -103,14 +103,14 @@ pub fn read(
 pub struct Summary {
     /// Number of records.
     pub n_records: u64,
-    /// The cluster that it is of; `None` if it is empty.
+    /// The cluster that it belongs to; `None` if the snapshot is empty.
     pub cluster: Option<ClusterRecord>,
 }
 
 /// Checks that a snapshot is complete, and returns its summary.
 ///
 /// # Errors
-/// Those of [`read()`].
+/// The errors of [`read()`].
 pub fn summarize(from: &mut impl io::Read) -> Result<Summary, SnapshotError> {
     let (mut n_records, mut cluster) = (0, MemoryState::new());
     read(from, |record| {
@@ -127,7 +127,7 @@ pub fn summarize(from: &mut impl io::Read) -> Result<Summary, SnapshotError> {
 /// Returns the cluster of a snapshot, which is its first record; `None` if it is empty. The rest is neither read nor checked.
 ///
 /// # Errors
-/// Those of [`read()`].
+/// The errors of [`read()`].
 pub fn cluster(from: &mut impl io::Read) -> Result<Option<ClusterRecord>, SnapshotError> {
     check_header(from)?;
     let mut first = MemoryState::new();

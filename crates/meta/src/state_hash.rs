@@ -8,8 +8,8 @@ use crate::read::{Read, ReadError, for_each_entry};
 
 /// Σ blake3(family ‖ key length ‖ key ‖ value) mod 2^128 over all records.
 ///
-/// Equal on all replicas at the same log index. It detects accidents (a replica that diverged, a corrupt record), not
-/// an attacker, so a sum of hashes is enough.
+/// Equal on all nodes at the same log index. It detects accidents (a node that diverged, a corrupt record), not an
+/// attacker, so a sum of hashes is enough.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct StateHash(u128);
 

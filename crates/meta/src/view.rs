@@ -62,7 +62,7 @@ pub fn cluster(state: &impl Read) -> Result<Option<ClusterRecord>, ReadError> {
     record::get(state, ClusterRecord::KEY)
 }
 
-/// Returns the cluster's feature level, the first before genesis.
+/// Returns the cluster's feature level; the first level before the cluster is bootstrapped.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -70,7 +70,7 @@ pub fn feature_level(state: &impl Read) -> Result<FeatureLevel, ReadError> {
     Ok(cluster(state)?.map_or(FeatureLevel::FIRST, |cluster| cluster.feature_level))
 }
 
-/// Returns the layout; version 0 without slots before the first.
+/// Returns the layout; version 0 without ordinals if no layout was set yet.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -142,7 +142,7 @@ pub fn repository(state: &impl Read, id: RepositoryId) -> Result<Option<Reposito
     Ok(record::get(state, &id.to_key())?.map(|record: RepositoryRecord| record.repository))
 }
 
-/// Returns up to `limit` repositories by id, those after `after`.
+/// Returns up to `limit` repositories by id, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -175,7 +175,7 @@ pub fn tag(state: &impl Read, repository: RepositoryId, tag: &Tag) -> Result<Opt
     record::get(state, &TagRecord::key(repository, tag))
 }
 
-/// Returns up to `limit` tags of a repository in byte order, those after `after`.
+/// Returns up to `limit` tags of a repository in byte order, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -193,7 +193,7 @@ pub fn list_tags(
         .collect()
 }
 
-/// Returns up to `limit` tags of all repositories, those after `after`.
+/// Returns up to `limit` tags of all repositories, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -240,7 +240,7 @@ pub fn manifest(state: &impl Read, digest: &Digest) -> Result<Option<ManifestRec
     record::get(state, ManifestRecord::key(digest))
 }
 
-/// Returns the exact bytes of a manifest, if the state contains them; those of a larger one are a blob.
+/// Returns the exact bytes of a manifest, if the state contains them. A larger manifest is stored as a blob.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -256,7 +256,7 @@ pub fn blob(state: &impl Read, digest: &Digest) -> Result<Option<BlobRecord>, Re
     record::get(state, BlobRecord::key(digest))
 }
 
-/// Returns up to `limit` blobs by digest, those after `after`.
+/// Returns up to `limit` blobs by digest, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -301,7 +301,7 @@ pub fn lookup(
     }
 }
 
-/// Returns up to `limit` manifests of a repository that are about `subject`, those after `after`.
+/// Returns up to `limit` manifests of a repository that are about `subject`, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].

@@ -75,7 +75,7 @@ pub(super) fn put_grant<R: Read>(tx: &mut Transaction<R>, command: &PutGrant) ->
     Ok(Outcome::Granted)
 }
 
-/// Removes one grant from a credential, and the credential with its last grant.
+/// Decrements a credential's count of grants, and removes the credential when the count reaches zero.
 fn release<R: Read>(tx: &mut Transaction<R>, id: CredentialId) -> Result<(), ReadError> {
     let Some(mut credential) = view::credential(tx, id)? else {
         return Ok(());

@@ -68,7 +68,7 @@ fn check_generation<R: Read>(tx: &Transaction<R>, generation: Gen) -> Result<(),
     Ok(())
 }
 
-/// A copy that was seen before the last collection may be deleted by now.
+/// Rejects a replica that was seen before the last GC run, because it may have been deleted since.
 fn check_collection<R: Read>(tx: &Transaction<R>, seen: Option<u64>) -> Result<(), Refusal> {
     let collection = view::collection(tx)?.number;
     if usage::is_tracked(tx) && seen != Some(collection) {

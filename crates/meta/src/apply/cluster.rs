@@ -73,7 +73,7 @@ pub(super) fn set_feature_level<R: Read>(
         let node = too_old_node.map(|(id, _)| *id);
         return Err(Rejected::NodeTooOld { node, level }.into());
     }
-    // Every registered node supports the level, so a replica that does not is no longer one of them.
+    // Every registered node supports the level, so a node that does not support it is no longer a member.
     check_supported(level)?;
     raise(tx, level)?;
     Ok(Outcome::FeatureLevelSet)

@@ -1,7 +1,8 @@
 //! Removes unused images, and then the manifests and blobs that only they needed.
 //!
-//! This never removes what a Complete manifest relies on: a manifest goes only once no index names it, and the record of
-//! a blob once no manifest does. Copies on disks are each node's own business: see [`CommitBlob::collection`].
+//! This never removes what a Complete manifest relies on: a manifest is removed only once no index names it, and the
+//! record of a blob only once no manifest names it. Each node deletes the replicas on its own disk: see
+//! [`CommitBlob::collection`].
 //!
 //! [`CommitBlob::collection`]: crate::CommitBlob::collection
 
@@ -20,9 +21,9 @@ use crate::record::{
 };
 use crate::view;
 
-/// Longest time between two collections that counts, in seconds: a leader proposes one every minute.
+/// Maximum time between two GC runs that counts as uptime, in seconds. A leader proposes a run every minute.
 const ELAPSED_MAX_S: u64 = 3600;
-/// Records that one entry may delete, or a few more: an entry must stay small.
+/// Approximate limit on the records that one log entry deletes, because an entry must stay small.
 const DELETIONS_MAX: usize = 2000;
 /// Unneeded records read at a time.
 const PAGE: usize = 100;
@@ -67,8 +68,8 @@ fn record_removal<R: Read>(tx: &mut Transaction<R>, collection: &mut CollectionR
     }
 }
 
-/// Removes an image from `state` as a collection would, and returns the size of the stored blobs that only it needed. So the
-/// leader can find out how many images have to go.
+/// Removes an image from `state` as a GC run would, and returns the size of the stored blobs that only it needed. The
+/// leader uses this to find out how many images to evict.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -125,7 +126,8 @@ fn remove_image<R: Read>(tx: &mut Transaction<R>, image: &UnusedImage) -> Result
     Ok(false)
 }
 
-/// Lets this collection remove a manifest or blob that is not kept any more. It has not just arrived.
+/// Lets the current GC run remove a manifest or blob that is no longer kept. The usual delay is not needed, because it
+/// has not just arrived.
 fn remove_now<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), ReadError> {
     let blob = reasons_add_up(tx).then(|| Unneeded::Blob(digest.clone()));
     for unneeded in blob.into_iter().chain([Unneeded::Manifest(digest.clone())]) {
@@ -137,7 +139,7 @@ fn remove_now<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), R
     Ok(())
 }
 
-/// Removes what the collection of this `number` may remove. Returns whether more remains.
+/// Removes the unneeded records that GC run `number` may remove. Returns whether more remains.
 fn remove_unneeded<R: Read>(tx: &mut Transaction<R>, number: u64) -> Result<bool, ReadError> {
     let mut n_deleted = 0;
     let mut after: Option<Vec<u8>> = None;
@@ -164,8 +166,8 @@ fn remove_unneeded<R: Read>(tx: &mut Transaction<R>, number: u64) -> Result<bool
     }
 }
 
-/// Removes a manifest that nothing keeps, and all that only it needed. Adds the deleted references to `n_deleted`; at the
-/// limit, what is left waits for the next collection.
+/// Removes a manifest that nothing keeps, and everything that only this manifest needed. Adds the deleted references to
+/// `n_deleted`; at the limit, the rest waits for the next GC run.
 fn remove_manifest<R: Read>(tx: &mut Transaction<R>, digest: Digest, n_deleted: &mut usize) -> Result<(), ReadError> {
     let mut unneeded = vec![digest];
     while let Some(digest) = unneeded.pop() {
@@ -197,7 +199,7 @@ fn remove_manifest<R: Read>(tx: &mut Transaction<R>, digest: Digest, n_deleted: 
     Ok(())
 }
 
-/// Removes the record of a blob that no manifest names, and that is no image of its own.
+/// Removes the record of a blob that no manifest names, and that is not itself an image.
 fn remove_blob<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), ReadError> {
     let is_image = reasons_add_up(tx) && has_use(tx, digest)?;
     if !is_image

@@ -13,9 +13,9 @@ use crate::read::{Read, ReadError};
 use crate::record::{Completeness, ManifestRecord};
 use crate::view;
 
-/// Most missing blobs that an outcome lists; it only counts the others.
+/// Maximum number of missing blobs that an outcome lists. Further blobs are only counted.
 pub const MISSING_BLOBS_LISTED_MAX: usize = 64;
-/// Most children of an index one entry completes; bounds its reads. Indexes list some 20.
+/// Maximum number of children of an index that one log entry completes, which bounds its reads. Indexes list about 20.
 pub const CHILDREN_COMPLETED_AT_ONCE_MAX: usize = 64;
 /// How deep indexes may be nested; bounds the search upwards when a blob is lost.
 pub(crate) const NESTING_MAX: u32 = 4;
@@ -88,7 +88,8 @@ fn children_to_hold<R: Read>(
 
 /// Returns the nesting of `manifest` once it also holds `children`.
 ///
-/// An index that is itself held keeps its nesting, so that what was checked for its holders stays true.
+/// An index that another index holds may not increase its nesting, so that the nesting checked for its parents stays
+/// valid.
 fn nesting_with<R: Read>(
     tx: &Transaction<R>,
     digest: &Digest,

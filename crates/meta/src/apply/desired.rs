@@ -1,4 +1,4 @@
-//! Changes the desired images, and records how their download goes.
+//! Changes the desired images, and records the progress of their downloads.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::read::{Read, ReadError};
 use crate::record::{self, DesiredRecord, WantedRecord};
 use crate::view;
 
-/// Longest error message of an image, in bytes: one line for people.
+/// Longest error message of an image, in bytes: one human-readable line.
 const ERROR_BYTES_MAX: usize = 1024;
 /// Longest name of an operating system, architecture or variant.
 const PLATFORM_BYTES_MAX: usize = 64;
@@ -140,7 +140,7 @@ fn drop_one<R: Read>(
     Ok(())
 }
 
-/// Drops the images that the ending list did not name, up to a maximum; returns whether more remain.
+/// Drops the images that the full list, which is ending, did not name, up to a maximum; returns whether more remain.
 fn drop_unlisted<R: Read>(tx: &mut Transaction<R>, wanted: &mut WantedRecord) -> Result<bool, ReadError> {
     let mut after: Option<ImageReference> = None;
     let mut dropped = 0;

@@ -81,8 +81,8 @@ pub(super) fn remove<R: Read>(
     Ok(())
 }
 
-/// Requires proofs from now on, because a repository is private. Private content may outlive the repository's grants and
-/// its visibility, so this is never undone.
+/// Requires proofs from now on, because a repository is private. Private content may outlive the repository's grants
+/// and its private status, so this is never undone.
 pub(super) fn require_proofs<R: Read>(tx: &mut Transaction<R>) {
     let (now_ms, knows_proofs) = (tx.now_ms(), knows_proofs(tx));
     if knows_proofs && let Ok(cluster) = tx.cluster_mut() {
@@ -107,7 +107,7 @@ pub(super) fn require_proofs_if_any_is_private<R: Read>(tx: &mut Transaction<R>)
     Ok(())
 }
 
-/// Whether every node of the cluster tells claims from proofs.
+/// Whether every node of the cluster distinguishes claims from proofs.
 fn knows_proofs<R: Read>(tx: &Transaction<R>) -> bool {
     tx.cluster()
         .is_ok_and(|cluster| cluster.feature_level >= FeatureLevel::PROOFS)

@@ -11,7 +11,8 @@ use crate::read::{Read, ReadError};
 use crate::record::{BlobRecord, BlobState, Completeness, ManifestRecord, bad_key};
 use crate::view;
 
-/// Most manifests that one entry demotes. Thousands of images may share a base layer, and an entry must stay small.
+/// Maximum number of manifests that one entry demotes. Thousands of images may share a base layer, and an entry must
+/// stay small.
 const DEMOTIONS_MAX: usize = 64;
 
 pub(super) fn mark_lost<R: Read>(tx: &mut Transaction<R>, command: &MarkLost) -> Result<Outcome, Refusal> {
@@ -42,8 +43,8 @@ pub(super) fn mark_lost<R: Read>(tx: &mut Transaction<R>, command: &MarkLost) ->
     Ok(Outcome::LossPending)
 }
 
-/// Demotes the topmost manifest that relies on `manifest`, over any number of steps, so that whatever is Complete
-/// always has all it needs. The nesting limit of completion bounds the steps.
+/// Demotes the topmost manifest that relies on `manifest`, directly or indirectly, so that a Complete manifest always
+/// has everything that it needs. The nesting limit bounds the depth.
 fn demote_top<R: Read>(tx: &mut Transaction<R>, manifest: Digest) -> Result<(), ReadError> {
     let mut top = manifest;
     while let Some(holder) = references::first_holder(tx, Family::ManifestParents, &top)? {

@@ -26,7 +26,7 @@ pub(super) fn put<R: Read>(tx: &mut Transaction<R>, command: &PutManifest) -> Re
     links::put(tx, repository, digest, LinkKind::Proven)?;
     links::claim_references(tx, repository, digest, &manifest)?;
     if is_new && usage::reasons_add_up(tx) {
-        // Its bytes may have come first, as a blob that no manifest named.
+        // The manifest's bytes may have arrived first, as a blob that no manifest named.
         usage::drop_digest_image(tx, repository, digest)?;
     }
     usage::keep_children(tx, repository, &manifest)?;
@@ -66,7 +66,8 @@ fn read_inline(command: &PutManifest, bytes: &[u8]) -> Result<ManifestRecord, Re
     }
     let bytes = Bytes::copy_from_slice(bytes);
     let raw = RawManifest::verified(bytes, command.media_type.clone(), &command.digest).map_err(rejection)?;
-    // Replicas of older versions support no digest that covers only a part, and no manifest with gaps.
+    // Older versions support neither a digest that covers only part of the manifest, nor a manifest that fails strict
+    // parsing. Every node must reach the same outcome, so both are rejected.
     if raw.signed_payload().is_some() {
         return Err(Rejected::DigestMismatch);
     }

@@ -61,7 +61,8 @@ fn apply_step<R: Read>(tx: &mut Transaction<R>, step: &MergeStep) -> Result<(), 
     Ok(())
 }
 
-/// No merge makes a private repository public. The next admission does that, if its source says so.
+/// Merges a repository's visibility. A merge never makes a private repository public. The next admission does that, if
+/// the source registry reports the repository as public.
 fn add_visibility<R: Read>(
     tx: &mut Transaction<R>,
     repository: &Repository,
@@ -100,7 +101,7 @@ fn add_manifest<R: Read>(
     let repository = add_link(tx, link)?;
     links::claim_references(tx, repository, &link.digest, &manifest)?;
     usage::keep_children(tx, repository, &manifest)?;
-    // Until its tag or its index arrives.
+    // Keep the manifest as an image of its digest until its tag or its index is merged.
     Ok(usage::keep_by_digest(tx, (repository, &link.repository), &link.digest)?)
 }
 
@@ -147,14 +148,14 @@ fn add_object<R: Read>(tx: &mut Transaction<R>, object: &MergedObject) -> Result
         ..blob
     };
     objects::set_object(tx, &digest, present, Some(generation));
-    // A state from before the end of the upload takes the object for garbage.
+    // If this state dates from before the upload ended, it still lists the object as unreferenced, and would delete it.
     tx.delete(Family::LooseObjects, ObjectName { digest, generation }.key());
     Ok(())
 }
 
 fn complete<R: Read>(tx: &mut Transaction<R>, completed: &CompleteManifest) -> Result<(), Refusal> {
     let digest = &completed.digest;
-    // One at a time, so that a platform without its blobs does not hold up the others.
+    // Complete one child at a time, so that a platform with missing blobs does not block the other platforms.
     let one_by_one = completed.children.iter().map(|child| vec![child.clone()]);
     for children in one_by_one.chain(completed.children.is_empty().then(Vec::new)) {
         let digest = digest.clone();
@@ -183,7 +184,8 @@ fn add_digest_image<R: Read>(tx: &mut Transaction<R>, image: &ImageReference, is
     Ok(())
 }
 
-/// A merged image gets its full time to expire. A removal in the other state counts only for an image that is new here.
+/// Returns the usage of a merged image, which gets its full time to expire. A removal in the other state counts only
+/// for an image that is new here.
 fn merged_usage<R: Read>(tx: &Transaction<R>, ours: Option<Usage>, is_removed: bool) -> Result<Usage, ReadError> {
     let now = usage::used_now(tx)?;
     let released_at_s = is_removed.then_some(now.used_at_s);

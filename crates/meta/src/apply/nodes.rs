@@ -70,7 +70,7 @@ pub(super) fn boot<R: Read>(tx: &mut Transaction<R>, command: &BootNode) -> Resu
 }
 
 /// True for a later boot whose log is not behind, and for a repeated report of the recorded boot. If two disks report
-/// the same boot with different logs, one is an older copy of the other.
+/// the same boot with different logs, one disk is an older copy of the other.
 fn is_next_boot(node: &NodeRecord, command: &BootNode) -> bool {
     match command.boot_count.cmp(&node.boot_count) {
         Ordering::Less => false,
@@ -102,7 +102,7 @@ pub(super) fn set_size<R: Read>(tx: &mut Transaction<R>, command: &SetSize) -> R
     if command.size.nodes == 0 {
         return Err(Rejected::LayoutInvalid.into());
     }
-    // A size from the future was set with a wrong clock, and would outrank all others until then.
+    // A size from the future was set with a wrong clock, and would outrank all other sizes until that time.
     let latest_s = match tx.cluster()?.feature_level >= FeatureLevel::KEEPING {
         true => tx.now_ms().saturating_add(CLOCK_SKEW_MAX_MS) / 1000,
         false => u64::MAX,
@@ -128,7 +128,7 @@ pub(super) fn remove<R: Read>(tx: &mut Transaction<R>, command: &RemoveNodes) ->
     if layout.slots.is_empty() {
         return Err(Rejected::LayoutInvalid.into());
     }
-    // Ids grow, so the first ones left long ago.
+    // Ids only increase, so the lowest ids belong to the oldest nodes.
     while layout.left.len() > LAYOUT_SLOTS_MAX {
         layout.left.pop_first();
     }

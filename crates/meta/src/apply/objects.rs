@@ -1,4 +1,5 @@
-//! Objects are uploaded, become those of their blobs, and end as garbage. None ever goes back a step.
+//! The life cycle of objects: an upload becomes the object of its blob, and ends as garbage. An object never returns to
+//! an earlier stage.
 
 use oci::Digest;
 
@@ -98,7 +99,7 @@ pub(super) fn forget<R: Read>(tx: &mut Transaction<R>, command: &ForgetObjects) 
     Ok(Outcome::ObjectsChanged)
 }
 
-/// Does nothing in a cluster without a store.
+/// Does nothing in a cluster without an object store.
 pub(super) fn change_bootstrap_set<R: Read>(
     tx: &mut Transaction<R>,
     command: &ChangeBootstrapSet,
@@ -125,7 +126,7 @@ pub(super) fn change_bootstrap_set<R: Read>(
     Ok(Outcome::ObjectsChanged)
 }
 
-/// Sets the object of a blob. The one that it had becomes garbage.
+/// Sets the object of a blob. Its previous object becomes garbage.
 pub(super) fn set_object<R: Read>(tx: &mut Transaction<R>, digest: &Digest, blob: BlobRecord, object: Option<Gen>) {
     if let Some(generation) = blob.object {
         let digest = digest.clone();

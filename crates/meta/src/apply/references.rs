@@ -1,4 +1,4 @@
-//! Keeps the records that follow from manifests: the inverse of their references.
+//! Maintains the records that are derived from manifests: the inverse of their references.
 
 use oci::Digest;
 

@@ -7,7 +7,7 @@ use crate::outcome::Outcome;
 use crate::read::{Read, ReadError};
 use crate::record::{self, RequestRecord, request_key, ring_key};
 
-/// How many requests are remembered: those of more than a minute at the design rate of 100 entries/s, which is longer
+/// How many requests are remembered: more than a minute's worth at the design rate of 100 entries/s, which is longer
 /// than any retry takes.
 pub const REQUESTS_REMEMBERED_MAX: u64 = 8192;
 
@@ -17,8 +17,8 @@ pub(super) fn remembered(state: &impl Read, request: RequestId) -> Result<Option
     Ok(record.map(|record| record.outcome))
 }
 
-/// Remembers the outcome of `request` instead of that of the oldest one. Before the cluster is created, nothing is
-/// remembered.
+/// Remembers the outcome of `request` and, if the ring is full, forgets the oldest request. Before the cluster is
+/// created, nothing is remembered.
 pub(super) fn remember<R: Read>(
     tx: &mut Transaction<R>,
     request: RequestId,

@@ -1,5 +1,5 @@
-//! The endless walk of the collections, a page each: first it finds out what is kept for which reason in a state that an
-//! older version has written. Then it removes links and referrers that lead nowhere.
+//! The continuous scan, which each GC run advances by one page. Its first steps record why each manifest is kept, for a
+//! state that an older version has written. After that, it repeatedly removes dangling links and referrers.
 
 use oci::Digest;
 
@@ -13,10 +13,10 @@ use crate::record::{
 };
 use crate::view;
 
-/// Records per collection. At ten million links and a collection a minute, a round takes two weeks.
+/// Records per GC run. With ten million links and one run per minute, a full scan takes two weeks.
 const PAGE: usize = 500;
 
-/// Continues the walk by a page.
+/// Advances the scan by one page.
 pub(super) fn walk<R: Read>(tx: &mut Transaction<R>, walk: &mut Walk) -> Result<(), ReadError> {
     let page = tx.scan(family(walk.step), b"", Some(&walk.after), PAGE)?;
     for (key, value) in &page {

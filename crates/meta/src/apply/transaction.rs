@@ -21,7 +21,8 @@ pub(super) struct Transaction<R> {
 }
 
 impl<R: Read> Transaction<R> {
-    /// Starts from `base`, with the logical clock set to `stamped_ms`. It can go back, or one wrong clock would stop it.
+    /// Starts from `base`, with the logical clock set to `stamped_ms`. The logical clock may go backwards; otherwise,
+    /// one timestamp from the future would freeze it.
     pub(super) fn begin(base: R, stamped_ms: u64) -> Result<Self, ReadError> {
         let mut cluster = view::cluster(&base)?;
         if let Some(cluster) = &mut cluster {

@@ -1,10 +1,11 @@
 //! Keeps track of what each manifest is kept for, and when images were last used.
 //!
-//! A manifest is kept by the tags that have it, by the indexes that name it, and as an image of its digest. One that loses
-//! its last reason goes with a later collection.
+//! A manifest is kept by the tags that have it, by the indexes that name it, and as an image of its digest. Once the
+//! last of these reasons is gone, a later GC run removes the manifest.
 //!
-//! A manifest may arrive before its tag or index. It is an image of its digest until then, and beyond that only if somebody
-//! has asked for that image ([`Usage::by_digest`]). The same holds for a blob that no manifest names.
+//! A manifest may arrive before its tag or index. Until then it is kept as an image of its digest. Afterwards it
+//! remains such an image only if somebody has requested it by digest ([`Usage::by_digest`]). The same holds for a blob
+//! that no manifest names.
 
 use oci::{Digest, ImageReference, Repository, Tag};
 
@@ -22,7 +23,8 @@ use crate::record::{
 };
 use crate::view;
 
-/// Most indexes of one manifest that are looked at. Beyond them it may be kept for one reason too many.
+/// Maximum number of a manifest's parent indexes to check. A manifest with more parents may be kept as an image of its
+/// digest unnecessarily.
 const PARENTS_MAX: usize = 64;
 
 /// Whether every node of the cluster knows the records in this file.
@@ -31,7 +33,7 @@ pub(super) fn is_tracked<R: Read>(tx: &Transaction<R>) -> bool {
         .is_ok_and(|cluster| cluster.feature_level >= FeatureLevel::COLLECTION)
 }
 
-/// Whether every node of the cluster lets the reasons to keep an image add up.
+/// Whether every node supports several simultaneous reasons to keep an image, such as a tag and a pull by digest.
 pub(super) fn reasons_add_up<R: Read>(tx: &Transaction<R>) -> bool {
     tx.cluster()
         .is_ok_and(|cluster| cluster.feature_level >= FeatureLevel::KEEPING)
@@ -82,7 +84,7 @@ pub(super) fn note_use<R: Read>(tx: &mut Transaction<R>, image: &ImageReference)
         return Ok(());
     }
     keep_by_digest(tx, (repository, &image.repository), digest)?;
-    // An image that was removed stays so: the pull may be of another one with the same manifest.
+    // A removed image stays removed, because the pull may be for another image with the same manifest.
     let used = |usage: Usage| Usage {
         released_at_s: usage.released_at_s,
         ..now
@@ -153,7 +155,7 @@ fn put_tag_usage<R: Read>(
 /// Returns the usage of an image that is used now.
 pub(super) fn used_now<R: Read>(tx: &Transaction<R>) -> Result<Usage, ReadError> {
     let collection = view::collection(tx)?;
-    // The uptime begins with the first collection.
+    // The uptime begins with the first GC run.
     let has_begun = collection.at_ms > 0 || !reasons_add_up(tx);
     Ok(Usage {
         used_at_s: if has_begun {
@@ -232,7 +234,8 @@ pub(super) fn keep_by_digest<R: Read>(
     Ok(())
 }
 
-/// Keeps a blob that no manifest names as an image of its digest, unless no client has asked for it.
+/// Keeps a blob that no manifest names as an image of its digest. A blob that no client has requested is marked as
+/// unneeded instead.
 pub(super) fn keep_lone_blob<R: Read>(
     tx: &mut Transaction<R>,
     repository: &Repository,
@@ -249,7 +252,8 @@ pub(super) fn keep_lone_blob<R: Read>(
     Ok(())
 }
 
-/// Notes that a manifest or a tag keeps something. It stays an image of its digest only if somebody has asked for that.
+/// Stops keeping `digest` as an image of its digest, because a manifest or a tag now keeps it. Does nothing if somebody
+/// has requested or desired it by digest.
 pub(super) fn drop_digest_image<R: Read>(
     tx: &mut Transaction<R>,
     repository: RepositoryId,
@@ -321,7 +325,8 @@ fn has_parent_in<R: Read>(tx: &Transaction<R>, repository: RepositoryId, digest:
     Ok(false)
 }
 
-/// Lets the collection after next look whether something is still needed: what needs it may just be arriving.
+/// Marks a manifest or blob for the GC run after next, which removes it unless it is needed by then. The delay protects
+/// it while the manifest or tag that needs it is still arriving.
 pub(super) fn mark_unneeded<R: Read>(tx: &mut Transaction<R>, what: &Unneeded) -> Result<(), ReadError> {
     let next = view::collection(tx)?.number + 1;
     tx.put(&what.encode(), &RemovableFrom(next + 1));

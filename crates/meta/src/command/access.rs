@@ -9,11 +9,11 @@ use crate::id::CredentialId;
 
 /// Largest sealed credential, in bytes. Tokens contain lists of permissions; none known is near this size.
 pub const SEALED_BYTES_MAX: usize = 32 << 10;
-/// Most grants, Kubernetes nodes or hosts that one command names.
+/// Maximum number of grants, Kubernetes nodes or hosts that one command names.
 pub const ACCESS_AT_ONCE_MAX: usize = 256;
-/// Most private repositories recorded for one Kubernetes node: it runs some hundred pods.
+/// Maximum number of private repositories recorded for one Kubernetes node: a node runs a few hundred pods at most.
 pub const PLACED_REPOSITORIES_MAX: usize = 1024;
-/// Most source hosts with a port that are recorded.
+/// Maximum number of source hosts with a port that are recorded.
 pub const KNOWN_HOSTS_MAX: usize = 4096;
 
 /// Records whether anyone may read a repository at its source.
@@ -45,7 +45,7 @@ pub struct PutGrant {
     /// Id of the key that decrypts it.
     #[n(4)]
     pub key_id: String,
-    /// Source of the credential, for people.
+    /// Human-readable origin of the credential.
     #[n(5)]
     pub origin: String,
 }
@@ -78,7 +78,7 @@ pub struct MarkGrants {
     pub refused: bool,
 }
 
-/// Replaces the ciphertext of a credential by one of another key.
+/// Replaces the ciphertext of a credential with a ciphertext for another key.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ResealCredential {
     /// Id of the credential.
@@ -119,8 +119,8 @@ pub struct NodeAccess {
 #[cbor(transparent)]
 pub struct RepositoryItem(#[cbor(n(0), with = "crate::codec::repository")] pub Repository);
 
-/// Records source hosts that have a port, so that `host-port` in a path is read as `host:port`. Hosts without one are
-/// ignored.
+/// Records source hosts that have a port, so that `host-port` in a path is read as `host:port`. Hosts without a port
+/// are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct KnowHosts {
     /// Hosts to record.

@@ -8,8 +8,8 @@ use crate::id::NodeId;
 
 /// Records that the bytes of one generation are durable on as many nodes as the policy requires.
 ///
-/// The first generation committed for a digest wins. The writer of another one gets
-/// [`Outcome::AlreadyPresent`](crate::Outcome::AlreadyPresent) and deletes its own.
+/// The first generation committed for a digest wins. The writer of any other generation gets
+/// [`Outcome::AlreadyPresent`](crate::Outcome::AlreadyPresent) and deletes its replica.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CommitBlob {
     /// Digest of the bytes.
@@ -18,14 +18,15 @@ pub struct CommitBlob {
     /// Size of the blob in bytes.
     #[n(1)]
     pub size: u64,
-    /// The copy that was written.
+    /// The generation of the replica that was written.
     #[cbor(n(2), with = "crate::codec::text")]
     pub generation: Gen,
     /// The repository it came from; it is proven to have the blob from now on.
     #[cbor(n(3), with = "crate::codec::repository")]
     pub repository: Repository,
-    /// Number of the last collection before the copy was seen on the disk. Rejected if there was another one since, as the
-    /// copy may be deleted by now. `None` below [`FeatureLevel::COLLECTION`](crate::FeatureLevel::COLLECTION).
+    /// Number of the last GC run before the replica was seen on the disk. The command is rejected if GC has run since,
+    /// because the replica may have been deleted. `None` below
+    /// [`FeatureLevel::COLLECTION`](crate::FeatureLevel::COLLECTION).
     #[n(4)]
     pub collection: Option<u64>,
 }

@@ -7,23 +7,23 @@ use crate::id::{ClusterId, StorageId};
 
 /// Creates the cluster: the first entry of an epoch. Every other command is rejected before it.
 ///
-/// In a cluster that exists, it begins a new epoch with the same state, if it names the same storage, a greater epoch and
-/// at least [`FeatureLevel::RECOVERY`]. Versions that do not know this can no longer join the cluster then.
+/// In a cluster that exists, it begins a new epoch with the same state, if it names the same storage, a greater epoch
+/// and at least [`FeatureLevel::RECOVERY`]. After that, versions below that level can no longer join the cluster.
 ///
 /// Its outcome is [`Outcome::Initialized`](crate::Outcome::Initialized), also if it is repeated with the same ids.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct InitCluster {
-    /// Drawn at random by the founder.
+    /// Generated randomly by the node that bootstraps the cluster.
     #[n(0)]
     pub cluster_id: ClusterId,
-    /// Greater than that of any earlier cluster of these nodes: the time when the founder began, in milliseconds since
-    /// the Unix epoch.
+    /// Greater than the epoch of any earlier cluster of these nodes: the time when the bootstrap began, in milliseconds
+    /// since the Unix epoch.
     #[n(1)]
     pub epoch: u64,
     /// Identifies the cluster in all its epochs.
     #[n(2)]
     pub storage_id: StorageId,
-    /// The level that every founding member supports.
+    /// The level that the bootstrapping node supports.
     #[n(3)]
     pub feature_level: FeatureLevel,
 }

@@ -5,30 +5,31 @@ use oci::ImageReference;
 
 use crate::record::{RemovalReason, Usage};
 
-/// Most images that one command names.
+/// Maximum number of images that one command names.
 pub const USAGE_AT_ONCE_MAX: usize = 200;
 
-/// Records which images are used, and which ones somebody has removed. References name either a tag or a digest.
+/// Records which images are used, and which images somebody has removed. References name either a tag or a digest.
 ///
-/// A removed image is still served. It goes with a later [`CollectGarbage`], unless it is used before. Images that are
-/// not stored are ignored.
+/// A removed image is still served. A later [`CollectGarbage`] deletes it, unless it is used again first. Images that
+/// are not stored are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NoteUsage {
     /// Images that were pulled. Propose each at most once per coarse interval, not for every pull.
     #[cbor(n(0), with = "crate::codec::text")]
     pub used: Vec<ImageReference>,
-    /// Images that need not be kept any more. Desired ones are kept all the same.
+    /// Images that need not be kept any more. Desired images are kept regardless.
     #[cbor(n(1), with = "crate::codec::text")]
     pub released: Vec<ImageReference>,
 }
 
 /// Removes unused images, and then what only they needed, a bounded number of records per entry.
 ///
-/// The leader proposes it every minute, also without images: each one is a [`CollectionRecord`](crate::CollectionRecord)
-/// further, and tidies up a little. While the outcome says `pending`, there is more to do.
+/// The leader proposes it every minute, even without images: each GC run advances the
+/// [`CollectionRecord`](crate::CollectionRecord) and does a little maintenance. While the outcome says `pending`, there
+/// is more to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CollectGarbage {
-    /// Seconds since the last collection during which the cluster had a leader.
+    /// Seconds since the last GC run during which the cluster had a leader.
     #[n(0)]
     pub elapsed_s: u64,
     /// Images to remove.
@@ -48,7 +49,7 @@ pub struct UnusedImage {
     /// Its usage when it was found to be unused.
     #[n(1)]
     pub usage: Usage,
-    /// Why it goes; `None` below [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
+    /// Why it is removed; `None` below [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
     #[n(2)]
     pub reason: Option<RemovalReason>,
 }

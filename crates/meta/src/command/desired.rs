@@ -5,11 +5,11 @@ use oci::ImageReference;
 
 use crate::record::Platform;
 
-/// Most images that one command names. Bounds the records that one entry changes.
+/// Maximum number of images that one command names. Bounds the records that one entry changes.
 pub const DESIRED_AT_ONCE_MAX: usize = 1000;
-/// Most desired images in total. A cluster runs some thousands of different ones.
+/// Maximum number of desired images in total. A cluster runs a few thousand different images.
 pub const DESIRED_MAX: u64 = 100_000;
-/// Most platforms that images are downloaded for.
+/// Maximum number of platforms that images are downloaded for.
 pub const PLATFORMS_MAX: usize = 32;
 
 /// Adds and drops desired images, or replaces the full list in parts: `begin` with the first, `end` with the last.
@@ -33,7 +33,7 @@ pub struct ChangeDesired {
     /// Platforms that every image is downloaded for; an empty list changes nothing.
     #[n(4)]
     pub platforms: Vec<Platform>,
-    /// Whether the images in `drop` stay cached like any others. Otherwise they count as removed.
+    /// Whether the images in `drop` stay cached like any other image. Otherwise they count as removed.
     #[cbor(n(5), skip_if = "is_false")]
     pub keep_dropped: bool,
 }

@@ -69,14 +69,14 @@ pub struct Candidate {
 
 /// Records that everything a manifest needs is stored.
 ///
-/// Rejected with [`Rejected::MissingBlobs`](crate::Rejected::MissingBlobs) while that is not so. Children named for an
-/// index that are not Complete yet become so in the same entry.
+/// Rejected with [`Rejected::MissingBlobs`](crate::Rejected::MissingBlobs) while blobs are missing. Children named for
+/// an index that are not Complete yet become Complete in the same entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CompleteManifest {
     /// Digest of the manifest.
     #[cbor(n(0), with = "crate::codec::text")]
     pub digest: Digest,
-    /// For an index: the children it becomes Complete for, in addition to those it already is Complete for.
+    /// For an index: the children it becomes Complete for, in addition to the children it already is Complete for.
     #[cbor(n(1), with = "crate::codec::text")]
     pub children: Vec<Digest>,
 }

@@ -7,7 +7,7 @@ use super::{CompleteManifest, ManifestContent, PutGrant, PutLookup};
 use crate::generation::Gen;
 use crate::record::{TagRecord, Visibility};
 
-/// Most saved states that one [`NoteSaves`] names.
+/// Maximum number of saved states that one [`NoteSaves`] names.
 pub const SAVES_MAX: usize = 8;
 
 /// Adds a part of another state. It removes nothing. A step that contradicts this state is left out.
@@ -24,7 +24,7 @@ pub enum MergeStep {
     /// The other state may have private content.
     #[n(0)]
     RequireProofs,
-    /// Whether a repository is public. One that is private here stays so.
+    /// Whether a repository is public. A repository that is private here stays private.
     #[n(1)]
     Visibility(
         #[cbor(n(0), with = "crate::codec::repository")] Repository,
@@ -43,7 +43,7 @@ pub enum MergeStep {
         #[cbor(n(1), with = "crate::codec::text")] MediaType,
         #[n(2)] ManifestContent,
     ),
-    /// A blob of a repository. It counts as lost here until it has a copy or an object.
+    /// A blob of a repository. It counts as lost here until it has a replica or an object.
     #[n(5)]
     Blob(#[n(0)] MergedLink, #[n(1)] u64),
     /// The object of a blob.
@@ -52,7 +52,8 @@ pub enum MergeStep {
     /// A manifest that was Complete once. It becomes Complete as far as its blobs are Present, and Degraded otherwise.
     #[n(7)]
     Completed(#[n(0)] CompleteManifest),
-    /// A tag. The later check decides what it serves, and the other digest goes into its history.
+    /// A tag. The state that checked it more recently decides what it serves, and the other digest goes into its
+    /// history.
     #[n(8)]
     Tag(
         #[cbor(n(0), with = "crate::codec::repository")] Repository,
@@ -62,7 +63,7 @@ pub enum MergeStep {
     /// An image that was pulled by digest, and whether somebody had removed it.
     #[n(9)]
     DigestImage(#[cbor(n(0), with = "crate::codec::text")] ImageReference, #[n(1)] bool),
-    /// The answer to a lookup that has none here.
+    /// The answer to a lookup that has no answer in this state.
     #[n(10)]
     Lookup(#[n(0)] PutLookup),
     /// A pinned image.
@@ -84,7 +85,7 @@ pub struct MergedLink {
     pub may_serve: bool,
 }
 
-/// An object that the other state has for a blob. Its proposer has just seen it in the store.
+/// An object that the other state has for a blob. The proposer has just seen it in the object store.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct MergedObject {
     /// Digest of the blob.
@@ -99,7 +100,7 @@ pub struct MergedObject {
     /// The checksums of the object.
     #[n(3)]
     pub sums: Option<Vec<u32>>,
-    /// The object that this state has for the blob. Nothing changes if it has another one by now.
+    /// The object that this state has for the blob. Nothing changes if the blob has another object by now.
     #[cbor(n(4), with = "crate::codec::text")]
     pub replaces: Option<Gen>,
 }
@@ -107,7 +108,7 @@ pub struct MergedObject {
 /// Replaces [`ClusterRecord::saves`](crate::ClusterRecord::saves).
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NoteSaves {
-    /// The ids of the saved states that this one contains, and last a new one for its next save.
+    /// The ids of the saved states that this state contains, followed by a new id for its next save.
     #[n(0)]
     pub ids: Vec<u64>,
 }

@@ -8,16 +8,16 @@ use crate::feature_level::FeatureLevel;
 use crate::id::{JoinNonce, LogPosition, NodeId};
 use crate::record::{Addresses, ClusterSize};
 
-/// Most slots of a layout: one per node, far more than one Raft group can serve.
+/// Maximum number of ordinals in a layout: one per node, far more than one Raft group can serve.
 pub const LAYOUT_SLOTS_MAX: usize = 1024;
 
 /// Gives a new node the next free id, and the same id again for the same nonce.
 ///
-/// Its outcome is [`Outcome::NodeRegistered`](crate::Outcome::NodeRegistered). The founder registers first and gets
-/// [`NodeId::FIRST`].
+/// Its outcome is [`Outcome::NodeRegistered`](crate::Outcome::NodeRegistered). The bootstrapping node registers first
+/// and gets [`NodeId::FIRST`].
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RegisterNode {
-    /// Drawn at random by the node when its disk was empty.
+    /// Generated randomly by the node when its disk was empty.
     #[n(0)]
     pub nonce: JoinNonce,
     /// Addresses of the node's ports.
@@ -42,7 +42,7 @@ pub struct BootNode {
     /// Id of the node.
     #[n(0)]
     pub node: NodeId,
-    /// How often it has started, this time included; from 1.
+    /// How many times it has started, including this start; from 1.
     #[n(1)]
     pub boot_count: u64,
     /// End of its log when it started.
@@ -62,12 +62,12 @@ pub struct SetLayout {
     /// Version of the layout to replace; 0 for none.
     #[n(0)]
     pub expected_version: u64,
-    /// The node in each slot. Nodes must be registered, and have at most one slot each.
+    /// The node of each ordinal. Nodes must be registered, and have at most one ordinal each.
     #[n(1)]
     pub slots: BTreeMap<u32, NodeId>,
 }
 
-/// Sets the wanted number of nodes. Ignored if a newer one is recorded.
+/// Sets the wanted number of nodes. Ignored if a newer size is recorded.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct SetSize {
     /// The wanted number; at least one node.
@@ -75,11 +75,11 @@ pub struct SetSize {
     pub size: ClusterSize,
 }
 
-/// Removes nodes from the cluster. They give up their slots, so that others make the copies that they have, and lose
-/// their votes. A node that returns later gets a slot by [`SetLayout`], and has not left any more.
+/// Decommissions nodes. They lose their votes and their ordinals, so that other nodes take over their replicas. A node
+/// that returns later gets an ordinal from [`SetLayout`], and then no longer counts as decommissioned.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RemoveNodes {
-    /// The nodes, and the slot that each has or would have. At least one other node must have a slot.
+    /// The nodes, and the ordinal that each has or would have. At least one other node must have an ordinal.
     #[n(0)]
     pub nodes: BTreeMap<NodeId, u32>,
 }

@@ -6,21 +6,21 @@ use oci::Digest;
 use crate::generation::Gen;
 use crate::record::{BlobHome, ObjectName, StoreClaim};
 
-/// Most objects that one command names.
+/// Maximum number of objects that one command names.
 pub const OBJECTS_AT_ONCE_MAX: usize = 200;
-/// Most checksums of an object, which cover 64 GiB.
+/// Maximum number of checksums of an object, enough for 64 GiB.
 pub const OBJECT_SUMS_MAX: usize = 1 << 16;
-/// Most blobs in the bootstrap set: those of some hundred images.
+/// Maximum number of blobs in the bootstrap set, enough for a few hundred images.
 pub const BOOTSTRAP_BLOBS_MAX: usize = 10_000;
 
-/// Sets how the cluster uses the object store. Fields that are `None` stay as they are, at first [`BlobHome::Nodes`] and
-/// [`StoreClaim::Wanted`].
+/// Sets how the cluster uses the object store. Fields that are `None` keep their values, which are initially
+/// [`BlobHome::Nodes`] and [`StoreClaim::Wanted`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SetObjectStore {
     /// Where blobs should be.
     #[n(0)]
     pub home: Option<BlobHome>,
-    /// The cluster's right to the store.
+    /// The cluster's claim to the object store.
     #[n(1)]
     pub claim: Option<StoreClaim>,
 }
@@ -31,19 +31,19 @@ pub struct BeginUpload {
     /// The object, with a new generation of this epoch and of the node's present boot.
     #[n(0)]
     pub object: ObjectName,
-    /// The store's id of an upload in parts.
+    /// The object store's id of a multipart upload.
     #[n(1)]
     pub upload_id: Option<String>,
 }
 
-/// Makes an uploaded object that of its blob. It becomes garbage instead if the upload failed, or if the blob has gone or
-/// has another object by now. Rejected if the upload has expired or ended.
+/// Attaches an uploaded object to its blob. The object becomes garbage instead if the upload failed, or if the blob was
+/// removed or has another object by now. Rejected if the upload has expired or ended.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EndUpload {
     /// The object.
     #[n(0)]
     pub object: ObjectName,
-    /// Whether the store has all of it.
+    /// Whether the object store has the whole object.
     #[n(1)]
     pub is_complete: bool,
     /// The missing or corrupt object that it replaces.
@@ -54,8 +54,8 @@ pub struct EndUpload {
     pub sums: Option<Vec<u32>>,
 }
 
-/// Makes the objects of blobs garbage, since the nodes have confirmed their copies. Changes nothing unless blobs should be
-/// on the nodes only.
+/// Marks the objects of blobs as garbage, after the nodes have confirmed their replicas. Changes nothing unless blobs
+/// should be on the nodes only.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ReleaseObjects {
     /// The objects.
@@ -63,7 +63,7 @@ pub struct ReleaseObjects {
     pub objects: Vec<ObjectName>,
 }
 
-/// Records that garbage was deleted from the store.
+/// Records that garbage was deleted from the object store.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ForgetObjects {
     /// The objects.
@@ -71,7 +71,8 @@ pub struct ForgetObjects {
     pub objects: Vec<ObjectName>,
 }
 
-/// Changes the bootstrap set: the blobs that may be needed to start or reach the store, and so keep their copies.
+/// Changes the bootstrap set: the blobs that may be needed to start or reach the object store, and so keep their
+/// replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ChangeBootstrapSet {
     /// Blobs to add. They need not be recorded.

@@ -43,7 +43,7 @@ pub struct PromoteTag {
     /// For an index: the children that were requested.
     #[cbor(n(3), with = "crate::codec::text")]
     pub children: Vec<Digest>,
-    /// How many of the digests that it served before stay stored; `None` for all in its history.
+    /// How many of the previously served digests stay stored; `None` keeps the tag's whole history.
     #[n(4)]
     pub versions_kept: Option<u32>,
 }

@@ -26,7 +26,7 @@ pub fn node_ids_are_unique(state: &impl Read) -> Result<(), Violation> {
     ensure(nonces == nodes.len() as u64, NAME, "a nonce without a node")
 }
 
-/// The layout gives no node two slots and names registered ones.
+/// The layout names only registered nodes, and gives no node two ordinals.
 ///
 /// # Errors
 /// [`Violation`].

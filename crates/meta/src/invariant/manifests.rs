@@ -13,7 +13,8 @@ use crate::record::{
 };
 use crate::view;
 
-/// I1 and I4: a Complete manifest has every blob it requires Present and every child it is Complete for Complete.
+/// I1 and I4: every blob that a Complete manifest requires is Present, and every child that it is Complete for is
+/// itself Complete.
 ///
 /// # Errors
 /// [`Violation`].
@@ -119,7 +120,7 @@ pub fn present_generations_could_exist(state: &impl Read) -> Result<(), Violatio
 }
 
 /// A link names an existing repository and a digest that is stored or named. A referrer is linked, and its manifest
-/// names the subject. Those of a removed manifest may stay until the collections have found them.
+/// names the subject. The links and referrers of a removed manifest may stay until a GC run finds them.
 ///
 /// # Errors
 /// [`Violation`].

@@ -1,4 +1,4 @@
-//! Invariants of the objects in a store.
+//! Invariants of the objects in the object store.
 
 use super::{Violation, ensure};
 use crate::read::Read;

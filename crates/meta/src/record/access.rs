@@ -1,7 +1,8 @@
 //! Access to private repositories, and the credentials that read them at their source.
 //!
 //! Keys: `visibilities` the repository, `host/name`; `credentials` the id, big-endian; `grants` the repository, `\0`,
-//! the namespace; `placements` the name of the Kubernetes node; `known_hosts` the host. Values of the last are empty.
+//! the namespace; `placements` the name of the Kubernetes node; `known_hosts` the host. The values of `known_hosts` are
+//! empty.
 
 use std::fmt;
 
@@ -16,14 +17,14 @@ use crate::read::ReadError;
 /// Whether a repository is public at its source, as last observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Visibility {
-    /// Anyone: some of it was downloaded without credentials.
+    /// Anyone may read it: some of its content was downloaded without credentials.
     #[n(0)]
     Public {
         /// Since when, in logical milliseconds since the Unix epoch.
         #[n(0)]
         since_ms: u64,
     },
-    /// Only clients with credentials.
+    /// Only clients with credentials may read it.
     #[n(1)]
     Private {
         /// Since when, in logical milliseconds since the Unix epoch.
@@ -41,7 +42,7 @@ pub struct CredentialRecord {
     /// Id of the key that decrypts it.
     #[n(1)]
     pub key_id: String,
-    /// Where it came from, for people: `namespace/secret`.
+    /// Its human-readable origin: `namespace/secret`.
     #[n(2)]
     pub origin: String,
     /// Number of grants that use it.

@@ -1,6 +1,6 @@
 //! Blobs.
 //!
-//! Key: the digest. Which nodes have copies is each node's own business and not recorded.
+//! Key: the digest. The state does not record which nodes have replicas: each node tracks its own.
 
 use minicbor::{Decode, Encode};
 use oci::Digest;

@@ -12,7 +12,7 @@ use crate::id::{ClusterId, NodeId, RepositoryId, StorageId};
 /// Identity and counters of the cluster. Absent until the cluster is created.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterRecord {
-    /// Drawn at random when the cluster was created.
+    /// Generated randomly when the cluster was created.
     #[n(0)]
     pub cluster_id: ClusterId,
     /// Number of the cluster's incarnation: greater after each creation, and after each recovery from a lost quorum.
@@ -24,8 +24,8 @@ pub struct ClusterRecord {
     /// The level that every node is known to support.
     #[n(3)]
     pub feature_level: FeatureLevel,
-    /// The time of the last entry's leader, in milliseconds since the Unix epoch. Below [`FeatureLevel::KEEPING`] it never
-    /// goes back.
+    /// The leader's time at the last entry, in milliseconds since the Unix epoch. Below [`FeatureLevel::KEEPING`] it
+    /// never goes back.
     #[n(4)]
     pub logical_now_ms: u64,
     /// Id of the next node to register.
@@ -56,7 +56,8 @@ pub struct ClusterRecord {
 impl ClusterRecord {
     pub(crate) const KEY: &[u8] = b"";
 
-    /// Returns the id of the saved state that has this record. Saves of older versions have none, so theirs is derived.
+    /// Returns the id of the saved state that has this record. Saves of older versions have none, so their id is
+    /// derived from other fields.
     pub fn save_id(&self) -> u64 {
         let own = self.saves.iter().flatten().next_back();
         own.copied()

@@ -27,7 +27,8 @@ pub struct DesiredRecord {
     /// Why the last download failed.
     #[n(4)]
     pub error: Option<String>,
-    /// Whether its pin came from another state. The controllers know nothing of that pin, so their lists do not end it.
+    /// Whether its pin came from another state. The controllers know nothing of that pin, so their lists do not remove
+    /// it.
     #[cbor(n(5), skip_if = "super::is_false", default)]
     pub is_inherited: bool,
 }

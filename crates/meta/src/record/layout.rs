@@ -1,4 +1,4 @@
-//! The layout: which node is in which slot.
+//! The layout: which node has which ordinal.
 //!
 //! Key: empty; there is only one record.
 
@@ -10,34 +10,36 @@ use super::Record;
 use crate::family::Family;
 use crate::id::NodeId;
 
-/// The node in each slot. Slots are stable: a replacement takes over the slot of the node it replaces, so nothing else
-/// moves.
+/// The node of each ordinal. Ordinals are stable: a replacement takes over the ordinal of the node it replaces, so
+/// nothing else moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct LayoutRecord {
     /// Number of the layout; 0 before the first.
     #[n(0)]
     pub version: u64,
-    /// The node in each slot.
+    /// The node of each ordinal.
     #[n(1)]
     pub slots: BTreeMap<u32, NodeId>,
     /// The wanted number of nodes; `None` if it was never set.
     #[n(2)]
     pub size: Option<ClusterSize>,
-    /// Nodes that have left the cluster, or are leaving it, and the slots they had.
+    /// Nodes that are decommissioned or being decommissioned, and the ordinals they had.
     #[cbor(n(3), skip_if = "BTreeMap::is_empty")]
     pub left: BTreeMap<NodeId, u32>,
 }
 
-/// How many nodes there should be. This removes no node that runs: one beyond that number leaves when it is stopped.
+/// How many nodes there should be. This never removes a running node: a surplus node is decommissioned when it is
+/// stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterSize {
-    /// The wanted number of nodes, which have the slots from 0.
+    /// The wanted number of nodes, whose ordinals start at 0.
     #[n(0)]
     pub nodes: u32,
-    /// When the object that tells the number was created, in seconds since 1970.
+    /// When the StatefulSet that sets the number was created, in seconds since 1970. Without a StatefulSet, the time of
+    /// the request.
     #[n(1)]
     pub created_at: u64,
-    /// Grows with each change of that object.
+    /// Increases with each change of the StatefulSet, or with each request.
     #[n(2)]
     pub generation: u64,
 }
@@ -50,12 +52,12 @@ impl ClusterSize {
 }
 
 impl LayoutRecord {
-    /// Returns the nodes that have a slot.
+    /// Returns the nodes that have an ordinal.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         self.slots.values().copied().collect()
     }
 
-    /// Whether the wanted number of nodes does not include this slot.
+    /// Whether the wanted number of nodes does not include this ordinal.
     pub fn is_surplus(&self, slot: u32) -> bool {
         self.size.is_some_and(|size| slot >= size.nodes)
     }

@@ -1,5 +1,5 @@
 //! Links: which repository has which digest. Public digests: which of these repositories everybody can read. Referrers:
-//! which manifests are about which other one.
+//! which manifests are about which other manifest.
 //!
 //! Keys: `links` big-endian repository id, then the digest; `public_digests` the digest; `referrers` big-endian repository
 //! id, the subject, `\0`, the manifest. The values of `referrers` are empty.

@@ -48,12 +48,12 @@ impl Lookup {
         digest.verifier().is_ok().then_some(digest)
     }
 
-    /// Returns how the keys of all lookups about `manifest` begin.
+    /// Returns the key prefix of all lookups about `manifest`.
     pub(crate) fn prefix(manifest: &Digest) -> Vec<u8> {
         [manifest.as_str().as_bytes(), b"\0"].concat()
     }
 
-    /// Returns how the keys of all lookups about `manifest` in a repository begin.
+    /// Returns the key prefix of all lookups about `manifest` in a repository.
     pub(crate) fn prefix_in(manifest: &Digest, repository: RepositoryId) -> Vec<u8> {
         [Self::prefix(manifest).as_slice(), &repository.to_key()].concat()
     }

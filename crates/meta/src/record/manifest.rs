@@ -1,7 +1,7 @@
 //! Manifests.
 //!
 //! Key: the digest. The exact bytes of a small manifest are in [`Family::ManifestBytes`] under the same key, so that a
-//! change of completeness does not rewrite them. The bytes of a larger one are a blob with the same digest.
+//! change of completeness does not rewrite them. The bytes of a larger manifest are a blob with the same digest.
 
 use minicbor::{Decode, Encode};
 use oci::{Digest, MediaType};

@@ -1,7 +1,8 @@
 //! Blobs in an object store.
 //!
-//! The record of a blob names its object. Every other object that the cluster has begun to write is *loose*: an upload
-//! under way, or garbage. So no listing of the store is needed to find either. Key of `loose_objects`: the [`ObjectName`].
+//! The record of a blob names its object. Every other object that the cluster has begun to write is *unreferenced*: an
+//! upload under way, or garbage. So no listing of the object store is needed to find either. Key of `loose_objects`:
+//! the [`ObjectName`].
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,16 +14,16 @@ use super::Record;
 use crate::family::Family;
 use crate::generation::Gen;
 
-/// How the cluster uses an object store. The store's address is configuration, and not recorded.
+/// How the cluster uses an object store. The object store's address is configuration, and not recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ObjectStoreRecord {
     /// Where blobs should be.
     #[n(0)]
     pub home: BlobHome,
-    /// Whether the store is this cluster's.
+    /// Whether the object store belongs to this cluster.
     #[n(1)]
     pub claim: StoreClaim,
-    /// Number of blobs that are in the store.
+    /// Number of blobs that are in the object store.
     #[n(2)]
     pub n_objects: u64,
     /// Their total size.
@@ -33,35 +34,36 @@ pub struct ObjectStoreRecord {
     pub n_bootstrap: u64,
 }
 
-/// Where blobs should be. Until a blob is in the store, the nodes keep copies of it in any case.
+/// Where blobs should be. Until a blob is in the object store, the nodes keep replicas of it in any case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum BlobHome {
     /// On the disks of the nodes.
     #[n(0)]
     Nodes,
-    /// In the store. The disks are a cache in front of it.
+    /// In the object store. The disks are a cache in front of it.
     #[n(1)]
     Store,
-    /// In the store and on the disks.
+    /// In the object store and on the disks.
     #[n(2)]
     Both,
 }
 
-/// The cluster's right to the store, of which the store's owner file is the other half.
+/// The cluster's claim to the object store. The lease in the object store is its counterpart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum StoreClaim {
-    /// The cluster is new. It continues with the state in the store if the owner has ended.
+    /// The cluster is new. It takes over the state saved in the object store if the cluster that held the lease has
+    /// ended.
     #[n(0)]
     Founded,
-    /// The cluster uses the store if it has no owner.
+    /// The cluster uses the object store if no other cluster holds its lease.
     #[n(1)]
     Wanted,
-    /// The cluster has written the owner file. A store without one is the wrong store.
+    /// The cluster has written the lease. An object store without a lease is therefore the wrong object store.
     #[n(2)]
     Held,
-    /// An administrator wants the owner replaced.
+    /// An administrator wants this cluster to take over the lease.
     #[n(3)]
     TakeOver,
 }
@@ -83,7 +85,7 @@ pub struct LooseObjectRecord {
     /// The cluster's uptime in seconds until which its upload may be completed; 0 for garbage.
     #[n(0)]
     pub expires_at_s: u64,
-    /// The store's id of an upload in parts, which is needed to delete them.
+    /// The object store's id of a multipart upload, which is needed to delete the parts.
     #[n(1)]
     pub upload_id: Option<String>,
 }

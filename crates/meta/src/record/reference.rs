@@ -2,7 +2,8 @@
 //!
 //! Keys of both inverse families: the digest referred to, `\0`, `h` (held) or `n` (named only), `\0`, the digest that
 //! refers. A *held* reference is one that a Complete manifest relies on, so a loss of its target first demotes the
-//! manifests that hold it. The letter comes first, so that they are found without reading the others.
+//! manifests that hold it. The letter precedes the referring digest, so that held references can be found without
+//! reading the other references.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +86,7 @@ impl From<&oci::Platform> for Platform {
 impl ManifestReferences {
     /// Returns what `manifest` refers to.
     ///
-    /// Entries of an index that are no manifests count as blobs (BuildKit's caches list layers there). They are
+    /// Entries of an index that are not manifests count as blobs (BuildKit's caches list layers there). They are
     /// required only if the index lists nothing else, since an image never runs from them.
     pub fn of(manifest: &Manifest) -> Self {
         let is_child = |entry: &Descriptor| entry.media_type.is_index() || entry.media_type.is_manifest();
@@ -175,12 +176,12 @@ impl Held {
 }
 
 impl ReferenceKey {
-    /// Returns how the keys of all references to `to` begin.
+    /// Returns the key prefix of all references to `to`.
     pub(crate) fn prefix(to: &Digest) -> Vec<u8> {
         [to.as_str().as_bytes(), b"\0"].concat()
     }
 
-    /// Returns how the keys of all held references to `to` begin.
+    /// Returns the key prefix of all held references to `to`.
     pub(crate) fn held_prefix(to: &Digest) -> Vec<u8> {
         [to.as_str().as_bytes(), &[0, Held::Yes.letter(), 0]].concat()
     }

@@ -8,24 +8,24 @@ use oci::ImageReference;
 use super::Record;
 use crate::family::Family;
 
-/// Removals that are remembered: about a megabyte, which a report can read at once.
+/// Number of removals that are remembered: about a megabyte, which a report can read in one scan.
 const REMOVALS_MAX: u64 = 10_000;
 
-/// An image that a collection has removed.
+/// An image that a GC run has removed.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Removal {
     /// The image, by tag or by digest.
     #[cbor(n(0), with = "crate::codec::text")]
     pub image: ImageReference,
-    /// Why it went.
+    /// Why it was removed.
     #[n(1)]
     pub reason: RemovalReason,
-    /// When it went, in logical milliseconds.
+    /// When it was removed, in logical milliseconds.
     #[n(2)]
     pub at_ms: u64,
 }
 
-/// The only reasons for which the cache gives up an image.
+/// The only reasons for which the cache removes an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum RemovalReason {
@@ -35,7 +35,7 @@ pub enum RemovalReason {
     /// Somebody has removed it or its CachedImage.
     #[n(1)]
     Removed,
-    /// It had to make room for others.
+    /// It was evicted to free space for other images.
     #[n(2)]
     Evicted,
 }

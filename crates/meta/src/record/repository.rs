@@ -29,7 +29,7 @@ pub(crate) fn repository_name_key(repository: &Repository) -> Vec<u8> {
     repository.to_string().into_bytes()
 }
 
-/// Returns how the names of all repositories of a host begin.
+/// Returns the key prefix of all repositories of a host.
 pub(crate) fn repository_name_prefix(host: &SourceHost) -> Vec<u8> {
     format!("{host}/").into_bytes()
 }

@@ -37,7 +37,8 @@ pub struct TagRecord {
     /// Since when upstream is unavailable, in logical milliseconds; `None` if it is not.
     #[n(4)]
     pub stale_since_ms: Option<u64>,
-    /// The cluster's number of serving changes at this tag's latest one: its monotonic token. 0 before the first.
+    /// The tag's monotonic token: the cluster's count of serving changes when this tag last changed. 0 before its first
+    /// promotion.
     #[n(5)]
     pub serving_index: u64,
     /// The digests it served before, newest first.

@@ -20,33 +20,33 @@ pub struct Usage {
     /// Since when it need not be kept, because somebody removed it; `None` if nobody did, or if it was used since.
     #[n(1)]
     pub released_at_s: Option<u64>,
-    /// Whether somebody asked for the image by its digest, so that a tag or an index with the same manifest does not replace
-    /// it. Never below [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
+    /// Whether somebody asked for the image by its digest, so that a tag or an index with the same manifest does not
+    /// replace it. Never set below [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING).
     #[cbor(n(2), skip_if = "super::is_false")]
     pub by_digest: bool,
 }
 
-/// How far unused images were removed.
+/// The progress of garbage collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct CollectionRecord {
-    /// Number of collections that could remove something. A copy may only be recorded with the number as of when it was
-    /// last seen on its disk: a node deletes no copy before a later collection.
+    /// Number of GC runs that could remove something. A replica may only be recorded with the number that was current
+    /// when the replica was last seen on its disk, because a node deletes a replica only after a later GC run.
     #[n(0)]
     pub number: u64,
     /// Seconds during which the cluster had a leader. Wrong clocks do not change it, and while the cluster is off, no
     /// image gets older.
     #[n(1)]
     pub uptime_s: u64,
-    /// The walk that each collection continues.
+    /// The position of the scan that each GC run continues.
     #[n(2)]
     pub walk: Walk,
-    /// Logical time of the last collection, in milliseconds.
+    /// Logical time of the last GC run, in milliseconds.
     #[n(3)]
     pub at_ms: u64,
     /// Number of images that somebody has removed, counted from [`FeatureLevel::KEEPING`](crate::FeatureLevel::KEEPING) on.
     #[n(4)]
     pub n_released: Option<u64>,
-    /// Images that were removed up to this uptime were promised a longer grace.
+    /// Images that were removed up to this uptime were promised a longer grace period.
     #[n(5)]
     pub delayed_through_s: Option<u64>,
     /// Number of [`Removal`](crate::Removal)s that were ever recorded.
@@ -54,7 +54,7 @@ pub struct CollectionRecord {
     pub n_removals: Option<u64>,
 }
 
-/// A position in the endless walk over the records that collections tidy up.
+/// A position in the continuous scan of the records that GC runs clean up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Walk {
     /// The family under way.
@@ -65,7 +65,7 @@ pub struct Walk {
     pub after: Vec<u8>,
 }
 
-/// The steps of the walk. The first ones, which are done once, find out what is kept for which reason in a state that an
+/// The steps of the scan. The first three run once: they record why each manifest and blob is kept, for a state that an
 /// older version has written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[cbor(index_only)]
@@ -98,7 +98,7 @@ impl CollectionRecord {
         self.uptime_s + since_last_s.min(SINCE_LAST_MAX_S)
     }
 
-    /// Whether the state knows what each manifest is kept for. Nothing is removed before.
+    /// Whether the state knows what each manifest is kept for. Nothing is removed until it does.
     pub fn is_indexed(&self) -> bool {
         self.walk.step >= WalkStep::Links
     }
@@ -123,12 +123,12 @@ pub(crate) struct ManifestUse {
 }
 
 impl ManifestUse {
-    /// Returns how the keys of all uses of `manifest` begin.
+    /// Returns the key prefix of all uses of `manifest`.
     pub(crate) fn prefix(manifest: &Digest) -> Vec<u8> {
         [manifest.as_str().as_bytes(), b"\0"].concat()
     }
 
-    /// Returns how the keys of all uses of `manifest` in a repository begin.
+    /// Returns the key prefix of all uses of `manifest` in a repository.
     pub(crate) fn prefix_in(manifest: &Digest, repository: RepositoryId) -> Vec<u8> {
         [Self::prefix(manifest).as_slice(), &repository.to_key()].concat()
     }
@@ -157,7 +157,7 @@ impl ManifestUse {
     }
 }
 
-/// A key of [`Family::Unneeded`]: something that nothing may need any more.
+/// A key of [`Family::Unneeded`]: a manifest or blob that may no longer be needed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Unneeded {
     Blob(Digest),
@@ -183,7 +183,7 @@ impl Unneeded {
     }
 }
 
-/// Number of the first collection that may remove something unneeded: the value under a key of [`Unneeded`].
+/// Number of the first GC run that may remove something unneeded: the value under a key of [`Unneeded`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
 pub(crate) struct RemovableFrom(#[n(0)] pub(crate) u64);

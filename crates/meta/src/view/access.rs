@@ -29,7 +29,7 @@ pub fn desired(state: &impl Read, reference: &ImageReference) -> Result<Option<D
     record::get(state, &DesiredRecord::key(reference))
 }
 
-/// Returns up to `limit` desired images in the order of their references, those after `after`.
+/// Returns up to `limit` desired images in the order of their references, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -79,7 +79,7 @@ pub fn grants_of(state: &impl Read, repository: &Repository, limit: usize) -> Re
     entries.into_iter().map(read_grant).collect()
 }
 
-/// Returns up to `limit` grants by repository and namespace, those after `after`.
+/// Returns up to `limit` grants by repository and namespace, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -110,7 +110,7 @@ pub fn credential(state: &impl Read, id: CredentialId) -> Result<Option<Credenti
     record::get(state, &id.to_key())
 }
 
-/// Returns up to `limit` encrypted credentials by id, those after `after`.
+/// Returns up to `limit` encrypted credentials by id, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].

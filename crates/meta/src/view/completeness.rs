@@ -1,5 +1,6 @@
-//! When an image is complete: each blob that its manifest names is present. For an index, of the platforms that somebody
-//! requested. An image is complete in a repository only if the repository may serve all of it.
+//! Whether an image is complete, which means that each blob that its manifest names is present. For an index, only the
+//! platforms that somebody requested count. An image is complete in a repository only if the repository may serve all
+//! of it.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ pub fn requested_children(state: &impl Read, record: &ManifestRecord) -> Result<
     Ok(requested)
 }
 
-/// Whether every blob of the manifest is present, or of the requested children of the index.
+/// Whether every blob of the manifest is present. For an index, only its requested children count.
 ///
 /// # Errors
 /// [`ReadError`] if the state cannot be read.
@@ -34,8 +35,9 @@ pub fn is_complete(state: &impl Read, digest: &Digest) -> Result<bool, ReadError
     }
 }
 
-/// The children of an index that somebody requested from `repository`. If the cache holds private content, those are the
-/// children that the repository has proofs for: it may be unable to get what was requested from other repositories.
+/// The children of an index that somebody requested from `repository`. If the cache holds private content, only the
+/// children that the repository has proofs for count, because it may be unable to get children that were requested from
+/// other repositories.
 ///
 /// # Errors
 /// [`ReadError`] if the state cannot be read.

@@ -14,7 +14,7 @@ use crate::view;
 /// The host under which cache nodes copy and record blobs among themselves. No client may use its repositories.
 pub const RESERVED_HOST: &str = "kuik.local";
 
-/// Returns the repository for copies between cache nodes. Its links give nobody access.
+/// Returns the repository for replication between cache nodes. Its links give nobody access.
 pub fn reserved_repository() -> Repository {
     let name = format!("{RESERVED_HOST}/copies");
     name.parse().expect("a valid repository")
@@ -37,7 +37,7 @@ impl<'a, R: Read> Links<'a, R> {
         Ok(Self { state, id })
     }
 
-    /// Whether the repository has a link to `digest`, be it only a claim.
+    /// Whether the repository has a link to `digest`, even if the link is only a claim.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -45,7 +45,7 @@ impl<'a, R: Read> Links<'a, R> {
         Ok(self.kind(digest)?.is_some())
     }
 
-    /// Whether the repository may serve `digest` for good, whatever becomes of other repositories.
+    /// Whether the repository may serve `digest` permanently, whatever becomes of other repositories.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -119,7 +119,7 @@ pub(crate) fn has_public_repository(state: &impl Read, digest: &Digest) -> Resul
     }
 }
 
-/// Whether every node may pull from a repository.
+/// Whether every Kubernetes node may pull from a repository.
 pub(crate) fn is_open(state: &impl Read, repository: RepositoryId) -> Result<bool, ReadError> {
     let Some(repository) = view::repository(state, repository)? else {
         return Ok(false);

@@ -10,7 +10,7 @@ use crate::family::Family;
 use crate::read::{Entry, Read, ReadError};
 use crate::record::{self, BlobHome, BlobRecord, LooseObjectRecord, ObjectName, ObjectStoreRecord, Record};
 
-/// Most loose objects of one blob that are read. Each node uploads one at a time.
+/// Maximum number of unreferenced objects that are read for one blob. Each node uploads one at a time.
 const OF_ONE_BLOB_MAX: usize = 100;
 
 /// Returns how the cluster uses an object store; `None` if it has never been told to.
@@ -29,7 +29,7 @@ pub fn blob_home(state: &impl Read) -> Result<BlobHome, ReadError> {
     Ok(object_store(state)?.map_or(BlobHome::Nodes, |store| store.home))
 }
 
-/// Whether a blob is recorded, and nodes have to keep copies of it.
+/// Whether a blob is recorded, and nodes have to keep replicas of it.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -52,7 +52,7 @@ pub(crate) fn is_bootstrap_blob(state: &impl Read, digest: &Digest) -> Result<bo
     Ok(state.get(Family::BootstrapBlobs, BlobRecord::key(digest))?.is_some())
 }
 
-/// Returns the blobs that keep their copies although they are in the store.
+/// Returns the blobs that keep their replicas although they are in the object store.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -70,8 +70,8 @@ pub fn loose_object(state: &impl Read, object: &ObjectName) -> Result<Option<Loo
     record::get(state, &object.key())
 }
 
-/// Whether an object is that of its blob, or loose. If the store had it before the state was read, and it is neither, it
-/// never will be.
+/// Whether an object is recorded, either as the object of its blob or as unreferenced. If the object store had it
+/// before the state was read, and it is not recorded, it never will be.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -80,8 +80,8 @@ pub fn is_object_known(state: &impl Read, object: &ObjectName) -> Result<bool, R
     Ok(recorded == Some(object.generation) || loose_object(state, object)?.is_some())
 }
 
-/// Whether a loose object may still become that of its blob. If not, it is garbage for good: its upload has failed or expired,
-/// or its node has restarted since.
+/// Whether an unreferenced object may still become the object of its blob. If not, it is permanently garbage: its
+/// upload has failed or expired, or its node has restarted since.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -108,7 +108,7 @@ pub fn uploads_of(state: &impl Read, digest: &Digest) -> Result<Vec<ObjectName>,
     Ok(uploads)
 }
 
-/// Lists at most `limit` loose objects, starting after `after`.
+/// Lists at most `limit` unreferenced objects, starting after `after`.
 ///
 /// # Errors
 /// [`ReadError`].

@@ -11,11 +11,11 @@ use crate::read::{Read, ReadError};
 use crate::record::{self, CollectionRecord, Lookup, ManifestUse, Record, ReferenceKey, Removal, Usage, bad_key};
 use crate::view;
 
-/// Most tags and indexes of one manifest that are looked at.
+/// Maximum number of tags and indexes that are checked for one manifest.
 const USES_MAX: usize = 16;
 /// Levels of indexes that are looked at above a manifest. More are rare.
 const INDEXES_ABOVE_MAX: usize = 2;
-/// Longest chain of artifacts that stays with an image, such as the signature of its list of components.
+/// Longest chain of artifacts that stays with an image, such as the signature of its SBOM.
 const ATTACHMENT_DEPTH_MAX: usize = 3;
 
 /// A position in the listing of images that were pulled by digest.
@@ -40,7 +40,7 @@ pub struct Keeper {
     pub root: Digest,
 }
 
-/// Returns how far unused images were removed.
+/// Returns the progress of garbage collection.
 ///
 /// # Errors
 /// [`ReadError`], as all functions here.
@@ -96,7 +96,7 @@ pub fn usage(state: &impl Read, image: &ImageReference) -> Result<Option<Usage>,
     }
 }
 
-/// Returns the last removal of an image, if it is still remembered. Reads all that are.
+/// Returns the last removal of an image, if it is still remembered. Reads all remembered removals.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -108,8 +108,8 @@ pub fn last_removal(state: &impl Read, image: &ImageReference) -> Result<Option<
     Ok(removals.into_iter().max_by_key(|removal| removal.at_ms))
 }
 
-/// Returns the reasons why a repository keeps a manifest: its own, or those of the indexes that name it. At most
-/// [`USES_MAX`] of each.
+/// Returns the reasons why a repository keeps a manifest: the manifest's own reasons, or else the reasons of the
+/// indexes that name it. At most [`USES_MAX`] of each.
 pub(crate) fn uses_in(
     state: &impl Read,
     repository: RepositoryId,
@@ -209,7 +209,8 @@ pub fn keepers_of_blob(state: &impl Read, digest: &Digest) -> Result<Vec<Keeper>
     Ok(images)
 }
 
-/// Returns some of the images that have a manifest, be it through an index: those of one repository, or of all.
+/// Returns some of the images that have a manifest, directly or through an index. `within` limits the result to one
+/// repository.
 ///
 /// # Errors
 /// [`ReadError`].

@@ -31,7 +31,8 @@ pub(super) fn add<R: Read>(
         (&ours, &theirs)
     };
 
-    // As ever, a tag does not move from an image that can be pulled to one that cannot. That one is its candidate.
+    // As in a promotion, a tag never moves from a complete image to an incomplete image. The incomplete image becomes
+    // its candidate.
     let served = || later.serving.iter().chain(&earlier.serving);
     let mut serving = served().next();
     for digest in served().rev() {
@@ -57,7 +58,8 @@ pub(super) fn add<R: Read>(
     Ok(usage::put_tag(tx, (id, tag), &ours, merged)?)
 }
 
-/// Returns the record without the digests that the repository does not have here; `None` if no current one is left.
+/// Returns the record without the digests that the repository does not have here; `None` if neither the serving digest
+/// nor the candidate is left.
 fn stored_part<R: Read>(
     tx: &Transaction<R>,
     id: RepositoryId,
