@@ -26,17 +26,20 @@ use crate::state::GrantList;
 pub(crate) use channels::Channels;
 pub(crate) use image_watch::follow_images;
 
-/// Covers a leader election, after which a commit takes a second or two.
+/// Timeout of a call. Covers a leader election, after which a commit takes a second or two.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
-/// Images checked at their sources by one call. The node checks sixteen at once, and has half a minute.
+/// Maximum number of images that one call checks at their source registries. The node checks sixteen concurrently, and
+/// has half a minute.
 const REFRESH_IMAGES_MAX: usize = 64;
-/// Longer than the half minute after which a node responds, whatever its sources do.
+/// Timeout of a refresh. A node responds after half a minute at most, whatever the source registries do.
 const REFRESH_DEADLINE: Duration = Duration::from_secs(40);
-/// Pages of a thousand grants: more namespaces and private repositories than a cluster has.
+/// Maximum number of pages, of a thousand grants each. No cluster has that many pairs of namespace and private
+/// repository.
 const GRANT_PAGES_MAX: usize = 100;
-/// A node waits two seconds for a leader before it keeps anything in memory. Connecting takes at most as long.
+/// Timeout per node when all nodes are called. A node waits two seconds for a leader before it keeps a request in
+/// memory, and connecting takes at most two more.
 const CALL_ALL_DEADLINE: Duration = Duration::from_secs(5);
-/// Several credentials are tried one after the other, at a source that may be slow.
+/// Timeout of a grant request. The node tries several credentials in sequence, at a source registry that may be slow.
 const GRANT_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Why a call to the cache nodes failed.
@@ -84,8 +87,8 @@ impl CacheNodes {
         self.call(send).await
     }
 
-    /// Has images checked at their sources, some at a time. If a node times out, no other one is called: the first one
-    /// may have sent all requests to the sources already.
+    /// Asks a cache node to check images at their source registries, in batches. If a node times out, no other node is
+    /// called, because the first node may already have sent all requests to the registries.
     pub(crate) async fn refresh(&self, references: &[String]) -> Result<(), CacheNodesError> {
         for part in references.chunks(REFRESH_IMAGES_MAX) {
             let send = |mut client: ControlClient<Channel>| {
@@ -100,7 +103,7 @@ impl CacheNodes {
         Ok(())
     }
 
-    /// Has credentials tried at the source.
+    /// Asks a cache node to try credentials at the source registry.
     pub(crate) async fn grant(&self, request: GrantRequest) -> Result<GrantReply, CacheNodesError> {
         let send = |mut client: ControlClient<Channel>| {
             let mut request = Request::new(request.clone());
@@ -162,8 +165,8 @@ impl CacheNodes {
         Ok(reply.admissions().next().unwrap_or(Admission::Unspecified))
     }
 
-    /// Sends which nodes run pods of private repositories. Returns whether a quorum has recorded it. Without a quorum,
-    /// each node that responds keeps it in memory.
+    /// Sends the node access: which Kubernetes nodes run pods of private repositories. Returns whether a quorum has
+    /// recorded it. Without a quorum, each cache node that responds keeps it in memory.
     pub(crate) async fn set_node_access(&self, mut request: PlaceRequest) -> Result<bool, CacheNodesError> {
         request.without_majority = true;
         let send = |mut client: ControlClient<Channel>| {
@@ -176,8 +179,8 @@ impl CacheNodes {
         Ok(is_recorded)
     }
 
-    /// Sends a request to every node, because each one only keeps it in memory. Returns whether one of them could
-    /// record it.
+    /// Sends a request to every node, because without a quorum each node keeps it only in its own memory. Returns
+    /// whether any node could record it with a quorum.
     async fn call_all<F>(&self, send: impl Fn(ControlClient<Channel>) -> F) -> bool
     where
         F: Future<Output = Result<PlaceReply, Status>>,
@@ -196,7 +199,7 @@ impl CacheNodes {
         }
     }
 
-    /// Returns whether anything was sent since the last call that no quorum has recorded.
+    /// Returns whether anything that was sent since the last call of this method was not recorded by a quorum.
     pub(crate) fn take_unrecorded(&self) -> bool {
         self.has_unrecorded.swap(false, Ordering::Relaxed)
     }
@@ -296,7 +299,7 @@ mod tests {
         assert!(!cache_nodes.set_node_access(request).await.unwrap());
         assert!(nodes[1..].iter().all(|node| node.n_node_access_requests() > 0));
         assert!(cache_nodes.take_unrecorded() && !cache_nodes.take_unrecorded());
-        // One of them is still connected to the others: only its connection to the first one broke.
+        // One node is still connected to the rest of the cluster, and has only lost its connection to the first node.
         let (alone, with_others) = (FakeNode::without_quorum(), FakeNode::default());
         let cache_nodes = FakeNode::client(&[&alone, &with_others]);
         assert!(cache_nodes.set_node_access(PlaceRequest::default()).await.unwrap());

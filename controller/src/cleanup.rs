@@ -1,6 +1,6 @@
 //! Cleanup before an uninstall: removes everything that would break without kuik, and reports what it could not do.
 //!
-//! Each step has its own timeout, and the cleanup continues if a step fails: a reported remainder is better than an
+//! Each step has its own timeout, and the cleanup continues if a step fails: reporting leftovers is better than an
 //! uninstall that hangs. Only the first step must succeed: while the webhook is still called, it would rewrite pods
 //! again.
 
@@ -39,7 +39,7 @@ const OBJECTS_DEADLINE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(500);
 /// Maximum number of failures that are listed; the others are only counted.
 const FAILURES_MAX: usize = 50;
-/// Maximum number of pods named in the event. The program's output names all of them.
+/// Maximum number of pods named in the event. The command's output names all pods.
 const RUNNING_NAMED_MAX: usize = 10;
 
 /// Why a step of the cleanup failed.
@@ -121,7 +121,7 @@ pub async fn clean_up(client: &Client, config: &Config) -> Result<CleanupReport,
     Ok(result)
 }
 
-/// Reports the result as an event, which usually stays for an hour. The program's own output is deleted with its job.
+/// Reports the result as an event, which usually stays for an hour. The command's own output is deleted with its job.
 async fn write_event(client: &Client, install: &Install, result: &CleanupReport) {
     let about = ObjectReference {
         api_version: Some("apps/v1".to_owned()),

@@ -21,7 +21,7 @@ const PROXY_PORT: u16 = 7439;
 const CLUSTER_DOMAIN: &str = "cluster.local";
 /// Days for which an unused image is kept, as in kube-image-keeper v1.
 const EXPIRY_DELAY_DAYS: u64 = 30;
-/// Changes to objects that run at once, as in kube-image-keeper v1.
+/// Default number of concurrent changes to objects, as in kube-image-keeper v1.
 const RECONCILES_MAX: usize = 3;
 /// How long a watch lasts before it is renewed. A dead connection is noticed at that time at the latest.
 const WATCH_LASTS: Duration = Duration::from_secs(30);
@@ -35,26 +35,26 @@ pub struct Config {
     pub install: Install,
     /// Port of the proxy on every node.
     pub proxy_port: u16,
-    /// gRPC addresses of cache nodes. They list the others.
+    /// gRPC addresses of cache nodes. Further nodes are discovered through these nodes.
     pub nodes: Vec<NodeAddress>,
-    /// URLs of gRPC ports at which any cache node responds, such as that of a Service. Used until a node has listed all of
-    /// them, and while no node responds.
+    /// URLs of gRPC ports at which any cache node responds, such as the URL of a Service. Used until a node has
+    /// returned the list of all nodes, and while no node responds.
     pub seeds: Vec<String>,
     /// How long an unused image is kept.
     pub expiry_delay: Duration,
     /// Platforms for which images are cached.
     pub architectures: Architectures,
-    /// Changes to objects that run at once.
+    /// Maximum number of concurrent changes to objects.
     pub reconciles_max: usize,
     /// Where the certificates come from.
     pub certificates: Certificates,
     /// Namespaces whose pods get no CachedImages.
     pub ignored_namespaces: BTreeSet<String>,
-    /// Namespaces whose images may be needed to start or reach the object store. `None` if there is no store.
+    /// Namespaces whose images may be needed to start or reach the object store. `None` if there is no object store.
     pub bootstrap_namespaces: Option<Vec<String>>,
     /// Whether pods that cannot pull get their original images back, or fall back to the cache.
     pub restore: bool,
-    /// Whether to replace the volume of a cache node whose machine has left the cluster.
+    /// Whether to replace the volume of a cache node whose machine was removed from the cluster.
     pub replace_lost_volumes: bool,
     /// Where nodes get kuik's own image while its registry is down. `None` turns this off.
     pub own_image: Option<OwnImage>,
@@ -122,7 +122,7 @@ pub enum Architectures {
 pub enum Certificates {
     /// The controller creates and renews them.
     Own,
-    /// Someone else does; these files contain the controller's own.
+    /// Something else issues the certificates. These files contain the controller's own certificate.
     Provided(TlsFiles),
 }
 

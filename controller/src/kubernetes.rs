@@ -8,5 +8,5 @@ pub(crate) mod pod;
 pub(crate) mod server_clock;
 pub(crate) mod workload;
 
-/// Field manager of all objects that this program writes.
+/// Field manager of all objects that the controller writes.
 pub(crate) const FIELD_MANAGER: &str = "kuik-controller";

@@ -1,4 +1,4 @@
-//! The program `kuik-controller`: parses arguments, reads the configuration and runs the controller.
+//! The binary `kuik-controller`: parses arguments, reads the configuration and runs the controller.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -170,8 +170,8 @@ async fn self_test(namespace: String, targets: SelfTestTargets) -> Result<Ended,
     })
 }
 
-/// Returns a new identity for each process: a restarted container must not take the lease that it held before for its
-/// own.
+/// Returns a new identity for each process, so that a restarted container does not mistake its predecessor's lease for
+/// its own.
 fn identity(pod: &str) -> String {
     format!(
         "{pod}-{}-{}",

@@ -25,7 +25,7 @@ const VOLUME_LOST: &str = "kube_image_keeper_controller_cache_volume_lost";
 const UP: &str = "kube_image_keeper_controller_up";
 const BUILD_INFO: &str = "kube_image_keeper_controller_build_info";
 
-/// Reports that the program is up, and its version.
+/// Reports that the controller is up, and its version.
 pub(crate) fn started() {
     gauge!(UP).set(1.0);
     gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
@@ -38,7 +38,7 @@ pub(crate) fn started() {
     counter!(EVENTS_LEFT_OUT).absolute(0);
 }
 
-/// Reports whether this program is the leader.
+/// Reports whether this controller is the leader.
 pub(crate) fn leads(leads: bool) {
     gauge!(IS_LEADER).set(f64::from(u8::from(leads)));
 }
@@ -48,8 +48,8 @@ pub(crate) fn without_volumes(is_so: bool) {
     gauge!(WITHOUT_VOLUMES).set(f64::from(u8::from(is_so)));
 }
 
-/// Reports whether the volume of a cache node is on a machine that has left the cluster, for an alert. The labels name
-/// the volume.
+/// Reports whether the volume of a cache node is on a machine that was removed from the cluster, for an alert. The
+/// labels name the volume.
 pub(crate) fn volume_lost(labels: [(&'static str, String); 4], is_lost: bool) {
     gauge!(VOLUME_LOST, &labels).set(f64::from(u8::from(is_lost)));
 }

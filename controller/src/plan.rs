@@ -1,8 +1,8 @@
 //! Decides what to do, from everything that is known. Pure: no IO, no clock.
 //!
-//! A plan is made for some parts of the state. It depends on the whole current state, never on what changed. Parts that
-//! changed come first, and all others in turn, so nothing is ever missed. A missing object counts only once the watch
-//! that would have reported it is complete.
+//! A plan covers some parts of the state. It depends on the whole current state, never on what changed. Changed parts
+//! are planned first, and a periodic scan covers all other parts, so nothing is ever missed. An object counts as
+//! missing only once its watch has delivered a complete list.
 
 pub(crate) mod action;
 mod condition;
@@ -54,15 +54,15 @@ pub(crate) struct Plan {
     pub(crate) actions: Vec<Action>,
     /// The grants that were checked, and whether pods use them.
     pub(crate) grants: BTreeMap<GrantKey, bool>,
-    /// Parts that something must be done about. The next plan must check them again.
+    /// Parts of the state that need an action. The next plan must check them again.
     pub(crate) unsettled: Touched,
 }
 
-/// Plans what to do about some parts of the state. Every plan also includes the pods that may need something, and
+/// Plans the actions for the touched parts of the state. Every plan also covers the pods that may need an action, and
 /// complete lists that the cache nodes have not received yet.
 pub(crate) fn plan(state: &State, policy: &Policy, touched: Touched, now: Timestamp) -> Plan {
     let view = View::new(state, policy, touched, now);
-    // A kubelet waits for the first of these.
+    // Node access comes first, because a kubelet waits for it.
     let mut actions: Vec<Action> = node_access::plan(&view).into_iter().collect();
     actions.extend(restoring::plan(&view));
     actions.extend(own_image::plan(&view));
@@ -82,7 +82,7 @@ pub(crate) fn plan(state: &State, policy: &Policy, touched: Touched, now: Timest
     }
 }
 
-/// The state, and what all parts of a plan derive from it about the touched parts.
+/// The state, and the data about its touched parts that all steps of planning share.
 struct View<'a> {
     state: &'a State,
     policy: &'a Policy,

@@ -39,7 +39,7 @@ const BURST: Duration = Duration::from_millis(50);
 const TICK: Duration = Duration::from_secs(5);
 /// The pause after a plan, as a multiple of the time that the plan took.
 const PAUSE_FACTOR: u32 = 9;
-/// Maximum number of changes that are applied at once.
+/// Maximum number of changes that are applied in one batch.
 const BATCH: usize = 512;
 
 /// Owns the state, and runs the loop.
@@ -52,17 +52,17 @@ pub(crate) struct Reconciler {
     removals: Removals,
     /// Time of the last plan that was based on all pods. `None` while the cache nodes do not accept node access.
     last_plan: watch::Sender<Option<Instant>>,
-    /// Changed pods whose nodes may need access to private images at once.
+    /// Changed pods whose nodes may need access to private images immediately.
     pods_to_check: BTreeSet<PodKey>,
     /// When the regular scan last advanced and the metrics of the state were updated.
     last_scan: Option<Instant>,
-    /// Whether the cache needs room, in each report of its nodes. `None` if that is unknown.
+    /// Whether the cache needs free space, updated with each report of its nodes. `None` if that is unknown.
     needs_room: watch::Receiver<Option<Room>>,
     /// Images with a blob that the cache nodes have lately found missing or corrupt in the object store.
     images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     bad_object_reports: BadObjectReports,
     bootstrap: Option<Bootstrap>,
-    /// Images expire only while it agrees with the clock of this machine.
+    /// The API server's clock. Images expire only while it agrees with the clock of this machine.
     pub(crate) server_clock: ServerClock,
 }
 
@@ -118,8 +118,8 @@ impl Reconciler {
         let mut running: FuturesUnordered<BoxFuture<'static, Done>> = FuturesUnordered::new();
         let mut batch = Vec::with_capacity(BATCH);
         let mut due = Instant::now() + BURST;
-        // Plans for a large cluster take long, so they get a tenth of the time. Actions that a kubelet waits for do not
-        // depend on them.
+        // Plans for a large cluster are slow, so planning is limited to a tenth of the time. Actions that a kubelet
+        // waits for do not depend on plans.
         let mut next_plan_earliest = due;
         loop {
             tokio::select! {
@@ -208,7 +208,7 @@ impl Reconciler {
         self.report_plan();
     }
 
-    /// Lets unused images expire early after each report that the cache needs room.
+    /// Lets unused images expire early after each report that the cache needs free space.
     fn make_room(&mut self, now: Timestamp) {
         if !self.state.is_synced() || !self.needs_room.has_changed().unwrap_or(false) {
             return;

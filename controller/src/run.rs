@@ -58,7 +58,7 @@ pub fn start(config: Config, client: Client, identity: &str, shutdown: &Shutdown
             tracing::warn!(error = %hung, "tasks did not stop in time");
         }
         if stopped {
-            // A new process starts from a clean state; the kubelet restarts it at once.
+            // Exit, so that a new process starts from a clean state. The kubelet restarts the container immediately.
             ending.begin(Cause::Failed("leadership lost".to_owned()));
             return;
         }
@@ -109,7 +109,8 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
     spawn(tasks, "reconciler", reconciler.run(changes));
 }
 
-/// Starts the tasks that look after the StatefulSet of the cache nodes. Returns whether the cache needs room.
+/// Starts the tasks that manage the StatefulSet of the cache nodes. Returns a receiver for whether the cache needs free
+/// space.
 fn start_stateful_set(
     config: &Config,
     client: &Client,

@@ -27,9 +27,9 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(1);
 /// Timeout for one response of the proxy.
 const ANSWER: Duration = Duration::from_secs(5);
-/// More than a status line needs.
+/// Maximum number of bytes read from the proxy's response. More than a status line needs.
 const ANSWER_BYTES_MAX: u64 = 4096;
-/// More than the status of a cache node needs.
+/// Maximum number of bytes read from a cache node's response. More than its status needs.
 const STATUS_BYTES_MAX: u64 = 1 << 20;
 
 /// A check that failed.
@@ -58,7 +58,7 @@ pub enum SelfTestError {
         /// Namespace of the component.
         namespace: String,
     },
-    /// The cache nodes are ready, but record nothing.
+    /// The cache nodes are ready, but have no quorum and so cannot record anything.
     #[error("{NO_QUORUM}; kubectl kuik status shows which cache nodes are missing")]
     NoQuorum,
     /// The proxy does not respond, or not as a registry does.

@@ -56,13 +56,13 @@ pub(crate) struct State {
     pub(crate) failed_pulls: FailedPulls,
     /// Objects with a pod template, whether or not they have pods at the moment.
     pub(crate) workloads: Workloads,
-    /// Unused images that expire now, because the cache needs room.
+    /// Unused images that expire now, because the cache needs free space.
     pub(crate) early_expiry: EarlyExpiry,
-    /// Whether the API server has another time than this machine.
+    /// Whether the API server's clock differs from this machine's clock.
     pub(crate) is_clock_wrong: bool,
     /// When this controller last wrote the status of each CachedImage.
     pub(crate) status_written_at: BTreeMap<String, Timestamp>,
-    /// Parts that changed since the last plan, or that it had something to do about.
+    /// Parts that changed since the last plan, or for which the last plan had actions.
     touched: Touched,
     scan: touched::Scan,
 }
@@ -77,7 +77,8 @@ pub(crate) enum Change {
     Workload(WorkloadKind, WatchEvent<WorkloadKey, Template>),
     /// States of images, from the watch of the cache nodes.
     ImageStates(ImageChanges),
-    /// A cache node may not know what others were told, as after a lost connection. Everything is sent again.
+    /// A cache node may have missed what other nodes were told, for example after a lost connection. Everything is sent
+    /// again.
     CacheStateUnknown,
 }
 
@@ -192,7 +193,7 @@ impl State {
         self.touched.extend(everything);
     }
 
-    /// Takes the parts that the next plan looks at. Those that still need something then must be passed to
+    /// Takes the parts that the next plan checks. Parts that still need an action after that plan must be passed to
     /// [`State::touch`] again.
     pub(crate) fn take_touched(&mut self) -> Touched {
         std::mem::take(&mut self.touched)
@@ -208,8 +209,8 @@ impl State {
         self.failed_pulls.observe(&self.pods, now);
     }
 
-    /// Records which images the cache nodes agreed to keep. Changes in the meantime were compared with the previous
-    /// list.
+    /// Records which images the cache nodes agreed to keep. Touches the affected repositories again, because changes
+    /// made during the request were compared with the previous list.
     pub(crate) fn acknowledge_desired(&mut self, request: ChangeDesiredRequest) {
         if request.replace {
             let everything = self.everything();

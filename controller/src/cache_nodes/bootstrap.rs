@@ -10,10 +10,10 @@ use tokio::time::timeout;
 
 use super::{CacheNodes, with_deadline};
 
-/// The blobs of an image change when it is cached, and with its tag.
+/// Interval between resends. The blobs of an image change when it is cached, and when its tag moves.
 const RESEND_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Sends the images after each change, and again and again in between.
+/// Sends the images after each change, and periodically in between.
 pub(crate) async fn keep_sending(cache_nodes: CacheNodes, mut images: watch::Receiver<Option<Vec<String>>>) {
     while !matches!(timeout(RESEND_INTERVAL, images.changed()).await, Ok(Err(_))) {
         let Some(references) = images.borrow_and_update().clone() else {

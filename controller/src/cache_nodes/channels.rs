@@ -8,7 +8,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use crate::config::NodeAddress;
 use crate::pki::Identity;
 
-/// A running node accepts at once. The DNS record of a new pod may take a moment.
+/// Timeout for connecting. A running node accepts immediately, but the DNS record of a new pod may take a moment.
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
 /// Interval of keep-alive pings, and the timeout for their response.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! Keeps the connections to the cache nodes up to date: when the controller's certificate is renewed, and when nodes join
-//! or leave the cluster.
+//! Keeps the connections to the cache nodes up to date: when the controller's certificate is renewed, and when nodes
+//! join the cluster or are decommissioned.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use super::Channels;
 use crate::config::NodeAddress;
 use crate::pki::Identity;
 
-/// Interval between queries which nodes there are.
+/// Interval between queries for the list of cache nodes.
 const LIST_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of such a query. It covers a new connection; the next query is soon.
 const LIST_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Publishes connections to the nodes of the configuration and to those that the cluster lists, as soon as there is a certificate,
-/// and new ones after each change.
+/// Publishes connections to the configured nodes and to the nodes that the cluster lists, as soon as there is a
+/// certificate. Publishes new connections whenever the certificate or the nodes change.
 pub(crate) async fn maintain(
     nodes: &[NodeAddress],
     seeds: &[String],
@@ -57,7 +57,7 @@ pub(crate) async fn maintain(
 /// The nodes that the controller knows now.
 struct Nodes {
     known: KnownNodes<String>,
-    /// Whether to learn nodes with TLS, or only those without. Nodes without TLS are for tests.
+    /// If true, only listed nodes with TLS are used; if false, only nodes without TLS, which exist for tests.
     has_tls: bool,
 }
 
@@ -79,7 +79,7 @@ impl Nodes {
             .collect()
     }
 
-    /// Queries the nodes again and again, until they list others. Loses nothing if it is dropped.
+    /// Queries the nodes periodically, and returns when the set of known nodes has changed. Cancel safe.
     async fn changed(&mut self, channels: &watch::Sender<Arc<Channels>>) {
         loop {
             let current = Arc::clone(&channels.borrow());
@@ -109,7 +109,7 @@ impl Nodes {
     }
 }
 
-/// Queries a node. `None` if it does not answer, or is of a release without this call.
+/// Asks a node for the list of cache nodes. `None` if it does not answer, or runs a release without this call.
 pub(crate) async fn list_nodes(channel: Channel) -> Option<ListNodesReply> {
     let mut client = ControlClient::new(channel);
     let reply = timeout(LIST_DEADLINE, client.list_nodes(ListNodesRequest {})).await;

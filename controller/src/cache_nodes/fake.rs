@@ -68,7 +68,7 @@ impl FakeNode {
         }
     }
 
-    /// Returns a node that does not know the number of cache nodes until it is upgraded.
+    /// Returns a node that does not support setting the number of cache nodes until it is upgraded.
     pub(crate) fn of_earlier_version() -> Self {
         let node = Self::default();
         node.is_of_earlier_version.store(true, Ordering::Relaxed);
@@ -99,12 +99,12 @@ impl FakeNode {
         self.refreshed.lock().unwrap().clone()
     }
 
-    /// Returns this list from now on. Before, the node does not support the call.
+    /// Makes the node return this list from now on. Until then, the node does not support the call.
     pub(crate) fn set_list(&self, list: NodeList) {
         *self.list.lock().unwrap() = Some(list.into());
     }
 
-    /// Returns this state of the cluster from now on.
+    /// Makes the node report this state of the cluster from now on.
     pub(crate) fn set_availability(&self, has_quorum: bool, failure_tolerance: u32) {
         *self.list.lock().unwrap() = Some(ListNodesReply {
             has_quorum: Some(has_quorum),
@@ -113,7 +113,7 @@ impl FakeNode {
         });
     }
 
-    /// Reports from now on that so many blobs on its disk were found corrupt or missing just now.
+    /// Makes the node report from now on that `blobs` blobs on its disk were just found corrupt or missing.
     pub(crate) fn set_bad_copies(&self, blobs: u64) {
         let found_ms_ago = 0;
         *self.list.lock().unwrap() = Some(ListNodesReply {

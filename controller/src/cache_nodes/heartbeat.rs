@@ -1,9 +1,9 @@
 //! Sends a heartbeat to the cache nodes every few seconds, which says that a controller keeps the node access up to
 //! date.
 //!
-//! Without it the cache admits no private image, because a pod could be scheduled to a node that has no access yet. So
-//! only the leader sends it, only while it makes plans and watches pods, and by the same call as node access itself:
-//! the heartbeat needs a quorum too.
+//! Without the heartbeat the cache admits no private image, because a pod could be scheduled to a node that has no
+//! access yet. So only the leader sends the heartbeat, and only while it makes plans and watches pods. The heartbeat
+//! uses the same call as node access, so that it needs a quorum too.
 
 use std::time::Duration;
 
@@ -15,11 +15,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::CacheNodes;
 use crate::state::Change;
 
-/// The cache nodes accept a heartbeat for 20 s, so three may be lost.
+/// Interval between heartbeats. A heartbeat is valid for 20 s on the cache nodes, so three may be lost.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Without a quorum, everything is sent again after this many heartbeats: a node may have restarted, or missed a part.
 const RESEND_AFTER: u32 = 6;
-/// Plans are made at least every five seconds. If there was none for this long, node access is not updated either.
+/// Maximum age of the last plan. Plans are made at least every five seconds, so an older plan means that node access is
+/// no longer updated.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(15);
 
 /// The signs that node access is kept up to date.
@@ -28,7 +29,7 @@ pub(crate) struct Liveness {
     pub(crate) last_plan: watch::Receiver<Option<Instant>>,
     /// Time of the API server's last response to the pod watch.
     pub(crate) last_pod_response: watch::Receiver<Option<Instant>>,
-    /// Maximum age of that response: a watch that ends, and a slow start of the next one.
+    /// Maximum age of that response. Covers the duration of one watch, and a slow start of the next watch.
     pub(crate) pod_response_age_max: Duration,
 }
 

@@ -41,7 +41,7 @@ pub(crate) async fn follow_images(mut channels: watch::Receiver<Arc<Channels>>, 
             }
             tokio::time::sleep(PAUSE).await;
         }
-        // After a change of the connections, as with a new certificate, the nodes are tried again at once.
+        // If the connections change, for example with a new certificate, the nodes are tried again immediately.
         let _either = tokio::time::timeout(LONG_PAUSE, channels.changed()).await;
     }
 }

@@ -15,10 +15,10 @@ use super::CleanupError;
 
 /// Objects in one page of a list.
 const PAGE: u32 = 200;
-/// Maximum number of lists. A list expires if it takes longer than the API server keeps its version (five minutes), and
-/// is then restarted. If that happens more often, the server cannot be listed at all.
+/// Maximum number of attempts to list the objects. A list expires if it takes longer than the API server keeps its
+/// version (five minutes), and is then restarted. If it keeps expiring, the objects cannot be listed at all.
 const LISTS_MAX: usize = 3;
-/// Objects changed at once. An uninstall has minutes, and the API server has other clients.
+/// Maximum number of objects changed concurrently. An uninstall has minutes, and the API server has other clients.
 const AT_ONCE_MAX: usize = 8;
 /// Timeout for one object, so that someone else's hanging webhook does not hold up the other objects.
 const OBJECT_DEADLINE: Duration = Duration::from_secs(5);

@@ -88,7 +88,7 @@ impl Events {
     }
 }
 
-/// Increases the event's count. After a conflict someone else has just counted, which is enough.
+/// Increases the event's count. A conflict is ignored: another writer has just increased the count, which is enough.
 async fn count(events: &Api<Event>, name: &str) -> Result<(), kube::Error> {
     let Some(event) = events.get_opt(name).await? else {
         return Ok(());

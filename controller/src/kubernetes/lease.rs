@@ -1,8 +1,9 @@
 //! Leader election among the controllers, by a Lease.
 //!
-//! Every write names the resource version it is based on, so two claims never both succeed. A holder counts as alive
-//! for the lease's duration after its last renewal that we saw, by our own clock. A leader that cannot renew stops its
-//! work before another may start: [`Election::lead`] returns then. At shutdown it releases the lease.
+//! Every write names the resource version it is based on, so two claims never both succeed. The lease holder counts as
+//! alive for the lease's duration after we last saw it renew, measured by our own clock. A leader that cannot renew
+//! stops its work before another leader may start: [`Election::lead`] returns then. At shutdown the leader releases the
+//! lease.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use super::server_clock::{MANAGER, ServerClock};
 const DURATION: Duration = Duration::from_secs(15);
 /// A leader that could not renew for this long stops. Its work has the rest of the duration to end.
 const RENEW_DEADLINE: Duration = Duration::from_secs(8);
-/// How often the leader renews the lease and the others check it.
+/// How often the leader renews the lease and the other candidates check it.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of one request. Two attempts fit into the renewal deadline.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(4);
@@ -76,7 +77,7 @@ impl Election {
         self.server_clock.clone()
     }
 
-    /// Waits until this program leads.
+    /// Waits until this process is the leader.
     pub async fn win(&mut self) {
         loop {
             match self.claim().await {
@@ -91,7 +92,7 @@ impl Election {
         }
     }
 
-    /// Renews the lease, and returns when this program must stop leading.
+    /// Renews the lease, and returns when this process must stop leading.
     pub async fn lead(&mut self) {
         let mut renewed = Instant::now();
         loop {
@@ -113,7 +114,7 @@ impl Election {
         }
     }
 
-    /// Releases the lease, so that another candidate can lead at once.
+    /// Releases the lease, so that another candidate can take over immediately.
     pub async fn release(&mut self) {
         let release = async {
             let Some(mut lease) = self.api.get_opt(&self.name).await? else {

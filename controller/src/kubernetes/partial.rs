@@ -22,7 +22,7 @@ pub(crate) struct PartialObject<S, T> {
     pub(crate) status: Option<T>,
 }
 
-/// Stands for a specification or status of which no field is needed.
+/// Placeholder for a specification or status of which no field is needed.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 pub(crate) struct Ignored {}
 

@@ -22,7 +22,7 @@ pub(crate) fn resource() -> ApiResource {
     ApiResource::erase::<k8s_openapi::api::core::v1::Pod>(&())
 }
 
-/// Namespace and name of a pod. Clones share the text, as every index has one.
+/// Namespace and name of a pod. Clones share the text, because every index contains a clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PodKey(Arc<PodName>);
 
@@ -106,7 +106,7 @@ impl PodFacts {
 /// The pull secrets and the service account that a pod names.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PullSecretRefs {
-    /// Its pull secrets apply if the pod names none.
+    /// The pod's service account, whose pull secrets apply if the pod names none.
     pub(crate) service_account: String,
     /// The pull secrets that the pod itself names.
     pub(crate) pull_secrets: Vec<String>,
@@ -329,7 +329,8 @@ fn waiting_for(pod: &Pod, container: &str, statuses: &[ContainerStatus]) -> Wait
     }
 }
 
-/// Between two attempts the reason is `ImagePullBackOff`, and newer kubelets quote the last failure in the message.
+/// Whether the container's image failed signature validation. Checks the message too: between two attempts the reason
+/// is `ImagePullBackOff`, and newer kubelets quote the last failure in the message.
 fn has_bad_signature(container: &str, statuses: &[ContainerStatus]) -> bool {
     let status = statuses.iter().find(|status| status.name == container);
     let waiting = status.and_then(|status| status.state.as_ref()?.waiting.as_ref());

@@ -9,15 +9,16 @@ use tokio::time::Instant;
 
 /// Clocks that differ by more than this do not agree.
 const SKEW_MAX: Duration = Duration::from_mins(10);
-/// The field manager of the changes whose time is read.
+/// The field manager whose timestamp in `managedFields` is read as the API server's time.
 pub(crate) const MANAGER: &str = "kube-image-keeper";
 
-/// The API server's last known time, and when that was. Clones share it.
+/// The API server's last known time, and the local instant at which it was read. Clones share both.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerClock(Arc<Mutex<Option<(Timestamp, Instant)>>>);
 
 impl ServerClock {
-    /// Notes the time that the API server has given an object which this program has just changed. The change must name [`MANAGER`].
+    /// Records the API server's timestamp on an object that the controller has just written. The write must name
+    /// [`MANAGER`] as its field manager.
     pub(crate) fn note_written(&self, written: &ObjectMeta) {
         let managers = written.managed_fields.iter().flatten();
         let mut own = managers.filter(|manager| manager.manager.as_deref() == Some(MANAGER));
@@ -26,7 +27,7 @@ impl ServerClock {
         }
     }
 
-    /// Whether the API server is known to have another time than `now`.
+    /// Whether the API server's clock is known to differ from `now` by more than the allowed skew.
     pub(crate) fn differs_from(&self, now: Timestamp) -> bool {
         let known = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let server_now = known.and_then(|(time, at)| time.checked_add(at.elapsed()).ok());

@@ -67,11 +67,11 @@ pub(crate) struct WorkloadKey {
 /// The facts about a workload's pod template.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Template {
-    /// Its images, with the names that the user wrote. Boxed, because each node of a B-tree reserves room for eleven
-    /// keys.
+    /// The template's images, with the names that the user wrote. Boxed, because each node of a B-tree reserves space
+    /// for eleven keys.
     pub(crate) images: BTreeMap<Box<Image>, String>,
     pub(crate) pull_secrets: Vec<String>,
-    /// Its pull secrets apply if the template names none.
+    /// The template's service account, whose pull secrets apply if the template names none.
     pub(crate) service_account: String,
 }
 
@@ -139,8 +139,8 @@ struct JobCondition {
     status: Option<String>,
 }
 
-/// Returns the workload's key and the facts about its template. They are `None` if the workload creates no more pods,
-/// or belongs to another one.
+/// Returns the workload's key and the facts about its template. The facts are `None` if the workload creates no more
+/// pods, or is a Job of a CronJob.
 pub(crate) fn reduce(kind: WorkloadKind, workload: Workload, proxy_port: u16) -> (WorkloadKey, Option<Template>) {
     let key = WorkloadKey {
         kind,

@@ -1,4 +1,4 @@
-//! The CAs of an install: the one that signs, and those that are trusted during a rotation.
+//! The CAs of an install: the CA that signs, and the CAs that are also trusted during a rotation.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use jiff::Timestamp;
 
 use super::certificate::{CertificateError, CertificateInfo, CertifiedKey, create_ca};
 
-/// Longer than any component needs to notice a changed Secret: two minutes for the kubelet, half a minute for us.
+/// Time between two steps of a rotation. Longer than any component needs to notice a changed Secret: two minutes for
+/// the kubelet, and half a minute for kuik's own reload.
 const OVERLAP: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use rcgen::{
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
-/// Clocks differ between nodes, so certificates are valid from a moment ago.
+/// Certificates are backdated by this much, because clocks differ between nodes.
 const CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 /// Ten years. The CA is renewed after two thirds.
 const CA_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);

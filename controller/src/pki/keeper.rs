@@ -19,12 +19,12 @@ use super::webhook::write_bundle;
 use crate::config::Install;
 use crate::metrics;
 
-/// Also the time after which a deleted Secret is recreated.
+/// Interval between passes, and so also the time after which a deleted Secret is recreated.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a failed pass, such as one before the proxies' namespace exists.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// All Secrets must have been up to date for this long before the CA changes. That is longer than any component needs
-/// to notice a changed Secret, even if this program was down in between.
+/// to notice a changed Secret, even if the controller was down in between.
 const SETTLED: Duration = Duration::from_secs(60 * 60);
 const KEY_BYTES: usize = 32;
 
@@ -47,7 +47,7 @@ pub enum KeeperError {
     Random(String),
 }
 
-/// The certificate with which this program connects to the cache nodes, in PEM.
+/// The certificate with which the controller connects to the cache nodes, in PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Certificates of the trusted CAs.
@@ -63,7 +63,7 @@ struct Pass {
     complete: bool,
 }
 
-/// Keeps certificates up to date while this program leads.
+/// Keeps certificates up to date while this controller is the leader.
 pub struct Keeper {
     client: Client,
     install: Install,
@@ -81,7 +81,7 @@ impl Keeper {
         }
     }
 
-    /// Updates certificates forever, and sends this program's own one to `identities` whenever it changes.
+    /// Updates certificates forever, and sends the controller's own certificate to `identities` whenever it changes.
     pub async fn run(mut self, identities: tokio::sync::watch::Sender<Option<Identity>>) {
         loop {
             let wait = match self.pass(Timestamp::now()).await {

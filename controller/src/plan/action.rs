@@ -12,9 +12,10 @@ use crate::kubernetes::events::Notice;
 use crate::kubernetes::pod::{PodImage, PodKey};
 use crate::state::{GrantKey, SecretName};
 
-/// Timeout of an action. Every call inside has its own, shorter one.
+/// Timeout of an action. Every call within an action has its own, shorter timeout.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Covers a thousand images at a source that hangs, until the cache nodes give up. Nothing waits for it.
+/// Timeout of an update. Long enough for the cache nodes to give up on a thousand images at a source registry that
+/// hangs. Nothing waits for an update.
 const UPDATE_DEADLINE: Duration = Duration::from_secs(10 * 60);
 
 /// One thing to do. All actions are idempotent.
@@ -60,11 +61,11 @@ pub(crate) enum Action {
         version: String,
         notice: Notice,
     },
-    /// Has the image checked at its source, then removes the annotation that requested it.
+    /// Asks the cache to check the image at its source registry, then removes the annotation that requested the check.
     ForceUpdate { name: String, image: String },
     /// Sends the images that the cache should keep.
     ChangeDesired(ChangeDesiredRequest),
-    /// Has the cache try a namespace's pull secrets for a repository.
+    /// Asks the cache to try a namespace's pull secrets for a repository.
     Grant {
         key: GrantKey,
         /// Images to try with, the most promising first.
@@ -82,13 +83,13 @@ pub(crate) enum Action {
     Revoke { key: GrantKey },
     /// Sends which nodes run pods of private repositories.
     SetNodeAccess(PlaceRequest),
-    /// Has images of a Repository checked at their source, because its update interval has passed.
+    /// Asks the cache to check a Repository's images at their source registry, because its update interval has passed.
     Update { name: String, images: Vec<String> },
     /// Restores the original images of a pod.
     Restore(Restoration),
     /// Lets containers that cannot pull their original images use the cache, if the webhook agrees.
     FallBack(Fallback),
-    /// Changes from where a pod of kuik pulls kuik's own image, because the pod cannot pull it.
+    /// Switches one of kuik's pods to another source for kuik's own image, because the pod cannot pull the image.
     PullOwnImage(OwnImagePull),
     /// Writes an event about a Repository or a CachedImage.
     WriteEvent {
@@ -152,8 +153,8 @@ pub(crate) struct RestoredImage {
 }
 
 impl RestoredImage {
-    /// Returns `None` for other places: in an existing pod, Kubernetes allows new images only for containers and init
-    /// containers.
+    /// Returns `None` for volumes and ephemeral containers: in an existing pod, Kubernetes allows new images only for
+    /// containers and init containers.
     pub(crate) fn of(image: &PodImage) -> Option<Self> {
         matches!(image.place, Place::Container | Place::InitContainer).then(|| Self {
             place: image.place,
@@ -190,7 +191,7 @@ pub(crate) enum ActionKey {
     Grant(GrantKey),
     NodeAccess,
     Pod(PodKey),
-    /// Apart from `Pod`, so that the back-off of a declined fallback delays no restoration.
+    /// Separate from `Pod`, so that the backoff after a declined fallback does not delay a restoration.
     Fallback(PodKey),
     Update(String),
     Event(String),

@@ -9,7 +9,8 @@ use super::View;
 use crate::crd::CachedImage;
 use crate::image::Image;
 
-/// How long an image is kept that could never be fetched: nothing is cached, but its source may return until then.
+/// How long to keep an image that could never be fetched. Nothing is cached, but its source registry may recover during
+/// this time.
 const NEVER_FETCHED_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// When an image expires, and since when it is unused.

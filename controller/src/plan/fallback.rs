@@ -12,7 +12,7 @@ use super::image_status::is_cached;
 use super::restoring::has_lasted;
 use crate::kubernetes::pod::{PodFacts, PodImage, PodKey, Waiting};
 
-/// Time for a direct pull that fails. The kubelet has made two attempts by then.
+/// How long a direct pull must fail before the container falls back. The kubelet has made two attempts by then.
 const PULL_FAILS: Duration = Duration::from_secs(20);
 
 pub(super) fn plan(view: &View<'_>) -> Vec<Action> {

@@ -69,11 +69,11 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
 }
 
 /// Whether all grants have been requested, so that a complete list of node access is correct. Also true after
-/// [`SETTLING_MAX`], so that grants which stay unknown do not hold up the others.
+/// [`SETTLING_MAX`], so that grants which stay unknown do not block node access for all other grants.
 pub(super) fn all_settled(view: &View<'_>) -> bool {
     let listed_at = view.state.grants.listed_at();
     let has_waited_long = listed_at.is_some_and(|since| is_past(since, SETTLING_MAX, view.now));
-    // The untouched ones were requested before, as soon as that was possible.
+    // Untouched grants need no check: they were requested as soon as that was possible.
     let can_request = listed_at.is_some() && view.state.repositories.is_synced();
     has_waited_long || (can_request && view.demands.keys().all(|key| is_settled(view, key)))
 }
@@ -97,8 +97,9 @@ impl Demand {
         demand.fails |= fails;
     }
 
-    /// Returns the images to try, the most promising first: those that the source is known to have, then those that no
-    /// pod fails to pull, then those that more pods use. So a misspelt tag in one pod does not decide for the others.
+    /// Returns the images to try, the most promising first. Prefers images that the source registry is known to have,
+    /// then images that no pod fails to pull, then images that more pods use. A misspelt tag in one pod therefore does
+    /// not decide the grant for the other pods.
     fn images_to_try(&self, image_states: &ImageStates) -> Vec<String> {
         let mut images: Vec<(&Image, &ImageDemand)> = self.images.iter().collect();
         images.sort_by_cached_key(|(image, wanted)| {
@@ -118,7 +119,7 @@ impl Demand {
     }
 }
 
-/// Returns the demands for some grants, without those that nobody needs.
+/// Returns the demands for `grants`, omitting grants that nothing needs.
 pub(super) fn demands(state: &State, policy: &Policy, grants: &BTreeSet<GrantKey>) -> Demands {
     let all = grants
         .iter()
@@ -216,8 +217,8 @@ fn is_due(grant: Option<&Grant>, demand: &Demand, now: Timestamp) -> bool {
     is_past(grant.at, wait, now)
 }
 
-/// Returns the grants to delete: those that no pod has used for [`GRANT_KEPT_FOR`], once all workloads are known, and
-/// those whose secrets were refused or missing for as long.
+/// Returns the actions that revoke grants. A grant is revoked if no pod has used it for [`GRANT_KEPT_FOR`] and all
+/// workloads are known, or if its secrets have been refused or missing for that long.
 fn ended(view: &View<'_>) -> Vec<Action> {
     let now = view.now;
     let is_known = view.state.workloads.are_synced();

@@ -21,7 +21,7 @@ use crate::state::is_deleting;
 const TIMES_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Minimum time between two writes if only the pods changed, unless the first pod is added or the last one removed.
 const PODS_INTERVAL: Duration = Duration::from_secs(60);
-/// The same if there are more pods than a status names, so that often only their number changes.
+/// Replaces `PODS_INTERVAL` if an image has more pods than a status names, because then often only the count changes.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
@@ -131,7 +131,7 @@ fn copy_image_state(state: &ImageState, status: &mut CachedImageStatus) {
         (state.copies_wanted > 0).then(|| format!("{}/{}", state.copies.min(state.copies_wanted), state.copies_wanted));
 }
 
-/// The cache does not have the image. v1 continued to say that it did.
+/// Marks the image as not cached, because the cache does not have it. v1 continued to report such images as cached.
 fn clear_image_state(status: &mut CachedImageStatus) {
     status.is_cached = Some(false);
     status.digest = None;

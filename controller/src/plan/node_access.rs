@@ -1,4 +1,5 @@
-//! Decides which Kubernetes nodes may pull which private repositories: those that run pods which were admitted to them.
+//! Decides which Kubernetes nodes may pull which private repositories. A node has access to a repository while it runs
+//! a pod that was admitted to that repository.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +36,8 @@ pub(super) fn plan(view: &View<'_>) -> Option<Action> {
     }
 }
 
-/// Returns the access to send at once for pods that have just been scheduled, because a kubelet already pulls their
-/// images.
+/// Returns the node access to send immediately for pods that have just been scheduled, because a kubelet is already
+/// pulling their images.
 pub(crate) fn for_new_pods<'pod>(state: &State, pods: impl Iterator<Item = &'pod PodKey>) -> Option<Action> {
     let is_known = state.acknowledged.node_access.is_some();
     // Cache nodes of an earlier release would replace the access instead of adding to it.

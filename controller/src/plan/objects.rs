@@ -1,4 +1,5 @@
-//! Creates objects for every image that a pod uses, adopts those of others, and deletes expired ones.
+//! Creates objects for every image that a pod uses, adopts objects that someone else created, and deletes expired
+//! objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! Helps nodes that cannot pull kuik's own image because its registry is down. No proxy runs on such a node, but the
 //! cache nodes serve the image at a port of every node.
 //!
-//! Whether a node reaches that port depends on how the cluster implements Services, so the registry is tried in turn
-//! with it.
+//! Whether a node reaches that port depends on how the cluster implements Services, so pods alternate between that port
+//! and the registry.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::kubernetes::pod::{PodFacts, PodImage, PodKey, Waiting};
 
 /// How long only the registry is tried first. The kubelet has made one or two attempts by then.
 const DIRECT_FIRST: Duration = Duration::from_secs(10);
-/// How long each of the two is tried after that, starting with the cache.
+/// How long each source is tried after that. The cache and the registry alternate, starting with the cache.
 const TURN: Duration = Duration::from_secs(60);
 
 /// Returns kuik's own image as if a pod used it, so that it is cached. The pods that use it are in an ignored

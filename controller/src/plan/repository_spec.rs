@@ -64,7 +64,7 @@ pub(super) fn filters(spec: &RepositorySpec) -> Result<RegexSet, Vec<Problem>> {
             .filter_map(|filter| Some((filter.as_str(), Regex::new(filter).err()?)));
         let mut wrong: Vec<(&str, regex::Error)> = one_by_one.collect();
         if wrong.is_empty() {
-            // Each one is valid, but all together are too large.
+            // Each filter is valid, but together they are too large.
             wrong.push(("", error));
         }
         let problem = |(filter, error): &(&str, regex::Error)| {

@@ -10,18 +10,21 @@ use super::action::{Action, Restoration, RestoredImage};
 use crate::kubernetes::pod::{PodFacts, PodImage, PodKey, Waiting};
 use crate::state::{GrantKey, GrantResult, THROUGH_A_READY_PROXY};
 
-/// Time for a proxy that is starting or being replaced. The kubelet retries by itself after ten seconds.
+/// How long a node may have no ready proxy before original images are restored: the proxy may be starting or being
+/// replaced. The kubelet retries automatically after ten seconds.
 const PROXY_UNAVAILABLE: Duration = Duration::from_secs(10);
-/// The same for a pod whose containers are being created and that reports no error.
+/// Replaces `PROXY_UNAVAILABLE` for a container that is being created and reports no error.
 const PROXY_UNAVAILABLE_CREATING: Duration = Duration::from_secs(60);
-/// Time for sending the node access, which takes less than a second. The kubelet retries by itself after ten seconds.
+/// How long node access may be pending before original images are restored. Sending it takes less than a second, and
+/// the kubelet retries automatically after ten seconds.
 const NO_NODE_ACCESS: Duration = Duration::from_secs(10);
-/// Time for a pull that fails although a proxy is ready. The kubelet has made four attempts by then.
+/// How long a pull may fail although a proxy is ready. The kubelet has made four attempts by then.
 const PULL_FAILS: Duration = Duration::from_secs(90);
-/// The same on a node whose container runtime seems unable to use any proxy. The kubelet has made one or two attempts.
+/// Replaces `PULL_FAILS` on a node whose container runtime seems unable to use any proxy. The kubelet has made one or
+/// two attempts by then.
 const PULL_FAILS_AGAIN: Duration = Duration::from_secs(10);
-/// The same while the source may be unavailable. Then only the cache may have the image, and may be restarting, as
-/// after a power cut. Kubelets wait five minutes between attempts at most.
+/// Replaces `PULL_FAILS` while the source registry may be unavailable. Then only the cache may have the image, and the
+/// cache may be restarting, for example after a power cut. Kubelets wait at most five minutes between attempts.
 const PULL_FAILS_IN_OUTAGE: Duration = Duration::from_secs(10 * 60);
 
 pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
@@ -139,7 +142,7 @@ fn is_refused(view: &View<'_>, key: &PodKey, image: &PodImage) -> bool {
     private && is_denied
 }
 
-/// Whether the source of the image is unavailable, or the cache nodes do not say.
+/// Whether the image's source registry is unavailable, or the cache nodes have not reported its state.
 fn may_be_outage(view: &View<'_>, image: &PodImage) -> bool {
     let states = &view.state.image_states;
     let state = image.image.as_ref().and_then(|image| states.get(image));

@@ -49,7 +49,7 @@ fn add(action: &Action, view: &View<'_>, unsettled: &mut Touched) {
         Action::ChangeDesired(request) => desired(request, view, unsettled),
         Action::SetNodeAccess(request) => places(request, view, unsettled),
         Action::Grant { key, .. } | Action::Revoke { key } => _ = unsettled.grants.insert(key.clone()),
-        // Every plan includes these pods, and the list of grants touches everything.
+        // Every plan covers these pods anyway, and recording the list of grants touches all parts.
         Action::ListGrants { .. }
         | Action::Restore(_)
         | Action::FallBack(_)
@@ -59,7 +59,8 @@ fn add(action: &Action, view: &View<'_>, unsettled: &mut Touched) {
     }
 }
 
-/// Changes may arrive while a complete list is being sent, and some may not fit into a full message.
+/// Adds the repositories that a change of the desired images affects. Adds all touched repositories for a complete
+/// list, because changes may arrive while it is sent, and for a full message, which may omit some changes.
 fn desired(request: &ChangeDesiredRequest, view: &View<'_>, unsettled: &mut Touched) {
     let is_part = request.put.len().max(request.drop.len()) >= IMAGES_PER_MESSAGE_MAX;
     if request.replace || is_part {

@@ -11,7 +11,7 @@ use crate::kubernetes::events::Notice;
 use crate::plan::action::Action;
 use crate::state::CachedImages;
 
-/// An event is deleted after an hour.
+/// Interval between repeated events. An event is deleted after an hour.
 const REPEAT_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// The time of the last event of each CachedImage. Pure.

@@ -159,7 +159,7 @@ impl Executor {
                 Ok(Outcome::Revoked(key))
             }
             Action::SetNodeAccess(request) => {
-                // If no quorum has recorded it, the heartbeat has everything sent again later.
+                // If no quorum has recorded the node access, the heartbeat triggers a resend of everything later.
                 let _is_recorded = self.cache_nodes.set_node_access(request.clone()).await?;
                 Ok(Outcome::NodeAccessSet(request))
             }

@@ -27,7 +27,7 @@ struct Removal {
 }
 
 impl Removals {
-    /// Records an object that is being deleted, or that was deleted. `known` still contains the latter.
+    /// Records an object that is being deleted or was deleted. `known` must still contain a deleted object.
     pub(crate) fn observe(&mut self, change: &Change, known: &CachedImages, proxy_port: u16) {
         let object = match change {
             Change::Image(WatchEvent::Changed(_, object)) if object.meta().deletion_timestamp.is_some() => Some(object),
@@ -49,7 +49,8 @@ impl Removals {
         });
     }
 
-    /// Returns the events for images that a plan removes from the cache, and forgets those that it does not remove.
+    /// Returns the events for images that a plan removes from the cache, and forgets images that the plan does not
+    /// remove.
     pub(crate) fn started(&mut self, planned: Option<&ChangeDesiredRequest>) -> Vec<Action> {
         self.waiting
             .retain(|image, _| planned.is_some_and(|request| is_dropped(image, request)));

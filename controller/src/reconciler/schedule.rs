@@ -17,13 +17,15 @@ use crate::plan::action::{Action, ActionKey};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 /// The backoff for actions that kubelets wait for: the cache may recover at any moment.
 const URGENT_BACKOFF: Backoff = Backoff::new(BACKOFF.first, Duration::from_secs(5));
-/// Grants at once. Each may wait for a slow source; the cache nodes limit their own attempts.
+/// Maximum number of concurrent grant requests. Each may wait for a slow source registry; the cache nodes limit their
+/// own attempts.
 const GRANTS_MAX: usize = 4;
-/// Repositories and images that are checked at their sources at once. They may wait for slow sources, too.
+/// Maximum number of Repositories and images that are checked at their source registries concurrently. These checks may
+/// also wait for slow registries.
 const UPDATES_MAX: usize = 4;
-/// Pods changed at once. If all proxies are down, the API server must not be flooded.
+/// Maximum number of pods changed concurrently. If all proxies are down, the API server must not be flooded.
 const PODS_MAX: usize = 4;
-/// Events written at once.
+/// Maximum number of events written concurrently.
 const EVENTS_MAX: usize = 2;
 
 /// The planned and the running actions.
@@ -55,7 +57,7 @@ enum Lane {
 }
 
 impl Schedule {
-    /// Creates an empty schedule that runs up to `objects_max` changes to objects at once.
+    /// Creates an empty schedule that runs up to `objects_max` changes to objects concurrently.
     pub(crate) fn new(objects_max: usize) -> Self {
         Self {
             objects_max,

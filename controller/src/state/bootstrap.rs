@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use super::State;
 use crate::kubernetes::workload::WorkloadKind;
 
-/// The most images that cache nodes accept.
+/// Maximum number of bootstrap images that the cache nodes accept.
 const IMAGES_MAX: usize = 1000;
 
 impl State {
-    /// Returns the images of the pods and workloads in `namespaces`, in their order, and then those of all DaemonSets, which
-    /// provide network and volumes. `None` until all of them are known.
+    /// Returns the images of the pods and workloads in `namespaces`, in the order of the namespaces, followed by the
+    /// images of all DaemonSets, which provide networking and volumes. `None` until all pods and workloads are known.
     pub(crate) fn bootstrap_images(&self, namespaces: &[String]) -> Option<Vec<String>> {
         if !self.pods.is_synced() || !self.workloads.are_synced() {
             return None;

@@ -12,14 +12,14 @@ pub(crate) struct ByImage<K> {
     repositories: BTreeMap<String, Images<K>>,
 }
 
-/// Boxed, because each node of a B-tree reserves room for eleven entries, and most repositories have one image.
+/// Boxed, because each node of a B-tree reserves space for eleven entries, and most repositories have one image.
 type Images<K> = BTreeMap<Box<Image>, Box<Users<K>>>;
 
 /// The objects that name one image.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Users<K> {
     pub(crate) keys: BTreeSet<K>,
-    /// How often they name it in total. A pod may have it in several containers.
+    /// How often the objects name the image in total. A pod may use it in several containers.
     pub(crate) n_named: usize,
 }
 
@@ -62,7 +62,7 @@ impl<K> Default for ByImage<K> {
 }
 
 impl<K: Ord + Clone> ByImage<K> {
-    /// Records that `user` names `image` this many times.
+    /// Records that `user` names `image` `n_named` times.
     pub(crate) fn insert(&mut self, image: &Image, user: &K, n_named: usize) {
         let images = self.repositories.entry(image.repository().to_string()).or_default();
         let users = match images.get_mut(image) {

@@ -1,28 +1,30 @@
-//! Selects unused images that expire before their time, because the cache needs the space. Pure.
+//! Selects unused images that expire early, because the cache needs free space. Pure.
 //!
-//! The plan checks again whether anything uses them.
+//! The plan checks again whether anything uses the selected images.
 
 use jiff::{SignedDuration, Timestamp};
 
 use super::{State, is_deleting};
 use crate::crd::CachedImage;
 
-/// An image that was used more recently stays: the next job of the same kind may need it.
+/// Minimum time for which an image must be unused before it can expire early: the next job of the same kind may need
+/// it.
 const UNUSED_MIN: SignedDuration = SignedDuration::from_secs(10 * 60);
-/// Time between two selections. Until then, the cache nodes have deleted the copies of the last images, and have noticed
-/// whether they still need room.
+/// Time between two selections. It lets the cache nodes delete the blobs of the images selected last, and find out
+/// whether they still need free space.
 const INTERVAL: SignedDuration = SignedDuration::from_secs(90);
-/// Images selected at a time: at most this number, and at most one in [`SHARE`] of those that could be.
+/// Maximum number of images in one selection. A selection also takes at most one in [`SHARE`] of the eligible images,
+/// rounded up.
 const IMAGES_MAX: usize = 16;
 const SHARE: usize = 4;
 
-/// When an image became unused, and the name of its object: those that come first expire first.
+/// The position of an image in the order of early expiry: when it became unused, and the name of its CachedImage.
 type Position<'a> = (Timestamp, &'a str);
 
 /// The selected images.
 #[derive(Debug, Default)]
 pub(crate) struct EarlyExpiry {
-    /// The position of the last one. `None` while the cache has room.
+    /// The position of the last selected image. `None` while the cache has enough free space.
     last: Option<(Timestamp, String)>,
     selected_at: Option<Timestamp>,
 }
@@ -54,15 +56,16 @@ fn position(object: &CachedImage, now: Timestamp) -> Option<Position<'_>> {
 }
 
 impl State {
-    /// Whether the unused images could free so many bytes. Shared layers count for each image. Once some have expired, the
-    /// others follow: the cache nodes keep the first ones until there are enough.
+    /// Whether expiring the unused images could free at least `bytes`. A shared layer counts once for each image.
+    /// Always true once early expiry has begun, because the cache nodes keep the first expired images until enough have
+    /// expired.
     pub(crate) fn can_make_room(&self, bytes: u64, now: Timestamp) -> bool {
         let positions = self.images.iter().filter_map(|(_, object)| position(object, now));
         let states = positions.filter_map(|(_, name)| self.image_states.get(&self.images.image_of(name)?));
         bytes == 0 || self.early_expiry.last.is_some() || states.map(|state| state.size_bytes).sum::<u64>() >= bytes
     }
 
-    /// Lets a few more unused images expire if the cache needs room. Returns their number.
+    /// Selects a few more unused images to expire if the cache needs free space. Returns how many were selected.
     pub(crate) fn make_room(&mut self, is_needed: bool, now: Timestamp) -> usize {
         if !is_needed {
             self.early_expiry.last = None;

@@ -16,14 +16,15 @@ pub(crate) const THROUGH_A_READY_PROXY: &str = "through its proxy, which is read
 pub(crate) struct FailedPulls {
     /// Keyed by UID of the pod, name of the container, and whether it pulls through the proxy.
     since: BTreeMap<(String, String, bool), Timestamp>,
-    /// Containers of which one of these failures was due to a signature. Older kubelets report that only for a moment.
+    /// Containers with a pull that failed signature validation. Remembered because older kubelets report that only
+    /// briefly.
     bad_signatures: BTreeSet<(String, String, bool)>,
     /// Nodes whose container runtime seems unable to use a proxy.
     unable: BTreeSet<String>,
 }
 
 impl FailedPulls {
-    /// Checks the pods that wait. Between two attempts, a kubelet keeps reporting that the last one failed.
+    /// Checks the waiting pods. Between two attempts, a kubelet keeps reporting that the last attempt failed.
     pub(crate) fn observe(&mut self, pods: &Pods, now: Timestamp) {
         let notable = || pods.notable().map(|(_, pod)| pod);
         let failed_on: BTreeSet<&str> = notable().filter(|pod| has_failed(pod)).map(|pod| &*pod.node).collect();

@@ -10,8 +10,8 @@ use proto::v1::GrantInfo;
 
 /// How long a grant is kept after the namespace's last pod with a pull secret.
 pub(crate) const GRANT_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
-/// Minimum time for which a grant from an earlier leader is kept, even if it was not verified for long: its source may
-/// have been unavailable, and its pods may be back in the morning.
+/// Minimum time for which a grant from an earlier leader is kept, even if its last verification was long ago: its
+/// source registry may have been unavailable, and its pods may be back in the morning.
 const ADOPTED_KEPT_FOR_MIN: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// A namespace and a repository that its pods use.
@@ -57,8 +57,8 @@ impl std::fmt::Display for SecretName {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum GrantResult {
     Granted,
-    /// It was granted before, but now the source refuses the secrets, or they no longer exist. Cached images are still
-    /// served for a day.
+    /// The grant existed before, but now the source registry refuses the secrets, or the secrets no longer exist.
+    /// Cached images are still served for a day.
     GracePeriod,
     /// The repository is public.
     Public,
@@ -147,8 +147,8 @@ impl Grants {
         self.get(key).is_some_and(Grant::is_active)
     }
 
-    /// Records a result. If the source did not respond or a secret could not be read, an existing grant stays. If the
-    /// secret no longer exists, it ends after a while.
+    /// Records a result. If the source registry did not respond or a secret could not be read, an existing grant stays.
+    /// If the secret no longer exists, the grant enters its grace period.
     pub(crate) fn record(&mut self, key: GrantKey, result: GrantResult, tried: BTreeSet<SecretName>, now: Timestamp) {
         let before = self.all.get(&key);
         let active = before.filter(|before| before.is_active());
@@ -182,7 +182,7 @@ impl Grants {
         is_complete.then_some(self.listed_at)
     }
 
-    /// Whether the cache nodes can list grants. Those that cannot do not support adding node access, either.
+    /// Whether the cache nodes can list grants. Nodes that cannot list grants do not support adding node access either.
     pub(crate) fn can_be_listed(&self) -> bool {
         matches!(self.listing, Listing::Complete | Listing::Unconfirmed)
     }
@@ -193,7 +193,8 @@ impl Grants {
         self.n_invalidated += 1;
     }
 
-    /// Returns the number that a request for the list must carry until its answer arrives.
+    /// Returns how often the list was invalidated. A request for the list carries this number, so that an outdated
+    /// answer can be recognised.
     pub(crate) fn n_invalidated(&self) -> u64 {
         self.n_invalidated
     }
@@ -217,7 +218,7 @@ impl Grants {
         }
     }
 
-    /// Replaces the known grants by the listed ones, but keeps those that were recorded since the request.
+    /// Replaces the known grants with the listed grants, but keeps grants that were recorded since the request.
     fn record_complete_list(&mut self, grants: Vec<GrantInfo>, requested_at: Timestamp) {
         let listed_grants: BTreeMap<GrantKey, Grant> =
             grants.into_iter().map(|info| adopted(info, requested_at)).collect();
@@ -235,7 +236,7 @@ impl Grants {
         self.all.remove(key);
     }
 
-    /// Records which grants are in use, and forgets those that are unused and not in the cache.
+    /// Records which grants are in use, and forgets unused grants that the cache does not have.
     pub(crate) fn note_used<'a>(&mut self, known: impl Iterator<Item = (&'a GrantKey, bool)>, now: Timestamp) {
         for (key, is_used) in known {
             match self.all.get_mut(key) {
@@ -264,7 +265,7 @@ fn adopted(info: GrantInfo, now: Timestamp) -> (GrantKey, Grant) {
         } else {
             GrantResult::Granted
         },
-        // The cache cannot decrypt its credentials, so it is requested again at once.
+        // If the cache cannot decrypt the grant's credentials, the grant is requested again immediately.
         at: if info.sealed_with_lost_key {
             Timestamp::UNIX_EPOCH
         } else {

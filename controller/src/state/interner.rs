@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Below this size, it is not worth looking for unused values.
+/// Unused values are not removed until the interner has more than this number of values.
 const SWEPT_MIN: usize = 1000;
 
 /// The shared values, including some that are no longer in use.
 #[derive(Debug)]
 pub(super) struct Interner<T> {
     values: BTreeSet<Arc<T>>,
-    /// Number of values that were left after the last removal of unused ones.
+    /// Number of values that were left after unused values were last removed.
     n_stayed: usize,
 }
 
@@ -24,7 +24,7 @@ impl<T> Default for Interner<T> {
 }
 
 impl<T: Ord> Interner<T> {
-    /// Replaces `value` by the stored one that equals it, or stores it.
+    /// Replaces `value` with an equal stored value, or stores it if there is none.
     pub(super) fn share(&mut self, value: &mut Arc<T>) {
         match self.values.get(value) {
             Some(known) => *value = Arc::clone(known),

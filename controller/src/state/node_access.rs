@@ -4,9 +4,9 @@ use jiff::Timestamp;
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeAccessSync {
-    /// Since when node access waits without any of it being acknowledged.
+    /// Since when changes of node access have been pending without any acknowledgement.
     waits_since: Option<Timestamp>,
-    /// Whether the last attempt to send it failed.
+    /// Whether the last attempt to send node access failed.
     is_failing: bool,
 }
 
@@ -19,7 +19,7 @@ impl NodeAccessSync {
         }
     }
 
-    /// Records whether the cache nodes acknowledged it.
+    /// Records whether the cache nodes acknowledged the node access.
     pub(crate) fn finish(&mut self, is_confirmed: bool) {
         match is_confirmed {
             true => *self = Self::default(),
@@ -32,7 +32,7 @@ impl NodeAccessSync {
         self.is_failing
     }
 
-    /// Returns since when node access has waited to be sent, if any does.
+    /// Returns since when changes of node access have been pending, if there are any.
     pub(crate) fn waits_since(&self) -> Option<Timestamp> {
         self.waits_since
     }

@@ -1,5 +1,5 @@
-//! The cluster's pods, with indexes for all questions of a plan. Each change updates the indexes, because a scan of all
-//! pods takes a second in a large cluster.
+//! The cluster's pods, with indexes for every lookup that a plan makes. Each change updates the indexes, because a scan
+//! of all pods takes a second in a large cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ pub(crate) struct Pods {
     shared: Shared,
 }
 
-/// Values that pods have in common. There are many pods, but few ways to name an image.
+/// Interned values that pods share. A cluster has many pods, but few distinct image references.
 #[derive(Debug, Default)]
 struct Shared {
     images: Interner<NamedImage>,
@@ -90,8 +90,8 @@ impl Pods {
         self.index.proxies.contains_key(node)
     }
 
-    /// Returns the pods that may need something: those that wait for an image behind the proxy, those that fail
-    /// to pull any image, and pods with restored images or with v1's finalizer.
+    /// Returns the pods that may need an action: pods that wait for a rewritten image, fail to pull any image, have
+    /// restored images, or have v1's finalizer.
     pub(crate) fn notable(&self) -> impl Iterator<Item = (&PodKey, &PodFacts)> {
         self.known(self.index.notable.iter())
     }
@@ -102,7 +102,7 @@ impl Pods {
 }
 
 impl Shared {
-    /// Replaces values by equal ones that other pods have too.
+    /// Interns the values that the event's pod may share with other pods.
     fn by(&mut self, event: WatchEvent<PodKey, PodFacts>) -> WatchEvent<PodKey, Box<PodFacts>> {
         match event {
             WatchEvent::Listed(key, pod) => WatchEvent::Listed(key, self.share(pod)),

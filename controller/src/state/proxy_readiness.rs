@@ -14,7 +14,8 @@ pub(crate) struct ProxyReadiness {
 }
 
 impl ProxyReadiness {
-    /// Checks the pods that wait. The time starts when a rewritten image is waited for and no proxy is ready.
+    /// Checks the waiting pods. A node's timer starts when a pod waits for a rewritten image there and no proxy is
+    /// ready.
     pub(crate) fn observe(&mut self, pods: &Pods, now: Timestamp) {
         let waits = |pod: &PodFacts| {
             pod.images

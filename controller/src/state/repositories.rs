@@ -69,7 +69,7 @@ impl Repositories {
     }
 }
 
-/// Returns the namespace from which a Repository takes pull secrets, if any.
+/// Returns the grant key for the namespace from which a Repository takes pull secrets, if it names a namespace.
 pub(crate) fn configured_grant(object: &Repository) -> Option<GrantKey> {
     let namespace = object.spec.pull_secrets_namespace.as_deref()?;
     (!namespace.is_empty()).then(|| GrantKey {

@@ -14,8 +14,8 @@ pub(crate) struct Store<K, V> {
     synced: bool,
 }
 
-/// An object, and the last list that contained it. A second map for the duration of a list would need as much memory
-/// again.
+/// An object, and the number of the last list that contained it. Collecting each new list in a second map would double
+/// the memory usage.
 #[derive(Debug)]
 struct Entry<V> {
     object: V,
@@ -104,7 +104,7 @@ impl<K: Hash + Eq, V> Store<K, V> {
         self.objects.insert(key, entry);
     }
 
-    /// Whether a list was complete once. Before that, a missing object means nothing.
+    /// Whether a list has completed at least once. Until then, an object that is missing here may still exist.
     pub(crate) fn is_synced(&self) -> bool {
         self.synced
     }
@@ -131,8 +131,8 @@ impl<K: Hash + Eq, V> Store<K, V> {
 }
 
 impl<V: ResourceExt> Store<String, V> {
-    /// Like [`Store::apply`], but ignores changes that are older than the stored object: the watch reports our own
-    /// writes later, after the state before them.
+    /// Like [`Store::apply`], but ignores changes that are older than the stored object. The result of our own write is
+    /// stored immediately, and the watch may still deliver earlier versions after that.
     pub(crate) fn apply_newer(
         &mut self,
         event: WatchEvent<String, V>,
@@ -161,7 +161,7 @@ fn version(object: &impl ResourceExt) -> u64 {
 mod tests {
     use super::*;
 
-    /// A store, and the changes that it reported.
+    /// A `Store`, and the changes that it reported.
     #[derive(Default)]
     struct Recorder {
         store: Store<&'static str, u8>,

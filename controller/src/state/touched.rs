@@ -1,5 +1,5 @@
-//! Selects the parts of the state for the next plan: those that changed, and some of all others, because some actions
-//! become due by time alone.
+//! Selects the parts of the state for the next plan: the parts that changed, and a share of the unchanged parts,
+//! because some actions become due only through the passing of time.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ impl Touched {
         self.nodes.extend(other.nodes);
     }
 
-    /// Adds what depends on the use of an image in a namespace.
+    /// Adds the repository and the grant that are affected when a namespace uses an image.
     pub(crate) fn image(&mut self, namespace: &str, image: &Image) {
         let grant = GrantKey::new(namespace, image.repository());
         if !self.repositories.contains(&grant.repository) {
@@ -63,7 +63,7 @@ pub(crate) struct Scan {
 
 /// Minimum number of parts of each kind in one step of the scan.
 const SCAN_STEP_MIN: usize = 500;
-/// Kubernetes nodes in one step of the scan. Nothing about them becomes due by time alone.
+/// Number of Kubernetes nodes in one step of the scan. No action for a node becomes due just because time passes.
 const NODES_PER_SCAN_STEP: usize = 100;
 /// Number of steps for a scan of a large cluster.
 const SCAN_STEPS: usize = 12;

@@ -1,5 +1,5 @@
-//! Reports where `kubectl` shows it whether the cache has a quorum, would survive the loss of another cache node, and has
-//! room: in events on the StatefulSet of the cache nodes, and in conditions on their pods.
+//! Reports whether the cache has a quorum, would survive the loss of another cache node, and has free space. Uses
+//! events on the StatefulSet of the cache nodes and conditions on their pods, so that `kubectl` shows the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -25,11 +25,12 @@ use crate::cache_nodes::connections::list_nodes;
 use crate::kubernetes::events::{Events, Notice};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// An election takes a second or two, and the restart of a majority a little longer.
+/// How long the quorum must be lost before that is reported. An election takes a second or two, and the restart of a
+/// majority a little longer.
 const NO_QUORUM_AFTER: Duration = Duration::from_secs(30);
-/// Longer than the restart of a cache node takes.
+/// How long redundancy must be lost before that is reported. Longer than the restart of a cache node takes.
 const NO_REDUNDANCY_AFTER: Duration = Duration::from_secs(5 * 60);
-/// Fewer cache nodes never have a majority without one of them.
+/// Minimum number of cache nodes that can keep a majority after losing one node.
 pub(super) const REDUNDANT_FROM: u32 = 3;
 
 /// The state of the whole cluster.
@@ -41,10 +42,11 @@ pub(super) enum Availability {
 }
 
 impl Availability {
-    /// Derives it from the replies of all nodes that responded. `None` if they do not know it.
+    /// Derives the availability from the replies of all nodes that responded. `None` if the replies do not determine
+    /// it.
     fn of(replies: &[ListNodesReply]) -> Option<Self> {
         let with_quorum = replies.iter().filter(|reply| reply.has_quorum == Some(true));
-        // A node that has just started may not know all others or all copies yet.
+        // Take the maximum: a node that has just started may not know all other nodes or all replicas of blobs yet.
         let tolerance = with_quorum.filter_map(|reply| reply.failure_tolerance).max();
         if let Some(tolerance) = tolerance {
             return Some(Self::Tolerates(tolerance));
@@ -60,13 +62,13 @@ pub(super) struct Health {
     /// `None` if no node knows it.
     pub(super) availability: Option<Availability>,
     missing_copies: Option<MissingCopies>,
-    /// The copies that were found corrupt or missing, by the ordinal of their node.
+    /// The replicas of blobs that were found corrupt or missing, by the ordinal of their node.
     bad_copies: BTreeMap<u32, BadCopies>,
-    /// The largest lack of space that a node reports.
+    /// The largest space deficit that a node reports.
     shortage: Option<Shortage>,
-    /// The progress of the regular check of all blobs, by the ordinal of the node.
+    /// The progress of each node's scrub, by ordinal.
     scrubs: BTreeMap<u32, ScrubProgress>,
-    /// Number of removed images that stay for a day.
+    /// Number of removed images that stay on the disks for a day.
     n_kept_removed: u64,
     /// Each responding node's problem with the object store; empty if it has none.
     store_problems: Vec<String>,
@@ -174,8 +176,8 @@ fn redundancy_notice(report: Report) -> Notice {
     }
 }
 
-/// Checks the cache again and again, for as long as it is polled. A cache that is paused or being uninstalled has no
-/// problems. `room` says whether the cache needs room, or `None` if that is unknown.
+/// Checks the cache periodically, for as long as the future is polled. Reports no problems while the cache is paused or
+/// being uninstalled. `room` says whether the cache needs free space, and is `None` if that is unknown.
 pub(crate) async fn watch(
     client: Client,
     cache_nodes: CacheNodes,
@@ -253,7 +255,7 @@ mod tests {
         }
     }
 
-    /// Returns the reasons of all events about a cache that is in each state for that many minutes.
+    /// Returns the reasons of all events about a cache that stays in each state for the given number of minutes.
     fn reasons(replicas: u32, states: &[(Availability, u64)]) -> Vec<&'static str> {
         let (mut problems, mut now, mut reasons) = (Problems::new(), Instant::now(), Vec::new());
         for (availability, minutes) in states {

@@ -1,8 +1,9 @@
-//! The conditions on the pods of the cache nodes: whether the cache survives the loss of another one or of a machine, and
-//! whether it is full. `kubectl wait` can wait for them.
+//! The conditions on the pods of the cache nodes: whether the cache survives the loss of another cache node or of a
+//! machine, and whether it is full. `kubectl wait` can wait for these conditions.
 //!
-//! They are on the pods because the controller of StatefulSets deletes the conditions of others from their status. The
-//! pods themselves are the only record of what was written, so a new leader writes nothing that is already there.
+//! The conditions are on the pods because Kubernetes' StatefulSet controller deletes foreign conditions from the status
+//! of a StatefulSet. The pods themselves are the only record of what was written, so a new leader writes nothing that
+//! is already there.
 
 use std::time::Duration;
 
@@ -21,14 +22,14 @@ use super::observed::CacheNodeSet;
 
 const REDUNDANT: &str = "kuik.enix.io/Redundant";
 const FULL: &str = "kuik.enix.io/CacheFull";
-/// More cache nodes than any cluster has.
+/// Maximum number of pods to list. No cluster has this many cache nodes.
 const PODS_MAX: u32 = 100;
 /// Timeout for listing the pods, and for writing to all of them. The next check is soon.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// How long the cache must have no quorum, or no node that knows its state, before the pods say so. An election takes a
 /// second or two, and a new leader of the controllers has to connect first.
 const UNAVAILABLE_AFTER: Duration = Duration::from_secs(30);
-/// Pause after the API server denied the permission. An upgrade of the chart may grant it later.
+/// Pause after the API server denied permission to write the conditions. An upgrade of the chart may grant it later.
 const RETRY_DENIED_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// The content of a condition.
@@ -74,7 +75,8 @@ impl Finding {
         }
     }
 
-    /// Returns the finding for a cache that could lose a cache node, but not each of the machines of these `pods`.
+    /// Returns the finding for a cache that survives the loss of a cache node, but not the loss of a machine that
+    /// several of the `pods` share.
     fn of_machines(availability: Option<Availability>, pods: &[Pod]) -> Option<Self> {
         let Availability::Tolerates(tolerance) = availability? else {
             return None;
@@ -108,7 +110,7 @@ impl Finding {
         }
     }
 
-    /// Returns the condition to write to a pod. `None` if the pod has it.
+    /// Returns the condition to write to a pod. `None` if the pod already has it.
     fn missing_on(&self, pod: &Pod, now: Timestamp) -> Option<PodCondition> {
         let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
         let same_status = conditions.find(|condition| condition.type_ == self.kind && condition.status == self.status);
@@ -130,7 +132,7 @@ impl Finding {
 /// Keeps the conditions up to date.
 pub(super) struct PodConditions {
     client: Client,
-    /// The first of the latest checks that found no quorum, or nothing.
+    /// Since when every check has found no quorum, or no node that knows the state of the cache.
     unavailable_since: Option<Instant>,
     /// When the API server last denied the permission.
     denied_at: Option<Instant>,
@@ -145,8 +147,8 @@ impl PodConditions {
         }
     }
 
-    /// Returns the pods that can have the conditions. Call it before the state of the cache is queried: a pod that is
-    /// created after that query, in place of one that is gone, must not get a state from before.
+    /// Returns the pods that can have the conditions. Call it before querying the state of the cache: a replacement pod
+    /// that is created after the query must not get a state that is older than the pod.
     pub(super) async fn pods(&self, set: &CacheNodeSet) -> Vec<Pod> {
         let parameters = ListParams::default().labels_from(&set.pods).limit(PODS_MAX);
         match timeout(DEADLINE, self.api(set).list(&parameters)).await {
@@ -165,8 +167,8 @@ impl PodConditions {
         }
     }
 
-    /// Writes the conditions to those `pods` that lack them, or have ones that are out of date. `is_full` is `None` if
-    /// that condition should stay as it is.
+    /// Writes the conditions to the `pods` on which they are missing or out of date. `is_full` is `None` if the
+    /// `CacheFull` condition should stay as it is.
     pub(super) async fn update(
         &mut self,
         set: &CacheNodeSet,
@@ -221,8 +223,8 @@ impl PodConditions {
             if conditions.is_empty() {
                 continue;
             }
-            // Conditions are merged by type, so those of others stay. The uid makes the API server refuse a later pod of
-            // this name.
+            // Conditions are merged by type, so other conditions stay. The uid makes the API server refuse the patch
+            // for a later pod with the same name.
             let patch = json!({"metadata": {"uid": pod.uid()}, "status": {"conditions": conditions}});
             let patched = api
                 .patch_status(&pod.name_any(), &PatchParams::default(), &Patch::Strategic(patch))

@@ -1,4 +1,4 @@
-//! Reports cache nodes whose disks lose data: copies that were found corrupt or missing, by the regular check or by a pull.
+//! Reports cache nodes whose disks lose data: a scrub or a pull found replicas of blobs corrupt or missing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,23 +8,25 @@ use tokio::time::Instant;
 
 use crate::kubernetes::events::Notice;
 
-/// After a failure, copies are found one after another. Each report has other figures, and so is another event.
+/// Minimum time between two reports. After a disk failure, bad replicas are found one after another, and each report
+/// with different counts would create a new event.
 const REPORT_EVERY: Duration = Duration::from_secs(10 * 60);
-/// An event lasts an hour. A new leader does not report older findings again.
+/// Maximum age of a finding that is reported. An event lasts an hour, and a new leader must not report older findings
+/// again.
 const NEWS_MS: u64 = 3600 * 1000;
 
-/// Decides when to report them. Pure.
+/// Decides when to report corrupt disks. Pure.
 #[derive(Default)]
 pub(super) struct CorruptDisks {
-    /// The numbers of the last report, by ordinal.
+    /// The number of bad replicas in the last report, by ordinal.
     reported: BTreeMap<u32, u64>,
     reported_at: Option<Instant>,
 }
 
 impl CorruptDisks {
-    /// Returns the event that is due. `found` has the copies by the ordinal of their node.
+    /// Returns the event that is due. `found` has the bad replicas by the ordinal of their node.
     pub(super) fn observe(&mut self, found: &BTreeMap<u32, BadCopies>, now: Instant) -> Option<Notice> {
-        // A node forgets its number after a week.
+        // A node resets its count after a week.
         self.reported
             .retain(|ordinal, count| found.get(ordinal).is_none_or(|bad| bad.blobs >= *count));
         let is_news = |(ordinal, bad): (&u32, &BadCopies)| {
@@ -67,7 +69,7 @@ mod tests {
         let (mut disks, began) = (CorruptDisks::default(), Instant::now());
         let mut reports = Vec::new();
         for second in (0..3600).step_by(10) {
-            // One more is found each minute, for 15 minutes.
+            // One more bad replica is found each minute, for 15 minutes.
             let counts = [(1, (second / 60 + 1).min(15)), (2, 1)];
             let notice = disks.observe(&found(&counts, 0), began + Duration::from_secs(second));
             reports.extend(notice.map(|notice| (second, notice.warning, notice.text)));

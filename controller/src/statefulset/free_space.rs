@@ -1,6 +1,7 @@
-//! Whether the cache has room for new images, as its nodes report it. Pure.
+//! Whether the cache has free space for new images, as its nodes report it. Pure.
 //!
-//! While it has none, unused images expire early. If that does not help, users must know that nothing new is cached.
+//! While space is short, unused images expire early. If that does not help, users must be told that no new images are
+//! cached.
 
 use std::time::Duration;
 
@@ -11,15 +12,16 @@ use tokio::time::Instant;
 use super::problem::{Problem, Report};
 use crate::kubernetes::events::Notice;
 
-/// Unused images expire in the meantime, the last of them ten minutes after their last use.
+/// How long space must be short before the cache is reported as full. Unused images expire early during this time, but
+/// no sooner than ten minutes after their last use.
 const FULL_AFTER: Duration = Duration::from_secs(15 * 60);
 
-/// Whether images have to be removed to make room for others.
+/// Whether images have to be evicted to free space for new images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Room {
     Enough,
     Needed {
-        /// Freeing fewer bytes is of no use, since room is only needed for one large blob.
+        /// Minimum number of bytes to free. If the space is needed only for one large blob, freeing less does not help.
         bytes_min: u64,
     },
 }
@@ -30,10 +32,10 @@ impl Room {
     }
 }
 
-/// Returns whether images have to be removed to make room for others, given the replies of the nodes and their wanted
-/// number. `None` if no node reports it, as before an upgrade.
+/// Returns whether images have to be evicted to free space, given the replies of the nodes and the wanted number of
+/// cache nodes. `None` if no node reports whether it needs space, as before an upgrade.
 ///
-/// An image is removed from all nodes, so most of them have to need room.
+/// An image is evicted from all nodes, so a majority of the nodes must need space.
 pub(super) fn of(replies: &[SetSizeReply], replicas: u32) -> Option<Room> {
     let short = replies.iter().filter(|reply| reply.needs_room());
     let mut bytes: Vec<u64> = short.map(|reply| reply.blob_bytes).collect();
@@ -48,7 +50,7 @@ pub(super) fn of(replies: &[SetSizeReply], replicas: u32) -> Option<Room> {
 /// Decides when to report that the cache is full.
 pub(super) struct Fullness {
     full: Problem,
-    /// Most images were removed at once, and stay for a day.
+    /// Most images were removed at the same time, so they stay on the disks for a day.
     kept: Problem,
 }
 
@@ -67,7 +69,8 @@ impl Fullness {
         shortage: Option<&Shortage>,
         now: Instant,
     ) -> Option<Notice> {
-        // No room is requested for an image that is too large for the disks.
+        // Waiting images count too, because the nodes do not ask for free space for an image that is too large for the
+        // disks.
         let is_waiting = shortage.is_some_and(|shortage| shortage.waiting_count > 0);
         let report = self.full.observe(if is_waiting { Some(true) } else { needs_room }, now);
         report.map(|report| notice(report, shortage))
@@ -85,7 +88,7 @@ impl Fullness {
         Some(Notice::warning("RemovalDelayed", text))
     }
 
-    /// Returns whether the cache is full. `None` if that is unknown, or if it may still make room.
+    /// Returns whether the cache is full. `None` if that is unknown, or if the cache may still reclaim enough space.
     pub(super) fn is_full(&self, needs_room: Option<bool>) -> Option<bool> {
         match self.full.is_reported() {
             true => Some(true),
@@ -95,7 +98,7 @@ impl Fullness {
 }
 
 fn notice(report: Report, shortage: Option<&Shortage>) -> Notice {
-    // The names come last, since the text of an event may be cut.
+    // The image names come last, because the text of an event may be truncated.
     let details = shortage.map(|shortage| format!(": {shortage}")).unwrap_or_default();
     match report {
         Report::Exists => Notice::warning(
@@ -136,7 +139,7 @@ mod tests {
             (vec![short], 3, Some(false)),
             (vec![short, has_room], 2, Some(false)),
             (vec![short], 1, Some(true)),
-            // Nodes are leaving.
+            // Nodes are being decommissioned.
             (vec![short, short, has_room, has_room, has_room], 3, Some(false)),
         ];
         for (replies, replicas, expected) in table {

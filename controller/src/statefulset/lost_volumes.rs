@@ -1,5 +1,5 @@
-//! Reports cache nodes whose volume cannot follow them: it is bound to a machine that has left the cluster, so their pod
-//! stays Pending. If configured, replaces such a volume.
+//! Reports cache nodes whose volume is bound to a machine that was removed from the cluster, so that their pod stays
+//! Pending. Replaces such a volume if configured to.
 
 mod search;
 
@@ -23,16 +23,17 @@ use crate::metrics;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout of one check, which makes a few small requests per cache node.
 const CHECK_DEADLINE: Duration = Duration::from_secs(60);
-/// Some clusters delete the Node object of a machine that restarts, and create it again.
+/// How long a volume must be lost before it is reported. Some clusters delete the Node object of a machine that
+/// restarts, and create it again.
 const REPORT_AFTER: Duration = Duration::from_secs(60);
-/// The same, for a machine that is being repaired.
+/// How long a volume must be lost before it is replaced. Its machine may only be under repair.
 const REPLACE_AFTER: Duration = Duration::from_secs(10 * 60);
 const EVENT_ACTION: &str = "Storing";
 
 /// The volumes that are lost now.
 #[derive(Default)]
 struct LostVolumes {
-    /// By the unique id of their claim: a new claim is a new volume.
+    /// The lost volumes by the UID of their claim: a new claim means a new volume.
     by_claim: BTreeMap<String, Lost>,
 }
 
@@ -43,7 +44,7 @@ struct Lost {
 }
 
 impl LostVolumes {
-    /// Replaces the lost volumes by those that were found now. Returns those to report.
+    /// Replaces the known lost volumes with `found`. Returns the volumes to report.
     fn observe(&mut self, found: Vec<LostVolume>, now: Instant) -> Vec<LostVolume> {
         let mut before = std::mem::take(&mut self.by_claim);
         let mut due = Vec::new();
@@ -59,7 +60,8 @@ impl LostVolumes {
         due
     }
 
-    /// Returns the volumes that have been lost for long enough to report them, and the number of the others.
+    /// Returns the volumes that have been lost for long enough to be reported, and the number of more recently lost
+    /// volumes.
     fn lasting(&self, now: Instant) -> (Vec<&LostVolume>, usize) {
         let is_lasting = |lost: &&Lost| now.saturating_duration_since(lost.since) >= REPORT_AFTER;
         let lasting: Vec<_> = self.by_claim.values().filter(is_lasting).collect();
@@ -68,7 +70,7 @@ impl LostVolumes {
     }
 
     /// Returns the volume to replace. `None` if several are lost: after a failure of that size, a person should decide
-    /// which machines are gone for good.
+    /// which machines are permanently gone.
     fn to_replace(&self, now: Instant) -> Option<&LostVolume> {
         let mut all = self.by_claim.values();
         let (Some(lost), None) = (all.next(), all.next()) else {
@@ -78,7 +80,8 @@ impl LostVolumes {
     }
 }
 
-/// Whether the cache can lose the disk of one cache node: it has a quorum, and all others are ready.
+/// Whether the cache can afford to lose the disk of one cache node: it has a quorum, and all other cache nodes are
+/// ready.
 fn is_safe(n_ready: usize, replicas: u32, availability: Option<Availability>) -> bool {
     let has_quorum = matches!(availability, Some(Availability::Tolerates(_)));
     has_quorum && u32::try_from(n_ready).is_ok_and(|n_ready| n_ready.saturating_add(1) >= replicas)
@@ -103,7 +106,8 @@ pub(crate) struct Watch {
     namespace: String,
     replaces: bool,
     lost: LostVolumes,
-    /// Gets the volumes that are lost now, for the cache nodes. `None` until this controller knows.
+    /// Publishes the currently lost volumes, which are sent to the cache nodes. `None` until this controller knows
+    /// them.
     found: watch::Sender<Option<proto::v1::LostVolumes>>,
 }
 
@@ -120,12 +124,13 @@ impl Watch {
         }
     }
 
-    /// Returns the volumes that are lost now, after each check.
+    /// Returns a receiver for the lost volumes, which is updated after each check.
     pub(crate) fn found(&self) -> watch::Receiver<Option<proto::v1::LostVolumes>> {
         self.found.subscribe()
     }
 
-    /// Checks again and again, until `sets` end. A cache that is paused or being uninstalled misses no volume.
+    /// Checks periodically, until the `sets` channel closes. Does not check while the cache is paused or being
+    /// uninstalled.
     pub(crate) async fn run(mut self, mut sets: watch::Receiver<Option<CacheNodeSet>>) {
         loop {
             let set = sets.wait_for(|set| set.as_ref().is_some_and(|set| set.size.is_some()));
@@ -171,8 +176,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Publishes the volumes that have been lost for long enough. A new leader first says nothing, so that the cache nodes go
-    /// on to report those of the previous one.
+    /// Publishes the volumes that have been lost for long enough. A new leader publishes nothing until that is true of
+    /// all lost volumes, so that the cache nodes keep reporting the volumes that the previous leader found.
     fn publish(&self, now: Instant) {
         let (lasting, n_new) = self.lost.lasting(now);
         if n_new == 0 || self.found.borrow().is_some() {

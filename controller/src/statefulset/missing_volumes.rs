@@ -16,12 +16,12 @@ use crate::config::Install;
 use crate::kubernetes::events::{Events, Notice};
 use crate::metrics;
 
-/// An event is deleted after an hour, and should still be there for someone who looks now and then.
+/// Interval between checks. An event is deleted after an hour, so the warning is repeated to keep it visible.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30 * 60);
 /// Pause after the API server did not respond.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
-/// Checks the StatefulSet again and again, for as long as it is polled.
+/// Checks the StatefulSet periodically, for as long as the future is polled.
 pub(crate) async fn watch(client: Client, install: Install) -> Infallible {
     loop {
         let pause = match check(&client, &install).await {

@@ -7,10 +7,10 @@ use tokio::time::Instant;
 use super::problem::{Problem, Report};
 use crate::kubernetes::events::Notice;
 
-/// Longer than a restart of the store takes.
+/// How long a problem must last before it is reported. Longer than a restart of the object store takes.
 const REPORTED_AFTER: Duration = Duration::from_secs(60);
 
-/// Decides when to report them. Pure.
+/// Decides when to report problems with the object store. Pure.
 pub(super) struct StoreReports(Problem);
 
 impl StoreReports {
@@ -18,7 +18,8 @@ impl StoreReports {
         Self(Problem::new(REPORTED_AFTER))
     }
 
-    /// Returns the event that is due. `problems` has a line from each node that responds, an empty one if it has none.
+    /// Returns the event that is due. `problems` has one line from each responding node, which is empty if that node
+    /// has no problem.
     pub(super) fn observe(&mut self, problems: &[String], now: Instant) -> Option<Notice> {
         let first = problems.iter().find(|problem| !problem.is_empty());
         let exists = (!problems.is_empty()).then_some(first.is_some());

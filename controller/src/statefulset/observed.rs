@@ -16,7 +16,7 @@ use super::scale::{Size, wanted_size};
 use crate::config::Install;
 use crate::kubernetes::events::{Events, Notice};
 
-/// The parts of the StatefulSet that matter here. Its status, which changes all the time, is not among them.
+/// The parts of the StatefulSet that matter here. Omits the status, which changes all the time.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct CacheNodeSet {
     /// The object that events are about.

@@ -1,13 +1,13 @@
 //! Decides when to report a problem. Pure.
 //!
-//! It is reported once it has lasted for a while, again now and then, and when it has ended. So one that comes and goes
-//! causes no flood of events.
+//! A problem is reported once it has lasted for a while, periodically while it lasts, and when it has ended. A flapping
+//! problem therefore causes no flood of events.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// An event is deleted after an hour, and should still be there for someone who looks now and then.
+/// Default interval between repeated reports. An event is deleted after an hour, so it is repeated to stay visible.
 const REPEAT_AFTER: Duration = Duration::from_secs(30 * 60);
 /// How long a problem must be gone before it counts as ended.
 const ENDS_AFTER: Duration = Duration::from_secs(30);
@@ -15,10 +15,10 @@ const ENDS_AFTER: Duration = Duration::from_secs(30);
 /// The history of one problem.
 #[derive(Debug)]
 pub(super) struct Problem {
-    /// How long it must last before it is reported.
+    /// How long the problem must last before it is reported.
     begins_after: Duration,
     repeat_after: Duration,
-    /// The first of the latest observations that contradict the last report.
+    /// Since when every observation has contradicted the last report.
     changed_at: Option<Instant>,
     /// Time of the last warning. `None` if the problem was never reported, or has ended.
     warned_at: Option<Instant>,
@@ -41,7 +41,7 @@ impl Problem {
         }
     }
 
-    /// Makes it be reported again after another time than half an hour.
+    /// Sets the interval between repeated reports, which is half an hour by default.
     pub(super) fn repeated_after(self, repeat_after: Duration) -> Self {
         Self { repeat_after, ..self }
     }

@@ -1,4 +1,4 @@
-//! Reports the progress while the cache nodes make missing copies, as after a disk was replaced.
+//! Reports the progress while the cache nodes create missing replicas of blobs, for example after a disk was replaced.
 
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use tokio::time::Instant;
 use super::problem::{Problem, Report};
 use crate::kubernetes::events::Notice;
 
-/// The copies of a new image take seconds, and are no news.
+/// How long replicas must be missing before that is reported. Replicating a new image takes seconds, and is not worth
+/// an event.
 const REPORT_AFTER: Duration = Duration::from_secs(60);
-/// Each report has other figures, and so is another event.
+/// Interval between progress reports. Each report has different counts, and so creates a new event.
 const REPEAT_AFTER: Duration = Duration::from_secs(10 * 60);
 
-/// Adds up the copies that the nodes lack, given the reply of each node. `None` if that is unknown: a node does not report
-/// them, or none are missing except perhaps on a node that did not respond.
+/// Adds up the replicas of blobs that the nodes lack, given the reply of each node. `None` if the sum is unknown: a
+/// reply has no count, or the responding nodes lack nothing but another node did not respond.
 pub(super) fn missing(replies: &[Option<ListNodesReply>]) -> Option<MissingCopies> {
     let reported = replies.iter().flatten().map(|reply| reply.missing_copies);
     let reported: Vec<MissingCopies> = reported.collect::<Option<_>>()?;
@@ -25,7 +26,7 @@ pub(super) fn missing(replies: &[Option<ListNodesReply>]) -> Option<MissingCopie
     (sum.blobs > 0 || reported.len() == replies.len()).then_some(sum)
 }
 
-/// Decides when to report the missing copies.
+/// Decides when to report missing replicas of blobs.
 pub(super) struct CopyProgress {
     missing: Problem,
 }

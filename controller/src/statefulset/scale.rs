@@ -1,7 +1,8 @@
-//! Tells the cache nodes how many of them there should be: the replicas of their StatefulSet.
+//! Tells the cache nodes how many of them there should be: `spec.replicas` of their StatefulSet.
 //!
-//! A cache node that is stopped leaves the cluster if it is beyond that number, and only restarts otherwise. It waits a
-//! second or two for the news, so a change is sent at once. In return, the nodes say whether they need room.
+//! A cache node that is stopped is decommissioned if its ordinal is beyond that size, and otherwise only restarts. The
+//! node waits just a second or two for a new size, so a change is sent immediately. The replies say whether the nodes
+//! need free space.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -20,12 +21,12 @@ use super::free_space::{self, Room};
 use super::observed::CacheNodeSet;
 use crate::cache_nodes::{CacheNodes, CacheNodesError, with_deadline};
 
-/// Head start of a node before the next one is called too. A node that works responds sooner.
+/// Hedge delay: the time between the call to one node and the call to the next. A healthy node responds sooner.
 const HEAD_START: Duration = Duration::from_millis(300);
-/// Pause after no node accepted the size. The first node waits for it before it founds a cluster: at an installation, it
-/// looks for other nodes for longer than this.
+/// Pause after no node accepted the size. The first node waits for the size before it bootstraps a cluster. During an
+/// installation, that node looks for other nodes for longer than this pause anyway.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// After this time without a node that accepted the size, a warning says why. An empty cache cannot begin without it.
+/// If no node accepts the size for this long, a warning says why. An empty cache cannot bootstrap without the size.
 const WARN_AFTER: Duration = Duration::from_secs(60);
 /// Pause after a node accepted the size.
 const RESEND_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,8 +51,8 @@ impl Size {
     }
 }
 
-/// Returns the size to send. `None` if it should stay as it is: 0 replicas are a pause, and a StatefulSet that is being
-/// deleted is an uninstall. The cache nodes keep their places in both.
+/// Returns the size to send. `None` if the size should stay as it is: a StatefulSet that is scaled to 0 is paused, and
+/// one that is being deleted is being uninstalled. In both cases the cache nodes remain members of the cluster.
 pub(super) fn wanted_size(set: &StatefulSet) -> Option<Size> {
     if set.metadata.deletion_timestamp.is_some() {
         return None;
@@ -65,9 +66,9 @@ pub(super) fn wanted_size(set: &StatefulSet) -> Option<Size> {
     })
 }
 
-/// Sends the size after each change of the StatefulSet, and again and again in between. Each time it comes with the
-/// volumes that are lost then. `needs_room` gets whether the cache needs room after each time, or `None` if that is
-/// unknown.
+/// Sends the size after each change of the StatefulSet, and periodically in between. Each request includes the
+/// currently lost volumes. After each request, `needs_room` receives whether the cache needs free space, or `None` if
+/// that is unknown.
 pub(crate) async fn keep_sending(
     cache_nodes: CacheNodes,
     mut sets: watch::Receiver<Option<CacheNodeSet>>,
@@ -142,8 +143,9 @@ fn is_worth_a_warning(refused_since: &mut Option<Instant>, now: Instant) -> bool
 }
 
 impl CacheNodes {
-    /// Sends the size to every node, without waiting long for any of them: also to nodes that have not joined the cluster.
-    /// Succeeds if a node has recorded it, and returns the replies of all nodes that have.
+    /// Sends the size to every node, including nodes that have not joined the cluster. A slow node delays the call to
+    /// the next node only by the hedge delay. Returns the replies of all nodes that accepted the size, and fails if
+    /// none did.
     async fn set_size(&self, request: &SetSizeRequest) -> Result<Vec<SetSizeReply>, CacheNodesError> {
         let channels = self.channels.borrow().clone();
         let calls = (0..)
@@ -241,7 +243,7 @@ mod tests {
         while_watching_room(nodes, async |sets, _| story(sets).await).await;
     }
 
-    /// The same for a story that also follows whether the cache needs room.
+    /// Like `while_sending`, for a scenario that also observes whether the cache needs free space.
     async fn while_watching_room(
         nodes: &[&FakeNode],
         story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<Room>>),

@@ -1,4 +1,4 @@
-//! Reports how far each cache node has checked the blobs on its disk.
+//! Reports the progress of each cache node's scrub, which checks the blobs on its disk.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use proto::v1::ScrubProgress;
 
 use crate::kubernetes::events::Notice;
 
-/// There is an event each time that so many more percent are checked.
+/// An event is written each time the progress reaches a multiple of this percentage.
 const STEP_PERCENT: u32 = 25;
 
-/// Decides when to report it. Pure.
+/// Decides when to report the progress. Pure.
 #[derive(Default)]
 pub(super) struct ScrubReports {
     /// The furthest progress of the current round, by ordinal. New blobs may lower the percentage for a while.

@@ -1,8 +1,8 @@
 //! Lets containers fall back to the cache.
 //!
-//! Only the webhook knows all opt-outs, and which namespace may use a private image. So a dry run asks it first, and a pod
-//! that it would not rewrite is never changed. Its answer covers all containers, but only those that wait get a new image:
-//! the others would restart.
+//! Only the webhook knows all opt-outs, and which namespace may use a private image. So a dry run asks the webhook
+//! first, and a pod that it would not rewrite is never changed. Its answer covers all containers, but only waiting
+//! containers get a new image, because running containers would restart.
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::Patch;
@@ -22,7 +22,7 @@ impl Executor {
         keep_rewritten(&mut fallback, &answer)?;
         let patch = Patch::Strategic(fallback_patch(&fallback));
         let patched = pods.patch(&name, &as_controller(), &patch).await?;
-        // The webhook may have changed its mind.
+        // The webhook may decide differently than in the dry run.
         keep_rewritten(&mut fallback, &patched)?;
         for (_, original) in &fallback.images {
             tracing::info!(pod = %fallback.pod, image = original, "pod falls back to the cache");

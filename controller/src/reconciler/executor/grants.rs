@@ -12,8 +12,8 @@ use crate::image::Image;
 use crate::kubernetes::events::Notice;
 use crate::state::{GrantKey, GrantResult, SecretName};
 
-/// No further image is tried after this time. A last attempt and the check for an existing admission have their own
-/// timeouts, and still end before that of the action.
+/// No further image is tried after this time. The last attempt and the check for an existing admission have their own
+/// timeouts, and still end before the action times out.
 const TRYING_MAX: Duration = Duration::from_secs(15);
 
 impl Executor {

@@ -1,7 +1,7 @@
 //! Reads pull secrets, and the service accounts that name them, one by one and only when they are tried.
 //!
-//! Unreadable ones are skipped, as a kubelet does, so that the others still work. The reader remembers that it skipped
-//! something, because then a missing login proves nothing.
+//! Unreadable objects are skipped, as a kubelet does, so that the readable secrets still work. The reader remembers
+//! that it skipped an object, because then a missing login proves nothing.
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};

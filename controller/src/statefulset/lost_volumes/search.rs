@@ -13,8 +13,8 @@ use tokio::time::sleep;
 
 /// Name of the volume with a cache node's data in the chart's StatefulSet.
 const DATA: &str = "kuik-data";
-/// Labels that belong to one machine, without their domain. Volumes are bound to such a label if they are on a disk of that
-/// machine; others are bound to a zone, in which another machine may start at any time.
+/// Names of the labels that identify one machine, without their domain. A volume on a machine's own disk is bound to
+/// such a label. Other volumes are bound to a zone, in which another machine may start at any time.
 const MACHINE_LABELS: [&str; 5] = ["hostname", "host", "node", "nodename", "nodeid"];
 /// How often to check whether a claim is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -32,7 +32,8 @@ pub(super) struct LostVolume {
 }
 
 impl LostVolume {
-    /// Returns the labels of its metric. `pod` would be the pod that reports the metric.
+    /// Returns the labels of the volume's metric. The pod's label is `cache_pod`, because `pod` is the pod that exports
+    /// the metric.
     pub(super) fn labels(&self) -> [(&'static str, String); 4] {
         [
             ("cache_pod", self.pod.clone()),
@@ -43,14 +44,14 @@ impl LostVolume {
     }
 }
 
-/// The result of one search.
+/// The result of one scan for lost volumes.
 pub(super) struct Findings {
     pub(super) lost: Vec<LostVolume>,
     /// Number of cache nodes that are ready.
     pub(super) n_ready: usize,
 }
 
-/// The kinds of objects that the search reads.
+/// API clients for the kinds of objects that a scan for lost volumes reads.
 pub(super) struct Search {
     pods: Api<Pod>,
     claims: Api<PersistentVolumeClaim>,
@@ -121,8 +122,8 @@ impl Search {
         Ok(false)
     }
 
-    /// Deletes the claim, and then the pod: the StatefulSet creates both again. Deletes neither if it is not the one that
-    /// was found. If this ends early, the StatefulSet creates the missing claim for the old pod.
+    /// Deletes the claim and then the pod, so that the StatefulSet recreates both. Skips an object whose UID differs
+    /// from the UID in `lost`. If this is interrupted, the StatefulSet creates the missing claim for the old pod.
     pub(super) async fn replace(&self, lost: &LostVolume) -> Result<(), kube::Error> {
         delete(&self.claims, &lost.claim, &lost.claim_uid).await?;
         // While the old claim exists, the new pod would use it.
@@ -173,8 +174,8 @@ struct Machines {
     names: BTreeSet<String>,
 }
 
-/// Returns the machines that can mount a volume, for each alternative of its node affinity. Empty if it is not bound to
-/// machines.
+/// Returns the machines that can mount a volume, for each term of its node affinity. Empty if the volume is not bound
+/// to machines.
 fn machines(volume: &PersistentVolume) -> Vec<Machines> {
     let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
     let terms = affinity.and_then(|affinity| affinity.required.as_ref());
