@@ -1,4 +1,4 @@
-//! Starts the parts of the webhook, for the program and for tests within one process.
+//! Starts the parts of the webhook, for the binary and for in-process tests.
 
 use std::sync::{Arc, Mutex};
 
@@ -19,9 +19,9 @@ use crate::reviewer::Reviewer;
 use crate::server;
 use crate::serving_certificate::ServingCertificate;
 
-/// Starts the webhook on a bound listener. It becomes ready once it has a policy and a certificate and a cache node has
-/// answered. Before that it could rewrite nothing, while another replica may. Without a `client`, other admission
-/// policies are not tried with rewritten images.
+/// Starts the webhook on a bound listener. The webhook becomes ready once it has a policy and a certificate and a cache
+/// node has answered. Until then it could rewrite nothing, while another webhook pod may be able to. Without a
+/// `client`, rewritten images are not checked against other admission policies.
 pub fn start(
     config: &Config,
     client: Option<Client>,

@@ -1,9 +1,9 @@
-//! Queries the cache nodes which images a namespace may pull through them.
+//! Asks the cache nodes which images a namespace may pull through them.
 //!
-//! The query goes to one node after the other until one answers, all within [`ANSWER_DEADLINE`]. If a node fails, the
-//! next one follows at once; if it is slow, the next one is queried as well. The same goes for a node that is not ready or
-//! does not reach a source registry: another one may. The same image goes to the same node first, so that many pods of
-//! one rollout cost one request to its source registry.
+//! The query goes to one node after the other until a node answers, all within [`ANSWER_DEADLINE`]. If a node fails,
+//! the next node is queried immediately; if a node is slow, the next node gets a hedged request. The next node is also
+//! queried if a node is not ready or cannot reach a source registry, because another node may do better. The same image
+//! goes to the same node first, so that many pods of one rollout cost one request to the source registry.
 
 mod connect;
 mod node_set;
@@ -30,7 +30,8 @@ use node_set::NodeSet;
 /// Timeout of a query to all nodes; after it nothing is rewritten. Two thirds of the shortest timeout that API servers
 /// give a webhook.
 pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_millis(1200);
-/// After this time without an answer, the next node is queried as well; most answers take a few milliseconds.
+/// Hedge delay: after this time without an answer, the next node is queried as well. Most answers take a few
+/// milliseconds.
 const HEDGE_AFTER: Duration = Duration::from_millis(300);
 /// The timeout that is sent to a node is shorter by this, so that its answer arrives in time.
 const ANSWER_MARGIN: Duration = Duration::from_millis(50);
@@ -125,7 +126,7 @@ impl CacheNodes {
         Ok(request.references.into_iter().zip(answers).collect())
     }
 
-    /// Returns the first answer that no other node can improve, or the one that admits the most images.
+    /// Returns the first answer that no other node can improve, or else the answer that admits the most images.
     async fn query_nodes(&self, request: &AdmitRequest, deadline: Instant) -> Option<Vec<ImageAdmission>> {
         let mut nodes = self.ranked(request).into_iter();
         let mut queries = FuturesUnordered::new();
@@ -151,7 +152,7 @@ impl CacheNodes {
         }
     }
 
-    /// Returns the nodes by rendezvous hashing of the request, those that failed recently last.
+    /// Returns the nodes in rendezvous hashing order for the request. Nodes that failed recently come last.
     fn ranked(&self, request: &AdmitRequest) -> Vec<Arc<Node>> {
         let now = Instant::now();
         let mut nodes = self.nodes.current();
@@ -208,8 +209,8 @@ impl Node {
     }
 }
 
-/// Marks the node as failed when it is dropped before an answer: because the node failed, or because another one was
-/// faster.
+/// Marks the node as failed if the guard is dropped before an answer arrives, either because the node failed or because
+/// another node was faster.
 struct FailureGuard<'node> {
     node: &'node Node,
 }

@@ -1,6 +1,6 @@
 //! Configuration of the webhook: parses TOML into a checked [`Config`].
 //!
-//! An unknown key is refused with its name and line. Settings that may change while the program runs are in the policy
+//! An unknown key is refused with its name and line. Settings that may change while the webhook runs are in the policy
 //! file.
 
 use std::collections::BTreeSet;
@@ -39,10 +39,10 @@ pub struct Config {
     pub serving: CertificateFiles,
     /// Client certificate for the cache nodes; reloaded when it changes.
     pub tls: Option<TlsFiles>,
-    /// Cache nodes, at most 99. They list the others.
+    /// Cache nodes, at most 99. Further nodes are discovered through these nodes.
     pub nodes: Vec<NodeAddress>,
-    /// URLs of gRPC ports at which any cache node responds, such as that of a Service. Used until a node has listed all of
-    /// them, and while no node responds.
+    /// URLs of gRPC ports at which any cache node responds, such as the URL of a Service. Used until a node has
+    /// returned the list of all nodes, and while no node responds.
     pub seeds: Vec<Uri>,
     /// The DaemonSet of the proxies.
     pub proxy: ProxyDaemonSet,

@@ -1,9 +1,9 @@
 //! Finds out whether the cluster's other admission policies accept the rewritten images of a pod.
 //!
 //! A policy that compares image names runs after all mutations. If it allows only `quay.io/`, it refuses
-//! `localhost:7439/quay.io/...`, and the pod is never created. Only a trial can tell. So the webhook creates the
-//! rewritten pod by a dry run. If that is refused, it also tries the original pod: if that one is accepted, its images
-//! are left alone.
+//! `localhost:7439/quay.io/...`, and the pod is never created. The only way to find out is a trial: the webhook creates
+//! the rewritten pod in a dry run. If that is refused, the webhook also tries the original pod. If the original pod is
+//! accepted, its images are not rewritten.
 //!
 //! The result applies to all pods of the namespace with images of the same names, and is renewed in the background. An
 //! inconclusive trial keeps the previous result and is repeated soon. Without a previous result, images count as
@@ -33,7 +33,7 @@ use crate::pod::Pod;
 const ANNOTATION_TRIAL: &str = "kuik.enix.io/trial";
 /// A result older than this is renewed, because a policy may have changed.
 const RESULT_VALID_FOR: Duration = Duration::from_secs(60);
-/// Pause before a trial is repeated that was inconclusive.
+/// Pause before an inconclusive trial is repeated.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// Maximum number of cached results, at some hundred bytes each.
 const RESULTS_MAX: usize = 4096;
@@ -127,8 +127,8 @@ impl ImagePolicies {
         }
     }
 
-    /// Returns the message of a policy that recently refused a pod of `namespace`. That is reason enough not to change
-    /// the images of a running pod, which cannot be tried.
+    /// Returns the message of a policy that recently refused a pod of `namespace`. A change to a running pod cannot be
+    /// checked by a trial, so such a refusal is reason enough not to change its images.
     pub(crate) fn refusal_in(&self, namespace: &str) -> Option<String> {
         let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
         let in_namespace = results.iter().filter(|(key, _)| key.namespace == namespace);
@@ -139,8 +139,8 @@ impl ImagePolicies {
         messages.next()
     }
 
-    /// Returns the result for `key`, and starts a trial if there is none or it is too old. An old result is used until
-    /// then.
+    /// Returns the result for `key`, and starts a trial if there is no result or it is too old. The old result is used
+    /// until the trial ends.
     fn result<F>(&self, key: Key, trial: impl FnOnce() -> F) -> watch::Receiver<Option<Verdict>>
     where
         F: Future<Output = Option<Verdict>> + Send + 'static,
@@ -204,7 +204,7 @@ fn trial_of(object: &RawValue, patch: &Patch) -> Option<Value> {
     let mut pod: Value = serde_json::from_str(object.get()).ok()?;
     json_patch::patch(&mut pod, patch).ok()?;
     let metadata = pod.get_mut("metadata")?.as_object_mut()?;
-    // The real pod may exist before the trial has ended.
+    // Use a generated name, because the real pod may be created before the trial has ended.
     if let Some(name) = metadata.remove("name").as_ref().and_then(Value::as_str) {
         metadata.insert("generateName".to_owned(), json!(format!("{name}-")));
     }

@@ -3,7 +3,8 @@
 //! The decision is a pure function, [`rewrite::rewrite`], of the pod, the rules and the answers of the cache nodes.
 //! Everything around it fails open: in doubt, the pod stays as it was, and an annotation says why.
 //!
-//! It deliberately has no state that a second replica would need, reads no Secret, and writes nothing to Kubernetes.
+//! The webhook deliberately has no state that a second webhook pod would need, reads no Secret, and writes nothing to
+//! Kubernetes.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 

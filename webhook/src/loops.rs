@@ -1,8 +1,8 @@
-//! Finds owners that keep recreating a pod because its images are not those they wrote.
+//! Finds owners that keep recreating a pod because its images differ from the images that they specified.
 //!
 //! A name belongs to one pod at a time, so each further creation with that name proves that the previous pod was
-//! deleted. Names that the API server generates prove nothing. There, creations over a longer time count, and a burst
-//! counts once. Memory is bounded; an owner that was evicted is detected again.
+//! deleted. Names that the API server generates prove nothing. For pods with generated names, only creations that are
+//! spread over time count, and a burst counts once. Memory is bounded; an owner that was evicted is detected again.
 //!
 //! Each webhook counts only its own reviews: the API server may call the webhooks in turn, or always the same one.
 
@@ -17,9 +17,10 @@ use crate::pod::Pod;
 
 /// This many creations within [`WINDOW`] are a loop. Nobody deletes a pod by hand that often.
 const CREATIONS: usize = 6;
-/// Minimum, however many webhooks share the reviews: somebody may delete a pod by hand once or twice.
+/// Lower bound of that threshold, however many webhooks share the reviews: somebody may delete a pod by hand once or
+/// twice.
 const CREATIONS_MIN: usize = 3;
-/// Operators check their pods a few times a minute.
+/// The period in which creations are counted. Operators check their pods a few times a minute.
 const WINDOW: Duration = Duration::from_secs(180);
 /// Creations of pods with generated names count once within this time: the owner is scaling up.
 const BURST: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! The program `kuik-webhook`: reads arguments and configuration, and runs the webhook.
+//! The binary `kuik-webhook`: reads arguments and configuration, and runs the webhook.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use webhook::{Config, Metrics, proxies};
 /// Reviews are short and few; each further thread would cost memory.
 const THREADS_MAX: usize = 2;
 
-/// A connection is dead if it brings nothing for this long while a response is due: an API server ends its own requests
+/// A connection is dead if no data arrives for this long while a response is due: an API server ends its own requests
 /// after a minute, and watches are renewed more often.
 const SILENCE_MAX: Duration = Duration::from_secs(65);
 

@@ -18,13 +18,13 @@ pub(crate) enum Outcome {
     Patched,
     /// The pod needed no change.
     Unchanged,
-    /// The object is no pod, or a pod that is skipped.
+    /// The object is not a pod, or is a pod that is skipped.
     Untouched,
-    /// The pod was admitted unchanged for lack of time or policy.
+    /// The pod was admitted unchanged, because the review timed out or no policy was loaded yet.
     LetThrough,
     /// The body was too large, incomplete, or did not get memory in time.
     Unread,
-    /// The body was no review.
+    /// The body was not an `AdmissionReview`.
     Malformed,
 }
 

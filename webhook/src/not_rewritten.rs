@@ -26,7 +26,7 @@ pub enum NotRewritten {
     RegistryOnNode(String),
     /// The pod runs on this platform, which has no proxy.
     NoProxyThere(&'static str),
-    /// The node's network may depend on the pod, and the proxy there on that network.
+    /// The node's network may depend on the pod, and the node's proxy depends on that network.
     NodeService,
     /// The pod belongs to this operator, which compares pods with its own template.
     Operator(String),
@@ -46,7 +46,7 @@ pub enum NotRewritten {
     TierSilent,
     /// No proxy is ready.
     NoProxy,
-    /// A node has no ready proxy, and the original of this image could not be restored there.
+    /// Some node may have no ready proxy, and Kubernetes would not allow the original image to be restored there.
     NotEveryNode,
     /// Another admission policy refuses the rewritten image; with its message.
     ImagePolicy(String),
@@ -172,7 +172,7 @@ impl fmt::Display for NotRewritten {
     }
 }
 
-/// Makes the text of another program safe for an annotation: bounded, printable ASCII.
+/// Makes text from another component safe for an annotation: bounded, printable ASCII.
 fn printable(reason: &str) -> String {
     let shown = |char: char| match char {
         ' '..='~' => char,

@@ -20,7 +20,7 @@ pub const SKIP_OWNERS_DEFAULT: [&str; 4] = [
     "nifi.orange.com/NifiCluster",
     "kafka.banzaicloud.io/KafkaCluster",
 ];
-/// Labels of such pods, for those without such an owner.
+/// Labels that identify the pods of such operators, even if the pods have none of these owners.
 pub const SKIP_LABELS_DEFAULT: [&str; 1] = ["cnpg.io/podRole"];
 /// Pods of the system must not wait for the webhook.
 const SYSTEM_NAMESPACE: &str = "kube-system";
@@ -38,7 +38,7 @@ const PATTERN_BYTES_MAX: usize = 1 << 20;
 pub struct Policy {
     ignored_namespaces: BTreeSet<String>,
     ignored_images: Vec<Regex>,
-    /// Whether `accepted_images` is empty. Invalid patterns do not make it so.
+    /// Whether `accepted_images` is empty in the file. False if it has patterns, even if all of them are invalid.
     accepts_all: bool,
     accepted_images: Vec<Regex>,
     ignore_pull_policy_always: bool,
@@ -96,7 +96,7 @@ impl Policy {
         errors.into_iter().next().map_or(Ok(policy), Err)
     }
 
-    /// Parses the text without its invalid patterns, and returns the errors of those.
+    /// Parses the text, skipping invalid patterns. Returns the policy, and the errors of the skipped patterns.
     ///
     /// # Errors
     /// [`PolicyError::Parse`], which names the line.
@@ -162,7 +162,8 @@ impl Policy {
     }
 }
 
-/// Returns whether a pod that cannot pull is considered for a fallback to the cache. The registration selects the namespaces.
+/// Returns whether a pod that cannot pull is considered for a fallback to the cache. The webhook configuration selects
+/// the namespaces.
 pub(crate) fn may_fall_back(pod: &Pod, namespace: &str, own_namespaces: &[String]) -> bool {
     own_namespaces.iter().all(|own| own != namespace) && why_never_started(pod).is_none() && !has_opted_out(pod)
 }
@@ -192,9 +193,9 @@ fn platform_without_proxy(pod: &Pod) -> Option<&'static str> {
     (pod.node_selector("type") == Some("virtual-kubelet")).then_some("virtual nodes")
 }
 
-/// Returns whether the pod may provide the network of its node. Until it runs, the proxy there can neither resolve
-/// names nor reach a cache node, while the container runtime pulls by the node's own network. Once that pull has
-/// failed, the proxy is worth a try.
+/// Returns whether the pod may provide the network of its node. Until such a pod runs, the node's proxy can neither
+/// resolve names nor reach a cache node, whereas the container runtime pulls over the host's network. Returns false
+/// once the pod falls back to the cache: its direct pull has failed, so the proxy is worth a try.
 fn is_node_service(pod: &Pod) -> bool {
     pod.spec.host_network == Some(true)
         && pod.spec.priority_class_name.as_deref() == Some(NODE_CRITICAL_CLASS)
@@ -222,7 +223,7 @@ fn defaults(list: &[&str]) -> Vec<String> {
 }
 
 impl RawPolicy {
-    /// Returns the policy with all valid patterns, and the errors of the others.
+    /// Returns the policy with all valid patterns, and the errors of the invalid patterns.
     fn check(self) -> (Policy, Vec<PolicyError>) {
         let mut errors = Vec::new();
         let policy = Policy {

@@ -1,4 +1,4 @@
-//! Watches the DaemonSet of the proxies, to know whether there are any to pull through.
+//! Watches the DaemonSet of the proxies, to know whether any proxy is ready for pulls.
 //!
 //! While the API server is unavailable, the last known state stays: pulls do not need the API server either.
 
@@ -85,7 +85,7 @@ fn coverage(daemonset: Option<&Watched>) -> ProxyCoverage {
 }
 
 /// Returns the DaemonSet after an event: `None` if the event says nothing about it, `Some(None)` if it does not exist.
-/// `is_listed` is state from one event to the next.
+/// `is_listed` tracks across events whether the current list contained the DaemonSet.
 fn object_after(event: Event<Watched>, is_listed: &mut bool) -> Option<Option<Watched>> {
     match event {
         Event::Init => {

@@ -145,7 +145,7 @@ impl Reviewer {
         }
     }
 
-    /// Returns whether another policy would refuse the rewritten pod.
+    /// Returns the refusal if another admission policy would refuse the rewritten pod.
     async fn policy_refusal(
         &self,
         namespace: &str,

@@ -186,11 +186,11 @@ fn not_rewritten(slot: &Slot<'_>, image: String, why: NotRewritten) -> Verdict {
     }
 }
 
-/// Returns the original and the rewritten reference of the first admitted candidate; or the most likely original, and
-/// why it is not rewritten.
+/// Returns the original and the rewritten reference of the first admitted candidate. If no candidate is admitted,
+/// returns the most likely original, and why it is not rewritten.
 ///
-/// The next candidate counts only if the registry of the one before does not exist. Otherwise a private image could be
-/// reached by the public name of another.
+/// The next candidate is considered only if the registry of the previous candidate is unreachable, and so may not
+/// exist. Otherwise a private image could be reached through the public name of another image.
 fn first_admitted(
     candidates: Vec<Candidate>,
     admissions: &Admissions,

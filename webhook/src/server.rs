@@ -54,8 +54,8 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(300);
 /// After the shutdown begins, the port still answers for this long, until every API server knows that this endpoint is
 /// removed.
 const LINGER: Duration = Duration::from_secs(5);
-/// Pause after a failed `accept`. Its cause, such as too many open files, passes; an immediate retry would only use
-/// CPU.
+/// Pause after a failed `accept`. The cause, such as too many open files, is temporary, and an immediate retry would
+/// only waste CPU.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]

@@ -20,7 +20,7 @@ use serde::Deserialize;
 
 /// Interval between two checks for a replaced file. Certificates are renewed days before they expire.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// The same before the first certificate: a pod may start before the controller has created it.
+/// Interval between checks until the first certificate is loaded: a pod may start before the controller has created it.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Paths of the certificate and its key.

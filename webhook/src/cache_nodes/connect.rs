@@ -15,7 +15,8 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-/// Timeout of a connection. A healthy node accepts at once; a longer wait would only take time from the next node.
+/// Timeout for connecting. A healthy node accepts immediately; a longer wait would only leave less time for the next
+/// node.
 const CONNECT_DEADLINE: Duration = Duration::from_millis(500);
 /// Interval and timeout of HTTP/2 keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);

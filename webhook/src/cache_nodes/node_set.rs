@@ -1,4 +1,4 @@
-//! The cache nodes that the webhook knows now: those of its configuration, and those that the cluster lists.
+//! The cache nodes that the webhook currently knows: the configured nodes, and the nodes that the cluster lists.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -17,7 +17,8 @@ const LIST_DEADLINE: Duration = Duration::from_secs(1);
 /// The nodes, and all that is needed to connect to new ones.
 pub(super) struct NodeSet {
     identity: ClientIdentity,
-    /// Whether the webhook has a certificate. It then learns only nodes with TLS, and otherwise only those without.
+    /// Whether the webhook has a certificate. If so, it uses only listed nodes with TLS, and otherwise only nodes
+    /// without TLS.
     has_tls: bool,
     state: RwLock<State>,
 }
@@ -28,7 +29,7 @@ struct State {
 }
 
 impl NodeSet {
-    /// Starts with the nodes of the configuration and its addresses to find others, without connecting to them.
+    /// Starts with the configured nodes and seeds, without connecting to them.
     pub(super) fn new(configured: &[NodeAddress], seeds: &[Uri], identity: Option<ClientIdentity>) -> Self {
         let has_tls = identity.is_some();
         let identity = identity.unwrap_or_default();
@@ -50,7 +51,7 @@ impl NodeSet {
         state.nodes.clone()
     }
 
-    /// Uses the nodes of a newer list from now on. Those at the same address keep their connection.
+    /// Uses the nodes of a newer list from now on. Nodes whose address is unchanged keep their connection.
     pub(super) fn learn(&self, list: &NodeList) {
         let url = |node: &ListedNode| node.grpc.parse().ok().filter(|_| node.has_tls() == self.has_tls);
         self.change(|known| known.learn(list, url));
@@ -83,7 +84,7 @@ fn connect(known: &KnownNodes<Uri>, before: &[Arc<Node>], identity: &ClientIdent
 }
 
 impl Node {
-    /// Queries which cache nodes there are. `None` if the node does not answer, or is of a release without this call.
+    /// Asks the node for the list of cache nodes. `None` if it does not answer, or runs a release without this call.
     pub(super) async fn list(&self) -> Option<NodeList> {
         let mut request = Request::new(ListNodesRequest {});
         request.set_timeout(LIST_DEADLINE);

@@ -1,7 +1,7 @@
 //! Probes every cache node regularly with an empty query.
 //!
-//! So connections are restored before a pod waits for them, unavailable nodes are known, and the webhook is not ready
-//! before a cache node has answered once. The probed nodes also tell which others there are.
+//! The probes restore connections before a pod waits for them, detect unavailable nodes, and keep the webhook unready
+//! until a cache node has answered once. The probed nodes also return the list of cache nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::{ANSWER_DEADLINE, CacheNodes, Node, NodeAnswer};
 const INTERVAL: Duration = Duration::from_secs(2);
 
 impl CacheNodes {
-    /// Probes the nodes until `tasks` stop; opens `gate` once one can answer.
+    /// Probes the nodes until `tasks` stop; opens `gate` once a node can answer.
     pub(crate) fn start_probes(self: &Arc<Self>, gate: Gate, tasks: &TaskSet) {
         let (cache_nodes, stop) = (Arc::clone(self), tasks.stop_token());
         gate.close("no cache node has answered yet");
@@ -36,7 +36,8 @@ impl CacheNodes {
         });
     }
 
-    /// Probes all nodes once, and learns from them which others there are. Returns whether one can answer.
+    /// Probes all nodes once, and updates the list of cache nodes from their replies. Returns whether any node can
+    /// answer.
     async fn probe(&self) -> bool {
         let nodes = self.nodes.current();
         let probes = join_all(nodes.iter().map(|node| node.probe()));

@@ -71,7 +71,8 @@ struct Toleration {
 }
 
 impl Spec {
-    /// Returns whether its pods go to every Linux node. Those of the chart do, unless its values restrict them.
+    /// Returns whether the DaemonSet runs a pod on every Linux node. The chart's DaemonSet does, unless values restrict
+    /// it.
     pub(super) fn is_for_every_node(&self) -> bool {
         let scheduling = &self.template.spec;
         let mut selected = scheduling.node_selector.iter().flatten();

@@ -1,4 +1,5 @@
-//! Builds the JSON patch: only the differences, and valid whether or not the pod has the maps.
+//! Builds the JSON patch. It contains only the differences, and is valid whether or not the pod already has labels and
+//! annotations.
 
 use std::collections::BTreeMap;
 

@@ -18,7 +18,7 @@ pub(super) enum Precheck {
     /// The image is not rewritten; `image` is its reference after the review.
     Keep { image: String, why: NotRewritten },
     /// The image is rewritten if the cache nodes admit it. There is at least one candidate, the most likely first. If
-    /// there are several, the answers tell which one is meant, even if the rules exclude it.
+    /// there are several, the answers determine which candidate is meant, even if the rules exclude that candidate.
     Ask(Vec<Candidate>),
 }
 
@@ -74,8 +74,8 @@ pub(super) fn asks_for_rewriting(pod: &Pod) -> bool {
     pod.annotation(ANNOTATION_REWRITE_IMAGES) == Some("true")
 }
 
-/// Returns whether this operation may change the image. A running pod's container restarts when its image changes. So
-/// only images are touched that this very update changes, or that the user asks to rewrite. A dry run restarts nothing.
+/// Returns whether this operation may change the image. A running pod's container restarts when its image changes, so
+/// an update affects only images that it changes anyway, or that the user asks to rewrite. A dry run restarts nothing.
 fn is_affected(subject: &Subject, slot: &Slot<'_>, proxy_port: u16) -> bool {
     let old = match &subject.operation {
         Operation::Create => return true,
@@ -104,7 +104,8 @@ fn can_change(slot: &Slot<'_>) -> bool {
     matches!(slot.place, Place::Container | Place::InitContainer)
 }
 
-/// Returns why an image is excluded that could not be changed later: its pod may run on a node without a proxy.
+/// Excludes an image that could not be restored later, if its pod may run on a node without a proxy. Returns the
+/// reason.
 fn unrestorable(slot: &Slot<'_>, rules: &Rules) -> Option<NotRewritten> {
     (!can_change(slot) && rules.proxies == ProxyCoverage::Somewhere).then_some(NotRewritten::NotEveryNode)
 }
