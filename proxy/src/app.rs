@@ -1,4 +1,4 @@
-//! Starts the parts of the proxy, for the program and for tests within one process.
+//! Starts the parts of the proxy, for the binary and for in-process tests.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -82,7 +82,7 @@ pub fn start(
         match following.keep_reloading(read).await {}
     };
     spawn_until_stopped(shutdown.tasks(Phase::Work), "source settings reload", reloading);
-    // After the nodes, the source itself gets a short time.
+    // The extra hop leaves a short time for the source registry after the cache nodes have timed out.
     let answer_max = registries.patience().manifest_behind(NODES_TO_SOURCE + 1);
     let cache_nodes = Arc::new(CacheNodes::new(&config.nodes, &config.seeds, tls.is_some()));
     let has_tier = !cache_nodes.is_empty();

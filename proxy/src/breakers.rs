@@ -1,8 +1,9 @@
 //! Circuit breakers: one per cache node, and one per failing source registry.
 //!
-//! Guarantees that a supplier with an open breaker is queried only after all others, and that no request pays for
-//! noticing its return: [`Breakers::run_probes`] pings unhealthy nodes in the background. Source registries are not
-//! pinged, since the proxy may not need them any more. Instead one request per pause is let through.
+//! Guarantees that a backend with an open breaker is queried only after all other backends. No request is delayed to
+//! find out whether a cache node has recovered: [`Breakers::run_probes`] pings unhealthy nodes in the background.
+//! Source registries are not pinged, since the proxy may not need them any more. Instead one request per pause is let
+//! through.
 
 mod breaker;
 mod head_starts;
@@ -28,7 +29,7 @@ use slow_sources::SlowSources;
 /// Maximum number of source registries with a breaker; a node pulls from a dozen.
 const UPSTREAMS_MAX: usize = 256;
 
-/// The circuit breakers of all suppliers.
+/// The circuit breakers of all backends.
 #[derive(Debug)]
 pub(crate) struct Breakers {
     state: Mutex<State>,
@@ -63,7 +64,7 @@ impl Breakers {
         breakers
     }
 
-    /// Replaces the cache nodes. Those that stay keep their breaker.
+    /// Replaces the set of cache nodes. Nodes that remain in it keep their breaker.
     pub(crate) fn set_nodes(&self, nodes: &[Ordinal]) {
         let mut state = self.lock();
         for node in nodes {
@@ -97,7 +98,7 @@ impl Breakers {
             .is_some_and(|breaker| !breaker.is_closed() && !breaker.admit_one(now))
     }
 
-    /// Records that a supplier answered.
+    /// Records that a backend answered.
     pub(crate) fn answered(&self, supplier: Supplier, host: &SourceHost) {
         let mut state = self.lock();
         match supplier {
@@ -118,7 +119,7 @@ impl Breakers {
         }
     }
 
-    /// Records how a supplier failed. Failures that are proper answers count as answers.
+    /// Records how a backend failed. A failure that is a valid response, such as "not found", counts as an answer.
     pub(crate) fn failed(&self, supplier: Supplier, host: &SourceHost, failure: Failure, now: Instant) {
         let fault = match verdict(supplier, failure) {
             Verdict::Faulty(fault) => fault,
@@ -166,7 +167,8 @@ impl Breakers {
             };
             tokio::select! {
                 () = due => {}
-                // Its probe may be due before that of a node that has been down for long.
+                // The newly opened breaker may be due for a probe earlier than a node that has been down for a long
+                // time.
                 () = self.opened.notified() => continue,
             }
             while let Some(node) = self.take_probe() {
@@ -202,12 +204,12 @@ impl Breakers {
     }
 }
 
-/// The supplier's health, judged by a failure.
+/// The backend's health, judged by a failure.
 enum Verdict {
     Faulty(Fault),
-    /// The supplier is healthy: the failure was a proper answer.
+    /// The backend is healthy: the failure was a proper answer.
     Answered,
-    /// The failure says nothing about the supplier.
+    /// The failure says nothing about the backend.
     Unknown,
 }
 
@@ -220,7 +222,7 @@ fn verdict(supplier: Supplier, failure: Failure) -> Verdict {
         // However many of its sources fail, the node's cached content is available.
         (Supplier::Node(_), Failure::SourceFailed) => Verdict::Answered,
         (_, Failure::Outdated | Failure::CacheMiss | Failure::NotFound | Failure::Denied) => Verdict::Answered,
-        // Either the node waited for its source as it should, or it hangs and its client did not wait long enough to
+        // Either the node correctly waited for its source, or the node hangs and the proxy did not wait long enough to
         // find out.
         (Supplier::Node(_), Failure::SourceTimedOut) => Verdict::Unknown,
         (_, Failure::Forbidden) => Verdict::Unknown,

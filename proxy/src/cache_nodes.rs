@@ -1,6 +1,6 @@
-//! The cache nodes that the proxy knows now: those of its configuration, and those that the cluster lists.
+//! The cache nodes that the proxy currently knows, from its configuration and from the cluster's node list.
 //!
-//! Ranks them for a digest or tag in the same way as the cache nodes themselves assign it.
+//! The proxy ranks them for a digest or tag in the same order as the cache nodes do when they choose its owner.
 
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
@@ -18,12 +18,13 @@ pub(crate) struct CacheNodes {
     /// URLs of the nodes and seeds of the configuration.
     configured: Vec<String>,
     known: RwLock<KnownNodes<NodeUrl>>,
-    /// Whether this proxy has a certificate. It then learns only nodes with TLS, and otherwise only those without.
+    /// Whether this proxy has a certificate. If so, it learns only nodes with TLS, and otherwise only nodes without
+    /// TLS.
     has_tls: bool,
 }
 
 impl CacheNodes {
-    /// Starts with the nodes of the configuration, and its addresses to find others.
+    /// Starts with the configured nodes, and with the seeds at which further nodes are discovered.
     pub(crate) fn new(configured: &[NodeAddress], seeds: &[NodeUrl], has_tls: bool) -> Self {
         let urls = configured.iter().map(|node| &node.registry).chain(seeds);
         let urls = urls.map(ToString::to_string).collect();
@@ -52,7 +53,7 @@ impl CacheNodes {
         self.known.write().unwrap_or_else(PoisonError::into_inner).add_seeds()
     }
 
-    /// Returns the newest list; an empty one before the first.
+    /// Returns the newest node list, which is empty until a list has been received.
     pub(crate) fn newest_list(&self) -> NodeList {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known.newest().clone()
@@ -73,14 +74,14 @@ impl CacheNodes {
         placement::rank(self.ordinals(), key)
     }
 
-    /// Returns the URL of a node; `None` if it has left the cluster.
+    /// Returns the URL of a node; `None` if it was decommissioned.
     pub(crate) fn url(&self, node: Ordinal) -> Option<NodeUrl> {
         self.read(|nodes| nodes.get(&node).cloned())
     }
 
-    /// Returns whether the link to a node is authenticated, also if the node has left in the meantime.
+    /// Returns whether the link to a node is authenticated, even if the node has since been decommissioned.
     pub(crate) fn is_authenticated(&self, node: Ordinal) -> bool {
-        // Only listed nodes leave.
+        // A node without a URL was learned from a list, so it used TLS exactly if this proxy does.
         self.url(node)
             .map_or(self.has_tls, |url| url.to_string().starts_with("https://"))
     }

@@ -19,8 +19,8 @@ const READY: &str = "ready\n";
 const DEADLINE: Duration = Duration::from_secs(1);
 /// Maximum size of an answer, which has one line per closed gate.
 const ANSWER_BYTES_MAX: u64 = 4096;
-/// Pause after a failed `accept`. Its cause, such as too many open files, passes; an immediate retry would only use
-/// CPU.
+/// Pause after a failed `accept`. The cause, such as too many open files, is temporary; an immediate retry would only
+/// use CPU.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Reasons why a check failed, or cannot be answered.
@@ -102,7 +102,7 @@ pub fn serve(socket: &Path, readiness: Readiness, shutdown: &Shutdown) -> Result
 async fn answer_all(listener: &UnixListener, readiness: &Readiness) {
     loop {
         match listener.accept().await {
-            // The answer fits into the buffer of a new socket; a client that has disconnected needs none.
+            // The answer fits into the buffer of a new socket. If the client has disconnected, it needs no answer.
             Ok((stream, _caller)) => drop(stream.try_write(answer(readiness).as_bytes())),
             Err(error) => {
                 tracing::warn!(%error, "accept failed on the check socket, retrying");

@@ -20,8 +20,8 @@ pub const NODE_NAME_ENV: &str = "KUIK_NODE_NAME";
 pub(crate) const LISTEN_DEFAULT: [&str; 2] = ["127.0.0.1:7439", "[::1]:7439"];
 /// Timeout of a request that names its source host in `ns`: after it, the client gets an error and tries its next host.
 pub(crate) const NEXT_HOST_AFTER: Duration = Duration::from_secs(3);
-/// Maximum number of connections. A runtime uses a handful per image it pulls; this many fit into the memory of a small
-/// pod.
+/// Maximum number of connections. A runtime uses a handful per image it pulls, and the limit fits into the memory of a
+/// small pod.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
 /// File descriptors per connection: its own, and those of the requests to a cache node and to a source registry.
 const DESCRIPTORS_PER_CONNECTION: usize = 3;
@@ -46,10 +46,10 @@ pub struct Config {
     pub reuse_port: bool,
     /// Path of the Unix socket that answers [`crate::check`].
     pub check_socket: Option<PathBuf>,
-    /// Cache nodes; may be empty. They list the others.
+    /// The configured cache nodes; may be empty. The proxy learns the remaining nodes from them.
     pub nodes: Vec<NodeAddress>,
-    /// URLs at which any cache node responds, such as that of a Service. Used until a node has
-    /// listed all of them, and while no node responds.
+    /// URLs at which any cache node responds, such as that of a Service. Used until the proxy has received the list of
+    /// nodes, and while no node responds.
     pub seeds: Vec<NodeUrl>,
     /// Name of this Kubernetes node, which the cache nodes get with every request. It comes from [`NODE_NAME_ENV`], not
     /// from the file.
@@ -260,8 +260,8 @@ fn check_seeds(seeds: &[String], tls: bool) -> Result<Vec<NodeUrl>, ConfigError>
         .map_err(|error| value("seeds", error.to_string()))
 }
 
-/// Returns the number of connections per listener that the limit of open files allows. A further connection is refused
-/// at once; without descriptors it would wait.
+/// Returns the number of connections per listener that the limit of open files allows. A connection beyond that number
+/// is refused immediately; if descriptors ran out instead, it would hang.
 fn affordable(connections_max: usize, n_listeners: usize, limit: usize) -> usize {
     let each = DESCRIPTORS_PER_CONNECTION * n_listeners;
     let affordable = descriptors::fitting(connections_max, each, OTHER_DESCRIPTORS, limit);

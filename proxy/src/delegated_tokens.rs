@@ -2,8 +2,8 @@
 //! source itself.
 //!
 //! The proxy requests them in the background when a repository is pulled through the cache, and keeps them in memory
-//! until they expire. So pulls go on when the cache nodes are down. A token is used only while the cache nodes
-//! last said that this node may pull its repository. No pull that the cache can serve waits for any of this.
+//! until they expire, so pulls continue when the cache nodes are down. A token is used only if the latest answer of the
+//! cache nodes allows this node to pull its repository. A pull that the cache can serve never waits for a token.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -41,12 +41,12 @@ struct DelegatedToken {
     expires: Instant,
     /// Whether this node may pull the repository, as far as the proxy knows.
     is_allowed: bool,
-    /// When the next pull requests a new one.
+    /// The time from which a pull requests a new token.
     renew_at: Instant,
 }
 
 impl DelegatedTokens {
-    /// Creates an empty store, and the queue of repositories whose tokens are to be requested.
+    /// Creates an empty set of tokens, and the queue of repositories whose tokens are to be requested.
     pub(crate) fn new() -> (Self, mpsc::Receiver<Repository>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let tokens = Self {
@@ -76,7 +76,7 @@ impl DelegatedTokens {
         match answer.map(|answer| DelegatedToken::of(answer, now)) {
             Ok(Some(token)) => self.lock().insert_bounded(repository, token, now),
             Err(Failure::Denied) => self.revoke(repository, now),
-            // The previous token is as good as before.
+            // The previous token stays valid.
             Ok(None) | Err(_) => {}
         }
     }
@@ -107,7 +107,7 @@ impl DelegatedTokens {
         let mut tokens = self.lock();
         let token = tokens.get_mut(repository).filter(|token| token.is_usable(now))?;
         if token.server.as_deref().is_some_and(|other| other != server) {
-            // The settings have changed, and the cache nodes will soon know.
+            // The registry's settings have changed, and the cache nodes will soon know the new server.
             token.renew_at = token.renew_at.min(now + RETRY_AFTER);
             return None;
         }
@@ -153,8 +153,8 @@ impl DelegatedToken {
             server: answer.server.clone(),
             expires: now + life,
             is_allowed: true,
-            // At half its life, so that enough time is left when the cache nodes become unavailable; but not at every
-            // pull if the life is short.
+            // Renew at half the lifetime, so that enough time is left if the cache nodes become unavailable. The
+            // minimum avoids a renewal at every pull if the lifetime is short.
             renew_at: now + (life / 2).max(Duration::from_secs(1)),
         })
     }

@@ -2,29 +2,29 @@
 
 use crate::supplier::Supplier;
 
-/// How a supplier failed a request.
+/// How a backend failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// No connection, no response, or a connection that broke: the supplier may be down.
+    /// No connection, no response, or a connection that broke: the backend may be down.
     Unreachable,
-    /// It answered that it cannot serve now: it is starting or overloaded, or it limits requests itself.
+    /// The backend answered that it cannot serve now: it is starting, overloaded or rate limiting.
     Unavailable,
     /// The cache node is healthy, but its source failed or requested a pause.
     SourceFailed,
-    /// Its source made no progress within the timeout; another node would only time out as well.
+    /// The source made no progress within the timeout; another node would only time out as well.
     SourceTimedOut,
-    /// It knows an older state of this tag than this proxy has already answered with.
+    /// The backend has an older version of the tag than this proxy has already served.
     Outdated,
-    /// It does not have the content, and may not have asked the source registry: query that next.
+    /// The cache node does not have the content, and may not have asked the source registry, which is queried next.
     CacheMiss,
     /// The source registry says that there is no such content.
     NotFound,
-    /// The source registry refused the supplier's credentials, or the cache nodes refuse this node a private
+    /// The source registry refused the backend's credentials, or the cache nodes refuse this node a private
     /// repository.
     Denied,
-    /// The rules forbid requests to it.
+    /// The rules forbid requests to the source registry.
     Forbidden,
-    /// Its answer is not the requested content, or not valid.
+    /// The answer is not the requested content, or is invalid.
     Invalid,
 }
 

@@ -11,7 +11,7 @@ const REQUESTS: &str = "kube_image_keeper_proxy_http_requests_total";
 const BUILD_INFO: &str = "kube_image_keeper_proxy_build_info";
 /// Maximum number of registries with a label of their own: any client on this node can invent further ones.
 const HOSTS_MAX: usize = 64;
-/// The label of all others.
+/// The label of all registries beyond that limit.
 const OTHER: &str = "other";
 
 /// Counts requests by registry, status and whether the cache had the content.
@@ -80,7 +80,7 @@ impl Seen {
     }
 }
 
-/// Sets the metric with the version of the running program.
+/// Sets the metric with the version of the running binary.
 pub(crate) fn started() {
     gauge!(BUILD_INFO, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
 }

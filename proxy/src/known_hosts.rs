@@ -1,5 +1,5 @@
-//! The registry hosts that the cache nodes know: hosts with a port, so that `host-port` in a path means them, and hosts
-//! whose own names look like that.
+//! The registry hosts that the cache nodes know. They tell whether `host-port` in a path stands for `host:port`, or for
+//! a host whose own name has that form.
 //!
 //! The proxy queries a healthy node every few seconds, and keeps the last answer while none responds. A pull waits for
 //! a new answer only if its path may name an unknown host, and not for long: the pod may be the first that names that
@@ -21,7 +21,7 @@ use crate::supply::Supply;
 
 /// Interval between queries. After it, a host that a pod names for the first time can be written `host-port`.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);
-/// An answer is new enough for this long: no pod is admitted, scheduled and pulled faster.
+/// An answer counts as fresh for this long: no pod is admitted, scheduled and pulled faster.
 const FRESH_FOR: Duration = Duration::from_millis(300);
 /// Maximum time that a pull waits for a new answer.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -60,7 +60,7 @@ struct Hosts {
 #[derive(Debug)]
 enum LikePort {
     These(HashSet<SourceHost>),
-    /// An older node does not report them. Every such path counts as one of them.
+    /// An older cache node does not report these hosts, so every `host-port` in a path is taken as a host name.
     Any,
 }
 
@@ -89,8 +89,8 @@ impl KnownHosts {
         }
     }
 
-    /// Replaces the known hosts, and ignores texts that are no host with a port. Their number is not limited here,
-    /// since the cache nodes limit how many they learn.
+    /// Replaces the known hosts, and ignores entries that are not valid hosts. Their number is not limited here, since
+    /// the cache nodes limit how many they learn.
     pub(crate) fn replace(&self, facts: &TierFacts) {
         let hosts =
             |texts: &[String]| -> HashSet<SourceHost> { texts.iter().filter_map(|host| host.parse().ok()).collect() };

@@ -1,8 +1,9 @@
 //! The loopback listeners for container runtimes.
 //!
-//! Guarantees that the start fails if the proxy cannot listen on the first address. If the node does not have a further
-//! address (IPv6 switched off), that is a warning. On shutdown the listeners close first. Either another proxy on the
-//! same port takes over ([`handover`]), or a runtime's next connection is refused and it tries its next host at once.
+//! Guarantees that the start fails if the proxy cannot listen on the first address. If the node lacks one of the other
+//! addresses (IPv6 switched off), that is only a warning. On shutdown the listeners close first. Either another proxy
+//! on the same port takes over ([`handover`]), or a runtime's next connection is refused and it immediately tries its
+//! next host.
 
 mod handover;
 mod steering;

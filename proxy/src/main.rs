@@ -1,4 +1,4 @@
-//! The program `kuik-proxy`: reads arguments and configuration, and runs the proxy.
+//! The binary `kuik-proxy`: reads arguments and configuration, and runs the proxy.
 //!
 //! It uses the system's allocator. When idle, the proxy uses 1 MiB of its own and 5 to 6 MiB of mapped program text;
 //! after bodies of 1 GiB, 9 to 12 MiB in all. With mimalloc, such a server was measured at nearly twice as much.

@@ -15,7 +15,7 @@ use crate::supplier::{Ordinal, Supplier};
 /// How a request for content ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Answered with content from this supplier, which got it from this source.
+    /// Answered with content from this backend, which got it from this source.
     Found(Supplier, Source),
     /// Answered without content.
     Refused(Refusal),
@@ -26,7 +26,7 @@ pub(crate) enum Outcome {
 pub(crate) enum BodyEnd {
     /// Complete and correct.
     Whole,
-    /// Cut short: no supplier was left, or the digest did not match.
+    /// Cut short: no backend was left, or the digest did not match.
     Cut,
     /// The client disconnected.
     Dropped,
@@ -35,9 +35,9 @@ pub(crate) enum BodyEnd {
 /// A change of a breaker's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BreakerChange {
-    /// The supplier is now used only as a last resort.
+    /// The backend is now used only as a last resort.
     Opened,
-    /// The supplier is used normally again.
+    /// The backend is used normally again.
     Closed,
 }
 
@@ -115,7 +115,7 @@ impl Metrics {
         }
     }
 
-    /// Counts a body that continues from another supplier.
+    /// Counts a body that continues from another backend.
     pub(crate) fn resumed(&self, supplier: Supplier) {
         match supplier {
             Supplier::Node(_) => self.0.resumed_at_node.increment(1),
@@ -147,6 +147,6 @@ impl Metrics {
 /// Returns the gauge of a cache node's breaker. It is looked up at each change, because nodes join and leave.
 fn breaker_gauge(node: Ordinal) -> Gauge {
     let node = node.to_string();
-    // Many scrape configurations add a label `node` with the name of the Kubernetes node, and rename this one.
+    // Many scrape configurations add their own label `node` for the Kubernetes node, and rename ours.
     gauge!("kube_image_keeper_proxy_node_breaker_open", "node" => node.clone(), "cache_node" => node)
 }

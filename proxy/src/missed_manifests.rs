@@ -2,8 +2,8 @@
 //!
 //! The cache nodes store what they are asked for. So once they respond again, the proxy requests these manifests in the
 //! background, in the same way as for a pull. The cache nodes decide whether this node may have them, and whether the
-//! source's rate limit allows it; nothing from a client or a source is forwarded. The list is lost with the process.
-//! Then the next pull of the image makes up for it.
+//! source's rate limit allows it; nothing from a client or a source is forwarded. The list is lost when the process
+//! exits. The image is then cached at its next pull.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -86,8 +86,8 @@ impl MissedManifests {
         Arc::clone(&self.direct_bodies)
     }
 
-    /// Waits until the next manifest is due, and for the end of pulls that bypass the cache: the cache nodes would
-    /// fetch the same layers at the same time.
+    /// Waits until the next manifest is due and the pulls that bypass the cache have ended. Otherwise the cache nodes
+    /// would fetch the same layers at the same time.
     pub(crate) async fn next(&self) -> ManifestId {
         let ended = async {
             while Arc::strong_count(&self.direct_bodies) > 1 {

@@ -15,10 +15,10 @@ use upstream::{KnownAddresses, NodeClient};
 
 use crate::cache_nodes::CacheNodes;
 
-/// Interval between checks whether the file is out of date. The first one is soon enough for a proxy that ends early.
+/// Interval between checks whether the file is out of date. It is short enough that a short-lived proxy saves it too.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The file, and the parts of the proxy that it is about.
+/// The file, and the parts of the proxy whose state it saves.
 pub(crate) struct NodeMemory {
     file: PathBuf,
     cache_nodes: Arc<CacheNodes>,
@@ -27,7 +27,7 @@ pub(crate) struct NodeMemory {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Content {
-    /// The nodes and seeds of the configuration. With others, the rest says nothing.
+    /// The configured nodes and seeds. If the configuration has changed since, the other fields are ignored.
     #[serde(default)]
     configured: Vec<String>,
     cache_nodes: NodeList,
@@ -35,7 +35,7 @@ struct Content {
 }
 
 impl NodeMemory {
-    /// Uses a file in the directory of the check socket, which a restart of the container keeps.
+    /// Uses a file in the directory of the check socket, which survives a restart of the container.
     pub(crate) fn beside(socket: &Path, cache_nodes: Arc<CacheNodes>, client: NodeClient) -> Self {
         Self {
             file: socket.with_extension("nodes.json"),
@@ -89,7 +89,7 @@ fn read(file: &Path) -> io::Result<Content> {
     Ok(serde_json::from_slice(&fs::read(file)?)?)
 }
 
-/// Replaces the file as a whole, so that it is never incomplete.
+/// Replaces the file atomically, so that it is never incomplete.
 fn write(file: &Path, content: &Content) -> io::Result<()> {
     let new = file.with_extension("tmp");
     fs::write(&new, serde_json::to_vec(content)?)?;

@@ -3,8 +3,8 @@
 //! Guarantees:
 //! - A pull is refused only after a request to the source registry itself, unless that was impossible.
 //! - The bytes for the client were verified here, or by a cache node behind an authenticated link.
-//! - A tag never goes back in time while any supplier knows a newer state.
-//! - A client with a next host gets an error after [`Pull::next_host_limit`], so that it goes there.
+//! - A tag never goes back to an older version while any backend knows a newer version.
+//! - A client with a next host gets an error after [`Pull::next_host_limit`], so that it tries that host.
 
 mod body;
 mod hedging;
@@ -50,7 +50,7 @@ pub(crate) struct Pull<S> {
     pub(crate) metrics: Metrics,
     /// The timeout of a request whose client has a next host.
     pub(crate) next_host_limit: Duration,
-    /// The timeouts of the cache nodes for a source.
+    /// The timeouts that the cache nodes use for a source registry.
     pub(crate) source_patience: upstream::Patience,
 }
 
@@ -84,7 +84,7 @@ impl<S: Supply> Pull<S> {
                     }
                     return Ok(self.answered(&search, supplier, answer));
                 }
-                // No supplier has a newer state: an old answer with a warning is better than none.
+                // No backend has a newer state: an old answer with a warning is better than none.
                 Err(_) if behind.is_some() => {
                     let (supplier, mut answer) = behind.ok_or(Refusal::Unavailable)?;
                     answer.notes.warning = Some(Warning::Stale);

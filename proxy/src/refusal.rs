@@ -1,13 +1,13 @@
 //! The answers without content.
 
-/// An answer without content. There is none for "too many requests": runtimes retry that at once, without a pause.
+/// An answer without content. There is none for "too many requests", because runtimes retry that without a pause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
     /// The source registry has no such content.
     NotFound,
-    /// The source registry refused the credentials; the client gets no challenge for its own.
+    /// The source registry refused the credentials. The client gets no challenge to send its own credentials.
     Denied,
-    /// No supplier that could know was reachable, or all are busy: the client should try another host, or retry.
+    /// No backend that could know was reachable, or all are busy: the client should try another host, or retry.
     Unavailable,
     /// The same, after a timeout.
     TimedOut,

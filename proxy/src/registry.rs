@@ -1,7 +1,7 @@
 //! Answers the read requests of the distribution protocol with [`Pull`]: turns names into repositories, and refusals
 //! into error documents.
 //!
-//! Guarantees that no answer of a supplier reaches the client as a challenge or as "too many requests".
+//! Guarantees that no answer of a backend reaches the client as a challenge or as "too many requests".
 
 use std::io;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct ProxyRegistry<S> {
     pub(crate) pull: Arc<Pull<S>>,
     pub(crate) totals: HttpTotals,
-    /// Returns whether the configuration or the cache nodes have this `host:port`, which a path may then write as
-    /// `host-port`, or this host whose own name looks like that.
+    /// Returns whether the configuration or the cache nodes know a host: either a `host:port`, which a path may then
+    /// write as `host-port`, or a host whose own name looks like `host-port`.
     pub(crate) knows_host: Box<dyn Fn(&SourceHost) -> bool + Send + Sync>,
     /// Whether there are cache nodes, which know the registries in pods.
     pub(crate) has_tier: bool,
@@ -69,7 +69,7 @@ impl<S> ProxyRegistry<S> {
         }
     }
 
-    /// Returns whether a path is unambiguous that begins like an unknown host with a port.
+    /// Returns whether a path that begins like an unknown host with a port can be interpreted unambiguously.
     async fn can_read(&self, name: &RepositoryName) -> bool {
         let is_plain = name.components().next().and_then(only_host_and_port).is_some();
         if (is_plain && self.known_hosts.are_all_nodes_down()) || self.known_hosts.refresh().await || !self.has_tier {
@@ -214,7 +214,7 @@ fn error<S: Supply>(
     }
 }
 
-/// Explains which supplier refused or failed, and why.
+/// Explains which backend refused or failed, and why.
 fn why(refusal: Refusal, host: &SourceHost, reasons: &FailureReasons) -> String {
     let FailureReasons { nodes, upstream } = reasons;
     // The cache nodes' reason comes first: they have the credentials, and rules of their own.

@@ -1,4 +1,4 @@
-//! The suppliers of content: cache nodes and source registries.
+//! The backends of content: cache nodes and source registries.
 
 /// The number of a cache node. It never changes.
 pub(crate) type Ordinal = u32;

@@ -20,15 +20,15 @@ pub(crate) use crate::supplier::{Ordinal, Supplier};
 /// The frames of a body in order. Nothing follows an error.
 pub(crate) type Frames = BoxStream<'static, Result<Bytes, Failure>>;
 
-/// Sends one request to one supplier.
+/// Sends one request to one backend.
 ///
 /// Duties of an implementation:
 /// - Every wait ends. A cache node that neither responds nor answers a ping within about two seconds is
 ///   [`Failure::Unreachable`]. A node that is up gets as much time as its own timeout for an unresponsive source. A
 ///   source registry that does not respond within its configured timeout is [`Failure::SourceTimedOut`]. The same holds
 ///   between frames.
-/// - The implementation does the retries within one call. The caller sends each supplier one request until bytes have
-///   moved.
+/// - The implementation retries within one call. The caller sends each backend only one request until more bytes have
+///   arrived.
 /// - The digest of a manifest has been verified against its bytes.
 /// - Dropping a future or a stream returns its connection or closes it.
 pub(crate) trait Supply: Send + Sync + 'static {
@@ -59,7 +59,7 @@ pub(crate) trait Supply: Send + Sync + 'static {
         reference: &'a ManifestReference,
     ) -> SupplyFuture<'a, ()>;
 
-    /// Returns whether the supplier verifies the bytes itself and sends them over an authenticated link.
+    /// Returns whether the backend verifies the bytes itself and sends them over an authenticated link.
     fn trusts(&self, supplier: Supplier) -> bool;
 
     /// Queries a cache node for the facts that every proxy needs, within a second.
@@ -83,10 +83,10 @@ pub(crate) trait Supply: Send + Sync + 'static {
     fn ping(&self, node: Ordinal) -> BoxFuture<'_, bool>;
 }
 
-/// The result of a request to a supplier.
+/// The result of a request to a backend.
 pub(crate) type SupplyFuture<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 
-/// The suppliers' reasons for failures, for people.
+/// The backends' human-readable reasons for failures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct FailureReasons {
     /// The cache nodes' reason.
@@ -103,7 +103,7 @@ pub(crate) enum ClientFallback {
     /// A mirror request: the client has a next host, so it gets an error early. The request never uses a delegated token.
     /// Any pod on the node can cause one, and the runtime has that pod's credentials for its next host.
     NextHost,
-    /// The same, and the client gets the error at once unless the content is cached.
+    /// A mirror request that gets the error immediately unless the content is cached.
     NextHostAtOnce,
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct ManifestRequest {
     pub(crate) head: bool,
     /// Whether it continues the pull of a tag or an index.
     pub(crate) continues_pull: bool,
-    /// The newest token that this proxy has seen for the tag.
+    /// The newest version of the tag that this proxy has seen.
     pub(crate) cache_index: Option<CacheIndex>,
 }
 
@@ -145,15 +145,15 @@ impl Part {
 
 /// A blob whose bytes are being received.
 pub(crate) struct OpenBlob {
-    /// Length of the complete blob in bytes, if the supplier reported it.
+    /// Length of the complete blob in bytes, if the backend reported it.
     pub(crate) size: Option<u64>,
-    /// Offset of the first byte that follows. It is at most the requested one, and less if the supplier ignores ranges.
+    /// Offset of the first byte that follows. It is at most the requested one, and less if the backend ignores ranges.
     pub(crate) start: u64,
     /// Offset after the last byte, if the request was to end before the end of the blob.
     pub(crate) end: Option<u64>,
     /// The bytes, from `start` on.
     pub(crate) frames: Frames,
-    /// Where the supplier got them from.
+    /// Where the backend got them from.
     pub(crate) source: Source,
 }
 
@@ -174,9 +174,9 @@ impl OpenBlob {
 /// The properties of a blob, without its bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BlobStat {
-    /// Length in bytes, if the supplier reported it.
+    /// Length in bytes, if the backend reported it.
     pub(crate) size: Option<u64>,
-    /// Where the supplier got it from.
+    /// Where the backend got it from.
     pub(crate) source: Source,
 }
 

@@ -1,4 +1,4 @@
-//! The newest token per tag that this proxy has seen, so that its answers for a tag never go back in time.
+//! The newest token (version) per tag that this proxy has seen, so that it never serves an older version of a tag.
 //!
 //! Guarantees that [`TagTokens::judge`] never accepts an index older than one it accepted before for the same tag,
 //! while it remembers that tag; it remembers at least the [`TAGS_MAX`]/2 tags used last. Nothing is promised across

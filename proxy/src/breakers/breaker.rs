@@ -1,8 +1,8 @@
 //! A circuit breaker as a pure state machine: callers pass the time and the outcomes.
 //!
 //! Guarantees that an unresponsive source costs one timeout, not one per request. After a [`Fault::Dead`] the breaker
-//! opens at once, and only an answer to a probe or a request closes it again. The pause between probes doubles up to
-//! the maximum of [`PROBE_BACKOFF`]. The caller decides how to probe.
+//! opens immediately, and only an answer to a probe or a request closes it again. The pause between probes doubles up
+//! to the maximum of [`PROBE_BACKOFF`]. The caller decides how to probe.
 
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ pub(crate) const REFUSALS_MAX: u32 = 3;
 pub(crate) enum Fault {
     /// No connection, no answer, or a connection that broke: the next attempt would cost its deadline again.
     Dead,
-    /// It refused at once. That costs little, so only [`REFUSALS_MAX`] in a row open the breaker.
+    /// The source refused immediately. That is cheap, so the breaker opens only after [`REFUSALS_MAX`] refusals in a
+    /// row.
     Refusing,
 }
 

@@ -1,8 +1,8 @@
-//! Decides how long to wait for a cache node before the source registry is queried directly, by earlier races between
-//! the two.
+//! Chooses the hedge delay: how long to wait for a cache node before the source registry is queried directly. The delay
+//! depends on which of the two answered first in earlier races.
 //!
-//! If a registry answers this node but not the cache nodes, that costs one long wait and not one per layer. If a
-//! registry is slow for everybody, few requests are sent twice: each may count towards its rate limit.
+//! If a registry answers this node but not the cache nodes, the proxy waits long only once, not once per layer. If a
+//! registry is slow for everybody, few requests are hedged, because each may count towards its rate limit.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,14 +11,14 @@ use std::time::Duration;
 use oci::SourceHost;
 use tokio::time::Instant;
 
-/// The default head start of a cache node. A cache node repeats an unanswered request after 31 s, and its result should
-/// not be fetched twice.
+/// The default hedge delay. A cache node repeats an unanswered request after 31 s, and the content should not be
+/// fetched twice if that retry succeeds.
 pub(crate) const HEAD_START: Duration = Duration::from_secs(35);
-/// The head start if the source last answered only this node: enough for what the cache node has cached.
+/// The hedge delay if the source won the last race: long enough for a cache node to serve cached content.
 pub(crate) const HEAD_START_SHORT: Duration = Duration::from_secs(1);
-/// The head start if the source last answered the cache node in the end.
+/// The hedge delay if the cache node won the last race.
 pub(crate) const HEAD_START_LONG: Duration = Duration::from_secs(120);
-/// How long the result of a race counts.
+/// How long the result of a race is remembered.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of remembered results; a node pulls from a dozen registries.
 const REMEMBERED_MAX: usize = 256;
@@ -35,7 +35,7 @@ pub(crate) enum Content {
 /// A source registry, and the requested kind of content.
 pub(crate) type Target<'a> = (&'a SourceHost, Content);
 
-/// The first to get an answer when both a cache node and this proxy waited for a source registry.
+/// Who got an answer first when both a cache node and this proxy waited for a source registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Winner {
     Node,
@@ -68,7 +68,7 @@ impl HeadStarts {
         let was_direct = self.is_direct((host, content), now);
         let (key, mut last) = ((host.clone(), content), self.lock());
         match winner {
-            // Cache nodes get answers again. That took more than a second, which does not make the registry slow.
+            // The cache nodes reach the registry again. Missing the short hedge delay does not make the registry slow.
             Winner::Node if was_direct => return last.retain(|(known, _), _| known != host),
             Winner::Source if !was_direct => {
                 tracing::warn!(

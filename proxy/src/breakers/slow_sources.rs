@@ -1,8 +1,9 @@
 //! Repositories for which a mirror request has timed out.
 //!
 //! A firewall or a missing proxy setting may keep kuik from a registry that the container runtime reaches. The runtime
-//! tries its mirror first for every layer, so only the first miss may cost the timeout. Further mirror requests get cached
-//! content, or an error at once. If two repositories have timed out, that holds for their whole registry.
+//! tries its mirror first for every layer, so only the first miss should wait for the timeout. Further mirror requests
+//! get cached content, or an immediate error. Once two repositories of a registry have timed out, this applies to the
+//! whole registry.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,7 @@ use std::time::Duration;
 use oci::{Repository, SourceHost};
 use tokio::time::Instant;
 
-/// How long a timeout counts, unless the cache nodes get a manifest from the registry before.
+/// How long a timeout is remembered, unless the cache nodes get a manifest from the registry earlier.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of repositories: a few for each of the dozen registries that a node pulls from.
 const REMEMBERED_MAX: usize = 256;

@@ -1,9 +1,9 @@
 //! A listener that hands over to another proxy without losing a connection.
 //!
-//! Closing a listener resets the connections in its queue. While the kernel spreads connections over all sockets that
-//! share the port, there is always one. So a proxy that stops first finds the index of a socket where another proxy
-//! answers. It makes the kernel send all new connections there, accepts those that were queued before, and only then
-//! closes. The other proxy needs no part in this, and may be older or newer.
+//! Closing a listener resets the connections in its queue, and the queue keeps filling while the kernel spreads
+//! connections over all sockets that share the port. So a stopping proxy first finds the index of a socket where
+//! another proxy answers. It makes the kernel send all new connections there, accepts the connections that were already
+//! queued, and only then closes. The other proxy does not have to cooperate, and may be an older or newer version.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,8 +23,8 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
 /// After a handover, the listener closes if no connection comes for this long: a handshake on loopback takes
 /// microseconds.
 const QUIET_AFTER_HANDOVER: Duration = Duration::from_millis(200);
-/// The same without a handover. Then clients are better off if they are refused at once, so this only empties the
-/// queue.
+/// The quiet period without a handover. Clients are then better off if they are refused immediately, so the period is
+/// only long enough to empty the queue.
 const QUIET_WITHOUT_HANDOVER: Duration = Duration::from_millis(20);
 const CLOSE_MAX: Duration = Duration::from_millis(100);
 /// Maximum time to accept connections after a handover, in case the kernel ignores the filter.
@@ -44,7 +44,7 @@ pub(super) struct Handover {
 enum Phase {
     Serving,
     Probing(SocketIndex, Probe),
-    /// Accepts queued connections, until none came for a while.
+    /// Accepts queued connections, until none has arrived for `pause`.
     Settling {
         pause: Duration,
         by: Instant,
@@ -88,7 +88,7 @@ impl Handover {
         }
     }
 
-    /// This proxy got its own probe: another one is at the next index, or there is none.
+    /// Handles a probe that came back to this proxy: another proxy is at the next index, or there is none.
     fn probe_returned(&self, index: SocketIndex) -> Phase {
         if index == SocketIndex(0) {
             self.probe(SocketIndex(1))

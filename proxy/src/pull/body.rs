@@ -1,10 +1,10 @@
-//! Sends the bytes of one blob to a client, from any supplier.
+//! Sends the bytes of one blob to a client, from any backend.
 //!
 //! Guarantees:
-//! - If a supplier dies during the body, another one replaces it, and the client gets the same bytes without a gap.
-//! - A complete body ends cleanly only if its length and its proof are right. Otherwise it is cut short.
-//! - A supplier that failed is queried again only after bytes have moved. So a body ends once no supplier moves it, and
-//!   it is reopened at most [`RESUMES_MAX`] times.
+//! - If a backend dies during the body, another one replaces it, and the client gets the same bytes without a gap.
+//! - A complete body ends cleanly only if it has the right length and is verified. Otherwise it is cut short.
+//! - A backend that failed is queried again only after more bytes have arrived. So a body ends once no backend makes
+//!   progress, and it is reopened at most [`RESUMES_MAX`] times.
 //! - Frames are not copied.
 
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::refusal::Refusal;
 use crate::supply::network::NODES_TO_SOURCE;
 use crate::supply::{BlobRequest, Frames, OpenBlob, Supplier, Supply};
 
-/// Maximum number of supplier changes within one body. If the cache nodes restart one by one during a 20 GB layer, it
+/// Maximum number of backend changes within one body. If the cache nodes restart one by one during a 20 GB layer, it
 /// needs a handful.
 pub(crate) const RESUMES_MAX: u32 = 32;
 
@@ -46,7 +46,7 @@ pub(crate) struct Body<S: Supply> {
     frames_end: Option<u64>,
     provenance: Provenance,
     progress: Progress,
-    /// Whether bytes came since this supplier was opened.
+    /// Whether bytes came since this backend was opened.
     moved: bool,
     /// Time spent waiting since the last bytes came.
     silent_for: Duration,
@@ -99,7 +99,7 @@ impl<S: Supply> Body<S> {
     /// Returns the next bytes; `None` after the last. After an error the body is over.
     ///
     /// # Errors
-    /// The refusal to answer with, if no byte was sent yet; otherwise the sign to cut the connection.
+    /// The refusal to answer with, if no byte was sent yet. Otherwise the caller must close the connection.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Refusal> {
         match self.end {
             BodyEnd::Whole => return Ok(None),
@@ -144,7 +144,7 @@ impl<S: Supply> Body<S> {
         }
     }
 
-    /// Returns the next frame of the supplier, or times out if the client has a next host and no bytes yet.
+    /// Returns the next frame of the backend, or times out if the client has a next host and no bytes yet.
     async fn frame(&mut self) -> Result<Result<Option<Bytes>, Failure>, Refusal> {
         let Some(frames) = &mut self.frames else {
             return Ok(Ok(None));
@@ -206,7 +206,7 @@ impl<S: Supply> Body<S> {
 
     async fn open(&mut self) -> Result<(), Refusal> {
         let pull = Arc::clone(&self.pull);
-        // Every supplier is expected to have a stored copy. If one has none, the blob is opened again from its start.
+        // Assume that the next backend has a stored replica. If it has none, the blob is opened again from its start.
         let mut expected = Source::Local;
         loop {
             let (request, progress) = (&self.request, &self.progress);
@@ -244,7 +244,7 @@ impl<S: Supply> Body<S> {
         self.frames = Some(frames);
     }
 
-    /// Once bytes were sent, the blob exists, whatever a supplier says now.
+    /// Once bytes were sent, the blob exists, whatever a backend says now.
     fn as_existing(&self, failure: Failure) -> Failure {
         if failure == Failure::NotFound && self.progress.has_sent() {
             Failure::CacheMiss

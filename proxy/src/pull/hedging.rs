@@ -1,9 +1,9 @@
-//! Queries one supplier after the other, and hedges slow requests: if a cache node does not respond, the source
+//! Queries one backend after the other, and hedges slow requests: if a cache node does not respond, the source
 //! registry is queried as well.
 //!
 //! A healthy node gets as much time as its source may take. But a firewall, or the registry itself, may drop the
-//! requests of cache nodes and answer this node. So after the cache node's head start, this proxy queries the source
-//! registry as well, and the first useful answer counts.
+//! requests of cache nodes and answer this node. So after the hedge delay, this proxy queries the source registry as
+//! well, and uses the first useful answer.
 
 use std::future::Future;
 use std::pin::pin;
@@ -25,11 +25,11 @@ use crate::supply::{Supplier, Supply, SupplyFuture};
 /// node.
 pub(crate) const GRACE_AFTER_SOURCE: Duration = Duration::from_secs(2);
 
-/// Sends the request to any supplier.
+/// Sends the request to any backend.
 type Query<'a, 'b, T> = &'b (dyn Fn(Supplier) -> SupplyFuture<'a, T> + Sync);
 
 impl<S: Supply> Pull<S> {
-    /// Queries one supplier after the other until one has the content.
+    /// Queries one backend after the other until one has the content.
     pub(super) async fn find<'a, T>(
         &'a self,
         search: &mut Search,
@@ -78,10 +78,10 @@ impl<S: Supply> Pull<S> {
         }
     }
 
-    /// Waits for `node`, the request to a cache node, and after its head start for the source registry as well. The
-    /// returned failure is the cache node's; a request to the source registry that is still under way then stays in
-    /// `hedge`. If that request has failed, its failure counts only after the cache node has answered: if the cache
-    /// node dies, another one may have what this node is refused.
+    /// Waits for `node`, the request to a cache node. After the hedge delay, it sends a hedged request to the source
+    /// registry as well. A returned failure is the cache node's; a hedged request that is still running then stays in
+    /// `hedge`. A failure of the hedged request counts only after the cache node has answered: if the cache node dies,
+    /// another cache node may have the content that the registry refuses to this proxy.
     async fn node_or_source<'a, T>(
         &'a self,
         node: impl Future<Output = Result<(Supplier, T), Failure>>,

@@ -1,8 +1,8 @@
-//! Decides which supplier to query next, as a pure function of which were tried, how they failed and how long it took.
+//! Decides which backend to query next, as a pure function of the backends tried, their failures and the elapsed time.
 //!
 //! Guarantees:
-//! - The search ends: each call returns an untried supplier, or the answer.
-//! - A cache node with an open breaker is never queried before all those with a closed one.
+//! - The search ends: each call returns an untried backend, or the answer.
+//! - A cache node with an open breaker is queried only after all cache nodes with a closed breaker.
 //! - A refusal of the cache nodes leads to one request to the source registry.
 //! - The source registry is queried before any answer that says "unavailable".
 //! - No answer is "too many requests".
@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::failure::Failure;
 use crate::refusal::Refusal;
 
-/// The state of one supplier, for one request.
+/// The state of one backend, for one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SupplierState {
     /// Not queried yet. `suspect` while its breaker is not closed.
@@ -32,7 +32,7 @@ pub(crate) struct SearchState {
     pub(crate) next_host: bool,
     /// Time since the request arrived.
     pub(crate) elapsed: Duration,
-    /// When to stop; `None` waits as long as the suppliers' own timeouts.
+    /// When to stop; `None` waits as long as the backends' own timeouts.
     pub(crate) limit: Option<Duration>,
 }
 
@@ -50,7 +50,7 @@ pub(crate) enum Step {
 /// Returns the next step.
 pub(crate) fn next(state: &SearchState) -> Step {
     let is_not_found = state.any(Failure::NotFound);
-    // If a source fails and then says that it has no such content, a cache node may still have a copy.
+    // If a source fails and then says that it has no such content, a cache node may still have the content.
     if is_not_found && !(state.any(Failure::SourceFailed) && state.untried_node(false).is_some()) {
         return Step::Answer(Refusal::NotFound);
     }
@@ -70,8 +70,8 @@ pub(crate) fn next(state: &SearchState) -> Step {
         };
     }
     let may_ask_upstream = state.upstream == (SupplierState::Untried { suspect: false });
-    // The other cache nodes would query the same source registry for what one of them could not get. They are queried
-    // after it, since one may have a copy.
+    // The other cache nodes would only query the same source registry, so the registry comes next. They are still
+    // queried afterwards, since one of them may have the content.
     let is_upstream_next = may_ask_upstream && (state.any(Failure::CacheMiss) || state.any(Failure::SourceFailed));
     if let Some(position) = state.untried_node(false).filter(|_| !is_upstream_next) {
         return Step::Node(position);
@@ -79,7 +79,7 @@ pub(crate) fn next(state: &SearchState) -> Step {
     if may_ask_upstream {
         return Step::Upstream;
     }
-    // No supplier with a closed breaker is left. A breaker saves time; it must not be the reason that a pull fails.
+    // No backend with a closed breaker is left. A breaker saves time; it must not be the reason that a pull fails.
     if let Some(position) = state.untried_node(true) {
         return Step::Node(position);
     }
@@ -89,12 +89,12 @@ pub(crate) fn next(state: &SearchState) -> Step {
     Step::Answer(verdict(state))
 }
 
-/// Returns the refusal after every supplier has failed. The source registry's answer takes precedence over a cache
+/// Returns the refusal after every backend has failed. The source registry's answer takes precedence over a cache
 /// node's.
 fn verdict(state: &SearchState) -> Refusal {
     match state.upstream {
         _ if state.any(Failure::NotFound) => Refusal::NotFound,
-        // One cache node's refusal is that of all.
+        // If one cache node denies access, all of them would.
         _ if state.nodes.contains(&SupplierState::Failed(Failure::Denied)) => Refusal::Denied,
         // Cache nodes may have credentials that this proxy does not have.
         SupplierState::Failed(Failure::Denied) if state.any(Failure::CacheMiss) => Refusal::NotFound,

@@ -20,14 +20,14 @@ use crate::failure::Failure;
 use crate::missed_manifests::{CacheOutcome, ManifestId};
 use crate::supply::{Ordinal, Supply};
 
-/// Maximum number of nodes per query. If one has no answer, the others have none either.
+/// Maximum number of nodes per query. If a node has no answer, further nodes are unlikely to have one.
 const NODES_MAX: usize = 2;
-/// Time after which the next node is queried for known hosts as well. A pull may wait for them.
+/// The hedge delay of a query for known hosts. It is short, because a pull may be waiting for the answer.
 const HEDGE_AFTER: Duration = Duration::from_millis(100);
 /// Timeout of a request for a token while a pull waits for it, which would otherwise fail.
 pub(super) const TOKEN_DEADLINE_IN_PULL: Duration = Duration::from_secs(1);
-/// Timeout of a request for a token in the background. The node itself waits 3 s for news of a pod that was just
-/// scheduled here.
+/// Timeout of a request for a token in the background. The cache node itself waits 3 s to learn about a pod that was
+/// just scheduled on this Kubernetes node.
 const TOKEN_DEADLINE_IN_BACKGROUND: Duration = Duration::from_secs(5);
 
 /// Timeout of a request to cache a manifest.
@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum TokenReply {
     /// There is a token.
     Granted,
-    /// They have no credentials for this node except those that the source has already seen.
+    /// The cache nodes have no credentials for this node that the source has not already seen.
     Refused,
     /// No cache node answered in time.
     Unknown,

@@ -1,7 +1,7 @@
 //! Tracks which bytes of a blob were received and sent, and decides which may be sent: the arithmetic of a body,
 //! without IO.
 //!
-//! Guarantees that bytes are sent once, in order and without a gap, whatever offsets suppliers start from. The last
+//! Guarantees that bytes are sent once, in order and without a gap, whatever offsets backends start from. The last
 //! bytes are sent only if the [`Proof`] holds.
 
 use bytes::Bytes;
@@ -13,21 +13,21 @@ use crate::supply::{OpenBlob, Part};
 /// The state of one body.
 pub(super) struct Progress {
     digest: Digest,
-    /// Length of the complete blob, once a supplier reported it.
+    /// Length of the complete blob, once a backend reported it.
     size: Option<u64>,
     /// Offset of the first byte that the client gets.
     begin: u64,
     /// Offset after the last byte, once known.
     end: Option<u64>,
-    /// Offset of the next byte that the supplier sends.
+    /// Offset of the next byte that the backend sends.
     received: u64,
     /// Offset of the next byte that the client gets.
     sent: u64,
     /// `None` until [`Progress::select`], and after corrupt bytes.
     proof: Option<Proof>,
-    /// Whether the client got no length. Then each frame may be the last until another follows.
+    /// Whether the client was told no length. Then any frame may be the last, until another follows.
     unannounced: bool,
-    /// The frame that is held back for that reason.
+    /// The frame that is held back because it may be the last.
     withheld: Option<Bytes>,
 }
 
@@ -42,25 +42,25 @@ pub(super) enum FrameOutcome {
     Corrupt,
 }
 
-/// The state of the body when a supplier's bytes end.
+/// The state of the body when a backend's bytes end.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum EndOutcome {
     /// The body is complete; with the last bytes, if they were held back.
     Complete(Option<Bytes>),
-    /// The supplier ended too early.
+    /// The backend ended too early.
     TooShort,
     /// The length is right, but the bytes do not match the digest.
     Corrupt,
 }
 
-/// Whether a body can continue with what a supplier opened.
+/// Whether a body can continue with what a backend opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum JoinOutcome {
     /// The body can continue.
     Fits,
-    /// Only if the blob is opened at its start.
+    /// The body can continue only if the blob is opened at its start.
     FromStartOnly,
-    /// It is another blob, or another part than requested.
+    /// The backend opened a different blob, or a different part than requested.
     Mismatch,
 }
 
@@ -82,7 +82,7 @@ impl Progress {
 
     /// Selects what the client gets: a part within the announced length, or everything.
     ///
-    /// Returns whether the opened part contains that.
+    /// Returns whether the opened part contains the selection.
     pub(super) fn select(&mut self, range: Option<ByteRange>, provenance: Provenance) -> bool {
         self.begin = range.map_or(0, |range| range.start());
         self.sent = self.begin;
@@ -94,7 +94,7 @@ impl Progress {
         can_continue
     }
 
-    /// Processes the next frame of the supplier.
+    /// Processes the next frame of the backend.
     pub(super) fn take(&mut self, mut frame: Bytes) -> FrameOutcome {
         let offset = self.received;
         let room = self.end.map_or(u64::MAX, |end| end.saturating_sub(offset));
@@ -102,7 +102,7 @@ impl Progress {
             if !matches!(self.proof, Some(Proof::Partial)) {
                 return FrameOutcome::Corrupt;
             }
-            // A supplier that ignores the end of a range continues after it.
+            // A backend that ignores the end of a range continues after it.
             frame.truncate(usize::try_from(room).unwrap_or(usize::MAX));
         }
         self.received += frame.len() as u64;
@@ -134,7 +134,7 @@ impl Progress {
         FrameOutcome::Send(out)
     }
 
-    /// Evaluates the end of the supplier's bytes.
+    /// Evaluates the end of the backend's bytes.
     pub(super) fn ended(&mut self) -> EndOutcome {
         if self.end.is_some_and(|end| self.received < end) {
             return EndOutcome::TooShort;
@@ -159,12 +159,12 @@ impl Progress {
         self.sent > self.begin
     }
 
-    /// Returns the offset of the next byte that a supplier is to send.
+    /// Returns the offset of the next byte that a backend is to send.
     pub(super) fn received(&self) -> u64 {
         self.received
     }
 
-    /// Returns the part to request from the next supplier, if its bytes have this provenance; `None` if too much would
+    /// Returns the part to request from the next backend, if its bytes have this provenance; `None` if too much would
     /// have to be read again.
     pub(super) fn part_from(&self, provenance: Provenance) -> Option<Part> {
         if self.proof.as_ref().is_none_or(|proof| proof.carries_over(provenance)) {
@@ -177,7 +177,7 @@ impl Progress {
         (self.sent <= REREAD_BYTES_MAX).then_some(Part::WHOLE)
     }
 
-    /// Continues with what the next supplier opened. Nothing changes unless that fits.
+    /// Continues with what the next backend opened. Nothing changes unless that fits.
     pub(super) fn join(&mut self, opened: &OpenBlob, provenance: Provenance) -> JoinOutcome {
         let theirs = opened.size;
         if theirs.is_some_and(|theirs| self.size.map_or(theirs < self.received, |ours| theirs != ours)) {

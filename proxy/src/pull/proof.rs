@@ -1,31 +1,31 @@
 //! Decides which bytes are hashed on their way to a client, and what that proves.
 //!
-//! Guarantees that a complete body never ends cleanly unless it matches its digest, whichever suppliers its parts came
-//! from. A stored copy of a cache node ([`Source::Local`], over an authenticated link) needs no hash here: the node
+//! Guarantees that a complete body never ends cleanly unless it matches its digest, whichever backends its parts came
+//! from. A replica stored on a cache node ([`Source::Local`], over an authenticated link) needs no hash here: the node
 //! verified each chunk before it sent it, and at 1.7 GB/s a hash would take half of the cost of passing the bytes on.
 //! Everything else is hashed: bytes from the source registry, bytes over a link without TLS, and bytes that a cache
-//! node relays while it is still fetching them. The cache node verifies such a fill only at its end. If the fill fails
-//! earlier, nothing proves the bytes before. A fill also comes at the source's speed, at which a hash costs next to
-//! nothing.
+//! node relays while it is still fetching them. The cache node verifies such a fill only at its end, so if the fill
+//! fails earlier, the bytes already relayed are unverified. A fill also comes at the source's speed, at which a hash
+//! costs next to nothing.
 //!
-//! One case is left: a body that began as a stored copy and can only continue from another source. Sending a stored
-//! copy takes a moment, so this is rare. Then the new supplier is read from the start and hashed, and the bytes that
-//! the client already has (which were right) are skipped. Nothing is buffered in memory. Past [`REREAD_BYTES_MAX`] the
-//! body is cut short instead, and the client resumes or starts again.
+//! One case remains: a body that began from a stored replica and can only continue with bytes that must be hashed.
+//! Sending a stored replica is quick, so this is rare. Then the new backend is read from the start and hashed, and the
+//! bytes that the client already has (which were correct) are skipped. Nothing is buffered in memory. Past
+//! [`REREAD_BYTES_MAX`] the body is cut short instead, and the client resumes or starts again.
 //!
-//! A part of a blob cannot be verified against the digest of the complete blob. It is passed on as the supplier sent
+//! A part of a blob cannot be verified against the digest of the complete blob. It is passed on as the backend sent
 //! it. The client has the rest and verifies it, as it would after a direct pull.
 
 use distribution::Source;
 use oci::{Digest, Verifier};
 
-/// Maximum number of bytes that are read again to prove the end of a body. At 20 MB/s this takes less than a minute,
-/// and runtimes give up on a body without progress after five.
+/// Maximum number of bytes that are read again to verify the end of a body. At 20 MB/s this takes less than a minute,
+/// and runtimes give up on a body after five minutes without progress.
 pub(crate) const REREAD_BYTES_MAX: u64 = 1 << 30;
 
-/// The proof for the bytes before an offset.
+/// How the bytes received so far are verified.
 pub(crate) enum Proof {
-    /// They came from stored copies of trusted cache nodes, so they were not hashed.
+    /// They came from stored replicas on trusted cache nodes, so they were not hashed.
     Vouched,
     /// They were hashed up to `hashed`.
     Hashed { verifier: Box<Verifier>, hashed: u64 },
@@ -33,12 +33,12 @@ pub(crate) enum Proof {
     Partial,
 }
 
-/// Where the bytes of an opened supplier come from.
+/// Where the bytes of an opened backend come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Provenance {
-    /// Whether the supplier verified its bytes, and the link is authenticated.
+    /// Whether the backend verified its bytes, and the link is authenticated.
     pub(crate) trusted: bool,
-    /// Where the supplier got them from.
+    /// Where the backend got them from.
     pub(crate) source: Source,
 }
 
@@ -50,7 +50,8 @@ impl Provenance {
 }
 
 impl Proof {
-    /// Returns the proof for a complete body that starts at such a supplier; `None` if the digest cannot be verified.
+    /// Returns the proof for a complete body whose first bytes have `provenance`; `None` if the digest cannot be
+    /// verified.
     pub(crate) fn of_whole(digest: &Digest, provenance: Provenance) -> Option<Self> {
         if provenance.proves_each_byte() {
             return Some(Self::Vouched);
@@ -64,7 +65,7 @@ impl Proof {
         Some(Self::Hashed { verifier, hashed: 0 })
     }
 
-    /// Returns whether a body can continue at a supplier without reading it from the start.
+    /// Returns whether a body can continue at a backend without reading it from the start.
     pub(crate) fn carries_over(&self, provenance: Provenance) -> bool {
         provenance.proves_each_byte() || !matches!(self, Self::Vouched)
     }
@@ -88,7 +89,7 @@ impl Proof {
         matches!(self, Self::Hashed { .. })
     }
 
-    /// Returns whether a body of `size` bytes is proved right, after all of it was fed.
+    /// Returns whether a body of `size` bytes is verified, after all of it was fed.
     pub(crate) fn holds(&self, size: u64) -> bool {
         match self {
             Self::Vouched | Self::Partial => true,

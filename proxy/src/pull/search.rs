@@ -1,4 +1,4 @@
-//! The search of one request for a supplier: which were tried, in what order, and since when.
+//! The search of one request for a backend: which were tried, in what order, and since when.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::failure::Failure;
 use crate::refusal::Refusal;
 use crate::supply::{Ordinal, Supplier};
 
-/// Maximum number of cache nodes per request. Any node can serve or relay anything, so more than all of a five-node
-/// cluster only add time before the source registry is queried.
+/// Maximum number of cache nodes per request: all nodes of a five-node cluster. Any node can serve or relay anything,
+/// so trying more would only delay the request to the source registry.
 pub(crate) const NODES_MAX: usize = 5;
 /// Timeout of the source registry after a cache node waited for it in vain: enough for a registry that answers this
 /// node but not the cache node, and little compared to the time already spent. Also used after the cache nodes refused
@@ -37,7 +37,7 @@ pub(crate) struct Search {
 /// The next step of the search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Query this supplier, with this timeout if there is one.
+    /// Query this backend, with this timeout if there is one.
     Query(Supplier, Option<Duration>),
     /// Stop, and answer with this refusal.
     Answer(Refusal),
@@ -84,7 +84,7 @@ impl Search {
         }
     }
 
-    /// Resets every supplier to untried, with the current state of its breaker.
+    /// Resets every backend to untried, with the current state of its breaker.
     pub(crate) fn reset(&mut self, breakers: &Breakers) {
         let state = |node: &Ordinal| SupplierState::Untried {
             suspect: breakers.suspects_node(*node),
@@ -125,7 +125,7 @@ impl Search {
         self.set(supplier, SupplierState::Failed(failure));
     }
 
-    /// Makes a supplier a last resort: it broke off, but only after it had sent something.
+    /// Makes a backend a last resort: it broke off, but only after it had sent something.
     pub(crate) fn suspect(&mut self, supplier: Supplier) {
         self.set(supplier, SupplierState::Untried { suspect: true });
     }
@@ -171,7 +171,7 @@ impl Search {
         &self.repository.host
     }
 
-    /// Returns the source registry and the kind of content, for the head starts.
+    /// Returns the source registry and the kind of content, which determine the hedge delay.
     pub(crate) fn target(&self) -> Target<'_> {
         (self.host(), self.content)
     }

@@ -27,7 +27,7 @@ use node::Node;
 /// fetches.
 pub(crate) const NODES_TO_SOURCE: u32 = 2;
 
-/// The clients of all suppliers.
+/// The clients of all backends.
 pub(crate) struct NetworkSupply {
     cache_nodes: Arc<CacheNodes>,
     /// All cache nodes share it.

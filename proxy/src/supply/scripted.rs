@@ -1,4 +1,4 @@
-//! A [`Supply`] for tests: its suppliers follow scripts, and it records all requests.
+//! A [`Supply`] for tests: its backends follow scripts, and it records all requests.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -18,18 +18,18 @@ use super::{
 };
 use crate::failure::Failure;
 
-/// How one supplier behaves.
+/// How one backend behaves.
 #[derive(Debug, Clone)]
 pub(crate) enum Behaviour {
     Fails(Failure),
     Hangs,
     Serves(Script),
     Answers(ManifestAnswer),
-    /// Behaves like that after some time.
+    /// Follows the inner behaviour after a delay.
     Thinks(Duration, Box<Self>),
 }
 
-/// How a supplier serves a blob.
+/// How a backend serves a blob.
 #[derive(Debug, Clone)]
 pub(crate) struct Script {
     pub(crate) body: Bytes,

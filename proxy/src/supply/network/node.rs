@@ -1,4 +1,4 @@
-//! A cache node as a supplier: translates between [`NodeClient`] and [`Supply`](crate::supply::Supply).
+//! A cache node as a backend: translates between [`NodeClient`] and [`Supply`](crate::supply::Supply).
 
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl Node {
             .manifest(&self.url, Method::HEAD, repository, reference, &call())
             .await;
         match answer.map_err(failure)?.notes.warning.is_some() {
-            // It may only know an older image of the tag.
+            // The cache node may only know an older image of the tag.
             true => Err(Failure::SourceFailed),
             false => Ok(()),
         }
@@ -264,7 +264,7 @@ async fn read_body(response: Response<BodyStream>) -> Result<Bytes, Failure> {
 fn failure(error: UpstreamError) -> Failure {
     tracing::debug!(error = &error as &dyn std::error::Error, "cache node failed");
     match &error {
-        // That alone is not enough; the source registry is queried next.
+        // A cache node's "not found" is not final; the source registry is queried next.
         UpstreamError::NotFound { .. } => Failure::CacheMiss,
         UpstreamError::Denied { .. } => Failure::Denied,
         UpstreamError::Corrupt { .. } => Failure::Invalid,

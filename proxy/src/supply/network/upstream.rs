@@ -1,4 +1,4 @@
-//! A source registry as a supplier: translates between [`RegistryClient`] and [`Supply`](crate::supply::Supply).
+//! A source registry as a backend: translates between [`RegistryClient`] and [`Supply`](crate::supply::Supply).
 
 use distribution::{ManifestAnswer, Notes, ReferrersAnswer, Source, TagList};
 use futures::{StreamExt, stream};
@@ -48,7 +48,7 @@ fn head_answer(head: &ManifestHead) -> Option<ManifestAnswer> {
 pub(super) async fn blob(client: &RegistryClient, request: &BlobRequest, part: Part) -> Result<OpenBlob, Failure> {
     let opened = match client.get_blob(&request.repository, &request.digest, part).await {
         Ok(opened) => opened,
-        // A registry says so if a range begins after the end of the blob. The proxy's own server then tells the client.
+        // This error comes if a range begins after the end of the blob. The proxy's own server then tells the client.
         Err(UpstreamError::Protocol { .. }) if part.start > 0 => return past_the_end(client, request, part).await,
         Err(error) => return Err(failure(error)),
     };
