@@ -1,4 +1,4 @@
-//! The requests of proxies to cache nodes beside the distribution protocol: JSON over the registry port.
+//! The requests from proxies to cache nodes outside the distribution protocol: JSON over the registry port.
 
 use serde::{Deserialize, Serialize};
 

@@ -47,7 +47,7 @@ struct FreshnessRule {
     policy: Freshness,
 }
 
-/// The valid policies of a configuration, and the mistakes in the rest.
+/// The valid policies of a configuration, and messages about its mistakes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "WrittenPolicies")]
 pub struct LenientPolicies {

@@ -1,7 +1,7 @@
 //! The headers that kuik's own components add to the distribution protocol, and their values.
 //!
-//! Cache nodes send and receive all of them, proxies those that concern a pull. Both sides take the names and types
-//! from here. Every header is a hint that an older component may not know.
+//! Cache nodes send and receive all of these headers, proxies only the headers that concern a pull. Both sides take the
+//! names and types from here. Every header is a hint that an older component may not know.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -24,7 +24,7 @@ pub const FAILURE_HEADER: &str = "x-kuik-failure";
 /// The explanation of an error, for operators; a `HEAD` response has no body that could contain it.
 pub const CAUSE_HEADER: &str = "x-kuik-cause";
 
-/// The way of a request so far. It keeps requests from travelling in circles.
+/// How far a request has been forwarded. This prevents forwarding loops.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Hops {
     /// It comes from a client.
@@ -64,16 +64,16 @@ impl Hops {
 /// wait.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub enum Urgency {
-    /// A client is waiting, and there is no cached copy.
+    /// A client is waiting, and the content is not cached.
     #[default]
     Needed,
-    /// A client is waiting, and gets the cached copy if this request fails.
+    /// A client is waiting, and gets the cached version if this request fails.
     Fresher,
     /// No client is waiting.
     Background,
     /// A client is waiting, and goes to the source itself unless the content is cached.
     CachedOnly,
-    /// A client is waiting for the rest of a blob, like all others whose cache node has failed.
+    /// A client is waiting for the rest of a blob, as are all other clients of the cache node that failed.
     Resumed,
 }
 
@@ -234,9 +234,9 @@ pub enum NodeFailure {
     /// The source registry did not respond for as long as a direct pull would have waited. Other nodes would wait as
     /// long.
     SourceTimedOut,
-    /// The source registry failed or is unreachable. Another node may have a copy.
+    /// The source registry failed or is unreachable. Another node may have the content.
     SourceFailed,
-    /// The source registry limits its rate, and the rest is for clients that wait.
+    /// The source registry has a rate limit, and the remaining requests are reserved for waiting clients.
     SourceRateLimited,
     /// The node itself cannot serve the request now.
     Unavailable,
@@ -264,8 +264,8 @@ impl NodeFailure {
         }
     }
 
-    /// Returns the failure in the header. Nodes before this header said it by status: 504 for a timeout of the source,
-    /// 429 for its rate limit, and 503 with `Retry-After` for its failure.
+    /// Returns the failure in the header. Older nodes do not send the header, and use the status instead: 504 for a
+    /// timeout of the source, 429 for its rate limit, and 503 with `Retry-After` for its failure.
     pub fn of(header: Option<&str>, status: u16, has_retry_after: bool) -> Self {
         let named = Self::ALL.into_iter().find(|failure| header == Some(failure.as_str()));
         named.unwrap_or(match status {

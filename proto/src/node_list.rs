@@ -1,7 +1,7 @@
-//! The list of the cache nodes. Every cache node gives it to the other programs.
+//! The list of the cache nodes. Every cache node serves it to the other components.
 //!
-//! The replicated state decides which nodes belong to the cluster. A program starts with the nodes of its configuration,
-//! and learns the others from any node that responds.
+//! The replicated state decides which nodes belong to the cluster. A component starts with the nodes of its
+//! configuration, and learns the remaining nodes from any node that responds.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 /// The cache nodes as the replicated state had them at one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeList {
-    /// The epoch of the cluster. It grows when the cluster continues after a lost quorum, or begins again empty.
+    /// The epoch of the cluster. It increases when the cluster recovers from a lost quorum, or bootstraps again.
     pub epoch: u64,
     /// Index of the last log entry that the state included.
     pub log_index: u64,
     /// The nodes by ordinal. Empty while the cluster forms.
     pub nodes: Vec<ListedNode>,
-    /// Ordinals of nodes that have left the cluster.
+    /// Ordinals of decommissioned nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<u32>,
 }
@@ -30,7 +30,7 @@ pub struct ListedNode {
     pub registry: String,
     /// URL of its gRPC port.
     pub grpc: String,
-    /// URL of its admin port, if it has told one.
+    /// URL of its admin port, if it has advertised one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admin: Option<String>,
 }
@@ -42,8 +42,8 @@ impl NodeList {
     }
 }
 
-/// The cache nodes that a program uses, with the address `A` of each: those of its configuration, and those of the newest
-/// list.
+/// The cache nodes that a component uses, with the address `A` of each: the configured nodes and the nodes of the
+/// newest list.
 #[derive(Clone, Debug)]
 pub struct KnownNodes<A> {
     configured: BTreeMap<u32, A>,
@@ -53,9 +53,9 @@ pub struct KnownNodes<A> {
 }
 
 impl<A: Clone + PartialEq> KnownNodes<A> {
-    /// Starts with the nodes of the configuration. They count until they have left the cluster, at their configured
-    /// addresses: a cluster that is still forming does not list all of them, and a program may reach them by other
-    /// addresses than they tell.
+    /// Starts with the configured nodes. They are used at their configured addresses until they are decommissioned: a
+    /// cluster that is still forming does not list all of them, and a component may reach them at addresses that differ
+    /// from the advertised addresses.
     ///
     /// `seeds` are addresses at which any node responds. They count as nodes only until there is a list.
     pub fn new(configured: impl IntoIterator<Item = (u32, A)>, seeds: impl IntoIterator<Item = A>) -> Self {
@@ -75,13 +75,13 @@ impl<A: Clone + PartialEq> KnownNodes<A> {
         &self.nodes
     }
 
-    /// Returns the newest list; an empty one before the first.
+    /// Returns the newest list, which is empty until a list has been received.
     pub fn newest(&self) -> &NodeList {
         &self.newest
     }
 
-    /// Replaces the nodes of the last list by those of a newer one. `address` returns `None` for a node that this program
-    /// cannot use. Ignores an older list, and one without a usable node. Returns whether the nodes changed.
+    /// Replaces the nodes with the nodes of a newer list. `address` returns `None` for a node that this component
+    /// cannot use. Ignores an older list, and a list without a usable node. Returns whether the nodes changed.
     pub fn learn(&mut self, list: &NodeList, address: impl Fn(&ListedNode) -> Option<A>) -> bool {
         let usable = list
             .nodes
@@ -91,7 +91,7 @@ impl<A: Clone + PartialEq> KnownNodes<A> {
         if list.position() < self.newest.position() || nodes.is_empty() {
             return false;
         }
-        // Seeds that were needed again stay until the nodes move: the listed addresses may not be reachable from here.
+        // Seeds that were added again stay until the list changes: the listed addresses may be unreachable from here.
         let has_moved = list.nodes != self.newest.nodes || list.left != self.newest.left;
         self.newest = list.clone();
         if !has_moved {
@@ -107,8 +107,8 @@ impl<A: Clone + PartialEq> KnownNodes<A> {
         has_changed
     }
 
-    /// Makes the seeds count again until the next list, because no node responds: all of them may have moved. They get
-    /// the next free ordinals. Returns whether the nodes changed.
+    /// Uses the seeds as nodes again until the list changes. Called when no node responds, since all nodes may have
+    /// moved. The seeds get the next free ordinals. Returns whether the nodes changed.
     pub fn add_seeds(&mut self) -> bool {
         let mut has_changed = false;
         for seed in &self.seeds {
@@ -126,7 +126,7 @@ impl<A: Clone + PartialEq> KnownNodes<A> {
 }
 
 impl ListedNode {
-    /// Whether its ports use TLS. A program with a certificate connects to no others.
+    /// Whether its ports use TLS. A component with a certificate connects only to nodes that use TLS.
     pub fn has_tls(&self) -> bool {
         [&self.registry, &self.grpc]
             .iter()

@@ -16,8 +16,8 @@ const LABEL_BYTES_MAX: usize = 63;
 /// Length of the hash in a name, in hexadecimal digits: with a million images, two collide in one of 500 000 clusters.
 const HASH_CHARS: usize = 16;
 
-/// Returns the name of the object for `text`, an image or repository. `taken` tells whether the object of another one
-/// has a name.
+/// Returns the name of the object for `text`, an image or repository. `taken` tells whether a name already belongs to
+/// the object of another image or repository.
 ///
 /// v1 mapped `a/b-c` and `a-b/c` to one name and let them overwrite each other. Here the second one gets its own name.
 pub fn object_name(text: &str, taken: impl Fn(&str) -> bool) -> String {

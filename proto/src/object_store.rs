@@ -17,20 +17,20 @@ pub use url::{Provider, StoreUrl, StoreUrlError};
 pub struct ObjectStoreSettings<Url = StoreUrl> {
     /// The bucket, and the prefix in it.
     pub url: Url,
-    /// Where a new cluster keeps its blobs; by default in the store. An existing cluster ignores it.
+    /// Where a new cluster keeps its blobs; by default in the object store. An existing cluster ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<Home>,
     /// A directory with files that are named like environment variables with credentials, and take precedence over them.
     /// Changes apply without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_dir: Option<PathBuf>,
-    /// Time without a write of this cluster after which a new cluster may continue with its state.
+    /// Time without a write by this cluster after which a new cluster may take over the lease and the saved state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_timeout_seconds: Option<NonZeroU32>,
 }
 
 impl<Url> ObjectStoreSettings<Url> {
-    /// Returns the same settings for this store.
+    /// Returns the same settings with another URL.
     pub fn with_url<Other>(self, url: Other) -> ObjectStoreSettings<Other> {
         ObjectStoreSettings {
             url,
@@ -58,9 +58,9 @@ impl From<StoreUrl> for ObjectStoreSettings {
 pub enum Home {
     /// On the disks of the cache nodes.
     Nodes,
-    /// In the store. The disks are a cache in front of it.
+    /// In the object store. The disks are a cache in front of it.
     Store,
-    /// In the store and on the disks.
+    /// In the object store and on the disks.
     Both,
 }
 
@@ -93,21 +93,22 @@ impl FromStr for Home {
 /// The object store as one cache node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectStoreStatus {
-    /// The bucket and the prefix; `None` if this node has no store, although the cluster uses one.
+    /// The bucket and the prefix; `None` if this node has no object store, although the cluster uses one.
     pub url: Option<String>,
     /// Where blobs should be.
     pub home: Home,
-    /// The blobs in the store.
+    /// The blobs in the object store.
     pub objects: BlobCount,
-    /// Number of blobs that keep their copies in any case, since they may be needed to start or reach the store.
+    /// Number of blobs that always keep their replicas, since they may be needed to start or reach the object store.
     pub bootstrap: u64,
-    /// Whether the store has objects that no blob needs: garbage, or uploads under way.
+    /// Whether the object store has unreferenced objects: garbage, or running uploads.
     pub has_loose_objects: bool,
     /// Number of blobs that wait for their upload on this node. Several nodes count the same blob.
     pub waiting: u64,
-    /// Milliseconds since this node saved the state to the store. `None` unless it is the leader, and has done so.
+    /// Milliseconds since this node saved the state to the object store. `None` unless it is the leader and has done
+    /// so.
     pub saved_ms_ago: Option<u64>,
-    /// The problem with the store, if there is one.
+    /// The problem with the object store, if there is one.
     pub problem: Option<StoreProblem>,
 }
 
@@ -116,7 +117,7 @@ pub struct ObjectStoreStatus {
 pub struct StoreProblem {
     /// Its kind in one word, such as `unreachable`.
     pub kind: String,
-    /// The cause and the way out in one line, without secrets.
+    /// The cause and the remedy in one line, without secrets.
     pub message: String,
 }
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 pub const DIRECTORY: &str = "restored";
 /// The file in it that is written last, and that the node takes over first.
 pub const MARKER: &str = "identity.json";
-/// A restore expires if its node has not started after this time. The cluster has gone on, and would forget that too.
+/// A restore expires if its node has not started within this time: it would also discard what the cluster recorded
+/// since.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 
 /// Returns whether the restore in `data_dir` was prepared long ago or in the future. `None` if there is none, or if the node has

@@ -27,7 +27,7 @@ pub struct NodeStatus {
     pub ordinal: u32,
     /// Id of the cluster; `None` until it is formed.
     pub cluster_id: Option<String>,
-    /// Increases when the cluster continues after a lost quorum or with a backup; its log then begins again. `None` in
+    /// Increases when the cluster recovers from a lost quorum or is restored by force; its log then restarts. `None` in
     /// reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
@@ -47,16 +47,16 @@ pub struct NodeStatus {
     pub learners: Vec<u64>,
     /// Blobs whose files are on the node's disk.
     pub blobs: BlobCount,
-    /// Copies that this node should have.
+    /// Replicas that this node should have.
     pub copies: CopyCount,
-    /// Number of nodes that should have a copy of each blob. `None` in reports of earlier releases.
+    /// Number of nodes that should have a replica of each blob. `None` in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copies_per_blob: Option<u32>,
-    /// Copies on the node's disk that it need not have. It deletes them when the disk is nearly full. `None` in reports of
+    /// Surplus replicas on the node's disk. The node deletes them when the disk is nearly full. `None` in reports of
     /// earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extra_copies: Option<BlobCount>,
-    /// Whether the node is still counting its copies after a start or a change of the nodes. More may be missing then.
+    /// Whether the node is still counting its replicas after a start or a layout change. If so, more may be missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_counting: bool,
     /// Number of images in the cluster that should stay cached.
@@ -67,7 +67,7 @@ pub struct NodeStatus {
     /// Space on the node's data volume.
     pub disk: DiskSpace,
     /// Number of cache nodes that can still be lost, one after another without replacement, before the cluster loses its
-    /// quorum or the last copy of an image in use. `None` in reports of earlier releases.
+    /// quorum or the last replica of an image in use. `None` in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_tolerance: Option<u32>,
     /// Reasons why the node is degraded ("disk full", "no leader"); empty if it is healthy.
@@ -86,14 +86,14 @@ pub struct NodeStatus {
     /// Cache nodes that cannot start because of their volume, as the controllers of Kubernetes last reported them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost_volumes: Vec<LostVolume>,
-    /// The regular check of all blobs on the node's disk. `None` if it is disabled, and in reports of earlier releases.
+    /// The scrub of the node's disk. `None` if it is disabled, and in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub: Option<ScrubStatus>,
     /// The images in use that do not fit. `None` if all do, and in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shortage: Option<Shortage>,
-    /// Number of removed images that stay for a day, because they are the majority. `None` if there are none, and on all
-    /// nodes but the leader.
+    /// Number of removed images that are kept for a day, because they are the majority of all images. `None` if there
+    /// are none, and on all nodes but the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_removed_images: Option<u64>,
     /// The object store. `None` if there is none.
@@ -101,7 +101,7 @@ pub struct NodeStatus {
     pub object_store: Option<ObjectStoreStatus>,
 }
 
-/// The regular check of all blobs on a node's disk.
+/// The status of the scrub, the periodic check of all blobs on a node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubStatus {
     /// The part of the blobs that the current round has checked, from 0 to 100.
@@ -110,8 +110,8 @@ pub struct ScrubStatus {
     pub began_ms_ago: u64,
     /// Whether the round takes much longer than it should.
     pub overdue: bool,
-    /// Number of blobs whose files were found corrupt or missing, by this check or by a pull, until none was found for a
-    /// week. The node fetches them again.
+    /// Number of replicas that the scrub or a pull found corrupt or missing. The count is reset after a week without a
+    /// finding. The node fetches these blobs again.
     pub bad_copies: u64,
     /// Milliseconds since the last of them was found. `None` if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,7 +134,7 @@ pub struct LostVolume {
 /// The reason in [`NodeStatus::degraded`] of a node that sees no leader with a quorum.
 pub const NO_QUORUM: &str = "no quorum: cached images are served, but no new ones are recorded";
 
-/// The start of the reason why a node with a new disk is not ready: it waits for its vote, or copies blobs.
+/// The start of the reason why a node with a new disk is not ready: it waits to become a voter, or replicates blobs.
 pub const NEW_DISK: &str = "new disk";
 
 /// Returns the start of all reasons in [`NodeStatus::degraded`] that are about this source registry. Only nodes of
@@ -195,10 +195,10 @@ pub enum Role {
     None,
 }
 
-/// The copies of blobs that one node should have. The sum over all nodes is the number of copies in the cluster.
+/// The replicas that one node should have. The sum over all nodes is the number of replicas in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyCount {
-    /// Number of cached blobs that should have a copy on this node.
+    /// Number of cached blobs that should have a replica on this node.
     pub expected: u64,
     /// Number of these blobs whose file is not on this node.
     pub missing: u64,
@@ -239,8 +239,8 @@ pub struct ImagesReport {
     /// Epoch of the cluster in the node's state, as in [`NodeStatus::epoch`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
-    /// Index of the last log entry that the node has applied. Of several reports, the one with the highest index of the
-    /// latest epoch counts.
+    /// Index of the last log entry that the node has applied. Of several reports, the newest is the report with the
+    /// highest index in the latest epoch.
     pub applied_index: u64,
     /// The tagged images, in order of repository and tag.
     pub images: Vec<Image>,
@@ -281,7 +281,7 @@ pub struct Image {
     /// Whether only namespaces with a grant for the repository may use the image.
     #[serde(default)]
     pub private: bool,
-    /// Whether the image was removed, and only stays until its grace ends.
+    /// Whether the image was removed, and only stays until its grace period ends.
     #[serde(default)]
     pub removed: bool,
 }
@@ -305,7 +305,7 @@ pub struct MissingReport {
     /// Why the node has passed the image's manifest on without caching it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_stored: Option<String>,
-    /// When and why the cache last gave up the image.
+    /// When and why the image was last removed from the cache.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<Removal>,
 }
@@ -315,7 +315,7 @@ pub struct MissingReport {
 pub struct Removal {
     /// In milliseconds since 1970.
     pub at_ms: u64,
-    /// `expired`, `removed` by name, or `evicted` for room.
+    /// `expired`, `removed` by name, or `evicted` to reclaim space.
     pub reason: String,
 }
 
@@ -366,7 +366,7 @@ pub struct ManifestHeld {
     pub blobs: Vec<BlobHeld>,
 }
 
-/// One node's copy of a blob.
+/// One node's replica of a blob.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlobHeld {
     /// Digest of the blob.
@@ -375,7 +375,7 @@ pub struct BlobHeld {
     pub size_bytes: u64,
     /// Whether the file is on this node's disk. The node checks that for each report.
     pub here: bool,
-    /// Whether the object store has it. Always false on a node that is not configured with the store.
+    /// Whether the object store has the blob. Always false on a node that is not configured with the object store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_store: bool,
     /// Whether this node has found its object missing or corrupt.

@@ -14,11 +14,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 /// else. With less, the node might become unable to record anything.
 pub const QUOTA_BYTES_MIN: u64 = 192 << 20;
 
-/// Minimum rate of copies. With less, a cache node would take the one that sends a copy for unavailable.
+/// Minimum replication rate. At a lower rate, the receiving cache node would consider the sender unavailable.
 pub const COPY_BYTES_PER_SECOND_MIN: u64 = 1_000_000;
 
-/// Bounds of the time in which a cache node checks all its blobs, in seconds. At the lower one, it checks them all the
-/// time; the upper one is a year, in which disks lose data unnoticed.
+/// Bounds of the scrub interval, in seconds. At the lower bound, a cache node scrubs continuously. The upper bound is a
+/// year, which is long enough for disks to lose data unnoticed.
 pub const SCRUB_INTERVAL_SECONDS: RangeInclusive<u64> = 10..=365 * 24 * 3600;
 
 /// The `[fill]` section: limits for downloads.
@@ -33,27 +33,27 @@ pub struct FillSettings {
     pub in_flight_max: Option<NonZeroUsize>,
 }
 
-/// The `[storage]` section: limits for the data on a node's disk, and for making copies.
+/// The `[storage]` section: limits for the data on a node's disk, and for replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSettings {
     /// Maximum size of the data directory, at least [`QUOTA_BYTES_MIN`].
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "quota")]
     pub quota_bytes: Option<u64>,
-    /// Rate at which a node makes missing copies, at least [`COPY_BYTES_PER_SECOND_MIN`].
+    /// Rate at which a node creates missing replicas, at least [`COPY_BYTES_PER_SECOND_MIN`].
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "copy_rate")]
     pub copy_bytes_per_second: Option<NonZeroU64>,
-    /// How long an image that was removed can still be used, and stays then.
+    /// The grace period of a removed image. An image that is used within that period stays cached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unused_grace_seconds: Option<u64>,
-    /// How long an image stays that nobody uses. Without it, images stay as long as there is room.
+    /// How long an unused image stays cached. If unset, images stay as long as there is free space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unused_expiry_seconds: Option<NonZeroU64>,
     /// Number of earlier versions of a tag that stay stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub versions_kept: Option<u32>,
-    /// Time in which a node checks all its blobs, within [`SCRUB_INTERVAL_SECONDS`]. 0: it checks only those that it
-    /// serves.
+    /// Time in which a node scrubs all its blobs, within [`SCRUB_INTERVAL_SECONDS`]. With 0, it checks only the blobs
+    /// that it serves.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scrub_interval")]
     pub scrub_interval_seconds: Option<u64>,
 }

@@ -14,9 +14,9 @@ pub const NO_SPACE: &str = "no space for a layer";
 pub struct Shortage {
     /// About how much larger the node's disk would have to be. Layers that waiting images share count for each of them.
     pub missing_bytes: u64,
-    /// Number of images in use that lack blobs or copies, because there is no space for them.
+    /// Number of images in use that lack blobs or replicas, because there is no space for them.
     pub waiting_count: u64,
-    /// The largest few of these.
+    /// The largest few of the waiting images.
     pub waiting: Vec<ImageSize>,
     /// The largest few of the other images in use.
     pub largest: Vec<ImageSize>,

@@ -13,7 +13,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'&').add(b'?').add
 /// A kind of object store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Provider {
-    /// Amazon S3, or any store with its API.
+    /// Amazon S3, or any object store with its API.
     S3,
     /// Google Cloud Storage.
     Gcs,
@@ -83,7 +83,7 @@ impl Provider {
 }
 
 impl StoreUrl {
-    /// Returns the kind of the store.
+    /// Returns the kind of object store.
     pub fn provider(&self) -> Provider {
         self.provider
     }
