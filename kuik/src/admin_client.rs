@@ -21,7 +21,7 @@ pub(crate) enum RequestError {
     /// No connection, no response in time, or no HTTP server.
     #[error("{0}")]
     Unreachable(String),
-    /// The response has another status than 200 and 404, or an unexpected document.
+    /// The response has a status other than 200 or 404, or an unexpected document.
     #[error("{0}")]
     Refused(String),
     /// The response has the status 404.

@@ -20,7 +20,7 @@ use commands::pin_and_remove::{self, Change};
 use commands::{backup, blobs, explain, finalize_upgrade, images, recover, status, up, warm};
 use local::demo;
 
-/// Parses the arguments of the process. If they are wrong, it prints the usage under the name that the program was
+/// Parses the arguments of the process. If they are wrong, it prints the usage under the name that the binary was
 /// called by, and exits.
 fn arguments() -> Arguments {
     let mut command = Arguments::command();
@@ -31,7 +31,7 @@ fn arguments() -> Arguments {
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())
 }
 
-/// Runs the program with the arguments of the process and returns its exit code.
+/// Runs `kuik` with the arguments of the process and returns its exit code.
 pub fn main() -> ExitCode {
     let arguments = arguments();
     runtime::run(async {

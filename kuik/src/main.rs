@@ -1,4 +1,4 @@
-//! The `kuik` program.
+//! The `kuik` binary.
 
 use std::process::ExitCode;
 

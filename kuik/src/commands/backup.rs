@@ -21,7 +21,7 @@ use crate::target::query::{self, Answer, RunningCluster};
 /// A pod restarts within a minute, unless it has failed repeatedly before.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A backup names private images and those who may use them.
+/// Only the owner may read a backup, because it names private images and the namespaces that may use them.
 const FILE_MODE: u32 = 0o600;
 
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ enum BackupError {
     NotRestarted,
 }
 
-/// Writes the state of the node that has the latest one to a file. The file appears once it is complete.
+/// Writes the state of the most up-to-date node to a file. The file appears only once it is complete.
 pub(crate) async fn backup(arguments: BackupArguments) -> Result<Ended, Failure> {
     let BackupArguments { file, cluster } = arguments;
     let (_, node) = latest_node(&cluster).await?;
@@ -71,7 +71,8 @@ async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64
     })
 }
 
-/// Moves the backup of another cluster out of the way of the `new` one. After the loss of all disks it has the only state.
+/// Renames an existing backup if it is of another cluster than `new`. After the loss of all disks, that backup is all
+/// that is left of the old state.
 fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure> {
     let id = |summary: &Summary| summary.cluster.as_ref().map(|cluster| cluster.cluster_id);
     let old = File::open(file).map(|file| snapshot::summarize(&mut BufReader::new(file)));
@@ -106,7 +107,7 @@ pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<E
     Ok(query::done())
 }
 
-/// Waits until a node continues with the backup, so that the next command no longer sees the replaced state.
+/// Waits until a node has restarted with the backup, so that the next command no longer sees the replaced state.
 async fn wait_for_epoch_after(cluster: &ClusterArguments, epoch: Option<u64>) -> Result<(), Failure> {
     let restarted = async {
         // Until then, the node restarts, and may not respond.
@@ -125,7 +126,8 @@ async fn latest_node(arguments: &ClusterArguments) -> Result<(Option<u64>, Strin
     latest(&answers).ok_or_else(|| Failure::failed(BackupError::NoNode))
 }
 
-/// Returns the member that has applied the most log entries of the latest epoch, the first among equals.
+/// Returns the member that has applied the most log entries of the latest epoch; the first such member if there is a
+/// tie.
 fn latest(answers: &[Answer<NodeStatus>]) -> Option<(Option<u64>, String)> {
     let members = answers.iter().rev().filter_map(|answer| {
         let status = answer.result.as_ref().ok()?;
@@ -138,8 +140,8 @@ fn latest(answers: &[Answer<NodeStatus>]) -> Option<(Option<u64>, String)> {
         .map(|((epoch, _), node)| (epoch, node.clone()))
 }
 
-/// Returns a free name beside `backup` for the state that it replaces. Earlier ones are kept, since one of them may be
-/// the state to return to.
+/// Returns a free name beside `backup` for the state that it replaces. Earlier saved states are kept, since the user
+/// may need to return to one of them.
 fn unused_name(backup: &Path) -> PathBuf {
     let mut names = (1_u64..).map(|number| with_suffix(backup, &format!(".replaced-{number}")));
     names
@@ -153,7 +155,7 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Creates a file that only its owner may read, in place of one that an interrupted backup left.
+/// Creates a file that only its owner may read. Replaces a file that an interrupted backup left behind.
 fn create(path: &Path) -> Result<File, BackupError> {
     let removed = match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

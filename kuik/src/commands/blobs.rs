@@ -1,4 +1,4 @@
-//! `kuik blobs`: tries an object store, and changes how a cluster uses it. The cache node's program does the work.
+//! `kuik blobs`: checks an object store, and changes how a cluster uses it. The cache node binary does the work.
 
 use std::process::Stdio;
 
@@ -34,7 +34,7 @@ pub(crate) async fn run(command: BlobsCommand) -> Result<Ended, Failure> {
     Ok(query::done())
 }
 
-/// Tries a store without a cluster, with the environment of this process.
+/// Checks an object store without a cluster, with the environment of this process.
 async fn check_here(url: &str) -> Result<(), Failure> {
     let mut program = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
     program.args(["check-store", url]).stdin(Stdio::null());

@@ -45,7 +45,7 @@ pub(crate) struct Explanation {
     pub(crate) source_digest: Option<String>,
     /// When the source registry last reported that the image does not exist, in milliseconds since 1970.
     pub(crate) missing_at_ms: Option<u64>,
-    /// When and why the cache gave up the image, if it is not cached.
+    /// When and why the image was removed from the cache, if it is not cached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) removal: Option<Removal>,
     /// Whether the source registry was unavailable when the tag was last requested.
@@ -54,7 +54,7 @@ pub(crate) struct Explanation {
     pub(crate) desired: bool,
     /// Only namespaces with a grant for its repository may use it.
     pub(crate) private: bool,
-    /// All known manifests, also those of other platforms; an index first.
+    /// All known manifests, including manifests for other platforms. An index comes first.
     pub(crate) manifests: Vec<ManifestExplained>,
     /// Why the last request to its source registry failed.
     pub(crate) source_trouble: Option<String>,
@@ -101,7 +101,7 @@ pub(crate) struct BlobOnNode {
     pub(crate) node: String,
     /// Whether the node has the file.
     pub(crate) here: bool,
-    /// `upstream`, or the node it was copied from.
+    /// `upstream`, `store` for the object store, or the node that the blob was copied from.
     pub(crate) source: Option<String>,
     /// In milliseconds since 1970.
     pub(crate) fetched_at_ms: Option<u64>,
@@ -212,7 +212,7 @@ async fn explain(
     Ok(explained)
 }
 
-/// Asks all nodes for their copies of `image`.
+/// Asks all nodes which parts of `image` they have.
 pub(crate) async fn explain_copies(
     cluster: &RunningCluster,
     image: &ImageReference,
@@ -244,7 +244,7 @@ fn path(document: &str, image: &str) -> String {
 }
 
 impl Explanation {
-    /// Describes an image that no node reports by its CachedImage.
+    /// Describes an image from its CachedImage, because no node reports the image.
     fn describe_by(&mut self, object: &CachedImage) {
         self.desired = true;
         self.source_trouble = object.error().map(str::to_owned);

@@ -1,8 +1,8 @@
 //! `kuik finalize-upgrade`: ends the rollback window of an upgrade.
 //!
-//! Only a cache node may request this from the others. So this command runs the cache node's program, with the
-//! certificate and the configuration of the cluster's first node. It uses the command's older name, `settle`, which every version
-//! of that program knows.
+//! The cluster accepts this request only from a cache node. So this command runs the cache node binary, with the
+//! certificate and the configuration of the cluster's first node. It uses the subcommand's older name, `settle`, which
+//! every version of that binary knows.
 
 use std::process::Command;
 
@@ -27,7 +27,7 @@ pub(crate) async fn run(arguments: ClusterArguments) -> Result<Ended, Failure> {
         true => on_kubernetes(&arguments).await?,
         false => on_this_machine(&arguments).await?,
     };
-    // The program itself reports what it did, or why it failed.
+    // The cache node binary itself reports what it did, or why it failed.
     is_done.then(query::done).ok_or_else(|| Failure::failed(NotSettled))
 }
 
@@ -39,7 +39,7 @@ async fn on_kubernetes(arguments: &ClusterArguments) -> Result<bool, Failure> {
 
 async fn on_this_machine(arguments: &ClusterArguments) -> Result<bool, Failure> {
     let data = DataDir::find(arguments.data.clone()).map_err(Failure::failed)?;
-    // Checked first because the error names the stopped cluster, which that of the node's program does not.
+    // Checked first, because this error names the stopped cluster and the error of the cache node binary does not.
     let cluster = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
     cluster.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
     let program = Programs::find().map_err(Failure::failed)?.cache_node;

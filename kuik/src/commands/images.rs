@@ -1,8 +1,8 @@
 //! `kuik images`: the images of a cluster.
 //!
-//! All nodes replicate the same metadata, so the list comes from the node with the newest. "complete" is the state in
-//! the metadata, unless a node has found an object bad; `kuik explain` checks whether the nodes have the files. On Kubernetes
-//! the nodes do not report private images, so those come from the CachedImages.
+//! All nodes replicate the same metadata, so the list comes from the most up-to-date node. "complete" is the state in
+//! the metadata, unless a node has found an object missing or corrupt; `kuik explain` checks whether the nodes have the
+//! files. On Kubernetes the nodes do not report private images, so private images come from the CachedImages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -45,8 +45,8 @@ pub(crate) async fn run(arguments: QueryArguments) -> Result<Ended, Failure> {
     query::print(&images, arguments.output)
 }
 
-/// Lists the images, with the private ones among `objects`. Those must be read first: otherwise a public image that was
-/// cached just now would look like a private one.
+/// Lists the images, including the private images among `objects`. The caller must read `objects` first: otherwise a
+/// public image that was cached just now would look private.
 pub(crate) async fn list_all(
     cluster: &RunningCluster,
     objects: Option<&CachedImages<'_>>,
@@ -85,12 +85,13 @@ pub(crate) fn merge(answers: Vec<Answer<ImagesReport>>) -> Images {
 }
 
 impl Images {
-    /// Returns the tagged images, and then the others.
+    /// Returns the tagged images, and then the images that are used by digest.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Image> {
         self.images.iter().chain(&self.by_digest)
     }
 
-    /// Adds the images that only CachedImages know. The nodes report all of a public repository, and nothing of a private one.
+    /// Adds the images that only CachedImages know. The nodes report every image of a public repository, and no image
+    /// of a private repository.
     fn add_private(&mut self, objects: &[CachedImage]) {
         let public: BTreeSet<String> = self.all().map(|image| image.repository.clone()).collect();
         let mut seen = BTreeSet::new();

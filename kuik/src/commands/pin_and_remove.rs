@@ -1,7 +1,8 @@
 //! `kuik pin`, `unpin`, `remove` and `gc`: change which images stay in the cache.
 //!
-//! Only a cache node may request this from the others. So these commands run those of the same name where a node runs. On
-//! Kubernetes, the controllers decide from CachedImages which images stay, so the commands change those.
+//! The cluster accepts these requests only from a cache node. So each command runs the cache node's subcommand of the
+//! same name where a node runs. On Kubernetes, the controllers decide from CachedImages which images stay, so the
+//! commands change the CachedImages.
 
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
@@ -35,13 +36,13 @@ pub(crate) async fn change(change: Change, arguments: ImagesArguments) -> Result
     }
 }
 
-/// Gives back the space of removed images.
+/// Reclaims the space of removed images.
 pub(crate) async fn collect(cluster: ClusterArguments) -> Result<Ended, Failure> {
     run(&cluster, "gc", Vec::new()).await
 }
 
-/// Changes the CachedImages. Returns the images for which that does nothing: the cache nodes may have them, or a pin that
-/// came from a backup, all the same.
+/// Changes the CachedImages. Returns the images that have no CachedImage to change: the cache nodes may still have such
+/// an image, or a pin for it that came from a backup.
 async fn change_objects(
     cluster: &ClusterArguments,
     change: Change,

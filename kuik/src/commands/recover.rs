@@ -1,6 +1,7 @@
-//! `kuik recover`: shows why a cluster has no quorum, and continues it without the disks that are lost.
+//! `kuik recover`: shows why a cluster has no quorum, and recovers it without the lost disks.
 //!
-//! Only a cache node may request this from the others. So this command runs that of the same name where a node runs.
+//! The cluster accepts this request only from a cache node. So this command runs the cache node's `recover` subcommand
+//! where a node runs.
 
 use std::process::Stdio;
 
@@ -25,7 +26,7 @@ pub(crate) async fn run(arguments: RecoverArguments) -> Result<Ended, Failure> {
     Ok(query::done())
 }
 
-/// Returns the value of the node's `--lost`. People also use the names that `kuik status` shows.
+/// Returns the value for the cache node's `--lost`. Users may give ordinals, or the names that `kuik status` shows.
 fn ordinals(nodes: &[String]) -> String {
     let ordinals = nodes.iter().map(|node| {
         let ordinal = node.rsplit_once('-').map(|(_, ordinal)| ordinal);
@@ -41,7 +42,7 @@ async fn running_node(arguments: &ClusterArguments) -> Result<String, Failure> {
     Ok(choose(&answers).expect("an error if no node responds").to_owned())
 }
 
-/// Prefers a node that has a quorum. Others may be cut off from it, and would recover a cluster that works.
+/// Prefers a node that has a quorum. A node without one may only be partitioned, and would recover a working cluster.
 fn choose(answers: &[Answer<NodeStatus>]) -> Option<&str> {
     let has_quorum = |answer: &&Answer<NodeStatus>| {
         let status = answer.result.as_ref();

@@ -1,4 +1,4 @@
-//! `kuik status`: members, leader, lag, copies and fills in progress, merged from the reports of all reachable nodes.
+//! `kuik status`: members, leader, lag, replicas and running fills, merged from the reports of all reachable nodes.
 
 mod object_store;
 mod view;
@@ -37,7 +37,7 @@ pub(crate) struct ClusterStatus {
     pub(crate) object_store: Option<ObjectStoreStatus>,
     /// Number of images that the controllers keep cached: fetched before the first pull, and again if they are lost.
     pub(crate) desired_images: u64,
-    /// Number of nodes that can still be lost before there is no quorum, or no copy of an image in use. It is 0 if
+    /// Number of nodes that can still be lost before there is no quorum, or no replica of an image in use. It is 0 if
     /// there is a `shared_machine`.
     pub(crate) failure_tolerance: Option<u32>,
     /// A Kubernetes node that runs more cache nodes than can be lost.
@@ -53,14 +53,14 @@ pub(crate) struct ClusterStatus {
     pub(crate) environment: Environment,
 }
 
-/// Sums of the copies on all nodes.
+/// Sums of the replicas on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct CopiesStatus {
     pub(crate) expected: u64,
     pub(crate) missing: u64,
-    /// Total size of the missing copies.
+    /// Total size of the missing replicas.
     pub(crate) missing_bytes: u64,
-    /// Every node responded and has counted its copies, and none misses one.
+    /// Whether every node responded, has counted its replicas, and misses none.
     pub(crate) complete: bool,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct MemberStatus {
     pub(crate) state: MemberState,
     /// Why the node sent no status.
     pub(crate) error: Option<String>,
-    /// The volume because of which the node cannot start, if the other nodes know it from the controllers.
+    /// The lost volume that keeps the node from starting, if the controllers have reported it to the other nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lost_volume: Option<LostVolume>,
     /// Number of log entries that the node has not applied yet, compared to the longest log of any node.
@@ -119,14 +119,15 @@ pub(crate) async fn run(arguments: QueryArguments) -> Result<Ended, Failure> {
         }
     }
     let restores = cluster.prepared_restores();
-    // A node that runs reports its own.
+    // A running node reports its own prepared restore, so remove the duplicate.
     status.warnings.retain(|warning| !restores.contains(warning));
     status.warnings.extend(restores.into_iter().chain(cluster.warning()));
     query::print(&status, arguments.output)
 }
 
 impl MemberStatus {
-    /// Adds the reason why a node is down, if it is one of these volumes. On Kubernetes, nodes have the names of their pods.
+    /// Adds the node's lost volume if the node is down and `lost` lists it. On Kubernetes, nodes are named like their
+    /// pods.
     fn with_volume(mut self, lost: &[LostVolume]) -> Self {
         let own = lost.iter().find(|volume| volume.pod == self.name);
         self.lost_volume = own.filter(|_| self.status.is_none()).cloned();
@@ -135,7 +136,8 @@ impl MemberStatus {
 }
 
 impl ClusterStatus {
-    /// Takes into account that cache nodes on the same machine are lost together. `machines` are those of their pods.
+    /// Takes into account that cache nodes on the same machine are lost together. `machines` pairs each pod with its
+    /// machine.
     fn check_machines(&mut self, machines: &[(String, String)], namespace: &str) {
         let pods = machines.iter().map(|(pod, machine)| (pod.as_str(), machine.as_str()));
         self.shared_machine = SharedMachine::find(pods, self.failure_tolerance.unwrap_or(0));
@@ -200,8 +202,9 @@ fn has_quorum(statuses: &[&NodeStatus], leader: Option<u64>, voters: &[u64]) -> 
     leader.is_some_and(answers) && n_answering > voters.len() / 2
 }
 
-/// Returns how many nodes can still be lost. The nodes count the copies of desired images. If there are none, as without
-/// Kubernetes, every image counts: nodes that lack copies, or do not respond, may all lack those of the same one.
+/// Returns how many nodes can still be lost. The nodes count only the replicas of desired images. If no image is
+/// desired, as without Kubernetes, every image counts. Then the worst case is assumed: all nodes that lack replicas or
+/// do not respond lack the same image.
 fn failure_tolerance(newest: &NodeStatus, statuses: &[&NodeStatus], n_nodes: usize) -> Option<u32> {
     let reported = newest.failure_tolerance?;
     let Some(copies) = newest.copies_per_blob.filter(|_| newest.desired_images == 0) else {
@@ -297,7 +300,7 @@ fn member(answer: Answer<NodeStatus>, last_log_index: u64) -> MemberStatus {
             // with the nodes that they belong to.
             status.answered.clear();
             status.lost_volumes.clear();
-            // Nodes of earlier releases count a source registry that is down.
+            // Nodes of earlier releases report themselves as degraded when a source registry is down.
             status.degraded.retain(|reason| source_of_reason(reason).is_none());
             (Some(status), None)
         }

@@ -30,9 +30,9 @@ use crate::output::console::{self, Console};
 
 /// Timeout of the shutdown: the children stop in two phases, each with the supervisor's own timeout.
 const STOP_GRACE: Duration = Duration::from_secs(60);
-/// Default number of copies of each blob: any two nodes may fail.
+/// Default number of replicas of each blob: any two nodes may fail.
 const COPIES_DEFAULT: u8 = 3;
-/// Children of a killed `kuik up` exit by themselves once they have finished their responses.
+/// Children of a killed `kuik up` exit automatically once they have finished their responses.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(10);
 const ORPHANS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between attempts to write the ready file after a failure.
@@ -65,7 +65,7 @@ struct Prepared {
     programs: Programs,
     /// All nodes that start.
     cluster: Cluster,
-    /// The first ones, which stay. The others are removed.
+    /// Number of nodes that stay, counted from the first. The remaining nodes are decommissioned.
     n_staying: usize,
     configurations: Configurations,
     demo: Option<Demo>,
@@ -96,7 +96,7 @@ pub(crate) async fn run(arguments: UpArguments) -> Result<Ended, Failure> {
     served.map(|()| ended)
 }
 
-/// Waits until pulls work. Before that, nodes that are not wanted any more leave the cluster.
+/// Waits until pulls work. Before that, it decommissions the nodes that are no longer wanted.
 async fn form(
     prepared: &mut Prepared,
     children: &mut Children,
@@ -107,7 +107,7 @@ async fn form(
     if prepared.n_staying < prepared.cluster.nodes.len() {
         remove_surplus(prepared, children, force, console).await?;
     } else if prepared.cluster.cluster_id.is_some() {
-        // An earlier run may have recorded another number.
+        // An earlier run may have recorded a different number of nodes.
         prepared
             .size()
             .map_err(Failure::failed)?
@@ -162,7 +162,7 @@ impl Prepared {
         size.map_err(|error| ConfigurationError::from(error).into())
     }
 
-    /// Forgets the nodes that have left the cluster.
+    /// Forgets the decommissioned nodes.
     fn keep_staying(&mut self, cluster_id: String) -> Result<(), UpError> {
         self.cluster.cluster_id = Some(cluster_id);
         self.cluster.remove_surplus(self.n_staying);
@@ -192,7 +192,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     let previous = before.as_ref().and_then(|before| u8::try_from(before.nodes.len()).ok());
     let nodes = arguments.nodes.or(previous).unwrap_or(NODES_DEFAULT);
     let copies = copies(arguments.copies, nodes)?;
-    // Nodes can only leave a cluster that runs.
+    // Nodes can only be decommissioned from a running cluster, so they are started first.
     let leaving_from = previous.filter(|_| before.as_ref().is_some_and(|before| before.has_data(&data)));
     let n_started = nodes.max(leaving_from.unwrap_or(0));
     let mut cluster = ports::plan(
@@ -209,7 +209,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
         .then(|| Demo::plan(&cluster, arguments.ports.clone(), &mut settings))
         .transpose()?;
     if !cluster.has_data(&data) {
-        // All data of the old cluster is deleted, so the nodes may form a new one.
+        // All data of the old cluster was deleted, so the nodes may bootstrap a new cluster.
         cluster.cluster_id = None;
     }
     cluster.save(&data)?;
@@ -343,7 +343,7 @@ async fn serve(
     remove_if_there(file).map_err(Failure::failed)
 }
 
-/// Returns the name that this program was called by, for the commands in the banner.
+/// Returns the name that this binary was called by, for the commands in the banner.
 fn called_as() -> String {
     std::env::args().next().unwrap_or_else(|| "kuik".to_owned())
 }

@@ -1,4 +1,4 @@
-//! `kuik warm`: has images fetched, and waits until they can be pulled without their source registries.
+//! `kuik warm`: makes the cache fetch images, and waits until they can be pulled without their source registries.
 //!
 //! On one machine it pulls their manifests through the proxy, after which the cache nodes fetch the blobs. On Kubernetes it
 //! creates CachedImages. Nothing has to be undone if it is interrupted.
@@ -27,11 +27,11 @@ use crate::target::query::{self, QueryError, RunningCluster};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of the request for a manifest; longer than the proxy waits for a source registry.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(300);
-/// Every image gets this long, even after the timeout, so that one that is cached already is reported as such.
+/// Minimum wait per image, even after the timeout, so that an image that is already cached is reported as cached.
 const CHECK_MIN: Duration = Duration::from_secs(10);
-/// The result of a check at the source registry is in the status of the CachedImage by then.
+/// Time for the result of a check at the source registry to appear in the status of the CachedImage.
 const STATUS_DELAY: Duration = Duration::from_secs(3);
-/// Images that are waited for at the same time. The cache fetches only a few at once anyway.
+/// Maximum number of images that are waited for concurrently. The cache fetches only a few at a time anyway.
 const CONCURRENT_MAX: usize = 8;
 
 /// Why an image is not cached.
@@ -53,7 +53,7 @@ pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
     let ImagesArguments { images, cluster } = arguments.images;
     if !cluster.is_on_kubernetes() {
         let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
-        // Its error says how to start a cluster that does not run.
+        // If the cluster is not running, the error of this request says how to start it.
         running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
         let images = images
             .into_iter()
@@ -114,7 +114,7 @@ async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<
         }
     }
     while !object.is_current() {
-        // Unused images may still make room.
+        // A lack of space is not final: the cache may still evict unused images.
         if let Some(error) = object.error().filter(|error| !error.contains(NO_SPACE)) {
             let name = object.name();
             return Err(WarmError::Failed(format!(
@@ -168,7 +168,7 @@ async fn request_manifest(
 }
 
 /// Returns the path of a manifest at the proxy. The proxy waits only seconds for a request that names its registry in
-/// `?ns=`, so that form is only for hosts that a path cannot name without doubt.
+/// `?ns=`, so that form is only for hosts that a path cannot name unambiguously.
 fn manifest_path(repository: &Repository, reference: &str) -> String {
     let is_plain = |name: RepositoryName| {
         let read = Repository::from_path(&name, None, |_| false);

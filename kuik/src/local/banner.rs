@@ -13,7 +13,7 @@ const IMAGE_EXAMPLE: &str = "docker.io/library/alpine:latest";
 
 /// Returns the banner, with a line feed at the end.
 ///
-/// `sources` are the registries of `--upstream`. `program` is the name that this program was called by, so that the
+/// `sources` are the registries of `--upstream`. `program` is the name that this binary was called by, so that the
 /// commands also work if it is not in the PATH.
 pub(crate) fn text(
     ready: &Ready,

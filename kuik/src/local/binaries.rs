@@ -1,26 +1,26 @@
-//! Finds the children's programs: in the directory of `kuik` itself, or in `KUIK_BIN_DIR`.
+//! Finds the children's binaries: in the directory of `kuik` itself, or in `KUIK_BIN_DIR`.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
-/// Environment variable with the directory of the programs.
+/// Environment variable with the directory of the binaries.
 pub(crate) const BIN_DIR_ENV: &str = "KUIK_BIN_DIR";
 
 const CACHE_NODE: &str = "kuik-cache-node";
 const PROXY: &str = "kuik-proxy";
 
-/// Paths of the programs that `kuik up` starts.
+/// Paths of the binaries that `kuik up` starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Programs {
     pub(crate) cache_node: PathBuf,
     pub(crate) proxy: PathBuf,
-    /// This program, for the demo's source.
+    /// This binary, which also runs the demo's source registry.
     pub(crate) kuik: PathBuf,
 }
 
-/// Why a program cannot be started.
+/// Why a binary cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProgramError {
     #[error("cannot find the path of kuik itself")]
@@ -30,10 +30,10 @@ pub(crate) enum ProgramError {
 }
 
 impl Programs {
-    /// Finds all of them.
+    /// Finds all binaries.
     ///
     /// # Errors
-    /// [`ProgramError::Missing`] for the first that is not there or not executable.
+    /// [`ProgramError::Missing`] for the first binary that is missing or not executable.
     pub(crate) fn find() -> Result<Self, ProgramError> {
         let kuik = std::env::current_exe().map_err(ProgramError::Own)?;
         let configured = std::env::var_os(BIN_DIR_ENV)

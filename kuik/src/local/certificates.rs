@@ -68,7 +68,8 @@ impl<'dir> CertificateAuthority<'dir> {
         Ok(section)
     }
 
-    /// Creates the identity with which `kuik up` changes the number of nodes, as a controller does. It is in no file.
+    /// Creates the identity with which `kuik up` changes the number of nodes, as a controller does. It is not saved to
+    /// disk.
     pub(crate) fn controller(&self) -> Result<ClientTlsConfig, CertificateError> {
         let (certificate, key) = self.sign("kuik up", &[Role::Controller.dns_name()])?;
         let ca = self.dir.join("ca.pem");

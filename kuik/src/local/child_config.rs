@@ -24,10 +24,10 @@ pub(crate) struct CacheNodeConfig {
     pub(crate) ordinal: u32,
     pub(crate) data_dir: PathBuf,
     pub(crate) copies: u8,
-    /// Whether the node may found a cluster with its peers when all of them are empty.
+    /// Whether the node may bootstrap a cluster with its peers when all of them are empty.
     pub(crate) allow_genesis: bool,
-    /// How long the node may take to leave the cluster when it stops. Only set for nodes that are to be removed, since
-    /// the others would stop more slowly.
+    /// Timeout for decommissioning the node when it stops. Only set for nodes that are to be removed, since it would
+    /// slow down the shutdown of the remaining nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) leave_seconds: Option<u32>,
     pub(crate) listen: NodeListen,

@@ -22,7 +22,7 @@ pub(crate) struct Cluster {
     pub(crate) cluster_id: Option<String>,
     pub(crate) proxy: ProxyAddresses,
     pub(crate) nodes: Vec<NodeAddresses>,
-    /// Nodes that were removed. One that returns has its old address, where the others may still expect it.
+    /// Nodes that were removed. A node that is added again gets its old addresses, where its peers may still expect it.
     #[serde(skip)]
     pub(crate) removed: Vec<NodeAddresses>,
 }
@@ -109,7 +109,7 @@ impl Cluster {
         nodes.find(|node| node.ordinal == ordinal)
     }
 
-    /// Moves all nodes but the first `n_nodes` to the removed ones.
+    /// Moves all nodes but the first `n_nodes` to `removed`.
     pub(crate) fn remove_surplus(&mut self, n_nodes: usize) {
         let surplus = self.nodes.split_off(n_nodes);
         self.removed.splice(0..0, surplus);
@@ -125,7 +125,7 @@ impl Cluster {
         };
         let mut cluster = Self::parse(&path, &text)?;
         cluster.removed = removed_nodes(data)?;
-        // Both files have a node that was removed or added just before a crash.
+        // A node that was removed or added just before a crash may be in both files.
         let n_nodes = cluster.nodes.len();
         cluster
             .removed
@@ -153,7 +153,7 @@ impl Cluster {
         Ok(write_whole(&path, &text)?)
     }
 
-    /// Whether any node has data. If somebody deleted all of it, a new cluster begins.
+    /// Whether any node has data. If somebody deleted all of it, a new cluster bootstraps.
     pub(crate) fn has_data(&self, data: &DataDir) -> bool {
         self.nodes.iter().any(|node| data.node_data(&node.name()).exists())
     }

@@ -17,7 +17,7 @@ use crate::local::data_dir::{DataDir, write_whole};
 use crate::local::settings::{Settings, SettingsError, UpstreamRule};
 use crate::output::console::Console;
 
-/// How often the file is checked. The children check theirs every 30 s.
+/// How often the file is checked. The children check their own files every 30 s.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks after which an empty file is reported.
 const EMPTY_CHECKS: u32 = 10;

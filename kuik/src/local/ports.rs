@@ -1,6 +1,6 @@
-//! Chooses the addresses of a cluster: the ones of its last run that are still free, and new ones for the rest.
+//! Chooses the addresses of a cluster. It reuses the addresses of the last run that are still free, and picks the rest.
 //!
-//! The plan listens on every chosen port until all are chosen, so no two processes get the same one. Another program
+//! The plan listens on every chosen port until all are chosen, so no two processes get the same port. Another process
 //! may still take a port before the child binds it; the child then reports an error and is restarted.
 
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ struct Plan {
     /// New ports are chosen from this range.
     ports: RangeInclusive<u16>,
     listeners: Vec<TcpListener>,
-    /// Not chosen, although they may be free: nodes that are not planned yet, or do not run yet, listen there.
+    /// Addresses that are never chosen, even if free: they belong to nodes that are not planned or not running yet.
     promised: BTreeSet<SocketAddr>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn plan(
     Ok(cluster)
 }
 
-/// Refuses a new gRPC address for a node that `has_joined` the cluster. The others would never find it there.
+/// Refuses a new gRPC address for a node that `has_joined` the cluster. Its peers would never find it there.
 ///
 /// # Errors
 /// [`PortError::NodeInUse`].

@@ -15,14 +15,15 @@ use crate::local::ready_file::Members;
 use crate::local::supervisor::{ChildState, Supervised};
 use crate::output::console::Console;
 
-/// Opening the stores after a crash and electing a leader take seconds; after this something is wrong.
+/// Timeout for a new cluster to form. Opening the databases after a crash and electing a leader take only seconds.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
-/// The same for a cluster that has formed before. If most of its nodes have lost their disks, the others wait five minutes
-/// until they continue without them.
+/// Timeout for a cluster that has formed before. If most of its nodes have lost their disks, the remaining nodes wait
+/// five minutes before they recover the cluster.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(480);
 /// How long to wait for all nodes. After this the proxy and a quorum are enough, since pulls work with them.
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same before nodes are removed: opening a large store after a crash takes minutes, and a recovery more than five.
+/// How long to wait for all nodes before some are decommissioned. After a crash, a node with much data takes minutes to
+/// start, and a recovery takes more than five minutes.
 const REMOVAL_NODES_TIMEOUT: Duration = Duration::from_secs(420);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this a note says what is missing, also without a terminal.
@@ -93,7 +94,8 @@ pub(crate) async fn wait(
     wait_for_all(ALL_NODES_TIMEOUT, cluster, data, children, console).await
 }
 
-/// Does the same as [`wait`], but waits longer for all nodes, because those that are removed have copies for the others.
+/// Does the same as [`wait`], but waits longer for all nodes, because the remaining nodes need the replicas of the
+/// nodes that are decommissioned.
 pub(crate) async fn wait_for_removal(
     cluster: &Cluster,
     data: &DataDir,
@@ -236,7 +238,8 @@ impl Observation {
         ready.filter(|status| status.node_id.is_some()).count()
     }
 
-    /// Whether most nodes are ready, or one of them has a quorum: that of a cluster that grows does not need new nodes.
+    /// Whether most nodes are ready, or one ready node reports a quorum. A growing cluster has a quorum without its new
+    /// nodes.
     fn has_quorum(&self) -> bool {
         let mut ready = self.nodes.iter().flatten();
         self.n_ready() >= majority(self.nodes.len())

@@ -1,8 +1,8 @@
 //! Removes nodes from a running cluster, for `kuik up --nodes N` with fewer nodes than before.
 //!
-//! A node leaves by itself when it stops: it waits until the others have copies of its blobs, and gives up its vote.
-//! `cluster.toml` and the data directories do not change meanwhile. So after an interruption the next `kuik up` starts
-//! all nodes again, and either continues or keeps them.
+//! A node decommissions itself when it stops: it waits until the remaining nodes have replicas of its blobs, and gives
+//! up its vote. `cluster.toml` and the data directories do not change meanwhile. So after an interruption the next
+//! `kuik up` starts all nodes again, and either resumes the decommissioning or keeps the nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,11 +20,12 @@ use crate::local::supervisor::{ChildState, Supervised};
 use crate::output::console::Console;
 use crate::output::text;
 
-/// Copies are made at 50 MB/s, so this is enough for 180 GB. The next run continues.
+/// Replication runs at 50 MB/s, so this is enough for 180 GB. After a timeout, the next run resumes the removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3600);
-/// A node that was down catches up within seconds, and one that had left is a member again after half a minute.
+/// A node that was down catches up within seconds, and a decommissioned node rejoins within half a minute.
 const CURRENT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A node has images removed when less than this part of its disk is free for blobs, or less than so many bytes.
+/// A node evicts images when its free space for blobs is below its disk size divided by this number, or below
+/// `KEPT_FREE_BYTES_MAX` if that is less.
 const KEPT_FREE_SHARE: u64 = 20;
 const KEPT_FREE_BYTES_MAX: u64 = 1 << 30;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -67,13 +68,13 @@ pub(crate) struct Removal<'run> {
     pub(crate) cluster: &'run Cluster,
     pub(crate) children: &'run Children,
     pub(crate) n_staying: usize,
-    /// Whether to go on although images would be removed for room.
+    /// Whether to proceed even if images would be evicted.
     pub(crate) force: bool,
     pub(crate) console: &'run Console,
 }
 
 impl Removal<'_> {
-    /// Removes the other nodes. They have stopped when it returns. Cancel safe.
+    /// Decommissions all nodes but the first `n_staying`. They have stopped when it returns. Cancel safe.
     pub(crate) async fn run(&self, formed: &FormedCluster, size: &Size) -> Result<(), RemovalError> {
         if formed.members.node_ids.iter().take(self.n_staying).any(Option::is_none) {
             let missing = formed.missing.join("; ");
@@ -97,7 +98,7 @@ impl Removal<'_> {
         self.wait(&leaving).await
     }
 
-    /// Returns the status of the nodes that respond, once they have counted their copies.
+    /// Returns the status of the nodes that respond, once they have counted their replicas.
     async fn counted(&self) -> Vec<NodeStatus> {
         let began_at = Instant::now();
         loop {
@@ -110,8 +111,9 @@ impl Removal<'_> {
         }
     }
 
-    /// Waits until the nodes that are removed follow the others. One that does not know the new number would stop without
-    /// leaving. After a minute it has probably no part in the cluster.
+    /// Waits until the nodes to be removed have caught up with the cluster. A node that does not know the new cluster
+    /// size would stop without being decommissioned. The wait ends after a minute: such a node is then probably not a
+    /// member.
     async fn wait_until_current(&self) {
         let current = async {
             while !self.surplus_is_current().await {
@@ -135,7 +137,7 @@ impl Removal<'_> {
         names.join(", ")
     }
 
-    /// Returns how many copies the remaining nodes lack, as when a removed node had lost its disk.
+    /// Returns how many replicas the remaining nodes lack, for example because a removed node had lost its disk.
     pub(crate) async fn missing_copies(&self) -> u64 {
         self.counted().await.iter().map(|node| node.copies.missing).sum()
     }
@@ -184,7 +186,7 @@ impl Removal<'_> {
     }
 }
 
-/// Checks that the copies of all `nodes` fit on the first `n_staying`, besides the space that a node wants to keep free.
+/// Checks that the replicas of all `nodes` fit on the first `n_staying`, besides the space that a node keeps free.
 fn check_room(nodes: &[NodeStatus], n_staying: usize) -> Result<(), RemovalError> {
     let own_bytes = |node: &NodeStatus| {
         let is_only_a_cache = node
@@ -219,7 +221,7 @@ fn ended_early(child: &Supervised) -> Option<RemovalError> {
     })
 }
 
-/// Whether all of these nodes know that no other node votes. Without the others there would be no quorum before that.
+/// Whether all of `nodes` know that they are the only voters. Until then, they may need the removed nodes for a quorum.
 fn have_all_votes(nodes: &[NodeStatus]) -> bool {
     let ids: BTreeSet<u64> = nodes.iter().filter_map(|node| node.node_id).collect();
     let mut voters = nodes.iter().map(|node| &node.voters);

@@ -96,7 +96,7 @@ impl Settings {
             }
             settings.add_rule(rule);
         }
-        // The children check the same, but errors are reported before any of them starts.
+        // The children repeat this check, but here errors are reported before any child starts.
         let upstream = match settings.upstream.load() {
             Ok(upstream) => upstream,
             Err(mistake) => return Err(settings.locate(mistake, file)),

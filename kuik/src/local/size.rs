@@ -1,7 +1,7 @@
 //! Records in the running cluster how many nodes it should have, as the controllers do on Kubernetes.
 //!
-//! A node beyond that number leaves the cluster when it stops, and one that left before returns only when the number
-//! includes it.
+//! A node beyond that number is decommissioned when it stops. A decommissioned node rejoins only when the number
+//! includes it again.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -91,7 +91,7 @@ impl Size {
         for url in &self.urls {
             match self.record_at(url).await {
                 Ok(()) => return Ok(()),
-                // The answer of a node that is up says more than that of one that is down.
+                // An error from a node that is up is more informative than an error from a node that is down.
                 Err(status) if refused.code() != Code::FailedPrecondition => refused = status,
                 Err(_) => {}
             }

@@ -29,10 +29,10 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// A little more than the children's own shutdown timeout.
 const STOP_GRACE: Duration = Duration::from_secs(27);
 const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The exit code of a program with a wrong configuration (`daemon::runtime`).
+/// The exit code of a child with an invalid configuration (`daemon::runtime`).
 const EXIT_BAD_START: i32 = 2;
 
-/// The program of a child, and its name and log file.
+/// The binary of a child, and its name and log file.
 #[derive(Clone, Debug)]
 pub(crate) struct ChildProgram {
     /// The name in notes, such as `node-0`.
@@ -42,7 +42,7 @@ pub(crate) struct ChildProgram {
     pub(crate) log: PathBuf,
 }
 
-/// Whether a child that ends by itself is restarted.
+/// Whether a child that exits unexpectedly is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Restart {
     /// Restart it, unless it reports a wrong configuration.
@@ -57,7 +57,7 @@ pub(crate) enum ChildState {
     Running {
         pid: u32,
     },
-    /// It ended by itself and will be restarted.
+    /// It exited unexpectedly and will be restarted.
     Restarting {
         reason: String,
     },
@@ -154,7 +154,7 @@ struct Supervisor {
     console: Console,
 }
 
-/// How one run of the program ended.
+/// How one run of the child ended.
 enum RunResult {
     Stopped,
     Left,
@@ -197,7 +197,7 @@ impl Supervisor {
         self.stop.cancelled().await;
     }
 
-    /// Runs the program once.
+    /// Runs the child once.
     async fn run_once(&self) -> RunResult {
         let (mut child, pid) = match self.spawn() {
             Ok(spawned) => spawned,

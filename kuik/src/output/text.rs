@@ -56,7 +56,7 @@ impl Table {
             .collect();
         let total = layout.iter().map(|(_, width)| width + GAP).sum::<usize>();
         for _ in 0..total.saturating_sub(GAP).saturating_sub(self.width_max) {
-            // Words are split last.
+            // Narrow a column below its widest word only as a last resort.
             let by_slack = |(column, width): &&mut (usize, usize)| (*width > widest_words[*column], *width);
             if let Some((_, width)) = layout.iter_mut().max_by_key(by_slack) {
                 *width -= 1;
@@ -140,7 +140,8 @@ const CREDENTIALS_CAUSES: [&str; 3] = [
     "the credentials file has none",
 ];
 
-/// Returns a line for each kind of setting that the error messages in `causes` name: where to change it.
+/// Returns advice on where to change the settings that the error messages in `causes` name, one line per kind of
+/// setting.
 pub(crate) fn advice(causes: &[&str], environment: Environment) -> Vec<&'static str> {
     let [hosts, credentials] = match environment {
         Environment::Machine => [

@@ -30,8 +30,8 @@ impl<'cluster> CachedImages<'cluster> {
         Ok(Self { cluster, objects })
     }
 
-    /// Lists them to describe private images, which the cache nodes do not report. `None` on one machine, where they do, and
-    /// if the caller may not list them.
+    /// Lists the CachedImages to describe private images, which cache nodes on Kubernetes do not report. `None` for a
+    /// local cluster, whose nodes do report private images, and if the caller may not list CachedImages.
     pub(crate) async fn if_readable(cluster: &'cluster ClusterArguments) -> Option<Self> {
         match cluster.is_on_kubernetes() {
             true => Self::list(cluster).await.ok(),
@@ -76,7 +76,7 @@ impl<'cluster> CachedImages<'cluster> {
         Ok(CachedImage(serde_json::from_slice(&output)?))
     }
 
-    /// Has the tag of an object checked at its source registry, and restarts its expiry, as a pull would.
+    /// Requests a check of the object's tag at its source registry, and restarts its expiry, as a pull would.
     pub(crate) async fn renew(&self, object: &CachedImage) -> Result<CachedImage, KubectlError> {
         let patch = [
             "patch",
@@ -141,7 +141,7 @@ impl CachedImage {
         })
     }
 
-    /// Returns how many copies there are and should be, such as `2/3`.
+    /// Returns how many replicas there are and should be, such as `2/3`.
     pub(crate) fn copies(&self) -> Option<&str> {
         self.0["status"]["copies"].as_str()
     }

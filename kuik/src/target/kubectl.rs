@@ -82,7 +82,7 @@ impl Installation {
             Some(namespace) => command.args(["--namespace", namespace]),
             None => command.arg("--all-namespaces"),
         };
-        // `kubectl` asks the user to log in there.
+        // `kubectl` may prompt for a login on standard error.
         let running = command.stderr(Stdio::inherit()).output();
         let output: Output = timeout(FIND_TIMEOUT, running)
             .await
@@ -193,14 +193,14 @@ impl Installation {
 pub(crate) async fn run(arguments: &ClusterArguments, words: &[&str], input: &str) -> Result<Vec<u8>, KubectlError> {
     let mut command = kubectl(arguments);
     command.args(words).stdout(Stdio::piped());
-    // Otherwise the terminal stays its input, for a login.
+    // Without input, `kubectl` keeps the terminal as its standard input, for a login.
     if !input.is_empty() {
         command.stdin(Stdio::piped());
     }
     let mut child = command.spawn().map_err(KubectlError::Start)?;
     let running = async {
         if let Some(mut stdin) = child.stdin.take() {
-            // If it has ended already, its status tells.
+            // If `kubectl` has already exited, its exit status reports the failure.
             stdin.write_all(input.as_bytes()).await.ok();
         }
         child.wait_with_output().await
@@ -253,7 +253,7 @@ async fn last_message(kubectl: &mut Child) -> String {
     last.trim_start_matches("error: ").to_owned()
 }
 
-/// The fields of a list of StatefulSets that this program needs.
+/// The fields of a list of StatefulSets that `kuik` needs.
 #[derive(Debug, Deserialize)]
 struct StatefulSets {
     items: Vec<StatefulSet>,

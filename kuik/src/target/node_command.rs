@@ -1,4 +1,4 @@
-//! Runs a command of the cache node's program where a node runs: on this machine, or in the node's pod.
+//! Runs a subcommand of the cache node binary where a node runs: on this machine, or in the node's pod.
 
 use std::io;
 use std::process::Stdio;
@@ -86,7 +86,7 @@ pub(crate) async fn wait_for(mut program: Command, node: &str) -> Result<(), Fai
     let status = status.map_err(|_elapsed| Failure::failed(ProgramError::Timeout))?;
     let status = status.map_err(|source| Failure::failed(ProgramError::Start { program: name, source }))?;
     let node = node.to_owned();
-    // The program has printed its error.
+    // The binary has printed its error.
     let failed = || Failure::failed(ProgramError::Failed { node });
     status.success().then_some(()).ok_or_else(failed)
 }

@@ -1,4 +1,4 @@
-//! Finds the source's name of an image that is written as it is pulled through the proxy.
+//! Converts an image reference that goes through the proxy back to the original reference.
 
 use std::net::SocketAddr;
 

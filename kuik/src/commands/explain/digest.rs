@@ -23,7 +23,7 @@ pub(super) enum FindError {
     Several { prefix: String, digests: Vec<String> },
 }
 
-/// Explains `digest` as the image in `kuik images` that has it, else by itself.
+/// Explains the image in `kuik images` that has `digest`, or the bare digest if there is no such image.
 pub(super) async fn explain(
     cluster: &RunningCluster,
     objects: Option<&CachedImages<'_>>,

@@ -18,7 +18,7 @@ struct Report<'answer> {
     report: &'answer ExplainReport,
 }
 
-/// Merges the nodes' answers about `image`. Copies on nodes that did not respond do not count.
+/// Merges the nodes' answers about `image`. Replicas on nodes that did not respond do not count.
 pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<ExplainReport>]) -> Explanation {
     let reports: Vec<Report<'_>> = answers.iter().filter_map(Report::of).collect();
     // A node that lags behind may still report the previous image of the tag.
@@ -73,7 +73,7 @@ pub(super) fn trouble(repository: &Repository, answers: &[Answer<NodeStatus>]) -
             Some(repository) => *repository == name,
             None => source.registry == host,
         });
-    // A problem with this repository comes before one with the registry, and a recent one before an old one.
+    // Prefer a problem with this repository to a problem with the whole registry, and then the most recent problem.
     of_it.max_by_key(|source| (source.repository.is_some(), Reverse(source.failed_ms_ago)))
 }
 
@@ -141,7 +141,7 @@ fn explain_manifest(manifest: &ManifestHeld, asked: bool, reports: &[Report<'_>]
     }
 }
 
-/// The name of the object store among those of the nodes.
+/// The name of the object store in lists of node names.
 pub(super) const STORE: &str = "store";
 
 fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld)]) -> BlobExplained {

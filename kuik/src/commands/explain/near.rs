@@ -7,7 +7,7 @@ use proto::report::Image;
 const SUGGESTED_MAX: usize = 3;
 /// Maximum number of wrong letters in a name.
 const TYPING_ERRORS_MAX: usize = 2;
-/// The weight of a difference between names, compared to one between tags.
+/// The weight of a difference between names, relative to a difference between tags.
 const NAME_WEIGHT: usize = 100;
 
 /// Returns the known images whose names are closest to `image`.

@@ -18,7 +18,7 @@ impl fmt::Display for Explanation {
 impl Explanation {
     fn write(&self, f: &mut impl fmt::Write) -> fmt::Result {
         let image = match self.image.split_once('@').filter(|_| self.is_known()) {
-            // A later line has all of it.
+            // A later line shows the complete digest.
             Some((name, digest)) => format!("{name}@{}", short_digest(digest)),
             None => self.image.clone(),
         };

@@ -99,7 +99,8 @@ impl ClusterStatus {
             .map_or_else(|| format!("with Raft id {id}"), |node| node.name.clone())
     }
 
-    /// Returns how many nodes can still be lost. That of a single node, or without a quorum, is no news.
+    /// Returns how many nodes can still be lost. Says nothing for a single node or without a quorum, where it is
+    /// obvious.
     fn losses_text(&self) -> String {
         if let Some(shared) = &self.shared_machine {
             return format!("; cannot lose machine {}", shared.machine);
@@ -182,7 +183,7 @@ impl MemberStatus {
     }
 }
 
-/// Returns the news of the regular check of a node's disk, if there is any.
+/// Returns the problems of a node's scrub, if there are any: bad replicas, or an overdue round.
 fn disk_text(node: &MemberStatus) -> Option<String> {
     let scrub = node.status.as_ref()?.scrub?;
     let found = scrub.bad_copy_found_ms_ago.map(|found_ms_ago| {
