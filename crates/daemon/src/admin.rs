@@ -1,4 +1,4 @@
-//! The admin endpoint of a process: `/livez`, `/readyz`, `/metrics`, and JSON documents that a program adds.
+//! The admin endpoint of a process: `/livez`, `/readyz`, `/metrics`, and JSON documents that a component adds.
 //!
 //! It uses plain HTTP, and is meant for the pod network or loopback. It responds until the very end of the shutdown, so
 //! that the last state of a process is visible. It reads no request bodies and changes nothing.
@@ -29,7 +29,7 @@ use crate::telemetry::Metrics;
 const CONNECTIONS_MAX: usize = 64;
 /// Timeout for receiving a request, after which the connection is closed. It also applies to idle connections.
 const REQUEST_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed `accept`. The usual cause, missing file descriptors, is temporary, and a retry at once would
+/// Pause after a failed `accept`. The usual cause, missing file descriptors, is temporary, and an immediate retry would
 /// only waste CPU time.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 

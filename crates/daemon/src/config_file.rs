@@ -1,6 +1,6 @@
 //! Reads configuration files in TOML. Errors have one line that names file, line and key.
 //!
-//! The program itself decides which values are valid.
+//! Each component decides which values are valid.
 
 mod form;
 mod invisible;
@@ -36,8 +36,8 @@ pub enum ConfigFileError {
 }
 
 impl ConfigFileError {
-    /// Returns the error for a value that is valid TOML, but not valid for the program. `keys` is the path to the
-    /// value; the line is that of the last of these keys that the file has.
+    /// Returns the error for a value that is valid TOML, but not valid for the component. `keys` is the path to the
+    /// value. The error names the line of the deepest of these keys that is in the file.
     pub fn at(path: &Path, keys: &[&str], reason: impl Into<String>) -> Self {
         let (path, reason) = (path.to_owned(), reason.into());
         let bytes = std::fs::read(&path).unwrap_or_default();

@@ -1,9 +1,9 @@
 //! The limit of file descriptors of this process, and how many connections or files fit into it.
 //!
-//! Container runtimes start programs with a soft limit of 1024, and each program may raise it to the hard limit, which
-//! is usually some hundred thousand. If that is low too, programs must accept fewer connections: a refused client tries
-//! another server at once, while one that cannot be accepted waits, and a database that cannot open its next file
-//! fails.
+//! Container runtimes start processes with a soft limit of 1024, and each process may raise it to the hard limit, which
+//! is usually several hundred thousand. If the hard limit is low too, a process must accept fewer connections. A
+//! refused client immediately tries another server. But if descriptors run out, clients wait to be accepted, and a
+//! database that cannot open its next file fails.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -25,8 +25,8 @@ pub fn limit() -> usize {
     limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// Returns how many things, each with `each` descriptors, fit into `limit`, if everything else needs `others`: at most
-/// `wanted`, and at least one.
+/// Returns how many connections or files fit into `limit`, if each needs `each` descriptors and everything else needs
+/// `others`. The result is at most `wanted`, and at least one.
 pub fn fitting(wanted: usize, each: usize, others: usize, limit: usize) -> usize {
     let room = limit.saturating_sub(others) / each.max(1);
     wanted.min(room).max(1)

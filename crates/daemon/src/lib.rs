@@ -1,7 +1,7 @@
-//! The common parts of all programs of the cache: named tasks, an ordered shutdown, logs and metrics, an admin
+//! The common parts of all components of the cache: named tasks, an ordered shutdown, logs and metrics, an admin
 //! endpoint, configuration and TLS from files, the backoff of retries, and a way to start the async runtime.
 //!
-//! This crate knows nothing of registries, Raft or Kubernetes. A program uses it in this order: [`runtime::run`] from
+//! This crate knows nothing of registries, Raft or Kubernetes. A binary uses it in this order: [`runtime::run`] from
 //! `main`, then [`telemetry::init`], [`shutdown::Shutdown::new`], its own subsystems in the task sets of the shutdown,
 //! [`admin::Admin::start`], and last [`shutdown::Shutdown::run`], which waits for the end.
 

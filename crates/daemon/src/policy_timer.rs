@@ -1,4 +1,4 @@
-//! Lets tests shorten the periods for which a program waits by policy, such as the time before it deletes a copy.
+//! Lets tests shorten the periods for which a component waits by policy, such as the time before it deletes a replica.
 //! Release builds always wait for the whole period.
 //!
 //! Timeouts do not belong here, because a busy machine would exceed shorter ones.

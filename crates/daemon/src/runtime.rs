@@ -1,4 +1,4 @@
-//! Starts a program on an async runtime, and converts its result to an exit code.
+//! Runs a binary's main function on an async runtime, and converts its result to an exit code.
 //!
 //! | code | meaning |
 //! |---|---|
@@ -34,7 +34,7 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 const EXIT_FAILED: u8 = 1;
 const EXIT_BAD_START: u8 = 2;
 
-/// The reason why a program did not end in order.
+/// The reason why a process did not exit cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// An invalid argument or configuration: a restart without a change does not help. Exit code 2.
@@ -106,7 +106,7 @@ fn configured_threads(value: Option<OsString>) -> Result<Option<NonZeroUsize>, S
     })
 }
 
-/// Logs an invalid number of threads, which was read before logging started. The program works with the default.
+/// Logs an invalid number of threads, which was read before logging started. The process uses the default.
 pub(crate) fn warn_of_environment() {
     if let Err(reason) = configured_threads(std::env::var_os(WORKER_THREADS_ENV)) {
         tracing::warn!(reason, "invalid environment variable");

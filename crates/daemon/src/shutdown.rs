@@ -1,8 +1,8 @@
 //! The ordered shutdown of a process: mark it not ready, stop accepting and drain, stop workers, flush, exit.
 //!
 //! A [`Shutdown`] has one [`TaskSet`] per [`Phase`]. A signal, the end of the parent process, the end of a critical
-//! task, or the program itself may start the shutdown, and only give the reason. [`Shutdown::run`] does the rest within
-//! one grace period. A second signal ends the process at once.
+//! task, or the component itself may start the shutdown. They only record the reason; [`Shutdown::run`] does the rest
+//! within one grace period. A second signal ends the process immediately.
 
 use std::io::{self, Read};
 use std::pin::Pin;
@@ -15,8 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::task::{StillRunning, TaskEnded, TaskSet};
 
-/// The default grace period. Kubernetes' own default is 30 s, so that the kubelet does not kill the process during its
-/// shutdown.
+/// The default grace period. It is below Kubernetes' default of 30 s, so that the kubelet does not kill the process
+/// during its shutdown.
 pub const GRACE_DEFAULT: Duration = Duration::from_secs(25);
 
 /// The exit code after a second signal, the same as for interrupted programs in a shell.
@@ -46,10 +46,10 @@ pub enum Cause {
     /// The parent process has ended (standard input was closed).
     #[error("parent process ended")]
     ParentGone,
-    /// The program's work was done, or its owner stopped it.
+    /// The work of the process was done, or its owner stopped it.
     #[error("{0}")]
     Requested(&'static str),
-    /// The program cannot continue, for this reason. The process ends as failed.
+    /// The process cannot continue, for this reason. It exits with a failure.
     #[error("{0}")]
     Failed(String),
     /// A critical task has ended early.
@@ -145,8 +145,8 @@ impl Shutdown {
         *self.preparation.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::pin(work));
     }
 
-    /// Starts the shutdown at the first SIGTERM or SIGINT, after the work of [`prepare_by`](Self::prepare_by). Exits at
-    /// once, with code 130, at a signal during the shutdown.
+    /// Starts the shutdown at the first SIGTERM or SIGINT, after the work of [`prepare_by`](Self::prepare_by). A signal
+    /// during the shutdown makes the process exit immediately, with code 130.
     ///
     /// # Errors
     /// If the operating system refuses the signal handlers.

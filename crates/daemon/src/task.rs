@@ -1,8 +1,8 @@
 //! Tasks with a name and an owner.
 //!
-//! Every task of a process belongs to a [`TaskSet`]. So the process waits for all tasks at the end, and can name those
-//! that hang. Panics are always reported. A critical task that ends early stops the complete process in order, because
-//! without this task the process would only seem to work.
+//! Every task of a process belongs to a [`TaskSet`]. So the process waits for all tasks at the end, and can name the
+//! tasks that hang. Panics are always reported. A critical task that ends early shuts the whole process down
+//! gracefully, because without this task the process would only seem to work.
 
 use std::any::Any;
 use std::collections::BTreeMap;

@@ -62,7 +62,7 @@ fn without_login(key: &str) -> &str {
     key.rsplit_once('@').map_or(key, |(_, rest)| rest)
 }
 
-/// Does the same for a message that quotes a key.
+/// Removes the user and password of a URL from a message that quotes a key.
 fn without_login_in_key(message: &str) -> String {
     match (message.find('`'), message.rfind('@')) {
         (Some(start), Some(end)) if start < end => format!("{}`…{}", &message[..start], &message[end..]),

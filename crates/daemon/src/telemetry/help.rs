@@ -1,6 +1,6 @@
 //! The help texts of all metrics, for `/metrics` and the table in `docs/reference/metrics.md`.
 
-/// Metrics of all programs, in the order of their names, each with its help text.
+/// Metrics of all components, in the order of their names, each with its help text.
 pub const HELP: [(&str, &str); 77] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
