@@ -24,7 +24,7 @@ use handover::Handover;
 pub enum ListenError {
     /// Another process listens on the address.
     #[error("listen on {address}: address already in use; another proxy may be running")]
-    FrameOutcome {
+    InUse {
         /// The requested address.
         address: SocketAddr,
     },
@@ -97,7 +97,7 @@ impl BoundSocket {
 impl ListenError {
     fn of(address: SocketAddr, source: io::Error) -> Self {
         match source.kind() {
-            io::ErrorKind::AddrInUse => Self::FrameOutcome { address },
+            io::ErrorKind::AddrInUse => Self::InUse { address },
             _ => Self::Refused { address, source },
         }
     }
@@ -162,13 +162,13 @@ mod tests {
         BoundSocket::bind(address, true).unwrap().listen().unwrap();
         assert!(matches!(
             BoundSocket::bind(address, false),
-            Err(ListenError::FrameOutcome { .. })
+            Err(ListenError::InUse { .. })
         ));
         let alone = BoundSocket::bind(any, false).unwrap().listen().unwrap();
         let address = alone.local_addr().unwrap();
         assert!(matches!(
             BoundSocket::bind(address, true),
-            Err(ListenError::FrameOutcome { .. })
+            Err(ListenError::InUse { .. })
         ));
     }
 }
