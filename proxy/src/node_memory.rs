@@ -79,7 +79,7 @@ impl NodeMemory {
 }
 
 impl Content {
-    /// Compares everything but the log index, which always grows.
+    /// Compares the nodes and their addresses. The log index always grows, and is no reason to save.
     fn is_about_the_same(&self, other: &Self) -> bool {
         (&self.cache_nodes.nodes, &self.addresses) == (&other.cache_nodes.nodes, &other.addresses)
     }

@@ -78,7 +78,7 @@ impl Trial {
         if let Some(level) = level {
             let minutes = TRIAL.as_secs() / 60;
             let next = format!(
-                "it is raised in {minutes} minutes or by the command settle; until then a rollback is possible"
+                "it is raised in {minutes} minutes or by kuik finalize-upgrade; until then a rollback is possible"
             );
             tracing::info!(%level, next, "every node supports a new feature level");
         }
