@@ -123,7 +123,7 @@ pub(crate) struct UpArguments {
     /// Range from which all other loopback ports are chosen; a cluster keeps the ports of its last run
     #[arg(long, env = "KUIK_PORTS", value_name = "FIRST-LAST", default_value = PORTS_DEFAULT, value_parser = port_range)]
     pub(crate) ports: RangeInclusive<u16>,
-    /// Number of replicas of each blob [default: 3, or the number of nodes if that is less]
+    /// Number of replicas of each blob [default: 3, or as many as before, but at most the number of nodes]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     pub(crate) copies: Option<u8>,
     /// Fetch the images of registry HOST from URL, which may be on this machine (repeatable)

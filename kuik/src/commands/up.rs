@@ -17,7 +17,7 @@ use crate::local::child_config::NodeOptions;
 use crate::local::cluster::{Cluster, ClusterError, NodeAddresses};
 use crate::local::config_files::{ConfigurationError, Configurations, PROXY_NAME};
 use crate::local::config_reload::{FollowedFile, Writing};
-use crate::local::data_dir::{DataDir, DataDirError, remove_if_there};
+use crate::local::data_dir::{DataDir, DataDirError, remove_if_there, write_whole};
 use crate::local::demo::{Demo, DemoError};
 use crate::local::ports::{self, PortError};
 use crate::local::readiness::{self, Children, FormedCluster};
@@ -191,7 +191,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     }
     let previous = before.as_ref().and_then(|before| u8::try_from(before.nodes.len()).ok());
     let nodes = arguments.nodes.or(previous).unwrap_or(NODES_DEFAULT);
-    let copies = copies(arguments.copies, nodes)?;
+    let copies = copies(arguments.copies, nodes, &data)?;
     // Nodes can only be decommissioned from a running cluster, so they are started first.
     let leaving_from = previous.filter(|_| before.as_ref().is_some_and(|before| before.has_data(&data)));
     let n_started = nodes.max(leaving_from.unwrap_or(0));
@@ -243,12 +243,18 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     })
 }
 
-fn copies(requested: Option<u8>, nodes: u8) -> Result<u8, UpError> {
-    match requested {
-        Some(copies) if copies > nodes => Err(UpError::Copies { copies, nodes }),
-        Some(copies) => Ok(copies),
-        None => Ok(COPIES_DEFAULT.min(nodes)),
+/// Returns the number of replicas. It is remembered, since a forgotten flag would fill the disks with more replicas.
+fn copies(requested: Option<u8>, nodes: u8, data: &DataDir) -> Result<u8, UpError> {
+    let Some(copies) = requested else {
+        let remembered = std::fs::read_to_string(data.copies_file()).ok();
+        let remembered = remembered.and_then(|text| text.trim().parse().ok());
+        return Ok(remembered.unwrap_or(COPIES_DEFAULT).clamp(1, nodes));
+    };
+    if copies > nodes {
+        return Err(UpError::Copies { copies, nodes });
     }
+    write_whole(&data.copies_file(), &format!("{copies}\n"))?;
+    Ok(copies)
 }
 
 async fn wait_for_orphans(before: &Cluster) {
@@ -396,12 +402,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_fit_the_nodes() {
-        assert_eq!(copies(None, 3).unwrap(), 3);
-        assert_eq!(copies(None, 1).unwrap(), 1);
-        assert_eq!(copies(None, 5).unwrap(), 3);
-        assert_eq!(copies(Some(2), 3).unwrap(), 2);
-        let error = copies(Some(4), 3).unwrap_err();
+    fn copies_fit_the_nodes_and_are_remembered() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::find(Some(directory.path().to_owned())).unwrap();
+        let without_flag = || [1, 3, 5].map(|nodes| copies(None, nodes, &data).unwrap());
+        assert_eq!(without_flag(), [1, 3, 3]);
+        assert_eq!(copies(Some(2), 3, &data).unwrap(), 2);
+        let error = copies(Some(4), 3, &data).unwrap_err();
+        assert_eq!(without_flag(), [1, 2, 2]);
         assert_eq!(error.to_string(), "--copies 4 needs at least 4 nodes, but there are 3");
     }
 }

@@ -4,6 +4,7 @@
 //! DIR/lock               locked by the running `kuik up`; contains its process id
 //! DIR/cluster.toml       nodes of the cluster and their addresses (cluster.rs)
 //! DIR/removed-nodes.toml addresses of removed nodes
+//! DIR/copies             the last value of `--copies`, if it was ever given
 //! DIR/node-0/            data of a cache node
 //! DIR/config/node-0.toml configuration of a child; rewritten at each start
 //! DIR/tls/               CA, certificates, keys
@@ -103,6 +104,10 @@ impl DataDir {
 
     pub(crate) fn node_data(&self, name: &str) -> PathBuf {
         self.root.join(name)
+    }
+
+    pub(crate) fn copies_file(&self) -> PathBuf {
+        self.root.join("copies")
     }
 
     pub(crate) fn config_file(&self, name: &str) -> PathBuf {
