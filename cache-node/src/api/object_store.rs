@@ -64,7 +64,10 @@ pub(super) async fn change(
 async fn check_take_over(objects: &Objects, home: Option<BlobHome>) -> Result<(), Status> {
     const MOVE_FIRST: &str = "Run kuik blobs move --to store first";
     let reason = match objects.other_owner().await {
-        Err(_) if home.is_none() => format!("this cluster has not looked at the store yet. {MOVE_FIRST}"),
+        Err(_) if home.is_none() => format!(
+            "this cluster keeps its blobs on its disks, so it would move the store's blobs there too, \
+                 and delete their objects after a week. {MOVE_FIRST}"
+        ),
         Err(_) => {
             "the store does not say whether its owner still runs. Fix the problem that kuik status names".to_owned()
         }
