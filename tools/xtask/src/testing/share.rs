@@ -218,7 +218,7 @@ mod tests {
                 .collect()
         };
         assert_eq!(chosen(&["README.md"]), [0, 2, 4, 5].into());
-        assert_eq!(chosen(&["cache-node/src/bucket.rs"]), [2].into());
+        assert_eq!(chosen(&["cache-node/src/object_store_client.rs"]), [2].into());
         assert_eq!(chosen(&["charts/a", "webhook/b", "raft/c", "README.md"]), [4, 5].into());
     }
 
