@@ -18,6 +18,14 @@ impl State {
     }
 
     pub(crate) fn of_level(feature_level: FeatureLevel) -> Self {
+        let mut state = Self::before_first_gc_run(feature_level);
+        while !view::collection(&state.records).unwrap().is_indexed() {
+            state.apply(Command::CollectGarbage(CollectGarbage::default()));
+        }
+        state
+    }
+
+    pub(crate) fn before_first_gc_run(feature_level: FeatureLevel) -> Self {
         let mut state = Self {
             records: MemoryState::new(),
             sequence: 0,
@@ -35,9 +43,6 @@ impl State {
                 zone: String::new(),
                 feature_level,
             }));
-        }
-        while !view::collection(&state.records).unwrap().is_indexed() {
-            state.apply(Command::CollectGarbage(CollectGarbage::default()));
         }
         state
     }

@@ -108,7 +108,10 @@ impl UsageLog {
         if level < FeatureLevel::COLLECTION {
             return Ok(news);
         }
-        let uptime_s = view::collection(state)?.uptime_at(now_ms);
+        let collection = view::collection(state)?;
+        // As in the recorded uses, the uptime begins with the first GC run.
+        let has_begun = collection.at_ms > 0 || level < FeatureLevel::KEEPING;
+        let uptime_s = if has_begun { collection.uptime_at(now_ms) } else { 0 };
         let before_expiry_s = self.expiry.map(|expiry| expiry.as_secs() / RECORDS_PER_EXPIRY);
         let every_s = RECORDED_EVERY_S.min(before_expiry_s.unwrap_or(u64::MAX));
         let is_recorded = |usage: Usage| uptime_s.saturating_sub(usage.used_at_s) < every_s;

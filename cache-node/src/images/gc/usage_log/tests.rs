@@ -94,6 +94,15 @@ async fn use_is_recorded_twice_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn earlier_pull_cancels_no_removal_in_a_new_cluster() {
+    let mut state = State::before_first_gc_run(FeatureLevel::SUPPORTED);
+    serve(&mut state, 1);
+    let log = pull(&state, &reference(1));
+    note(&mut state, &[], &[reference(1)]);
+    assert_eq!(log.take_news(&state.records, now_ms()).unwrap(), News::default());
+}
+
+#[tokio::test(start_paused = true)]
 async fn image_that_is_removed_while_it_is_pulled_is_stored_again() {
     let mut state = State::new();
     serve(&mut state, 1);
