@@ -14,6 +14,7 @@
 //! | [`pull`], [`access`] | one client's request for a tag, manifest or blob; permission to read private images |
 //! | [`fill`], [`peers`], [`sources`] | one fetch with many readers; the other cache nodes; source registries |
 //! | [`blob_store`], [`object_store_client`], [`proposals`] | this node's disk; requests to S3, GCS or Azure; writes to the Raft log |
+//! | [`worker`] | runs the periodic background jobs, and tracks their status |
 
 mod access;
 mod admin;
@@ -36,6 +37,7 @@ mod replicas;
 mod request;
 mod retries;
 mod sources;
+mod worker;
 
 pub use admin::AdminCommand;
 pub use admin::backup::job::{BackupJobError, Restored, SavedBackup, restore_backup, save_backup};

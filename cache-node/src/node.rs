@@ -37,6 +37,7 @@ use crate::replicas::extra::OwnCopies;
 
 use crate::membership::new_disk::{self, NewDisk};
 use crate::membership::wait::wait;
+use crate::worker::Workers;
 use assembly::{Base, Disk, Domain};
 use backup_service::BackupService;
 use descriptors::Descriptors;
@@ -143,12 +144,13 @@ pub async fn start(
     let directory = DataDir::open(&config.data_dir).map_err(StartError::DataDir)?;
     new_disk::mark_if_empty(&directory, &config.data_dir);
     let log_disk = LogDisk::default();
+    let workers = Workers::new(shutdown.tasks(Phase::Work).clone());
     let disk = disk::start(
         config.data_dir.clone(),
         usage.clone(),
         log_disk.clone(),
         readiness.gate("disk"),
-        shutdown.tasks(Phase::Work),
+        &workers,
     );
     let dependencies = Dependencies {
         connect: Arc::new(tls::PeerConnect::new(tls.clone())),
@@ -181,6 +183,7 @@ pub async fn start(
         disk,
         usage,
         descriptors,
+        workers,
         shutdown: shutdown.clone(),
     };
     let formation = opened.formation;
@@ -211,6 +214,7 @@ struct Starting {
     disk: watch::Receiver<DiskState>,
     usage: Usage,
     descriptors: Descriptors,
+    workers: Workers,
     shutdown: Shutdown,
 }
 
@@ -225,7 +229,7 @@ impl Starting {
         if let Some(home) = self.config.first_home() {
             object_store::claim_if_new(&metadata, home).await;
         }
-        let base = Base::start(&self.config, self.tls.as_ref(), metadata, &self.shutdown)?;
+        let base = Base::start(&self.config, self.tls.as_ref(), metadata, &self.workers, &self.shutdown)?;
         let limits = (self.usage.clone(), self.descriptors);
         let disk = Disk::open(&self.config, &base, self.disk.clone(), limits).await?;
         if let Some(time_max) = self.config.leave_max {
@@ -244,7 +248,7 @@ impl Starting {
             redacted,
             inventory,
         } = Domain::start(&self.config, &base, disk);
-        start_gauges(reports, self.shutdown.tasks(Phase::Work));
+        start_gauges(reports, &self.workers);
         self.serve(registry, routes, registry_listener, client_listener);
         // Setting them cannot fail: they are set only here.
         self.member.blobs.set(blobs).ok();

@@ -26,7 +26,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{BlobHome, Command, ReadError, Rejected, StoreClaim, view};
 use proto::object_store::{Home, ObjectStoreStatus, StoreProblem};
 use proto::report::BlobCount;
@@ -47,6 +46,7 @@ use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::replicas::extra::{ExtraCopies, OwnCopies};
+use crate::worker::{WorkerError, Workers};
 pub(crate) use lease::{OtherOwner, claim_if_new};
 
 /// A node that has just started reads the lease within this time.
@@ -108,8 +108,17 @@ enum ObjectError {
     Deposed,
 }
 
-/// Starts the tasks in `tasks`.
-pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
+impl From<ObjectError> for WorkerError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::State(error) => error.into(),
+            error => Self::Other(error.into()),
+        }
+    }
+}
+
+/// Starts the workers.
+pub(crate) fn start(parts: ObjectParts, workers: &Workers) -> Arc<Objects> {
     let objects = Arc::new(Objects {
         parts,
         n_waiting: AtomicU64::new(0),
@@ -117,21 +126,14 @@ pub(crate) fn start(parts: ObjectParts, tasks: &TaskSet) -> Arc<Objects> {
         ownership: watch::Sender::default(),
         affected: AffectedImages::default(),
     });
-    spawn("store ownership", lease::run(Arc::clone(&objects)), tasks);
-    spawn("uploads", upload::run(Arc::clone(&objects)), tasks);
-    spawn("eviction", eviction::run(Arc::clone(&objects)), tasks);
-    spawn("object repair", repair::run(Arc::clone(&objects)), tasks);
-    spawn("object search", scan::run(Arc::clone(&objects)), tasks);
-    spawn("store upkeep", maintenance::run(Arc::clone(&objects)), tasks);
-    spawn("object release", move_to_nodes::run(Arc::clone(&objects)), tasks);
+    workers.start(lease::Lease::new(Arc::clone(&objects)));
+    workers.start(upload::Uploader::new(Arc::clone(&objects)));
+    workers.start(eviction::Eviction::new(Arc::clone(&objects)));
+    workers.start(repair::Repair::new(Arc::clone(&objects)));
+    workers.start(scan::Scan::new(Arc::clone(&objects)));
+    workers.start(maintenance::Maintenance::new(Arc::clone(&objects)));
+    workers.start(move_to_nodes::MoveToNodes(Arc::clone(&objects)));
     objects
-}
-
-fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    tasks.spawn_critical(name, async move {
-        stop.run_until_cancelled_owned(task).await;
-    });
 }
 
 impl Objects {

@@ -11,12 +11,12 @@ mod view;
 
 use std::sync::Arc;
 
-use daemon::task::TaskSet;
 use raft::MetaHandle;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 use upstream::NodeClient;
 
+use crate::worker::Workers;
 pub(crate) use address::{AddressPattern, PeerAddress};
 pub(crate) use node_list::{node_list, nodes_with_blobs};
 pub(crate) use ownership::Owner;
@@ -38,18 +38,17 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// Starts with the configured nodes in `view` and the nodes in the replicated state. Follows their changes and
-    /// pings the nodes in `tasks`.
+    /// pings the nodes.
     pub(crate) fn start(
         view: PeerView,
         metadata: &MetaHandle,
         http: NodeClient,
         connect: Arc<Connect>,
-        tasks: &TaskSet,
+        workers: &Workers,
     ) -> Self {
-        let mut updates = Updates::new(view, http.clone(), tasks);
-        updates.read(metadata);
+        let updates = Updates::new(view, metadata.clone(), http.clone(), workers.tasks());
         let view = updates.subscribe();
-        updates.start(metadata.clone());
+        workers.start(updates);
         Self { view, http, connect }
     }
 

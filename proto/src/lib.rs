@@ -16,6 +16,7 @@ pub mod shortage;
 #[cfg(feature = "grpc")]
 pub mod status;
 pub mod units;
+pub mod worker;
 
 /// Version 1 of the gRPC services and their messages.
 #[cfg(feature = "grpc")]

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 pub use crate::object_store::BlobCount;
 use crate::object_store::ObjectStoreStatus;
 use crate::shortage::Shortage;
+use crate::worker::WorkerStatus;
 
 /// The status of a node, and its view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +100,9 @@ pub struct NodeStatus {
     /// The object store. `None` if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object_store: Option<ObjectStoreStatus>,
+    /// The periodic background jobs. Empty in reports of earlier releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workers: Vec<WorkerStatus>,
 }
 
 /// The status of the scrub, the periodic check of all blobs on a node's disk.

@@ -6,45 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{Command, CredentialId, CredentialRecord, ReadError, ResealCredential, view};
 use metrics::{Gauge, gauge};
 use raft::MetaHandle;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::encryption::Login;
 use super::keys::KeyRing;
+use crate::worker::{Next, Worker, WorkerError, Workers};
 
-/// How often the leader checks the next page of credentials.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// Credentials per check. The limit spreads the log entries of a rotation over time.
 const PAGE: usize = 100;
 
-/// Starts the checks in `tasks`.
-pub(crate) fn start(metadata: MetaHandle, keys: Arc<KeyRing>, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    let mut rotation = KeyRotation {
+/// Starts the checks.
+pub(crate) fn start(metadata: MetaHandle, keys: Arc<KeyRing>, workers: &Workers) {
+    workers.start(KeyRotation {
         metadata,
         keys,
         after: None,
         locked: BTreeSet::new(),
         previously_locked: BTreeSet::new(),
         gauge: gauge!("kube_image_keeper_node_lost_key_credentials"),
-    };
-    let checks = async move {
-        let mut ticks = interval(CHECK_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            if !rotation.metadata.status().borrow().is_leader() {
-                rotation.reset();
-            } else if let Err(error) = rotation.check_page().await {
-                tracing::error!(error = one_line(&error), "replicated state unreadable");
-            }
-        }
-    };
-    tasks.spawn("credential rewrap", async move {
-        stop.run_until_cancelled_owned(checks).await;
     });
 }
 
@@ -59,6 +40,21 @@ struct KeyRotation {
     /// Credentials without a key that the previous round found. They are logged already.
     previously_locked: BTreeSet<CredentialId>,
     gauge: Gauge,
+}
+
+impl Worker for KeyRotation {
+    const NAME: &'static str = "key rotation";
+    const INTERVAL: Duration = Duration::from_secs(5);
+    const IS_CRITICAL: bool = false;
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        if !self.metadata.status().borrow().is_leader() {
+            self.reset();
+            return Ok(Next::Standby);
+        }
+        self.check_page().await?;
+        Ok(Next::Interval)
+    }
 }
 
 impl KeyRotation {

@@ -5,17 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::task::TaskSet;
 use distribution::{Notes, RegistryError, Source, Warning};
 use metrics::{Counter, Gauge, counter, gauge};
 use proto::report::NodeStatus;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::api::reports::{Problem, Reports};
 use crate::object_store_client::ErrorKind;
-
-/// How often the gauges are updated.
-const GAUGES_EVERY: Duration = Duration::from_secs(5);
+use crate::worker::{Next, Worker, WorkerError, Workers};
 
 /// Counts responses to registry clients, by kind and by where the content came from.
 pub(crate) struct Answers {
@@ -192,22 +188,31 @@ fn log_degraded(reasons: &[String], n_before: &mut usize) {
     }
 }
 
-/// Starts a task in `tasks` that updates the gauges.
-pub(crate) fn start_gauges(reports: Arc<Reports>, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    let updates = async move {
-        let gauges = Gauges::new();
-        let mut n_reasons = 0;
-        let mut ticks = interval(GAUGES_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let (status, problems) = reports.examine().await;
-            gauges.set(&status, &problems);
-            log_degraded(&status.degraded, &mut n_reasons);
-        }
-    };
-    tasks.spawn("gauges", async move {
-        stop.run_until_cancelled_owned(updates).await;
+/// Starts the worker that updates the gauges.
+pub(crate) fn start_gauges(reports: Arc<Reports>, workers: &Workers) {
+    workers.start(GaugeUpdates {
+        reports,
+        gauges: Gauges::new(),
+        n_reasons: 0,
     });
+}
+
+struct GaugeUpdates {
+    reports: Arc<Reports>,
+    gauges: Gauges,
+    /// The number of reasons why the node was degraded at the last update.
+    n_reasons: usize,
+}
+
+impl Worker for GaugeUpdates {
+    const NAME: &'static str = "metrics";
+    const INTERVAL: Duration = Duration::from_secs(5);
+    const IS_CRITICAL: bool = false;
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let (status, problems) = self.reports.examine().await;
+        self.gauges.set(&status, &problems);
+        log_degraded(&status.degraded, &mut self.n_reasons);
+        Ok(Next::Interval)
+    }
 }

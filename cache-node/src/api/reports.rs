@@ -13,7 +13,6 @@ pub(crate) use degraded::Problem;
 pub(crate) use explain::unknown;
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use daemon::admin::AdminError;
 use daemon::runtime::one_line;
@@ -30,6 +29,7 @@ use tokio::sync::watch;
 use crate::blob_store::BlobStore;
 use crate::blob_store::disk::{DiskState, Fullness};
 use crate::blob_store::provenance::Provenance;
+use crate::clock::milliseconds;
 use crate::images::desired::status_log::ImageStatusLog;
 use crate::images::gc::collector::CollectionRequests;
 use crate::object_store::{self, Objects};
@@ -39,6 +39,7 @@ use crate::pull::manifests::Manifests;
 use crate::replicas::repair::Sweeps;
 use crate::replicas::scrub::Scrub;
 use crate::sources::Sources;
+use crate::worker::Workers;
 use lost_volumes::LostVolumes;
 
 /// Maximum number of source registries and repositories with problems that are listed.
@@ -77,6 +78,8 @@ pub(crate) struct ReportParts {
     pub disk: watch::Receiver<DiskState>,
     /// The status of each desired image.
     pub status_log: Arc<ImageStatusLog>,
+    /// The periodic background jobs.
+    pub workers: Workers,
 }
 
 impl Reports {
@@ -163,6 +166,7 @@ impl Reports {
             shortage: shortage.filter(|shortage| shortage.waiting_count > 0),
             kept_removed_images: Some(self.parts.collections.n_kept_longer()).filter(|n_images| *n_images > 0),
             object_store: self.object_store(),
+            workers: self.parts.workers.status(),
         };
         (status, problems)
     }
@@ -308,10 +312,6 @@ fn platform(child: &ChildReference) -> Option<String> {
         .map(|variant| format!("/{variant}"))
         .unwrap_or_default();
     Some(format!("{}/{}{variant}", platform.os, platform.architecture))
-}
-
-fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn unreadable(error: meta::ReadError) -> AdminError {

@@ -11,20 +11,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use daemon::readiness::Gate;
-use daemon::task::TaskSet;
 use metrics::gauge;
 use proto::prepared_restore;
 use raft::LogDisk;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
+use crate::worker::{Next, Worker, WorkerError, Workers};
 use ballast::{Ballast, BallastAction, next_action};
 pub(crate) use fullness::{Fullness, Thresholds};
 pub(crate) use usage::{STORE_DIRECTORY, Usage};
 
-/// How often free space is measured. At 1 GB/s, half of the reserve could be written between two measurements.
-const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// A disk that does not respond for this long counts as hung. This is twice the limit of consensus, as waiting does no
 /// harm here.
 const HUNG_AFTER: Duration = Duration::from_secs(4);
@@ -67,17 +65,17 @@ pub(crate) fn make_room_to_start(data_dir: &Path, usage: &Usage) {
     }
 }
 
-/// Starts watching the volume of `data_dir` in `tasks`. `log_disk` is told how much space is left for the log, and
+/// Starts watching the volume of `data_dir`. `log_disk` is told how much space is left for the log, and
 /// `gate` is closed while the disk hangs.
 pub(crate) fn start(
     data_dir: PathBuf,
     usage: Usage,
     log_disk: LogDisk,
     gate: Gate,
-    tasks: &TaskSet,
+    workers: &Workers,
 ) -> watch::Receiver<DiskState> {
     let (state_sender, state) = watch::channel(DiskState::default());
-    let monitor = DiskMonitor {
+    workers.start(DiskMonitor {
         ballast: Ballast::of(&data_dir),
         data_dir,
         usage,
@@ -85,10 +83,6 @@ pub(crate) fn start(
         gate,
         state_sender,
         measurement: None,
-    };
-    let stop = tasks.stop_token();
-    tasks.spawn_critical("disk", async move {
-        stop.run_until_cancelled_owned(monitor.run()).await;
     });
     state
 }
@@ -104,19 +98,21 @@ struct DiskMonitor {
     measurement: Option<JoinHandle<(Fullness, bool)>>,
 }
 
-impl DiskMonitor {
-    async fn run(mut self) {
-        let mut ticks = interval(MEASURE_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let previous = self.state_sender.borrow().clone();
-            let current = self.measure(&previous).await;
-            self.report(&previous, &current);
-            self.state_sender.send_replace(current);
-        }
-    }
+impl Worker for DiskMonitor {
+    const NAME: &'static str = "disk monitor";
+    /// At 1 GB/s, half of the reserve could be written between two measurements.
+    const INTERVAL: Duration = Duration::from_secs(1);
 
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let previous = self.state_sender.borrow().clone();
+        let current = self.measure(&previous).await;
+        self.report(&previous, &current);
+        self.state_sender.send_replace(current);
+        Ok(Next::Interval)
+    }
+}
+
+impl DiskMonitor {
     async fn measure(&mut self, previous: &DiskState) -> DiskState {
         let measurement = match self.measurement.take() {
             Some(measurement) => measurement,

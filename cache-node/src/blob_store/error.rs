@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use oci::UnsupportedAlgorithm;
 
 use super::BlobKey;
+use crate::worker::WorkerError;
 
 /// Finding, listing or removing blobs failed.
 #[derive(Debug, thiserror::Error)]
@@ -89,4 +90,10 @@ pub(crate) enum WriteError {
         path: PathBuf,
         source: io::Error,
     },
+}
+
+impl From<StoreError> for WorkerError {
+    fn from(error: StoreError) -> Self {
+        Self::Disk(error.into())
+    }
 }

@@ -22,6 +22,7 @@ use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::pull::completion_queue::CompletionItems;
 use crate::pull::manifests::Manifests;
+use crate::worker::Workers;
 
 /// Dependencies of the worker.
 pub(crate) struct CompletionParts {
@@ -36,7 +37,6 @@ pub(crate) struct CompletionParts {
 }
 
 /// Starts the worker. It completes the images from `queue`.
-pub(crate) fn start(parts: CompletionParts, queue: CompletionItems) {
-    let tasks = parts.tasks.clone();
-    tasks.spawn_critical("completion", worker::Worker::new(parts).run(queue));
+pub(crate) fn start(parts: CompletionParts, queue: CompletionItems, workers: &Workers) {
+    workers.start(worker::Completion::new(parts, queue));
 }

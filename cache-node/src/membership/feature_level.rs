@@ -7,15 +7,15 @@
 mod choice;
 mod rollback_window;
 
-use std::path::Path;
+use std::path::PathBuf;
+use std::time::Duration;
 
-use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{FeatureLevel, NodeId, Outcome, ReadError, view};
 use raft::{MetaHandle, RaftStatus, WriteError};
 
+use crate::worker::{Next, Worker, WorkerError, Workers};
 use choice::{TooOld, next_command, supported_by_all};
-use rollback_window::Trial;
+use rollback_window::{CHECK_INTERVAL, RollbackWindow};
 
 /// Why the level was not raised.
 #[derive(Debug, thiserror::Error)]
@@ -32,40 +32,54 @@ pub(crate) enum NotRaised {
     Refused(Outcome),
 }
 
-/// Starts the task in `tasks`. The progress of the rollback window is saved in `data_dir`.
-pub(crate) fn start(metadata: MetaHandle, data_dir: &Path, tasks: &TaskSet) {
-    let (stop, data_dir) = (tasks.stop_token(), data_dir.to_owned());
-    let raising = async move {
-        let mut trial = Trial::resume(&data_dir, metadata.boot_count()).await;
-        loop {
-            let level = trial.end(|| next_level(&metadata)).await;
-            match raise(&metadata, level).await {
-                Ok(()) => tracing::info!(%level, "feature level raised"),
-                // Expected on every node but the leader. It is retried.
-                Err(error) => tracing::debug!(error = one_line(&error), "feature level not raised"),
-            }
-        }
-    };
-    tasks.spawn("feature level", async move {
-        stop.run_until_cancelled_owned(raising).await;
+/// Starts the worker. The progress of the rollback window is saved in `data_dir`.
+pub(crate) fn start(metadata: MetaHandle, data_dir: PathBuf, workers: &Workers) {
+    workers.start(LevelUpdates {
+        metadata,
+        data_dir,
+        window: None,
     });
 }
 
-fn next_level(metadata: &MetaHandle) -> Option<FeatureLevel> {
-    let state = metadata.local();
-    let level = view::cluster(&state).and_then(|cluster| match cluster {
-        Some(cluster) => {
-            let left = view::layout(&state)?.left;
-            let mut nodes = view::nodes(&state)?;
-            nodes.retain(|(id, _)| !left.contains_key(id));
-            Ok(supported_by_all(cluster.feature_level, &nodes))
+struct LevelUpdates {
+    metadata: MetaHandle,
+    data_dir: PathBuf,
+    /// `None` until the first step has read the saved progress.
+    window: Option<RollbackWindow>,
+}
+
+impl Worker for LevelUpdates {
+    const NAME: &'static str = "feature level";
+    const INTERVAL: Duration = CHECK_INTERVAL;
+    const IS_CRITICAL: bool = false;
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let Some(window) = &mut self.window else {
+            self.window = Some(RollbackWindow::resume(&self.data_dir, self.metadata.boot_count()).await);
+            return Ok(Next::Interval);
+        };
+        let Some(level) = window.advance(next_level(&self.metadata)?).await else {
+            return Ok(Next::Interval);
+        };
+        match raise(&self.metadata, level).await {
+            Ok(()) => tracing::info!(%level, "feature level raised"),
+            Err(NotRaised::NotLeader) => return Ok(Next::Standby),
+            Err(error) => return Err(WorkerError::Other(error.into())),
         }
-        None => Ok(None),
-    });
-    level.unwrap_or_else(|error| {
-        tracing::error!(error = one_line(&error), "replicated state unreadable");
-        None
-    })
+        Ok(Next::Interval)
+    }
+}
+
+/// Returns the level that every node supports, if the cluster does not have it yet.
+fn next_level(metadata: &MetaHandle) -> Result<Option<FeatureLevel>, ReadError> {
+    let state = metadata.local();
+    let Some(cluster) = view::cluster(&state)? else {
+        return Ok(None);
+    };
+    let left = view::layout(&state)?.left;
+    let mut nodes = view::nodes(&state)?;
+    nodes.retain(|(id, _)| !left.contains_key(id));
+    Ok(supported_by_all(cluster.feature_level, &nodes))
 }
 
 /// Raises the cluster's level to `level`, on the leader.

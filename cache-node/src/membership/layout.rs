@@ -4,46 +4,38 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{Command, LayoutRecord, NodeId, ReadError, RemoveNodes, SetLayout, view};
 use raft::MetaHandle;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::peers::{PeerAddress, Peers};
+use crate::worker::{Next, Worker, WorkerError};
 
-/// How often the leader checks the layout.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// A node beyond the wanted number that has not responded for this long counts as stopped, not as restarting.
 const STOPPED_AFTER: Duration = Duration::from_secs(60);
 
-/// Starts the task in `tasks`. It does nothing while another node is the leader. `configured` lists the nodes of the
-/// configuration.
-pub(crate) fn start(metadata: MetaHandle, configured: Vec<PeerAddress>, peers: Peers, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    let updates = async move {
-        let mut ticks = interval(CHECK_EVERY);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            if !metadata.status().borrow().is_leader() {
-                continue;
-            }
-            let has_stopped = |ordinal| peers.view().has_been_down_for(ordinal, STOPPED_AFTER);
-            match next_change(&metadata, &configured, has_stopped) {
-                Ok(Some(change)) => {
-                    if let Err(error) = metadata.write(change).await {
-                        tracing::debug!(error = one_line(&error), "layout update failed, retrying");
-                    }
-                }
-                Ok(None) => {}
-                Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
-            }
+/// The worker that updates the layout while this node is the leader.
+pub(crate) struct LayoutUpdates {
+    pub(crate) metadata: MetaHandle,
+    /// The nodes of the configuration.
+    pub(crate) configured: Vec<PeerAddress>,
+    pub(crate) peers: Peers,
+}
+
+impl Worker for LayoutUpdates {
+    const NAME: &'static str = "layout";
+    const INTERVAL: Duration = Duration::from_secs(2);
+    const IS_CRITICAL: bool = false;
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        if !self.metadata.status().borrow().is_leader() {
+            return Ok(Next::Standby);
         }
-    };
-    tasks.spawn("layout", async move {
-        stop.run_until_cancelled_owned(updates).await;
-    });
+        let has_stopped = |ordinal| self.peers.view().has_been_down_for(ordinal, STOPPED_AFTER);
+        if let Some(change) = next_change(&self.metadata, &self.configured, has_stopped)? {
+            self.metadata.write(change).await?;
+        }
+        Ok(Next::Interval)
+    }
 }
 
 fn next_change(

@@ -6,40 +6,33 @@
 
 use std::time::Duration;
 
-use daemon::runtime::one_line;
-use daemon::task::TaskSet;
-use meta::{Command, LayoutRecord, NodeId, Outcome, SetLayout, view};
+use meta::{Command, LayoutRecord, NodeId, SetLayout, view};
 use raft::MetaHandle;
-use tokio::time::sleep;
 
-/// Pause before each claim. While a cluster bootstraps, the leader assigns the ordinals sooner than this.
-const CLAIM_AFTER: Duration = Duration::from_secs(5);
+use crate::worker::{Next, Worker, WorkerError};
 
-/// Starts the task in `tasks`.
-pub(crate) fn start(metadata: MetaHandle, ordinal: u32, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    let claims = async move {
-        loop {
-            sleep(CLAIM_AFTER).await;
-            let claim = match view::layout(&metadata.local()) {
-                Ok(layout) => claim(&layout, ordinal, metadata.member().node),
-                Err(error) => {
-                    tracing::error!(error = one_line(&error), "replicated state unreadable");
-                    continue;
-                }
-            };
-            let Some(claim) = claim else { continue };
-            match metadata.write(Command::SetLayout(claim)).await {
-                Ok(Outcome::LayoutSet { .. }) => tracing::info!(ordinal, "slot claimed"),
-                // Another node has changed the layout at the same time.
-                Ok(outcome) => tracing::debug!(ordinal, ?outcome, "slot not claimed, retrying"),
-                Err(error) => tracing::debug!(error = one_line(&error), "slot not claimed, retrying"),
-            }
+/// The worker that claims this node's ordinal.
+pub(crate) struct OrdinalClaims {
+    pub(crate) metadata: MetaHandle,
+    pub(crate) ordinal: u32,
+}
+
+impl Worker for OrdinalClaims {
+    const NAME: &'static str = "ordinal claim";
+    const INTERVAL: Duration = Duration::from_secs(5);
+    /// While a cluster bootstraps, the leader assigns the ordinals sooner than this.
+    const FIRST_STEP_AFTER: Duration = Self::INTERVAL;
+    const IS_CRITICAL: bool = false;
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let layout = view::layout(&self.metadata.local())?;
+        if let Some(claim) = claim(&layout, self.ordinal, self.metadata.member().node) {
+            // The claim is rejected if another node changes the layout at the same time.
+            self.metadata.write(Command::SetLayout(claim)).await?.accepted()?;
+            tracing::info!(ordinal = self.ordinal, "ordinal claimed");
         }
-    };
-    tasks.spawn("own slot", async move {
-        stop.run_until_cancelled_owned(claims).await;
-    });
+        Ok(Next::Interval)
+    }
 }
 
 /// Returns the layout in which `node` has its ordinal. Returns `None` if the node already has the ordinal, or if a

@@ -26,7 +26,7 @@ use crate::images::completion::{self, CompletionParts};
 use crate::images::desired::filler::{Filler, FillerParts};
 use crate::images::desired::observer::{self, ObserverParts};
 use crate::images::desired::status_log::ImageStatusLog;
-use crate::images::gc::usage_log::{self, UsageLog};
+use crate::images::gc::usage_log::{UsageLog, UsageRecorder};
 use crate::object_store::{self, ObjectParts};
 use crate::object_store_client::Bucket;
 use crate::proposals::StoredCopies;
@@ -39,7 +39,7 @@ use crate::pull::referrers::Referrers;
 use crate::pull::tags::{TagParts, Tags};
 use crate::replicas::extra::{self, ExtraCopies, ExtraCopyParts, OwnCopies};
 use crate::replicas::repair::{self, CopyParts, Sweeps};
-use crate::replicas::unneeded::{self, UnneededCopies, UnneededCopyParts};
+use crate::replicas::unneeded::{UnneededCopies, UnneededDeletions};
 
 /// The parts that answer requests.
 pub(super) struct Domain {
@@ -99,7 +99,7 @@ impl Domain {
                 extra_copies: Arc::clone(&extra_copies),
                 data_dir: config.data_dir.clone(),
             };
-            object_store::start(parts, &base.tasks)
+            object_store::start(parts, &base.workers)
         });
         let parts = CopyParts {
             metadata: base.metadata.clone(),
@@ -111,19 +111,18 @@ impl Domain {
             unneeded_copies,
             proposals: base.proposals.clone(),
         };
-        let inventory = repair::start(parts, &base.tasks);
-        let scrub = disk::start_scrub(config, &store, &disk, &blobs, &base.tasks);
+        let inventory = repair::start(parts, &base.workers);
+        let scrub = disk::start_scrub(config, &store, &disk, &blobs, &base.workers);
         let provisional_access = Arc::new(ProvisionalNodeAccess::default());
         let read_access = ReadAccess::new(base.metadata.clone(), Arc::clone(&provisional_access), &config.access);
         let (completion, manifests) = start_completion(config, base, &blobs);
         let usage = UsageLog::new(config.retention.unused);
-        usage_log::start(
-            usage.clone(),
-            base.metadata.clone(),
-            Arc::clone(&manifests),
-            base.proposals.clone(),
-            &base.tasks,
-        );
+        base.workers.start(UsageRecorder {
+            log: usage.clone(),
+            metadata: base.metadata.clone(),
+            manifests: Arc::clone(&manifests),
+            proposals: base.proposals.clone(),
+        });
         let lookups = Lookups::new(base.metadata.clone(), base.proposals.clone(), base.tasks.clone());
         let tags = Arc::new(tags(config, base, &manifests, &completion, &lookups));
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
@@ -141,6 +140,7 @@ impl Domain {
             objects,
             disk,
             status_log: Arc::clone(&status_log),
+            workers: base.workers.clone(),
         }));
         let redacted = RedactedReports::new(Arc::clone(&reports), base.metadata.clone(), read_access.clone());
         let control = control_parts(
@@ -226,13 +226,12 @@ fn start_deletions(
     extra_copies: &Arc<ExtraCopies>,
     unneeded_copies: &Arc<UnneededCopies>,
 ) -> Arc<OwnCopies> {
-    let parts = UnneededCopyParts {
+    base.workers.start(UnneededDeletions {
         metadata: base.metadata.clone(),
         store: Arc::clone(store),
         copies: Arc::clone(unneeded_copies),
         extra_copies: Arc::clone(extra_copies),
-    };
-    unneeded::start(parts, &base.tasks);
+    });
     let own_copies = OwnCopies::new(
         base.metadata.clone(),
         base.peers.clone(),
@@ -249,7 +248,7 @@ fn start_deletions(
         extra_copies: Arc::clone(extra_copies),
         collections: base.collections.clone(),
     };
-    extra::start(parts, &base.tasks);
+    extra::start(parts, &base.workers);
     own_copies
 }
 
@@ -264,7 +263,7 @@ fn start_completion(config: &Config, base: &Base, blobs: &Arc<Blobs>) -> (Comple
         tasks: base.tasks.clone(),
         versions_kept: config.versions_kept,
     };
-    completion::start(parts, queue);
+    completion::start(parts, queue, &base.workers);
     (completion, manifests)
 }
 
@@ -330,6 +329,6 @@ fn start_desired(
         filler,
         status_log: Arc::clone(&status_log),
     };
-    observer::start(parts, &base.tasks);
+    observer::start(parts, &base.workers);
     status_log
 }

@@ -11,13 +11,13 @@ use daemon::runtime::one_line;
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::{BlobHome, ObjectName, view};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{ObjectError, Objects};
 use crate::blob_store::BlobKey;
 use crate::replicas::extra::{Room, spare_bytes};
+use crate::worker::{Next, Worker, WorkerError};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of replicas that one scan finds.
 const FOUND_MAX: usize = 5000;
 const PAGE: usize = 1000;
@@ -34,20 +34,34 @@ struct Candidate {
     object: ObjectName,
 }
 
-/// Never returns.
-pub(super) async fn run(objects: Arc<Objects>) {
-    let (mut room, store) = (Room::default(), &objects.parts.store);
-    loop {
-        sleep(CHECK_INTERVAL).await;
+/// The worker that evicts the replicas.
+pub(super) struct Eviction {
+    objects: Arc<Objects>,
+    room: Room,
+}
+
+impl Eviction {
+    pub(super) fn new(objects: Arc<Objects>) -> Self {
+        let room = Room::default();
+        Self { objects, room }
+    }
+}
+
+impl Worker for Eviction {
+    const NAME: &'static str = "replica eviction";
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let store = &self.objects.parts.store;
         // The disk monitor reports a disk that does not respond.
-        let Ok(space) = store.space().await else { continue };
-        let spare_bytes = spare_bytes(space, store.total().bytes);
-        let missing_bytes = room.missing_bytes(space, store.total().bytes).min(spare_bytes);
-        if missing_bytes > 0
-            && let Err(error) = make_room(&objects, missing_bytes).await
-        {
-            tracing::debug!(error = one_line(&error), "no copies evicted, retrying");
+        if let Ok(space) = store.space().await {
+            let spare_bytes = spare_bytes(space, store.total().bytes);
+            let missing_bytes = self.room.missing_bytes(space, store.total().bytes).min(spare_bytes);
+            if missing_bytes > 0 {
+                make_room(&self.objects, missing_bytes).await?;
+            }
         }
+        Ok(Next::Interval)
     }
 }
 

@@ -7,6 +7,7 @@ use daemon::runtime::one_line;
 use futures::TryStreamExt;
 use meta::{BlobHome, Command, FeatureLevel, NodeId, RepositoryId, SetObjectStore, StoreClaim, view};
 use raft::MetaHandle;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
@@ -14,11 +15,10 @@ use super::lease_file::{Claimant, Liveness, Owner, Step};
 use super::writers::Writers;
 use super::{ObjectError, Objects};
 use crate::object_store_client::{Activity, BucketError, ErrorKind};
+use crate::worker::{Next, Worker, WorkerError};
 
 /// How many times the lease is read and renewed within its timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 6;
-/// Maximum pause between reads while this cluster is not known to hold the lease.
-const UNSURE_PAUSE: Duration = Duration::from_secs(2);
 /// A larger object is not a valid lease.
 const FILE_BYTES_MAX: u64 = 4096;
 
@@ -72,37 +72,29 @@ pub(crate) async fn claim_if_new(metadata: &MetaHandle, home: BlobHome) {
     tracing::warn!("object store not recorded, run kuik blobs move to use it");
 }
 
-/// Never returns.
-pub(super) async fn run(objects: Arc<Objects>) {
-    let mut saves = objects.saved_at.subscribe();
-    let mut watcher = Watcher {
-        objects,
-        seen: None,
-        writers: Writers::default(),
-    };
-    loop {
-        let checked = watcher.check().await;
-        watcher.objects.note(Activity::Own, &checked);
-        let interval = watcher.interval();
-        let pause = match checked {
-            Ok(Pace::Steady) => interval,
-            _ => interval.min(UNSURE_PAUSE),
-        };
-        // The lease names the saved state, so renew it right after a save.
-        timeout(pause, saves.changed()).await.ok();
-    }
-}
-
-/// How soon the lease is read again.
-enum Pace {
-    Steady,
-    Soon,
-}
-
-struct Watcher {
+/// The worker that reads and renews the lease.
+pub(super) struct Lease {
     objects: Arc<Objects>,
+    saves: watch::Receiver<Option<Instant>>,
     seen: Option<Seen>,
     writers: Writers,
+}
+
+impl Worker for Lease {
+    const NAME: &'static str = "object store lease";
+    /// Maximum pause between reads while this cluster is not known to hold the lease.
+    const INTERVAL: Duration = Duration::from_secs(2);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let checked = self.check().await;
+        self.objects.note(Activity::Own, &checked);
+        Ok(checked?)
+    }
+
+    async fn wait(&mut self, pause: Duration) {
+        // The lease names the saved state, so renew it right after a save.
+        timeout(pause.min(self.interval()), self.saves.changed()).await.ok();
+    }
 }
 
 /// The lease as it was last read.
@@ -124,18 +116,27 @@ impl Seen {
     }
 }
 
-impl Watcher {
+impl Lease {
+    pub(super) fn new(objects: Arc<Objects>) -> Self {
+        Self {
+            saves: objects.saved_at.subscribe(),
+            objects,
+            seen: None,
+            writers: Writers::default(),
+        }
+    }
+
     fn interval(&self) -> Duration {
         self.objects.parts.owner_timeout / HEARTBEATS_PER_TIMEOUT
     }
 
-    async fn check(&mut self) -> Result<Pace, ObjectError> {
+    async fn check(&mut self) -> Result<Next, ObjectError> {
         let objects = Arc::clone(&self.objects);
         let health = &objects.parts.bucket.health;
         let bucket = Arc::clone(&objects.parts.bucket);
         spawn_blocking(move || bucket.reload()).await.ok();
         let Some(claimant) = self.claimant()? else {
-            return Ok(Pace::Soon);
+            return Ok(Next::Interval);
         };
         let read_at = Instant::now();
         let read = self.read().await;
@@ -192,8 +193,8 @@ impl Watcher {
         }
         match problem(step, &claimant, owner.as_ref()) {
             Some(problem) => Err(problem.into()),
-            None if step == Step::Keep => Ok(Pace::Steady),
-            None => Ok(Pace::Soon),
+            None if step == Step::Keep => Ok(Next::After(self.interval())),
+            None => Ok(Next::Interval),
         }
     }
 

@@ -9,10 +9,11 @@ use std::time::Duration;
 use daemon::policy_timer::scaled;
 use meta::{BlobHome, view};
 use raft::ChangeFollower;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::{ObjectError, Objects, delete, saved_state};
 use crate::object_store_client::{Activity, ErrorKind};
+use crate::worker::{Next, Worker, WorkerError};
 
 /// After a save, wait one second per this many bytes of state, clamped to the bounds below. The maximum leaves five
 /// minutes for the save itself, so that the saved state is at most 15 minutes old.
@@ -22,10 +23,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// An object store that serves the lease but has refused every save for this long may be full. SeaweedFS reports being
 /// full as a server error.
 const FULL_AFTER: Duration = Duration::from_secs(60);
-/// How often a node checks whether it has become responsible for maintenance.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-struct Upkeep {
+/// The worker that maintains the object store.
+pub(super) struct Maintenance {
     objects: Arc<Objects>,
     changes: ChangeFollower,
     /// Whether the state may have changed since it was last saved.
@@ -40,36 +40,46 @@ struct Upkeep {
     refused_since: Option<Instant>,
 }
 
-/// Never returns.
-pub(super) async fn run(objects: Arc<Objects>) {
-    let mut upkeep = Upkeep {
-        changes: objects.parts.metadata.follow_changes(|_| true),
-        objects,
-        has_changed: true,
-        saved_home: None,
-        cleaned_hour: None,
-        pause: PAUSE_MIN,
-        paused_at: Instant::now(),
-        refused_since: None,
-    };
-    loop {
-        upkeep.has_changed |= !upkeep.changes.take().is_empty();
-        if upkeep.is_responsible() {
-            let result = upkeep.round().await;
-            upkeep.objects.note(Activity::Upkeep, &result);
-            sleep_until(upkeep.paused_at + upkeep.pause).await;
-        } else {
-            upkeep.objects.saved_at.send_if_modified(|at| at.take().is_some());
-            upkeep.objects.parts.bucket.health.note(Activity::Upkeep, None);
-            (upkeep.has_changed, upkeep.refused_since) = (true, None);
-            sleep(CHECK_INTERVAL).await;
+impl Worker for Maintenance {
+    const NAME: &'static str = "object store maintenance";
+    /// How often a node checks whether it has become responsible for maintenance.
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        self.has_changed |= !self.changes.take().is_empty();
+        if !self.objects.holds_store() || !self.objects.leads() {
+            self.objects.saved_at.send_if_modified(|at| at.take().is_some());
+            self.objects.parts.bucket.health.note(Activity::Upkeep, None);
+            (self.has_changed, self.refused_since) = (true, None);
+            return Ok(Next::Standby);
         }
+        let result = self.round().await;
+        self.objects.note(Activity::Upkeep, &result);
+        result?;
+        Ok(Next::After(self.pause_left()))
+    }
+
+    fn after_failure(&mut self) -> Duration {
+        self.pause_left()
     }
 }
 
-impl Upkeep {
-    fn is_responsible(&self) -> bool {
-        self.objects.holds_store() && self.objects.leads()
+impl Maintenance {
+    pub(super) fn new(objects: Arc<Objects>) -> Self {
+        Self {
+            changes: objects.parts.metadata.follow_changes(|_| true),
+            objects,
+            has_changed: true,
+            saved_home: None,
+            cleaned_hour: None,
+            pause: PAUSE_MIN,
+            paused_at: Instant::now(),
+            refused_since: None,
+        }
+    }
+
+    fn pause_left(&self) -> Duration {
+        (self.paused_at + self.pause).saturating_duration_since(Instant::now())
     }
 
     async fn round(&mut self) -> Result<(), ObjectError> {

@@ -3,31 +3,36 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::runtime::one_line;
 use meta::{BlobHome, Command, OBJECTS_AT_ONCE_MAX, ObjectName, ReleaseObjects, view};
 use oci::Digest;
 use tokio::time::{Instant, sleep};
 
 use super::{ObjectError, Objects};
 use crate::replicas::extra::confirmed_by_all_holders;
+use crate::worker::{Next, Worker, WorkerError};
 
-/// The pause after a scan of all blobs lasts as long as the scan did, but at least this long.
-const PAUSE_MIN: Duration = Duration::from_secs(2);
 /// Pause between the pages of a scan.
 const PAGE_PAUSE: Duration = Duration::from_millis(20);
 
-/// Never returns. Does nothing while another node is the leader.
-pub(super) async fn run(objects: Arc<Objects>) {
-    loop {
-        let began_at = Instant::now();
-        if let Err(error) = walk(&objects).await {
-            tracing::debug!(error = one_line(&error), "objects not released, retrying");
+/// The worker that releases the objects while this node is the leader.
+pub(super) struct MoveToNodes(pub(super) Arc<Objects>);
+
+impl Worker for MoveToNodes {
+    const NAME: &'static str = "move to nodes";
+    /// The pause after a scan of all blobs lasts as long as the scan did, but at least this long.
+    const INTERVAL: Duration = Duration::from_secs(2);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        if !self.0.leads() {
+            return Ok(Next::Standby);
         }
-        sleep(began_at.elapsed().max(PAUSE_MIN)).await;
+        let began_at = Instant::now();
+        release_confirmed(&self.0).await?;
+        Ok(Next::After(began_at.elapsed().max(Self::INTERVAL)))
     }
 }
 
-async fn walk(objects: &Objects) -> Result<(), ObjectError> {
+async fn release_confirmed(objects: &Objects) -> Result<(), ObjectError> {
     let (parts, mut after) = (&objects.parts, None);
     loop {
         let state = parts.metadata.local();

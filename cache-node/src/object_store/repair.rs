@@ -4,17 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
-use daemon::runtime::one_line;
 use meta::{ObjectName, ReadError, view};
 use oci::{Digest, Repository};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Objects;
 use crate::object_store_client::Health;
 use crate::retries::Retries;
+use crate::worker::{Next, Worker, WorkerError};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Pause before a blob is fetched again. It doubles up to the maximum, as the source registry may have lost the blob
 /// too.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -23,28 +22,36 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 const FETCHES_MAX: usize = 4;
 const REMEMBERED_MAX: usize = 20_000;
 
-/// Never returns.
-pub(super) async fn run(objects: Arc<Objects>) {
-    let mut retries = Retries::new(Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX), REMEMBERED_MAX);
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        for digest in objects.parts.bucket.health.take_newly_bad() {
-            note_affected(&objects, &digest);
+/// The worker that fetches the blobs.
+pub(super) struct Repair {
+    objects: Arc<Objects>,
+    retries: Retries<ObjectName>,
+}
+
+impl Repair {
+    pub(super) fn new(objects: Arc<Objects>) -> Self {
+        let retries = Retries::new(Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX), REMEMBERED_MAX);
+        Self { objects, retries }
+    }
+}
+
+impl Worker for Repair {
+    const NAME: &'static str = "object repair";
+    const INTERVAL: Duration = Duration::from_secs(2);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let (objects, parts) = (&self.objects, &self.objects.parts);
+        for digest in parts.bucket.health.take_newly_bad() {
+            note_affected(objects, &digest)?;
             yield_now().await;
         }
-        for object in due(&objects.parts.bucket.health, &mut retries, Instant::now()) {
-            note_affected(&objects, &object.digest);
-            match source_of(&objects, &object.digest) {
-                Ok(Some((repository, size_bytes))) => {
-                    let blobs = &objects.parts.blobs;
-                    blobs
-                        .fetch_if_missing(&repository, &object.digest, Some(size_bytes))
-                        .await;
-                }
-                Ok(None) => {}
-                Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
+        for ObjectName { digest, .. } in due(&parts.bucket.health, &mut self.retries, Instant::now()) {
+            note_affected(objects, &digest)?;
+            if let Some((repository, size)) = source_of(objects, &digest)? {
+                parts.blobs.fetch_if_missing(&repository, &digest, Some(size)).await;
             }
         }
+        Ok(Next::Interval)
     }
 }
 
@@ -65,11 +72,10 @@ fn due(health: &Health, retries: &mut Retries<ObjectName>, now: Instant) -> Vec<
     due
 }
 
-fn note_affected(objects: &Objects, digest: &Digest) {
-    match view::images_of_blob(&objects.parts.metadata.local(), digest) {
-        Ok(images) => images.iter().for_each(|image| objects.affected.add(image.canonical())),
-        Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
-    }
+fn note_affected(objects: &Objects, digest: &Digest) -> Result<(), ReadError> {
+    let images = view::images_of_blob(&objects.parts.metadata.local(), digest)?;
+    images.iter().for_each(|image| objects.affected.add(image.canonical()));
+    Ok(())
 }
 
 /// Returns a repository with the blob, and the blob's size. Any repository may have lost it, so the choice is random.

@@ -15,19 +15,38 @@ use tokio::time::{Instant, sleep};
 use self::plan::Plan;
 use super::{ObjectError, Objects};
 use crate::object_store_client::{Activity, Bucket, BucketError};
+use crate::worker::{Next, Worker, WorkerError};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const PAGE: usize = 1000;
 const REQUESTS_AT_ONCE: usize = 8;
 
-/// Never returns.
-pub(super) async fn run(objects: Arc<Objects>) {
-    let mut plan = Plan::new(fastrand::u8(..));
-    loop {
-        let result = search_due_shards(&objects, &mut plan).await;
-        objects.note(Activity::Search, &result);
-        sleep(if result.is_ok() { CHECK_INTERVAL } else { RETRY_AFTER }).await;
+/// The worker that scans the object store.
+pub(super) struct Scan {
+    objects: Arc<Objects>,
+    plan: Plan,
+}
+
+impl Scan {
+    pub(super) fn new(objects: Arc<Objects>) -> Self {
+        let plan = Plan::new(fastrand::u8(..));
+        Self { objects, plan }
+    }
+}
+
+impl Worker for Scan {
+    const NAME: &'static str = "object scan";
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let result = search_due_shards(&self.objects, &mut self.plan).await;
+        self.objects.note(Activity::Search, &result);
+        result?;
+        Ok(Next::Interval)
+    }
+
+    fn after_failure(&mut self) -> Duration {
+        RETRY_AFTER
     }
 }
 

@@ -10,21 +10,22 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use daemon::kill_point;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use meta::{BeginUpload, BlobHome, BlobRecord, Change, Command, EndUpload, Gen, ObjectName, Read, ReadError, view};
 use metrics::counter;
 use oci::Digest;
 use raft::{ChangeFollower, Changes};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until};
 
 use super::upload_queue::UploadQueue;
 use super::{ObjectError, Objects};
 use crate::blob_store::{BlobKey, BlobStat};
 use crate::object_store_client::checksums::Checksums;
 use crate::object_store_client::{Activity, ErrorKind};
+use crate::worker::{Next, Worker, WorkerError};
 
-const TICK: Duration = Duration::from_millis(500);
 /// Maximum number of concurrent uploads. Small blobs wait for round trips, and large blobs for the memory budget.
 const UPLOADS_MAX: usize = 8;
 /// Each node in a blob's ranking waits this much longer than the node before it.
@@ -48,8 +49,13 @@ enum Attempt {
     Later,
 }
 
-struct Uploader {
+/// A running upload, which ends with the blob's digest and the outcome.
+type Upload = BoxFuture<'static, (Digest, Result<Attempt, ObjectError>)>;
+
+/// The worker that uploads blobs. Its steps fill the queue, and the uploads run between the steps.
+pub(super) struct Uploader {
     objects: Arc<Objects>,
+    uploads: FuturesUnordered<Upload>,
     queue: UploadQueue,
     changes: ChangeFollower,
     home: BlobHome,
@@ -64,44 +70,56 @@ struct Uploader {
     failed: Option<Digest>,
 }
 
-/// Never returns.
-pub(super) async fn run(objects: Arc<Objects>) {
-    let changes = objects
-        .parts
-        .metadata
-        .follow_changes(|change| matches!(change, Change::Blob(_)));
-    let mut uploader = Uploader {
-        objects: Arc::clone(&objects),
-        queue: UploadQueue::default(),
-        changes,
-        home: BlobHome::Nodes,
-        sweep: None,
-        next_sweep_at: Instant::now(),
-        last_bad: None,
-        paused: None,
-        failed: None,
-    };
-    let (objects, mut uploads, mut ticks) = (&*objects, FuturesUnordered::new(), interval(TICK));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            Some((digest, attempt)) = uploads.next() => uploader.end(digest, attempt),
-            _ = ticks.tick() => if let Err(error) = uploader.find().await {
-                objects.note::<()>(Activity::Upload, &Err(error));
-                uploader.next_sweep_at = Instant::now();
-            },
+impl Worker for Uploader {
+    const NAME: &'static str = "uploads";
+    const INTERVAL: Duration = Duration::from_millis(500);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let found = self.find().await;
+        if found.is_err() {
+            self.objects.note(Activity::Upload, &found);
+            self.next_sweep_at = Instant::now();
         }
-        while let Some(digest) = uploader.next(uploads.len()) {
-            uploads.push(async move {
-                let attempt = attempt(objects, &digest).await;
-                (digest, attempt)
-            });
+        found?;
+        Ok(Next::Interval)
+    }
+
+    async fn wait(&mut self, pause: Duration) {
+        let end = Instant::now() + pause;
+        loop {
+            while let Some(digest) = self.next(self.uploads.len()) {
+                let objects = Arc::clone(&self.objects);
+                self.uploads.push(Box::pin(async move {
+                    let attempt = attempt(&objects, &digest).await;
+                    (digest, attempt)
+                }));
+            }
+            self.objects.n_waiting.store(self.queue.len() as u64, Ordering::Relaxed);
+            tokio::select! {
+                Some((digest, attempt)) = self.uploads.next() => self.end(digest, attempt),
+                () = sleep_until(end) => return,
+            }
         }
-        objects.n_waiting.store(uploader.queue.len() as u64, Ordering::Relaxed);
     }
 }
 
 impl Uploader {
+    pub(super) fn new(objects: Arc<Objects>) -> Self {
+        let is_blob = |change: &Change| matches!(change, Change::Blob(_));
+        Self {
+            changes: objects.parts.metadata.follow_changes(is_blob),
+            objects,
+            uploads: FuturesUnordered::new(),
+            queue: UploadQueue::default(),
+            home: BlobHome::Nodes,
+            sweep: None,
+            next_sweep_at: Instant::now(),
+            last_bad: None,
+            paused: None,
+            failed: None,
+        }
+    }
+
     /// Brings the queue up to date.
     async fn find(&mut self) -> Result<(), ObjectError> {
         let objects = Arc::clone(&self.objects);

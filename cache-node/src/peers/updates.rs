@@ -5,23 +5,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::runtime::one_line;
 use daemon::task::TaskSet;
+use meta::ReadError;
 use proto::node_list::{KnownNodes, ListedNode, NodeList};
 use raft::MetaHandle;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 use upstream::NodeClient;
 
 use super::node_list::{leaving_nodes, node_list};
 use super::view::{Ordinal, Peer, PeerView};
 use super::{PeerAddress, health};
-
-/// Interval between checks of the list, which cost a few reads of small records.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+use crate::worker::{Next, Worker, WorkerError};
 
 /// Maintains and publishes the view.
 pub(super) struct Updates {
+    metadata: MetaHandle,
     known: KnownNodes<PeerAddress>,
     has_tls: bool,
     view: watch::Sender<Arc<PeerView>>,
@@ -29,11 +27,23 @@ pub(super) struct Updates {
     tasks: TaskSet,
 }
 
+impl Worker for Updates {
+    const NAME: &'static str = "node list";
+    /// A check costs a few reads of small records.
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        self.read()?;
+        Ok(Next::Interval)
+    }
+}
+
 impl Updates {
-    /// Starts with `view`, which has the nodes of the configuration.
-    pub(super) fn new(view: PeerView, http: NodeClient, tasks: &TaskSet) -> Self {
+    /// Starts with the configured nodes in `view`, and adds the nodes in the replicated state.
+    pub(super) fn new(view: PeerView, metadata: MetaHandle, http: NodeClient, tasks: &TaskSet) -> Self {
         let configured = view.peers.iter().map(|peer| (peer.ordinal, peer.address.clone()));
-        let updates = Self {
+        let mut updates = Self {
+            metadata,
             known: KnownNodes::new(configured, []),
             has_tls: view
                 .peers
@@ -44,6 +54,8 @@ impl Updates {
             tasks: tasks.clone(),
         };
         updates.start_pings(&[]);
+        // The first step repeats a read that fails, and reports the error.
+        updates.read().ok();
         updates
     }
 
@@ -51,28 +63,10 @@ impl Updates {
         self.view.subscribe()
     }
 
-    /// Follows the list in the replicated state until the tasks stop.
-    pub(super) fn start(mut self, metadata: MetaHandle) {
-        let (tasks, stop) = (self.tasks.clone(), self.tasks.stop_token());
-        tasks.spawn_critical("peer list", async move {
-            let updates = async {
-                let mut ticks = interval(CHECK_INTERVAL);
-                ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-                loop {
-                    ticks.tick().await;
-                    self.read(&metadata);
-                }
-            };
-            stop.run_until_cancelled(updates).await;
-        });
-    }
-
     /// Applies the current list.
-    pub(super) fn read(&mut self, metadata: &MetaHandle) {
-        match node_list(metadata).and_then(|list| Ok((list, leaving_nodes(metadata)?))) {
-            Ok((list, leaving)) => self.learn(list, leaving),
-            Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
-        }
+    fn read(&mut self) -> Result<(), ReadError> {
+        self.learn(node_list(&self.metadata)?, leaving_nodes(&self.metadata)?);
+        Ok(())
     }
 
     fn learn(&mut self, mut list: NodeList, leaving: Vec<ListedNode>) {

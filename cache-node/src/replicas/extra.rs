@@ -18,28 +18,25 @@ use std::time::Duration;
 
 use daemon::policy_timer::scaled;
 use daemon::runtime::one_line;
-use daemon::task::TaskSet;
-use meta::{BlobHome, ReadError, view};
+use meta::{BlobHome, view};
 use proto::report::BlobCount;
 use proto::v1::RequestRoomRequest;
 use raft::MetaHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::placement::{Confirmation, Placement};
-use crate::blob_store::{BlobStat, BlobStore, StoreError};
+use crate::blob_store::{BlobStat, BlobStore, Space, StoreError};
 use crate::images::gc::collector::{CollectionRequests, RoomRequest};
 use crate::peers::{Ordinal, PeerView, Peers};
 use crate::pull::blobs::Blobs;
+use crate::worker::{Next, Worker, WorkerError, Workers};
 use confirmations::ask_holders;
 pub(crate) use confirmations::confirmed_by_all_holders;
 use free_space::bytes_for_waiting_blob;
 pub(crate) use free_space::{Room, spare_bytes};
 use list::{ExtraCopyList, Position};
-use own_copies::DeletionError;
 pub(crate) use own_copies::OwnCopies;
 
-/// How often the free space is checked, and the pause between two pages of replicas. This limits the rate of deletions.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after all replicas were tried. Other nodes may still be creating their replicas, which takes a while.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Replicas per page. Another node must open each blob's file within the timeout of one request.
@@ -144,7 +141,7 @@ impl ExtraCopies {
         own_copies: &OwnCopies,
         collection: u64,
         missing_bytes: u64,
-    ) -> Result<(), DeletionError> {
+    ) -> Result<(), WorkerError> {
         let (mut n_deleted, mut deleted_bytes, mut result) = (0_u64, 0, Ok(()));
         for (copy, confirmation) in copies {
             if deleted_bytes >= missing_bytes {
@@ -189,29 +186,10 @@ pub(crate) struct ExtraCopyParts {
     pub collections: CollectionRequests,
 }
 
-/// Starts the task in `tasks`.
-pub(crate) fn start(parts: ExtraCopyParts, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    let cleaner = Cleaner {
-        parts,
-        room: Room::default(),
-    };
-    tasks.spawn_critical("extra copies", async move {
-        stop.run_until_cancelled_owned(cleaner.run()).await;
-    });
-}
-
-/// Why no replicas were deleted.
-#[derive(Debug, thiserror::Error)]
-enum CleanError {
-    #[error("no quorum")]
-    NoQuorum(#[from] raft::ReadError),
-    #[error("read the layout")]
-    State(#[from] ReadError),
-    #[error("look for the copies on this disk")]
-    Disk(#[from] StoreError),
-    #[error(transparent)]
-    Deletion(#[from] DeletionError),
+/// Starts the worker.
+pub(crate) fn start(parts: ExtraCopyParts, workers: &Workers) {
+    let room = Room::default();
+    workers.start(Cleaner { parts, room });
 }
 
 struct Cleaner {
@@ -226,57 +204,62 @@ struct Candidate {
     holders: BTreeSet<Ordinal>,
 }
 
-impl Cleaner {
-    async fn run(mut self) {
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            // The disk monitor reports a disk that does not respond.
-            let Ok(space) = self.parts.store.space().await else {
-                continue;
-            };
-            let extra_bytes = self.parts.extra_copies.lock().total_bytes();
-            let missing_bytes = self.room.missing_bytes(space, extra_bytes);
-            let blob_bytes = bytes_for_waiting_blob(space);
-            let only_for_blob = if missing_bytes == 0 { blob_bytes } else { 0 };
-            self.parts
-                .extra_copies
-                .blob_bytes
-                .store(only_for_blob, Ordering::Relaxed);
-            if missing_bytes == 0 && blob_bytes == 0 {
-                self.parts.extra_copies.set_needs_removals(false);
-                self.parts.extra_copies.lock().rewind();
-                continue;
-            }
-            let page = match missing_bytes {
-                // Extra replicas would not be enough for the blob.
-                0 => Vec::new(),
-                _ => self.parts.extra_copies.lock().next_page(PAGE),
-            };
-            if page.is_empty() {
-                self.parts.extra_copies.search_if_empty();
-                let spare_bytes = match self.is_only_a_cache() {
-                    true => 0,
-                    false => spare_bytes(space, self.parts.store.total().bytes),
-                };
-                let room = RoomRequest {
-                    blob_bytes,
-                    missing_bytes,
-                    spare_bytes,
-                };
-                let is_due = spare_bytes > 0 && self.request_room(room, self.is_idle()).await;
-                self.parts
-                    .extra_copies
-                    .set_needs_removals(is_due && self.can_remove_images());
-                sleep(scaled(RETRY_INTERVAL)).await;
-                continue;
-            }
-            let deleted = self.delete(page, missing_bytes).await;
-            self.parts.own_copies.set_candidates(BTreeSet::new()).await;
-            if let Err(error) = deleted {
-                tracing::debug!(error = one_line(&error), "extra copies not deleted, retrying");
-                sleep(scaled(RETRY_INTERVAL)).await;
-            }
+impl Worker for Cleaner {
+    const NAME: &'static str = "extra replicas";
+    /// How often the free space is checked. Each step deletes one page of replicas at most, which limits the rate.
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let extra_copies = &self.parts.extra_copies;
+        // The disk monitor reports a disk that does not respond.
+        let Ok(space) = self.parts.store.space().await else {
+            return Ok(Next::Interval);
+        };
+        let extra_bytes = extra_copies.lock().total_bytes();
+        let missing_bytes = self.room.missing_bytes(space, extra_bytes);
+        let blob_bytes = bytes_for_waiting_blob(space);
+        let only_for_blob = if missing_bytes == 0 { blob_bytes } else { 0 };
+        extra_copies.blob_bytes.store(only_for_blob, Ordering::Relaxed);
+        if missing_bytes == 0 && blob_bytes == 0 {
+            extra_copies.set_needs_removals(false);
+            extra_copies.lock().rewind();
+            return Ok(Next::Interval);
         }
+        let page = match missing_bytes {
+            // Extra replicas would not be enough for the blob.
+            0 => Vec::new(),
+            _ => extra_copies.lock().next_page(PAGE),
+        };
+        if page.is_empty() {
+            extra_copies.search_if_empty();
+            self.request_evictions(space, blob_bytes, missing_bytes).await;
+            return Ok(Next::After(self.after_failure()));
+        }
+        let deleted = self.delete(page, missing_bytes).await;
+        self.parts.own_copies.set_candidates(BTreeSet::new()).await;
+        deleted.map(|()| Next::Interval)
+    }
+
+    fn after_failure(&mut self) -> Duration {
+        Self::INTERVAL + scaled(RETRY_INTERVAL)
+    }
+}
+
+impl Cleaner {
+    /// Has images evicted, because no extra replica is left to delete.
+    async fn request_evictions(&self, space: Space, blob_bytes: u64, missing_bytes: u64) {
+        let spare_bytes = match self.is_only_a_cache() {
+            true => 0,
+            false => spare_bytes(space, self.parts.store.total().bytes),
+        };
+        let room = RoomRequest {
+            blob_bytes,
+            missing_bytes,
+            spare_bytes,
+        };
+        let is_due = spare_bytes > 0 && self.request_room(room, self.is_idle()).await;
+        let needs_removals = is_due && self.can_remove_images();
+        self.parts.extra_copies.set_needs_removals(needs_removals);
     }
 
     /// Whether no new blob needs space and no node is being decommissioned. Without space, the blobs of a
@@ -321,7 +304,7 @@ impl Cleaner {
     }
 
     /// Deletes the replicas in a page that all replica nodes confirm, until `missing_bytes` are freed.
-    async fn delete(&self, page: Vec<(Position, u64)>, missing_bytes: u64) -> Result<(), CleanError> {
+    async fn delete(&self, page: Vec<(Position, u64)>, missing_bytes: u64) -> Result<(), WorkerError> {
         // Without a quorum, or if this node lags, its layout may be out of date.
         self.parts.metadata.linearizable().await?;
         let (metadata, peers) = (&self.parts.metadata, self.parts.peers.view());
@@ -348,8 +331,7 @@ impl Cleaner {
         let copies: Vec<_> = candidates.into_iter().map(with_confirmation).collect();
         extra_copies
             .delete(&copies, &self.parts.own_copies, collection, missing_bytes)
-            .await?;
-        Ok(())
+            .await
     }
 }
 

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use daemon::task::TaskSet;
 use oci::Digest;
 use proto::report::{BlobCount, CopyCount};
 use raft::MetaHandle;
@@ -32,6 +31,7 @@ use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
 use crate::replicas::extra::ExtraCopies;
 use crate::replicas::unneeded::UnneededCopies;
+use crate::worker::Workers;
 use copier::CopyQueue;
 use enqueuer::Enqueuer;
 pub(crate) use enqueuer::has_no_node_any;
@@ -150,8 +150,8 @@ impl Sweeps {
     }
 }
 
-/// Starts the workers in `tasks`.
-pub(crate) fn start(parts: CopyParts, tasks: &TaskSet) -> Sweeps {
+/// Starts the search for missing replicas, and the copier.
+pub(crate) fn start(parts: CopyParts, workers: &Workers) -> Sweeps {
     let (tx, results) = watch::channel(SweepResult::default());
     let enqueuer = Enqueuer {
         queue: Arc::default(),
@@ -165,18 +165,13 @@ pub(crate) fn start(parts: CopyParts, tasks: &TaskSet) -> Sweeps {
         store: Arc::clone(&parts.store),
     };
     let (queue, copying) = (Arc::clone(&sweeps.queue), NodeCopying::new(&parts));
-    let copies = async move { copier::run(&queue, &copying).await };
-    let comparison = NodeComparison::new(parts, enqueuer, tx, Arc::clone(&sweeps.is_requested));
-    spawn("copies", copies, tasks);
-    spawn("copy comparison", worker::run(comparison), tasks);
-    sweeps
-}
-
-fn spawn(name: &'static str, worker: impl Future<Output = ()> + Send + 'static, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    tasks.spawn_critical(name, async move {
-        stop.run_until_cancelled_owned(worker).await;
+    let stop = workers.tasks().stop_token();
+    workers.tasks().spawn_critical("copier", async move {
+        stop.run_until_cancelled_owned(copier::run(&queue, &copying)).await;
     });
+    let comparison = NodeComparison::new(parts, enqueuer, tx, Arc::clone(&sweeps.is_requested));
+    workers.start(worker::Comparer::new(comparison));
+    sweeps
 }
 
 #[cfg(test)]

@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use futures::StreamExt;
 use metrics::counter;
 use oci::Verifier;
@@ -31,11 +30,10 @@ use self::saved::{SavedFile, State};
 use crate::blob_store::disk::DiskState;
 use crate::blob_store::{BlobStat, BlobStore, ReadError};
 use crate::clock::now_ms;
+use crate::worker::{Next, Worker, WorkerError, Workers};
 
 /// Maximum read rate, for a round that is late: a tenth of a hard disk's throughput. In 20 days, it covers 30 TB.
 const BYTES_PER_SECOND_MAX: u64 = 20_000_000;
-/// Maximum pause between two checks of the clock, the disk and the blob store.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often it is checked whether clients still wait for fills.
 const CLIENTS_CHECKED_EVERY: Duration = Duration::from_millis(50);
 /// How long each MiB waits for clients. If they never stop coming, 2 MB/s are still checked.
@@ -85,15 +83,18 @@ impl Scrub {
     }
 }
 
-/// Starts to check the blobs, in `tasks`.
-pub(crate) fn start(parts: ScrubParts, tasks: &TaskSet) -> Scrub {
+/// Starts to check the blobs.
+pub(crate) fn start(parts: ScrubParts, workers: &Workers) -> Scrub {
+    // Prometheus shows an increase only from a value that it has seen.
+    counter!(BAD_COPIES).increment(0);
     let (state, receiver) = watch::channel(State::begin(now_ms()));
     let scrub = Scrub {
         state: receiver,
         store: Arc::clone(&parts.store),
         interval: parts.interval,
     };
-    let scrubber = Scrubber {
+    workers.start(Scrubber {
+        has_resumed: false,
         file: SavedFile::new(&parts.data_dir),
         parts,
         state,
@@ -101,10 +102,6 @@ pub(crate) fn start(parts: ScrubParts, tasks: &TaskSet) -> Scrub {
         n_failed_attempts: 0,
         saved_at: Instant::now(),
         is_writable: true,
-    };
-    let stop = tasks.stop_token();
-    tasks.spawn("scrub", async move {
-        stop.run_until_cancelled_owned(scrubber.run()).await;
     });
     scrub
 }
@@ -112,6 +109,8 @@ pub(crate) fn start(parts: ScrubParts, tasks: &TaskSet) -> Scrub {
 struct Scrubber {
     parts: ScrubParts,
     file: SavedFile,
+    /// Whether the saved position was read.
+    has_resumed: bool,
     state: watch::Sender<State>,
     /// Number of quarantined replicas that `state` already accounts for.
     n_known_bad: u64,
@@ -126,21 +125,19 @@ struct Scrubber {
 /// A replica could not be read, for a reason that does not show it to be bad.
 struct NotChecked(ReadError);
 
-impl Scrubber {
-    async fn run(mut self) {
-        // Prometheus shows an increase only from a value that it has seen.
-        counter!(BAD_COPIES).increment(0);
-        if let Some(state) = self.file.read().await {
+impl Worker for Scrubber {
+    const NAME: &'static str = "scrub";
+    /// Maximum pause between two checks of the clock, the disk and the blob store.
+    const INTERVAL: Duration = Duration::from_secs(1);
+    const IS_CRITICAL: bool = false;
+
+    /// Checks the next replica if it is due.
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        if !std::mem::replace(&mut self.has_resumed, true)
+            && let Some(state) = self.file.read().await
+        {
             self.state.send_replace(state);
         }
-        loop {
-            let pause = self.step().await;
-            sleep(pause).await;
-        }
-    }
-
-    /// Checks the next replica if it is due. Returns the time until the next step.
-    async fn step(&mut self) -> Duration {
         let now_ms = now_ms();
         let has_bad = self.note_bad_copies(now_ms);
         if has_bad || self.saved_at.elapsed() >= SAVE_EVERY {
@@ -148,35 +145,35 @@ impl Scrubber {
         }
         let is_hung = self.parts.disk.borrow().hung_operation.is_some() || self.parts.store.copies_token().is_none();
         if is_hung || !self.is_writable {
-            return LOOK_EVERY;
+            return Ok(Next::Interval);
         }
         let round = self.state.borrow().round.clone();
-        let Ok(next) = self.parts.store.list(round.position(), 1).await else {
-            return LOOK_EVERY;
-        };
+        let next = self.parts.store.list(round.position(), 1).await?;
         let Some(copy) = next.into_iter().next() else {
             if round.is_over(self.parts.interval, now_ms) {
                 tracing::info!(blobs = self.parts.store.total().count, "all blobs on this disk checked");
                 self.state.send_modify(|state| state.round = Round::begin(now_ms));
             }
-            return LOOK_EVERY;
+            return Ok(Next::Interval);
         };
         let pause = round.pause(&copy.key.digest, self.parts.interval, now_ms);
         if !pause.is_zero() {
-            return pause.min(LOOK_EVERY);
+            return Ok(Next::After(pause.min(Self::INTERVAL)));
         }
         if let Err(NotChecked(error)) = self.check(&copy).await {
             self.n_failed_attempts += 1;
             if self.n_failed_attempts < ATTEMPTS {
-                return RETRY_AFTER;
+                return Ok(Next::After(RETRY_AFTER));
             }
             tracing::warn!(blob = %copy.key, error = one_line(&error), "blob not checked");
         }
         self.n_failed_attempts = 0;
         self.state.send_modify(|state| state.round.pass(copy));
-        Duration::ZERO
+        Ok(Next::After(Duration::ZERO))
     }
+}
 
+impl Scrubber {
     /// Reads a replica and compares it with its digest. Quarantines a bad replica.
     async fn check(&self, copy: &BlobStat) -> Result<(), NotChecked> {
         // Blobs are stored only if they can be verified.

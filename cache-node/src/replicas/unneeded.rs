@@ -14,22 +14,20 @@ use std::time::Duration;
 use async_trait::async_trait;
 use daemon::policy_timer::scaled;
 use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{Gen, NodeId, ReadError, view};
 use oci::Digest;
 use raft::MetaHandle;
 use tokio::sync::Mutex as AsyncMutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::blob_store::disk::Thresholds;
 use crate::blob_store::generations::EPOCH_UNKNOWN;
-use crate::blob_store::{BlobKey, BlobStat, BlobStore, StoreError};
+use crate::blob_store::{BlobKey, BlobStat, BlobStore};
 use crate::proposals::StoredCopies;
 use crate::replicas::delete::{self, BlobStatus, Evidence};
 use crate::replicas::extra::ExtraCopies;
+use crate::worker::{Next, Worker, WorkerError};
 
-/// How often marked replicas are looked at.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of replicas deleted in a row, before other tasks get to use the disk.
 const DELETIONS_MAX: usize = 100;
 /// Maximum number of marked replicas in memory. A later scan finds the omitted replicas again.
@@ -145,7 +143,7 @@ impl UnneededCopies {
         &self,
         key: &BlobKey,
         status: impl Fn() -> Result<BlobStatus, ReadError>,
-    ) -> Result<bool, DeletionError> {
+    ) -> Result<bool, WorkerError> {
         let _deciding = self.deciding.lock().await;
         // The replica may have been claimed since. If it cannot be deleted, a later scan notes it again, and it does
         // not block other deletions until then.
@@ -184,19 +182,8 @@ fn marks_of<'a>(
         .take_while(move |(key, _)| key.digest == *digest)
 }
 
-/// A replica could not be deleted.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum DeletionError {
-    #[error("no quorum")]
-    NoQuorum(#[from] raft::ReadError),
-    #[error("read the replicated state")]
-    State(#[from] ReadError),
-    #[error("delete a copy that nobody needs")]
-    Disk(#[from] StoreError),
-}
-
-/// Dependencies of the task.
-pub(crate) struct UnneededCopyParts {
+/// The worker that deletes the marked replicas.
+pub(crate) struct UnneededDeletions {
     pub metadata: MetaHandle,
     pub store: Arc<dyn BlobStore>,
     pub copies: Arc<UnneededCopies>,
@@ -204,24 +191,11 @@ pub(crate) struct UnneededCopyParts {
     pub extra_copies: Arc<ExtraCopies>,
 }
 
-/// Starts the task in `tasks`.
-pub(crate) fn start(parts: UnneededCopyParts, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    let deletions = async move {
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            if let Err(error) = parts.delete_due().await {
-                tracing::debug!(error = one_line(&error), "unneeded copies not deleted, retrying");
-            }
-        }
-    };
-    tasks.spawn_critical("unneeded copies", async move {
-        stop.run_until_cancelled_owned(deletions).await;
-    });
-}
+impl Worker for UnneededDeletions {
+    const NAME: &'static str = "unneeded replicas";
+    const INTERVAL: Duration = Duration::from_secs(1);
 
-impl UnneededCopyParts {
-    async fn delete_due(&self) -> Result<(), DeletionError> {
+    async fn step(&mut self) -> Result<Next, WorkerError> {
         let copies = &self.copies;
         if copies.has_unmarked() {
             // Proposals of an earlier process of this node may be committed, but not applied here yet.
@@ -230,7 +204,7 @@ impl UnneededCopyParts {
         }
         let due = copies.due(view::collection(&self.metadata.local())?.number);
         if due.is_empty() {
-            return Ok(());
+            return Ok(Next::Interval);
         }
         let (node, is_short) = (self.metadata.member().node, self.is_short().await);
         let epoch = view::cluster(&self.metadata.local())?.map_or(0, |cluster| cluster.epoch);
@@ -253,9 +227,11 @@ impl UnneededCopyParts {
             tracing::info!(n_deleted, deleted_bytes, "copies deleted that no image needs any more");
             self.extra_copies.note_room();
         }
-        Ok(())
+        Ok(Next::Interval)
     }
+}
 
+impl UnneededDeletions {
     async fn is_short(&self) -> bool {
         let space = self.store.space().await;
         space.is_ok_and(|space| {

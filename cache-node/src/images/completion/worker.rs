@@ -15,8 +15,7 @@ use futures::future::join_all;
 use meta::{Change, Command, CompleteManifest, Link, Outcome, ReadError, view};
 use oci::{Digest, Repository};
 use raft::{ChangeFollower, Changes};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
-use tokio_util::sync::CancellationToken;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::promotion::PendingTag;
 use super::CompletionParts;
@@ -27,6 +26,7 @@ use crate::peers::{Ordinal, Owner};
 use crate::pull::blobs::FetchOutcome;
 use crate::pull::completion_queue::{CompletionItems, ToComplete};
 use crate::retries::Retries;
+use crate::worker::{Next, Worker, WorkerError};
 
 /// Pause before a missing blob is requested again. It doubles up to the maximum, as the source may not have the blob.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -45,17 +45,19 @@ const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(15 * 60);
 /// Changes of the state within this time are processed together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-/// How often the worker checks for items that are due.
-const TICK: Duration = Duration::from_secs(1);
 /// Pause between the pages of a scan of all tags, which limits the scan to about a tenth of a core.
 const PAGE_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of indexes that are updated when a child becomes complete. A scan finds the remaining indexes.
 const PARENTS_MAX: usize = 64;
 
-pub(super) struct Worker {
+pub(super) struct Completion {
     parts: CompletionParts,
-    stop: CancellationToken,
+    queue: CompletionItems,
     changes: ChangeFollower,
+    /// The changes for the next step.
+    arrived: Changes,
+    /// When the images that wait for free space are retried next, and the scan continues.
+    next_tick_at: Instant,
     images: Waitlist<PendingImage, Retries<Digest>>,
     tags: Waitlist<PendingTag, Retries<Digest>>,
     /// The images that wait for free space: none of their missing blobs fits on its owner's disk.
@@ -79,8 +81,40 @@ enum Fetching {
     NoRoom,
 }
 
-impl Worker {
-    pub(super) fn new(parts: CompletionParts) -> Self {
+impl Worker for Completion {
+    const NAME: &'static str = "image completion";
+    /// How often the worker checks for items that are due.
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    /// An unreadable record does not keep the step from processing the other items.
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let mut result = Ok(());
+        if Instant::now() >= self.next_tick_at {
+            result = self.tick().await;
+        }
+        while let Ok(item) = self.queue.receiver.try_recv() {
+            self.add(item);
+        }
+        let mut changed = Vec::new();
+        for changes in [std::mem::take(&mut self.arrived), self.changes.take()] {
+            result = result.and(self.note(changes, &mut changed));
+        }
+        result.and(self.process(&changed).await)?;
+        Ok(Next::Interval)
+    }
+
+    async fn wait(&mut self, _pause: Duration) {
+        tokio::select! {
+            Some(item) = self.queue.receiver.recv() => self.add(item),
+            changes = self.changes.next() => self.arrived = changes,
+            () = sleep_until(self.next_tick_at) => return,
+        }
+        sleep(DEBOUNCE).await;
+    }
+}
+
+impl Completion {
+    pub(super) fn new(parts: CompletionParts, queue: CompletionItems) -> Self {
         let is_followed = |change: &Change| {
             matches!(
                 change,
@@ -89,7 +123,9 @@ impl Worker {
         };
         Self {
             changes: parts.metadata.follow_changes(is_followed),
-            stop: parts.tasks.stop_token(),
+            arrived: Changes::default(),
+            next_tick_at: Instant::now(),
+            queue,
             parts,
             images: Waitlist::default(),
             tags: Waitlist::default(),
@@ -99,38 +135,16 @@ impl Worker {
         }
     }
 
-    pub(super) async fn run(mut self, mut queue: CompletionItems) {
-        let mut ticks = interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let mut arrived = Changes::default();
-            tokio::select! {
-                () = self.stop.cancelled() => return,
-                item = queue.receiver.recv() => match item {
-                    Some(item) => self.add(item),
-                    None => return,
-                },
-                changes = self.changes.next() => arrived = changes,
-                _ = ticks.tick() => {
-                    if queue.has_overflowed() {
-                        self.walk.request_later(Instant::now());
-                    }
-                    self.use_room().await;
-                    self.continue_walk();
-                    if self.walk.is_under_way() {
-                        ticks.reset_after(PAGE_PAUSE);
-                    }
-                }
-            }
-            sleep(DEBOUNCE).await;
-            while let Ok(item) = queue.receiver.try_recv() {
-                self.add(item);
-            }
-            let mut changed = self.note(arrived);
-            let later = self.changes.take();
-            changed.extend(self.note(later));
-            self.process(&changed).await;
+    async fn tick(&mut self) -> Result<(), ReadError> {
+        self.next_tick_at = Instant::now() + Self::INTERVAL;
+        if self.queue.has_overflowed() {
+            self.walk.request_later(Instant::now());
         }
+        let result = self.use_room().await.and(self.continue_walk());
+        if self.walk.is_under_way() {
+            self.next_tick_at = Instant::now() + PAGE_PAUSE;
+        }
+        result
     }
 
     fn add(&mut self, item: ToComplete) {
@@ -159,41 +173,41 @@ impl Worker {
     }
 
     /// Processes the items that are due, or that wait for a `changed` manifest or blob.
-    async fn process(&mut self, changed: &[Digest]) {
+    async fn process(&mut self, changed: &[Digest]) -> Result<(), ReadError> {
+        let mut result = Ok(());
         let mut due: Vec<PendingImage> = self.images.due(changed, Instant::now()).into_iter().collect();
         while let Some(image) = due.pop() {
             match self.advance(&image).await {
                 Ok(parents) => due.extend(parents),
                 Err(error) => {
-                    tracing::error!(digest = %image.digest, error = one_line(&error), "replicated state unreadable");
+                    result = Err(error);
                     self.images.wait(&image, Vec::new(), Instant::now() + RETRY_AFTER);
                 }
             }
         }
         for key in self.tags.due(changed, Instant::now()) {
             if let Err(error) = self.promote(&key).await {
-                let PendingTag { repository, tag, .. } = &key;
-                tracing::error!(%repository, %tag, error = one_line(&error), "replicated state unreadable");
+                result = Err(error);
                 self.tags.wait(&key, Vec::new(), Instant::now() + RETRY_AFTER);
             }
         }
+        result
     }
 
     /// Gives reclaimed space to the newest waiting image that fits. The next image waits for a tick, so that this image
     /// can take its share first.
-    async fn use_room(&mut self) {
+    async fn use_room(&mut self) -> Result<(), ReadError> {
         let (images, now) = (&self.images, Instant::now());
         self.without_room.retain(|image| images.age(image, now).is_some());
         let mut line: Vec<PendingImage> = self.without_room.iter().cloned().collect();
         line.sort_by_key(|image| images.age(image, now));
         for image in line.iter().take(FIRST_IN_LINE) {
-            if let Err(error) = self.advance(image).await {
-                tracing::error!(digest = %image.digest, error = one_line(&error), "replicated state unreadable");
-            }
+            self.advance(image).await?;
             if !self.without_room.contains(image) {
-                return;
+                break;
             }
         }
+        Ok(())
     }
 
     /// Takes the next step of an image. Once it is complete, returns the indexes that have to be updated for it.

@@ -20,8 +20,6 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{Read, ReadError, Visibility, view};
 use oci::{Digest, ImageReference};
 use proto::v1::{ImagePhase, ImageState};
@@ -42,9 +40,8 @@ use crate::peers::{Owner, Peers};
 use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
 use crate::sources::Sources;
+use crate::worker::{Next, Worker, WorkerError, Workers};
 
-/// How often unfinished images are rechecked without a change.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Changes of the state within this time are processed together.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Desired images per read of the state.
@@ -65,61 +62,69 @@ pub(crate) struct ObserverParts {
     pub status_log: Arc<ImageStatusLog>,
 }
 
-/// Starts the observer in `tasks`.
-pub(crate) fn start(parts: ObserverParts, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
+/// Starts the observer.
+pub(crate) fn start(parts: ObserverParts, workers: &Workers) {
     let counter = CopyCounter::new(CounterParts {
         metadata: parts.metadata.clone(),
         peers: parts.peers.clone(),
         blobs: Arc::clone(&parts.blobs),
         proposals: parts.proposals.clone(),
     });
-    let observer = Observer {
+    workers.start(Observer {
+        arrived: Changes::Everything,
         changes: parts.metadata.follow_changes(|_| true),
         parts,
         counter,
         images: DesiredImages::default(),
         surroundings: Surroundings::default(),
-    };
-    tasks.spawn_critical("desired images", async move {
-        stop.run_until_cancelled_owned(observer.run()).await;
     });
 }
 
 struct Observer {
     parts: ObserverParts,
     changes: ChangeFollower,
+    /// The changes for the next step.
+    arrived: Changes,
     counter: CopyCounter,
     images: DesiredImages,
     /// The status inputs of the last round.
     surroundings: Surroundings,
 }
 
-impl Observer {
-    async fn run(mut self) {
-        let mut changes = Changes::Everything;
-        loop {
-            if let Err(error) = self.update(changes).await {
-                tracing::error!(error = one_line(&error), "replicated state unreadable");
-                // Some changes were not processed.
-                changes = Changes::Everything;
-                sleep(CHECK_EVERY).await;
-                continue;
-            }
-            self.parts.status_log.set_number(self.images.len());
-            for blob in self.counter.update().await {
-                self.images.concern_content(&blob);
-            }
-            if self.images.has_concerned() {
-                changes = Changes::default();
-                yield_now().await;
-                continue;
-            }
-            changes = timeout(CHECK_EVERY, self.changes.next()).await.unwrap_or_default();
+impl Worker for Observer {
+    const NAME: &'static str = "desired images";
+    /// How often unfinished images are rechecked without a change.
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let changes = std::mem::take(&mut self.arrived);
+        self.update(changes).await?;
+        self.parts.status_log.set_number(self.images.len());
+        for blob in self.counter.update().await {
+            self.images.concern_content(&blob);
+        }
+        Ok(Next::Interval)
+    }
+
+    fn after_failure(&mut self) -> Duration {
+        // Some changes were not processed.
+        self.arrived = Changes::Everything;
+        Self::INTERVAL
+    }
+
+    async fn wait(&mut self, pause: Duration) {
+        if matches!(self.arrived, Changes::Everything) {
+            sleep(pause).await;
+        } else if self.images.has_concerned() {
+            yield_now().await;
+        } else {
+            self.arrived = timeout(pause, self.changes.next()).await.unwrap_or_default();
             sleep(DEBOUNCE).await;
         }
     }
+}
 
+impl Observer {
     /// Processes `changes` and any later changes, and checks the next images.
     async fn update(&mut self, changes: Changes) -> Result<(), ReadError> {
         for changes in [changes, self.changes.take()] {

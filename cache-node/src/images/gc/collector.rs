@@ -4,8 +4,6 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{
     CollectGarbage, Command, FeatureLevel, Outcome, ReadError, RemovalReason, USAGE_AT_ONCE_MAX, UnusedImage, Usage,
     view,
@@ -22,9 +20,10 @@ pub(crate) use super::expiry::Retention;
 use super::expiry::{FOUND_MAX, Found, Selection};
 use super::requests::Collected;
 pub(crate) use super::requests::CollectionRequests;
+use crate::worker::{Next, Worker, WorkerError, Workers};
 
 /// Time between two GC runs. Each run is a small entry in the log.
-const INTERVAL: Duration = Duration::from_secs(60);
+const RUN_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two GC runs after images were removed. Nodes delete the replicas of an image after the next run.
 const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of GC runs at the short interval after images were removed, enough for all nodes to delete their replicas.
@@ -32,8 +31,6 @@ const URGENT_COLLECTIONS: u32 = 4;
 /// Pause between two GC runs while records of an earlier version are indexed. It limits the load to about 2 % of a
 /// core.
 const INDEXING_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a node checks whether it is the leader.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Scanning all images takes at most this fraction of the time: a hundredth, or a fifth while the scans reclaim space
 /// that is needed.
 const SEARCH_SHARE: u32 = 100;
@@ -44,10 +41,9 @@ const PAGE: usize = 1000;
 /// still need free space.
 const ROOM_INTERVAL: Duration = Duration::from_secs(35);
 
-/// Starts the collector in `tasks`. It does nothing while another node is the leader.
-pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: CollectionRequests, tasks: &TaskSet) {
-    let stop = tasks.stop_token();
-    let collector = Collector {
+/// Starts the collector. It does nothing while another node is the leader.
+pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: CollectionRequests, workers: &Workers) {
+    workers.start(Collector {
         metadata,
         retention,
         requests,
@@ -61,9 +57,6 @@ pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: Collec
         n_released: 0,
         n_images: 0,
         has_found_no_room: false,
-    };
-    tasks.spawn_critical("garbage collection", async move {
-        stop.run_until_cancelled_owned(collector.run()).await;
     });
 }
 
@@ -93,26 +86,30 @@ struct Collector {
     has_found_no_room: bool,
 }
 
-impl Collector {
-    async fn run(mut self) {
-        loop {
-            // A request ends the wait.
-            timeout(CHECK_INTERVAL, self.requests.changed.notified()).await.ok();
-            while let Err(error) = self.collect_if_due().await {
-                tracing::debug!(error = one_line(&error), "garbage not collected, retrying");
-                sleep(CHECK_INTERVAL).await;
-            }
-        }
-    }
+impl Worker for Collector {
+    const NAME: &'static str = "garbage collection";
+    /// How often a node checks whether it is the leader, and whether a GC run is due.
+    const INTERVAL: Duration = Duration::from_secs(1);
 
-    async fn collect_if_due(&mut self) -> Result<(), CollectionError> {
+    async fn step(&mut self) -> Result<Next, WorkerError> {
         if !self.metadata.status().borrow().is_leader() {
             // Discard requests: they apply only to the node that was the leader when they were made.
             self.requests.take(0);
             self.requests.n_kept_longer.store(0, Ordering::Relaxed);
             (self.last, self.remove_now, self.next_search_at_s) = (None, false, 0);
-            return Ok(());
+            return Ok(Next::Standby);
         }
+        self.collect_if_due().await?;
+        Ok(Next::Interval)
+    }
+
+    async fn wait(&mut self, pause: Duration) {
+        timeout(pause, self.requests.changed.notified()).await.ok();
+    }
+}
+
+impl Collector {
+    async fn collect_if_due(&mut self) -> Result<(), WorkerError> {
         // Until a new leader's first GC run, uses are dated as if the time without a leader counted as uptime.
         let is_new_leader = self.last.is_none();
         let last = *self.last.get_or_insert_with(Instant::now);
@@ -129,7 +126,11 @@ impl Collector {
         if view::feature_level(&state)? < FeatureLevel::COLLECTION {
             return Ok(());
         }
-        let interval = if self.n_urgent > 0 { URGENT_INTERVAL } else { INTERVAL };
+        let interval = if self.n_urgent > 0 {
+            URGENT_INTERVAL
+        } else {
+            RUN_INTERVAL
+        };
         let is_requested = remove_now || is_short || is_new_leader;
         // The records of an earlier version are indexed first.
         if last.elapsed() >= interval || is_requested || !view::collection(&state)?.is_indexed() {
@@ -154,7 +155,7 @@ impl Collector {
     }
 
     /// Removes the images that are due, and evicts further images to reclaim the space that `room` requests.
-    async fn remove_unused(&mut self, room: Option<RoomRequest>) -> Result<(), CollectionError> {
+    async fn remove_unused(&mut self, room: Option<RoomRequest>) -> Result<(), WorkerError> {
         let began_at = Instant::now();
         let found = self.search(room.is_some()).await?;
         self.searched = Some((Instant::now(), began_at.elapsed()));
@@ -206,7 +207,7 @@ impl Collector {
     }
 
     /// Removes these images, and any garbage that is left from earlier GC runs.
-    async fn collect_all(&mut self, mut unused: Vec<UnusedImage>) -> Result<(), CollectionError> {
+    async fn collect_all(&mut self, mut unused: Vec<UnusedImage>) -> Result<(), WorkerError> {
         loop {
             let images = unused.split_off(unused.len().saturating_sub(USAGE_AT_ONCE_MAX));
             let is_pending = self.collect(images, None).await?;
@@ -218,11 +219,7 @@ impl Collector {
     }
 
     /// Proposes one GC run. Returns whether there is more to do.
-    async fn collect(
-        &mut self,
-        images: Vec<UnusedImage>,
-        delayed_through_s: Option<u64>,
-    ) -> Result<bool, CollectionError> {
+    async fn collect(&mut self, images: Vec<UnusedImage>, delayed_through_s: Option<u64>) -> Result<bool, WorkerError> {
         let last = self.last.unwrap_or_else(Instant::now);
         let elapsed_s = last.elapsed().as_secs();
         let mut recorded = images.clone();
@@ -252,10 +249,10 @@ impl Collector {
             tracing::info!(image = %reference, reason, "image removed");
             counter!("kube_image_keeper_node_images_removed_total", "reason" => reason).increment(1);
         }
-        match outcome {
-            Outcome::GarbageCollected { pending } => Ok(pending),
-            outcome => Err(CollectionError::Refused(outcome)),
-        }
+        Ok(matches!(
+            outcome.accepted()?,
+            Outcome::GarbageCollected { pending: true }
+        ))
     }
 
     /// Scans all images, a page at a time.
@@ -304,15 +301,4 @@ impl Collector {
         }
         Ok(selection.end())
     }
-}
-
-/// Why no garbage was collected.
-#[derive(Debug, thiserror::Error)]
-enum CollectionError {
-    #[error("read the replicated state")]
-    State(#[from] ReadError),
-    #[error("record the collection")]
-    Write(#[from] raft::WriteError),
-    #[error("unexpected outcome {0:?}")]
-    Refused(Outcome),
 }

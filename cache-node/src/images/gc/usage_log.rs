@@ -8,19 +8,16 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use meta::{Candidate, Command, FeatureLevel, NoteUsage, Read, ReadError, USAGE_AT_ONCE_MAX, Usage, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use raft::MetaHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::clock::now_ms;
 use crate::proposals::Proposals;
 use crate::pull::manifests::Manifests;
+use crate::worker::{Next, Worker, WorkerError};
 
-/// How often the pulled images are recorded.
-const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// A use is recorded if the last recorded use is older than this. On a full disk, new images may displace all other
 /// images within minutes, and images that are pulled constantly must not look unused.
 const RECORDED_EVERY_S: u64 = 30;
@@ -197,46 +194,40 @@ fn image(repository: &Repository, reference: &ManifestReference) -> ImageReferen
     }
 }
 
-/// Starts the task that records the pulled images in `tasks`.
-pub(crate) fn start(
-    log: UsageLog,
-    metadata: MetaHandle,
-    manifests: Arc<Manifests>,
-    proposals: Proposals,
-    tasks: &TaskSet,
-) {
-    let stop = tasks.stop_token();
-    let records = async move {
-        loop {
-            sleep(FLUSH_INTERVAL).await;
-            // The state must include the removals that came before the pulls.
-            let is_idle = log.lock().is_empty() && log.lock_blobs().is_empty();
-            if is_idle || metadata.linearizable().await.is_err() {
-                continue;
-            }
-            match log.take_news(&metadata.local(), now_ms()) {
-                Ok(News { used, removed }) => {
-                    for used in used.chunks(USAGE_AT_ONCE_MAX) {
-                        proposals.propose(Command::NoteUsage(NoteUsage {
-                            used: used.to_vec(),
-                            released: Vec::new(),
-                        }));
-                    }
-                    for (image, digest) in removed {
-                        let candidate = image.tag.map(|tag| Candidate {
-                            tag,
-                            upstream_etag: None,
-                        });
-                        manifests.store_again(&image.repository, &digest, candidate);
-                    }
-                }
-                Err(error) => tracing::error!(error = one_line(&error), "replicated state unreadable"),
-            }
+/// The worker that records the pulled images.
+pub(crate) struct UsageRecorder {
+    pub(crate) log: UsageLog,
+    pub(crate) metadata: MetaHandle,
+    pub(crate) manifests: Arc<Manifests>,
+    pub(crate) proposals: Proposals,
+}
+
+impl Worker for UsageRecorder {
+    const NAME: &'static str = "image usage";
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        if self.log.lock().is_empty() && self.log.lock_blobs().is_empty() {
+            return Ok(Next::Interval);
         }
-    };
-    tasks.spawn_critical("image usage", async move {
-        stop.run_until_cancelled_owned(records).await;
-    });
+        // The state must include the removals that came before the pulls.
+        self.metadata.linearizable().await?;
+        let News { used, removed } = self.log.take_news(&self.metadata.local(), now_ms())?;
+        for used in used.chunks(USAGE_AT_ONCE_MAX) {
+            self.proposals.propose(Command::NoteUsage(NoteUsage {
+                used: used.to_vec(),
+                released: Vec::new(),
+            }));
+        }
+        for (image, digest) in removed {
+            let candidate = image.tag.map(|tag| Candidate {
+                tag,
+                upstream_etag: None,
+            });
+            self.manifests.store_again(&image.repository, &digest, candidate);
+        }
+        Ok(Next::Interval)
+    }
 }
 
 /// The pulled images that need a record.

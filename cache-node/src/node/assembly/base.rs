@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::config_file;
-use daemon::shutdown::{Phase, Shutdown};
+use daemon::shutdown::Shutdown;
 use daemon::task::TaskSet;
 use raft::MetaHandle;
 use tonic::transport::Endpoint;
@@ -18,14 +18,17 @@ use crate::access::stored_credentials::StoredCredentials;
 use crate::config::Config;
 use crate::images::gc::collector::{self, CollectionRequests};
 use crate::membership::decommission::Departure;
+use crate::membership::feature_level;
+use crate::membership::layout::LayoutUpdates;
+use crate::membership::own_ordinal::OrdinalClaims;
 use crate::membership::restart_order::StopTurns;
 use crate::membership::restart_permit::StopTurn;
-use crate::membership::{feature_level, layout, own_ordinal};
 use crate::node::StartError;
 use crate::node::tls::{self, NodeTls};
 use crate::peers::{PeerView, Peers};
 use crate::proposals::Proposals;
 use crate::sources::Sources;
+use crate::worker::Workers;
 
 /// The lowest layer: the replicated state, the other cache nodes and the source registries.
 pub(in crate::node) struct Base {
@@ -37,6 +40,7 @@ pub(in crate::node) struct Base {
     pub(super) hosts: Arc<HostsWithPort>,
     pub(in crate::node) stop_turns: Arc<StopTurns>,
     pub(super) collections: CollectionRequests,
+    pub(super) workers: Workers,
     pub(super) tasks: TaskSet,
 }
 
@@ -45,9 +49,10 @@ impl Base {
         config: &Config,
         tls: Option<&NodeTls>,
         metadata: MetaHandle,
+        workers: &Workers,
         shutdown: &Shutdown,
     ) -> Result<Self, StartError> {
-        let tasks = shutdown.tasks(Phase::Work).clone();
+        let tasks = workers.tasks().clone();
         let view = PeerView::new(config.ordinal, config.copies, &config.peers)?;
         let view = match metadata.boot_count() {
             0 | 1 => view,
@@ -59,14 +64,21 @@ impl Base {
             Some(tls) => tls.channel(endpoint),
             None => endpoint.connect_lazy(),
         };
-        let peers = Peers::start(view, &metadata, nodes, Arc::new(connect), &tasks);
-        own_ordinal::start(metadata.clone(), config.ordinal, &tasks);
-        layout::start(metadata.clone(), config.peers.clone(), peers.clone(), &tasks);
-        feature_level::start(metadata.clone(), &config.data_dir, &tasks);
+        let peers = Peers::start(view, &metadata, nodes, Arc::new(connect), workers);
+        workers.start(OrdinalClaims {
+            metadata: metadata.clone(),
+            ordinal: config.ordinal,
+        });
+        workers.start(LayoutUpdates {
+            metadata: metadata.clone(),
+            configured: config.peers.clone(),
+            peers: peers.clone(),
+        });
+        feature_level::start(metadata.clone(), config.data_dir.clone(), workers);
         let collections = CollectionRequests::default();
-        collector::start(metadata.clone(), config.retention, collections.clone(), &tasks);
+        collector::start(metadata.clone(), config.retention, collections.clone(), workers);
         let keys = Arc::new(KeyRing::new(config.access.keys_dir.clone()));
-        access::start_key_rotation(metadata.clone(), Arc::clone(&keys), &tasks);
+        access::start_key_rotation(metadata.clone(), Arc::clone(&keys), workers);
         let proposals = Proposals::start(metadata.clone(), &tasks);
         let stored_credentials = StoredCredentials::new(metadata.clone(), Arc::clone(&keys), proposals.clone());
         let client = RegistryClient::of(config.upstream.clone());
@@ -88,6 +100,7 @@ impl Base {
             proposals,
             hosts,
             collections,
+            workers: workers.clone(),
             tasks,
         })
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use daemon::task::TaskSet;
 use meta::view;
 use tokio::sync::watch;
 
@@ -21,6 +20,7 @@ use crate::node::descriptors::Descriptors;
 use crate::pull::blobs::Blobs;
 use crate::pull::fill_sink::StoredBlobs;
 use crate::replicas::scrub::{self, Scrub, ScrubParts};
+use crate::worker::Workers;
 
 /// Number of blobs listed at a time while the disk is scanned at startup.
 const PAGE: usize = 10_000;
@@ -71,13 +71,13 @@ impl Disk {
     }
 }
 
-/// Starts the scrub of the blob store in `tasks`, unless the scrub is disabled.
+/// Starts the scrub of the blob store, unless the scrub is disabled.
 pub(super) fn start_scrub(
     config: &Config,
     store: &Arc<dyn BlobStore>,
     state: &watch::Receiver<DiskState>,
     blobs: &Arc<Blobs>,
-    tasks: &TaskSet,
+    workers: &Workers,
 ) -> Option<Scrub> {
     let blobs = Arc::clone(blobs);
     let parts = ScrubParts {
@@ -87,7 +87,7 @@ pub(super) fn start_scrub(
         data_dir: config.data_dir.clone(),
         interval: config.scrub_interval?,
     };
-    Some(scrub::start(parts, tasks))
+    Some(scrub::start(parts, workers))
 }
 
 async fn open_provenance(dir: &Path, store: &dyn BlobStore) -> Result<Arc<Provenance>, StartError> {

@@ -13,11 +13,12 @@ use oci::Digest;
 use raft::MetaHandle;
 use tokio::sync::Mutex;
 
-use crate::blob_store::{BlobKey, BlobStore, StoreError};
+use crate::blob_store::{BlobKey, BlobStore};
 use crate::peers::Peers;
 use crate::proposals::StoredCopies;
 use crate::replicas::delete::{self, BlobStatus, Evidence};
 use crate::replicas::placement::{Confirmation, LayoutId, Placement};
+use crate::worker::WorkerError;
 
 /// The replicated state that this node has applied.
 pub(super) trait AppliedState: Send + Sync + 'static {
@@ -50,15 +51,6 @@ pub(crate) struct OwnCopies {
     /// The blobs whose replicas may be deleted, because their replica nodes are being asked for confirmation. The lock
     /// is held while the layout is read and replicas are confirmed or deleted under that layout.
     candidates: Mutex<BTreeSet<Digest>>,
-}
-
-/// A replica could not be deleted.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DeletionError {
-    #[error("read the layout")]
-    State(#[from] ReadError),
-    #[error("delete an extra copy")]
-    Disk(#[from] StoreError),
 }
 
 impl AppliedState for MemberState {
@@ -157,13 +149,13 @@ impl OwnCopies {
     /// still valid. Returns whether the replica was deleted.
     ///
     /// # Errors
-    /// [`DeletionError`]. The replica may have been deleted anyway.
+    /// [`WorkerError`]. The replica may have been deleted anyway.
     pub(super) async fn delete(
         &self,
         copy: &BlobKey,
         confirmation: &Confirmation,
         collection: u64,
-    ) -> Result<bool, DeletionError> {
+    ) -> Result<bool, WorkerError> {
         let candidates = self.candidates.lock().await;
         let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
             return Ok(false);
@@ -179,8 +171,8 @@ impl OwnCopies {
     /// another node. Returns whether it was deleted.
     ///
     /// # Errors
-    /// [`DeletionError`]. The replica may have been deleted anyway.
-    pub(crate) async fn evict(&self, copy: &BlobKey) -> Result<bool, DeletionError> {
+    /// [`WorkerError`]. The replica may have been deleted anyway.
+    pub(crate) async fn evict(&self, copy: &BlobKey) -> Result<bool, WorkerError> {
         let _candidates = self.candidates.lock().await;
         let Some(applied) = self.state.read(slice::from_ref(&copy.digest))? else {
             return Ok(false);

@@ -15,12 +15,13 @@ use tokio::time::Instant;
 use super::enqueuer::Enqueuer;
 use super::missing::MissingBlob;
 use super::nodes::Nodes;
-use super::worker::{Comparison, ComparisonError, Page};
+use super::worker::{Comparison, Page};
 use super::{CopyParts, SweepResult};
 use crate::blob_store::BlobKey;
 use crate::peers::PeerView;
 use crate::replicas::delete::BlobStatus;
 use crate::replicas::placement::Placement;
+use crate::worker::WorkerError;
 
 /// Records per page.
 const PAGE: usize = 2000;
@@ -186,7 +187,7 @@ impl NodeComparison {
         Ok(())
     }
 
-    async fn sweep_stored(&mut self) -> Result<usize, ComparisonError> {
+    async fn sweep_stored(&mut self) -> Result<usize, WorkerError> {
         let Cursor::After(after) = &self.round.stored else {
             return Ok(0);
         };
@@ -238,7 +239,7 @@ impl NodeComparison {
 
 #[async_trait]
 impl Comparison for NodeComparison {
-    fn needs_sweep(&mut self) -> Result<bool, ComparisonError> {
+    fn needs_sweep(&mut self) -> Result<bool, WorkerError> {
         let reasons = [
             self.notice_nodes()?,
             self.is_requested.swap(false, Ordering::Relaxed),
@@ -262,7 +263,7 @@ impl Comparison for NodeComparison {
         Some(changed)
     }
 
-    async fn check(&mut self, digest: &Digest) -> Result<(), ComparisonError> {
+    async fn check(&mut self, digest: &Digest) -> Result<(), WorkerError> {
         let (record, peers) = (
             view::blob(&self.parts.metadata.local(), digest)?,
             self.parts.peers.view(),
@@ -295,7 +296,7 @@ impl Comparison for NodeComparison {
         self.enqueuer.queue.begin_sweep();
     }
 
-    async fn read_page(&mut self) -> Result<Page, ComparisonError> {
+    async fn read_page(&mut self) -> Result<Page, WorkerError> {
         let n_records = self.sweep_expected().await? + self.sweep_stored().await?;
         let is_last = matches!((&self.round.expected, &self.round.stored), (Cursor::End, Cursor::End));
         if is_last {

@@ -5,46 +5,33 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use daemon::runtime::one_line;
-use meta::ReadError;
 use oci::Digest;
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::pace::Pace;
-use crate::blob_store::StoreError;
+use crate::worker::{Next, Worker, WorkerError};
 
-/// How often changes are noticed.
-const TICK: Duration = Duration::from_secs(1);
 /// Pause between the pages of a scan, which limits it to about a tenth of a core.
 const PAGE_PAUSE: Duration = Duration::from_millis(100);
 
-/// The state or the disk could not be read.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ComparisonError {
-    #[error("read the replicated state")]
-    State(#[from] ReadError),
-    #[error("list the copies on this disk")]
-    Disk(#[from] StoreError),
-}
-
 /// Compares the recorded blobs with the replicas on this disk.
 #[async_trait]
-pub(super) trait Comparison: Send {
+pub(super) trait Comparison: Send + 'static {
     /// Returns whether a replica may be missing, or a count wrong, for a reason other than changes to single blobs.
-    fn needs_sweep(&mut self) -> Result<bool, ComparisonError>;
+    fn needs_sweep(&mut self) -> Result<bool, WorkerError>;
 
     /// Returns the blobs whose record or replica was changed since the last call. `None` if that may be any blob.
     fn changed(&mut self) -> Option<BTreeSet<Digest>>;
 
     /// Compares one blob.
-    async fn check(&mut self, digest: &Digest) -> Result<(), ComparisonError>;
+    async fn check(&mut self, digest: &Digest) -> Result<(), WorkerError>;
 
     /// Begins to compare all blobs.
     fn begin_sweep(&mut self);
 
     /// Compares the next page of blobs.
-    async fn read_page(&mut self) -> Result<Page, ComparisonError>;
+    async fn read_page(&mut self) -> Result<Page, WorkerError>;
 }
 
 /// A part of a scan.
@@ -54,55 +41,68 @@ pub(super) struct Page {
     pub(super) is_last: bool,
 }
 
-/// Keeps a comparison up to date. Never returns.
-pub(super) async fn run(mut comparison: impl Comparison) {
-    let mut pace = Pace::new(Instant::now());
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        if let Err(error) = step(&mut comparison, &mut pace).await {
-            tracing::warn!(error = one_line(&error), "copies not compared with the state, retrying");
-            pace.request();
-        } else if pace.is_under_way() {
-            ticks.reset_after(PAGE_PAUSE);
-        }
+/// The worker that keeps a comparison up to date.
+pub(super) struct Comparer<C> {
+    comparison: C,
+    pace: Pace,
+}
+
+impl<C> Comparer<C> {
+    pub(super) fn new(comparison: C) -> Self {
+        let pace = Pace::new(Instant::now());
+        Self { comparison, pace }
     }
 }
 
-async fn step(comparison: &mut impl Comparison, pace: &mut Pace) -> Result<(), ComparisonError> {
-    if comparison.needs_sweep()? {
-        pace.request();
-    }
-    match comparison.changed() {
-        Some(changed) => {
-            pace.note_changes(changed.len(), Instant::now());
-            for digest in &changed {
-                comparison.check(digest).await?;
-                // There may be thousands after an outage, and a check seldom waits for anything.
-                yield_now().await;
-            }
+impl<C: Comparison> Worker for Comparer<C> {
+    const NAME: &'static str = "replica repair";
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        let Self { comparison, pace } = self;
+        if comparison.needs_sweep()? {
+            pace.request();
         }
-        None => pace.request(),
+        match comparison.changed() {
+            Some(changed) => {
+                pace.note_changes(changed.len(), Instant::now());
+                for digest in &changed {
+                    comparison.check(digest).await?;
+                    // There may be thousands after an outage, and a check seldom waits for anything.
+                    yield_now().await;
+                }
+            }
+            None => pace.request(),
+        }
+        if pace.is_page_due(Instant::now()) {
+            if pace.begin_page(Instant::now()) {
+                comparison.begin_sweep();
+            }
+            let page = comparison.read_page().await?;
+            pace.end_page(page.n_records, page.is_last);
+        }
+        Ok(match pace.is_under_way() {
+            true => Next::After(PAGE_PAUSE),
+            false => Next::Interval,
+        })
     }
-    if !pace.is_page_due(Instant::now()) {
-        return Ok(());
+
+    fn after_failure(&mut self) -> Duration {
+        self.pace.request();
+        Self::INTERVAL
     }
-    if pace.begin_page(Instant::now()) {
-        comparison.begin_sweep();
-    }
-    let page = comparison.read_page().await?;
-    pace.end_page(page.n_records, page.is_last);
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use meta::Family;
+    use daemon::task::TaskSet;
+    use meta::{Family, ReadError};
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::worker::Workers;
 
     const HOUR: Duration = Duration::from_secs(3600);
 
@@ -119,7 +119,7 @@ mod tests {
 
     #[async_trait]
     impl Comparison for Arc<Mutex<Cache>> {
-        fn needs_sweep(&mut self) -> Result<bool, ComparisonError> {
+        fn needs_sweep(&mut self) -> Result<bool, WorkerError> {
             Ok(false)
         }
 
@@ -127,7 +127,7 @@ mod tests {
             self.lock().unwrap().changed.replace(BTreeSet::new())
         }
 
-        async fn check(&mut self, _digest: &Digest) -> Result<(), ComparisonError> {
+        async fn check(&mut self, _digest: &Digest) -> Result<(), WorkerError> {
             let mut cache = self.lock().unwrap();
             cache.n_checks += 1;
             match std::mem::take(&mut cache.fails) {
@@ -140,7 +140,7 @@ mod tests {
             self.lock().unwrap().next_page = 0;
         }
 
-        async fn read_page(&mut self) -> Result<Page, ComparisonError> {
+        async fn read_page(&mut self) -> Result<Page, WorkerError> {
             let mut cache = self.lock().unwrap();
             cache.next_page += 1;
             cache.n_pages_read += 1;
@@ -177,22 +177,16 @@ mod tests {
             n_pages: 100,
             ..Cache::default()
         }));
-        let stories = async {
-            assert_eq!(read_in_an_hour(&cache, Some(&[]), false).await, (0, 100), "the start");
-            assert_eq!(read_in_an_hour(&cache, Some(&[]), false).await, (0, 0), "no change");
-            assert_eq!(read_in_an_hour(&cache, Some(&[b"new"]), false).await, (1, 0));
-            assert_eq!(
-                read_in_an_hour(&cache, Some(&[b"new", b"old"]), true).await,
-                (1, 100),
-                "an error"
-            );
-            assert_eq!(read_in_an_hour(&cache, None, false).await, (0, 100), "a snapshot");
-        };
-        let worker = run(Arc::clone(&cache));
-        tokio::select! {
-            biased;
-            () = stories => {}
-            () = worker => unreachable!("the worker never ends"),
-        }
+        let workers = Workers::new(TaskSet::new(CancellationToken::new(), |end| panic!("{end}")));
+        workers.start(Comparer::new(Arc::clone(&cache)));
+        assert_eq!(read_in_an_hour(&cache, Some(&[]), false).await, (0, 100), "the start");
+        assert_eq!(read_in_an_hour(&cache, Some(&[]), false).await, (0, 0), "no change");
+        assert_eq!(read_in_an_hour(&cache, Some(&[b"new"]), false).await, (1, 0));
+        assert_eq!(
+            read_in_an_hour(&cache, Some(&[b"new", b"old"]), true).await,
+            (1, 100),
+            "an error"
+        );
+        assert_eq!(read_in_an_hour(&cache, None, false).await, (0, 100), "a snapshot");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use daemon::task::TaskSet;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
@@ -65,7 +66,7 @@ impl Node {
             data_dir,
             interval: Duration::ZERO,
         };
-        start(parts, &TaskSet::new(self.stop.clone(), |_| {}))
+        start(parts, &Workers::new(TaskSet::new(self.stop.clone(), |_| {})))
     }
 
     /// Returns the numbers of the blobs that are still found after a minute.

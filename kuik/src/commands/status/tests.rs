@@ -45,6 +45,7 @@ pub(crate) fn node_status(ordinal: u32) -> NodeStatus {
         shortage: None,
         kept_removed_images: None,
         object_store: None,
+        workers: Vec::new(),
     }
 }
 

@@ -11,9 +11,10 @@ use meta::{Command, Platform, PromoteTag, ReadError, view};
 use oci::{Digest, MANIFEST_SIZE_BYTES_MAX, Repository, Tag};
 use tokio::time::{Instant, timeout};
 
-use super::{LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, REQUESTS_AT_ONCE_MAX, RETRY_AFTER, TICK, Worker};
+use super::{Completion, LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, REQUESTS_AT_ONCE_MAX, RETRY_AFTER};
 use crate::images::completion::plan::{lacking_children, served_platforms};
 use crate::request::RequestScope;
+use crate::worker::Worker;
 
 /// How long the candidate of a tag may take to be recorded. After that, it counts as replaced by another candidate.
 const CANDIDATE_RECORDED_WITHIN: Duration = Duration::from_secs(60);
@@ -28,7 +29,7 @@ pub(super) struct PendingTag {
     pub(super) candidate: Digest,
 }
 
-impl Worker {
+impl Completion {
     /// Lets the tag serve its candidate, if that is complete.
     pub(super) async fn promote(&mut self, key: &PendingTag) -> Result<(), ReadError> {
         let PendingTag {
@@ -47,7 +48,7 @@ impl Worker {
             if serving.as_ref() == Some(candidate) || self.tags.age(key, now) >= Some(CANDIDATE_RECORDED_WITHIN) {
                 self.tags.remove(key);
             } else {
-                self.tags.wait(key, Vec::new(), now + TICK);
+                self.tags.wait(key, Vec::new(), now + Self::INTERVAL);
             }
             return Ok(());
         }

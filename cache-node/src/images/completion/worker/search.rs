@@ -1,21 +1,20 @@
 //! Finds the images that are not complete, after changes of the state and in scans of all tags.
 
-use daemon::runtime::one_line;
 use meta::view::{Image, Links, completeness};
 use meta::{Change, Completeness, Read, ReadError, RepositoryId, view};
 use oci::{Digest, Repository, Tag};
 use raft::Changes;
 use tokio::time::Instant;
 
-use super::Worker;
+use super::Completion;
 use crate::pull::completion_queue::ToComplete;
 
 /// Tags per page of a scan.
 const WALK_PAGE: usize = 500;
 
-impl Worker {
+impl Completion {
     /// Reads the next page of tags, if a scan is running or due.
-    pub(super) fn continue_walk(&mut self) {
+    pub(super) fn continue_walk(&mut self) -> Result<(), ReadError> {
         let peers = self.parts.peers.view();
         let up = peers
             .others()
@@ -27,46 +26,41 @@ impl Worker {
             self.walk.request();
         }
         let Some(page) = self.walk.page(Instant::now()).cloned() else {
-            return;
+            return Ok(());
         };
         let state = self.parts.metadata.local();
-        let images = match view::list_images(&state, page.after.as_ref(), WALK_PAGE) {
-            Ok(images) => images,
-            Err(error) => return log_unreadable(&error),
-        };
+        let images = view::list_images(&state, page.after.as_ref(), WALK_PAGE)?;
+        let mut result = Ok(());
         for image in &images {
-            if let Err(error) = self.add_unfinished(&state, image) {
-                log_unreadable(&error);
-            }
+            result = result.and(self.add_unfinished(&state, image));
         }
         let last = images.last().filter(|_| images.len() == WALK_PAGE);
         self.walk
             .end_page(last.map(|image| image.cursor.clone()), Instant::now());
+        result
     }
 
-    /// Adds the images of changed tags. Returns the manifests and blobs that were changed.
-    pub(super) fn note(&mut self, changes: Changes) -> Vec<Digest> {
+    /// Adds the images of changed tags, and appends the manifests and blobs that were changed to `changed`.
+    pub(super) fn note(&mut self, changes: Changes, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         let Changes::Records(records) = changes else {
             self.walk.request();
             self.images.wake_all(Instant::now());
             self.tags.wake_all(Instant::now());
-            return Vec::new();
+            return Ok(());
         };
         let state = self.parts.metadata.local();
-        let mut changed = Vec::new();
+        let mut result = Ok(());
         for change in records {
             let noted = match change {
                 Change::Tag(repository, tag) => self.note_tag(&state, repository, &tag),
-                Change::Blob(digest) => self.note_blob(&state, digest, &mut changed),
-                Change::Manifest(digest) => self.note_manifest(&state, digest, &mut changed),
-                Change::Link(repository, digest) => self.note_link(&state, repository, digest, &mut changed),
+                Change::Blob(digest) => self.note_blob(&state, digest, changed),
+                Change::Manifest(digest) => self.note_manifest(&state, digest, changed),
+                Change::Link(repository, digest) => self.note_link(&state, repository, digest, changed),
                 Change::Desired(_) | Change::Wanted | Change::Access(_) => Ok(()),
             };
-            if let Err(error) = noted {
-                log_unreadable(&error);
-            }
+            result = result.and(noted);
         }
-        changed
+        result
     }
 
     fn note_tag(&mut self, state: &impl Read, repository: RepositoryId, tag: &Tag) -> Result<(), ReadError> {
@@ -158,8 +152,4 @@ impl Worker {
         }
         Ok(())
     }
-}
-
-fn log_unreadable(error: &ReadError) {
-    tracing::error!(error = one_line(error), "replicated state unreadable");
 }
