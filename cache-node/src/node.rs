@@ -35,7 +35,8 @@ use crate::peers::PeerUrlError;
 use crate::pull::blobs::Blobs;
 use crate::replicas::extra::OwnCopies;
 
-use crate::membership::new_disk::{self, NewDisk};
+use crate::membership::catch_up::{self, CatchUp};
+use crate::membership::state_machine::Event;
 use crate::membership::wait::wait;
 use crate::worker::Workers;
 use assembly::{Base, Disk, Domain};
@@ -142,7 +143,7 @@ pub async fn start(
     let usage = Usage::new(config.quota_bytes);
     disk::make_room_to_start(&config.data_dir, &usage);
     let directory = DataDir::open(&config.data_dir).map_err(StartError::DataDir)?;
-    new_disk::mark_if_empty(&directory, &config.data_dir);
+    catch_up::mark_if_empty(&directory, &config.data_dir);
     let log_disk = LogDisk::default();
     let workers = Workers::new(shutdown.tasks(Phase::Work).clone());
     let disk = disk::start(
@@ -229,14 +230,13 @@ impl Starting {
         if let Some(home) = self.config.first_home() {
             object_store::claim_if_new(&metadata, home).await;
         }
+        let catch_up = CatchUp::find(&self.config.data_dir, &metadata);
         let base = Base::start(&self.config, self.tls.as_ref(), metadata, &self.workers, &self.shutdown)?;
         let limits = (self.usage.clone(), self.descriptors);
         let disk = Disk::open(&self.config, &base, self.disk.clone(), limits).await?;
         if let Some(time_max) = self.config.leave_max {
-            let departure = base.departure(&disk, &self.config, time_max);
-            let keeps_disk = self.config.keeps_disk;
-            let turn = keeps_disk.map(|keeps_disk| base.stop_turn(&self.config, keeps_disk, time_max));
-            self.shutdown.prepare_by(departure.run(turn));
+            let lifecycle = base.lifecycle(&disk, &self.config, time_max);
+            self.shutdown.prepare_by(lifecycle.stop());
         }
         let Domain {
             blobs,
@@ -255,12 +255,9 @@ impl Starting {
         self.member.copies.set(copies).ok();
         self.member.reports.set(redacted).ok();
         self.member.control.set(control).ok();
-        base.settle().await;
-        let metadata = &base.metadata;
-        if let Some(disk) = NewDisk::find(&self.config.data_dir, metadata.boot_count()) {
-            disk.fill(metadata, (inventory, &base.peers), &self.gate).await;
-        }
-        base.stop_turns.note_ready();
+        base.peers.view().settle().await;
+        catch_up.run(&base.metadata, (inventory, &base.peers), &self.gate).await;
+        base.state.apply(Event::CaughtUp);
         self.gate.open();
         tracing::info!(node = self.config.node_name, "node ready");
         Ok(())

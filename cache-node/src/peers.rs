@@ -6,6 +6,7 @@ mod health;
 mod http_client;
 mod node_list;
 mod ownership;
+mod replica_nodes;
 mod updates;
 mod view;
 
@@ -20,6 +21,7 @@ use crate::worker::Workers;
 pub(crate) use address::{AddressPattern, PeerAddress};
 pub(crate) use node_list::{node_list, nodes_with_blobs};
 pub(crate) use ownership::Owner;
+pub(crate) use replica_nodes::assigned_replicas;
 use updates::Updates;
 #[cfg(test)]
 pub(crate) use view::tests::view as test_view;

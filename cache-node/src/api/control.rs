@@ -27,7 +27,7 @@ use crate::access::provisional_node_access::ProvisionalNodeAccess;
 use crate::access::role::role_of;
 use crate::images::desired::status_log::{ImageStatusLog, WatchCursor};
 use crate::images::gc::collector::CollectionRequests;
-use crate::membership::restart_order::StopTurns;
+use crate::membership::restart_order::RestartOrder;
 use crate::peers::{Peers, node_list};
 use crate::pull::tags::Tags;
 use crate::replicas::extra::ExtraCopies;
@@ -49,7 +49,7 @@ pub(crate) struct ControlParts {
     pub(crate) controller_heartbeat: Arc<ControllerHeartbeat>,
     pub(crate) provisional_access: Arc<ProvisionalNodeAccess>,
     pub(crate) reports: Arc<Reports>,
-    pub(crate) stop_turns: Arc<StopTurns>,
+    pub(crate) restart_order: Arc<RestartOrder>,
     pub(crate) collections: CollectionRequests,
     pub(crate) extra_copies: Arc<ExtraCopies>,
 }

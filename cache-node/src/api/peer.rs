@@ -141,7 +141,7 @@ impl Peer for PeerApi {
             keeps_disk: request.keeps_disk,
             waited: Duration::from_millis(request.waited_ms),
         };
-        let answer = parts.stop_turns.answer(&question).await;
+        let answer = parts.restart_order.answer(&question).await;
         let answer = answer.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(match answer {
             Answer::Go => MayStopReply {
@@ -188,12 +188,12 @@ impl Peer for PeerApi {
         let Some(parts) = self.control.get() else {
             return Ok(Response::new(GetBootReply::default()));
         };
-        let boot = parts.stop_turns.own_boot();
+        let boot = parts.restart_order.own_boot();
         Ok(Response::new(GetBootReply {
             node_id: boot.node_id,
             boot_count: boot.count,
-            is_ready: parts.stop_turns.is_ready(),
-            could_lead: parts.stop_turns.could_lead(),
+            is_ready: parts.restart_order.is_ready(),
+            could_lead: parts.restart_order.could_lead(),
         }))
     }
 }

@@ -1,11 +1,8 @@
-//! Decommissions this node before it stops, if it will not return.
+//! Decommissions this node before it stops, because it will not return.
 //!
-//! A pod is not told whether it is restarted or removed. The node learns that from the wanted number of nodes in the
-//! replicated state, which the controller records as soon as it changes. A node beyond that number gives up its vote
-//! and its ordinal, and keeps serving until the other nodes have the replicas that they need.
+//! The node gives up its ordinal and its vote, and keeps serving until the other nodes have the replicas that they need.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,115 +12,86 @@ use meta::{Command, Outcome, ReadError, Rejected, RemoveNodes, view};
 use oci::Digest;
 use proto::v1::LayoutVersion;
 use raft::MetaHandle;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::restart_permit::StopTurn;
+use super::state_machine::Event;
 use crate::blob_store::{BlobStat, BlobStore, StoreError};
 use crate::peers::{Ordinal, PeerView, Peers};
 
-/// How long after the stop signal a change of the wanted number of nodes may take to arrive.
-const NEWS_MAX: Duration = Duration::from_secs(2);
 /// How long the cluster may take to record that this node is being decommissioned. That needs a quorum.
 const RECORD_MAX: Duration = Duration::from_secs(30);
 /// A node that is being decommissioned stops if no remaining node has responded for this long. This is longer than the
 /// reboot of a machine, because the cache node on that machine still needs the replicas.
 const ALONE_MAX: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the node checks whether it is wanted, and whether the other nodes have made progress.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of blobs that are looked up on the other nodes at a time.
 const PAGE: usize = 1000;
 /// Interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The parts that a node needs to decommission itself.
-pub(crate) struct Departure {
+pub(crate) struct Decommission {
     pub(crate) ordinal: Ordinal,
     pub(crate) metadata: MetaHandle,
     pub(crate) peers: Peers,
     pub(crate) store: Arc<dyn BlobStore>,
-    /// Timeout of the decommissioning, including any wait for other nodes.
-    pub(crate) time_max: Duration,
 }
 
 /// Why a node stops without having handed over all its replicas.
 #[derive(Debug, thiserror::Error)]
-enum LeaveError {
+enum DecommissionError {
     #[error("read the replicated state")]
     State(#[from] ReadError),
     #[error("list the blobs on this disk")]
     Store(#[from] StoreError),
-    #[error("the cluster did not record that this node leaves, probably without a quorum")]
+    #[error("the cluster did not record the decommissioning, probably without a quorum")]
     NotRecorded,
-    #[error("the cluster does not let this node leave: {0}")]
+    #[error("the cluster refuses the decommissioning: {0}")]
     Refused(Rejected),
     #[error("this node is wanted again")]
     Wanted,
-    #[error("no node that stays has responded for {} seconds", ALONE_MAX.as_secs())]
+    #[error("no remaining node has responded for {} seconds", ALONE_MAX.as_secs())]
     Alone,
+    #[error("the grace period is about to end")]
+    TimedOut,
 }
 
-impl Departure {
-    /// Waits for this node's `turn` to stop. If the node will not return, which it may also learn while it waits,
-    /// decommissions it instead. The node may stop afterwards.
-    pub(crate) async fn run(self, turn: Option<StopTurn>) {
-        let told_at = Instant::now();
-        while self.is_removed(told_at, turn.as_ref()).await {
-            tracing::info!("this node is removed from the cluster, handing over its copies");
-            let leaving = async {
-                tokio::select! {
-                    left = self.leave() => left,
-                    () = self.wait_until_alone() => Err(LeaveError::Alone),
-                }
-            };
-            match timeout_at(told_at + NEWS_MAX + self.time_max, leaving).await {
-                Ok(Ok(())) => tracing::info!("the other nodes have all copies, this node has left the cluster"),
-                Ok(Err(LeaveError::Wanted)) => {
-                    // The node must still stop, and may have the last replicas of some blobs.
-                    tracing::info!("this node is wanted again, waiting for its turn to stop");
-                    continue;
-                }
-                Ok(Err(error)) => {
-                    tracing::warn!(error = one_line(&error), "stopping without handing over all copies");
-                }
-                Err(_) => {
-                    tracing::warn!(after = ?told_at.elapsed(), "stopping, not all copies were handed over in time");
-                }
-            }
-            return;
-        }
-    }
-
-    /// Whether this node is beyond the wanted number of nodes, now or at any time before it may stop.
-    async fn is_removed(&self, told_at: Instant, turn: Option<&StopTurn>) -> bool {
-        // Node 0 is never removed, so it need not wait for a change of the wanted number.
-        let news_max = if self.ordinal == 0 { Duration::ZERO } else { NEWS_MAX };
-        let wait_for_turn = async {
-            if let Some(turn) = turn {
-                turn.wait(told_at).await;
-            }
+impl Decommission {
+    /// Decommissions this node by the `deadline`, unless it is wanted again meanwhile.
+    pub(super) async fn run(&self, deadline: Instant) -> Event {
+        tracing::info!("decommissioning this node, handing over its replicas");
+        let result = tokio::select! {
+            result = timeout_at(deadline, self.hand_over()) => result.unwrap_or(Err(DecommissionError::TimedOut)),
+            () = self.wait_until_alone() => Err(DecommissionError::Alone),
         };
-        let may_stop = pin!(async { tokio::join!(sleep_until(told_at + news_max), wait_for_turn) });
-        let is_removed = becomes_true_before(may_stop, || self.is_surplus()).await;
-        is_removed.unwrap_or_else(|error| {
-            tracing::error!(error = one_line(&error), "replicated state unreadable, stopping");
-            false
-        })
+        match result {
+            Ok(()) => tracing::info!("the other nodes have all replicas, this node is decommissioned"),
+            Err(DecommissionError::Wanted) => {
+                tracing::info!("this node is wanted again, waiting for a permit to restart");
+                return Event::WantedAgain;
+            }
+            Err(error) => tracing::warn!(error = one_line(&error), "stopping without handing over all replicas"),
+        }
+        Event::Done
     }
 
-    fn is_surplus(&self) -> Result<bool, ReadError> {
+    /// Whether this node is beyond the wanted number of nodes.
+    pub(super) fn is_unwanted(&self) -> Result<bool, ReadError> {
         Ok(view::layout(&self.metadata.local())?.is_surplus(self.ordinal))
     }
 
-    async fn leave(&self) -> Result<(), LeaveError> {
+    async fn hand_over(&self) -> Result<(), DecommissionError> {
         let recorded = timeout(RECORD_MAX, self.record()).await;
-        let without_this = recorded.map_err(|_| LeaveError::NotRecorded)??;
+        let without_this = recorded.map_err(|_| DecommissionError::NotRecorded)??;
         kill_point!("removal-recorded");
         while !self.has_applied(&without_this)? {
-            self.wait_while_surplus().await?;
+            self.wait_while_unwanted().await?;
         }
-        self.hand_over_copies(&without_this).await?;
+        self.hand_over_replicas(&without_this).await?;
         kill_point!("copies-handed-over");
         while self.metadata.status().borrow().votes {
-            self.wait_while_surplus().await?;
+            self.wait_while_unwanted().await?;
         }
         Ok(())
     }
@@ -145,17 +113,17 @@ impl Departure {
     }
 
     /// Waits for one poll interval. Fails if this node is wanted again.
-    async fn wait_while_surplus(&self) -> Result<(), LeaveError> {
+    async fn wait_while_unwanted(&self) -> Result<(), DecommissionError> {
         sleep(POLL_INTERVAL).await;
-        match self.is_surplus()? {
+        match self.is_unwanted()? {
             true => Ok(()),
-            false => Err(LeaveError::Wanted),
+            false => Err(DecommissionError::Wanted),
         }
     }
 
     /// Records that this node is being decommissioned, as soon as there is a quorum. Returns the version of the layout
     /// without this node.
-    async fn record(&self) -> Result<LayoutVersion, LeaveError> {
+    async fn record(&self) -> Result<LayoutVersion, DecommissionError> {
         let member = self.metadata.member();
         let nodes = BTreeMap::from([(member.node, self.ordinal)]);
         loop {
@@ -165,9 +133,9 @@ impl Departure {
                     let cluster_id = member.cluster.to_string();
                     return Ok(LayoutVersion { cluster_id, version });
                 }
-                Ok(Outcome::Rejected(reason)) => return Err(LeaveError::Refused(reason)),
-                Ok(outcome) => tracing::debug!(?outcome, "departure not recorded, retrying"),
-                Err(error) => tracing::debug!(error = one_line(&error), "departure not recorded, retrying"),
+                Ok(Outcome::Rejected(reason)) => return Err(DecommissionError::Refused(reason)),
+                Ok(outcome) => tracing::debug!(?outcome, "decommissioning not recorded, retrying"),
+                Err(error) => tracing::debug!(error = one_line(&error), "decommissioning not recorded, retrying"),
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -175,7 +143,7 @@ impl Departure {
 
     /// Waits until the other nodes have applied the layout without this node, and have a replica of every blob on this
     /// disk that needs replicas.
-    async fn hand_over_copies(&self, without_this: &LayoutVersion) -> Result<(), LeaveError> {
+    async fn hand_over_replicas(&self, without_this: &LayoutVersion) -> Result<(), DecommissionError> {
         let mut after = None;
         let mut reported = Instant::now();
         loop {
@@ -185,22 +153,22 @@ impl Departure {
             };
             loop {
                 // A blob may reach the object store meanwhile.
-                let blobs = self.needing_copies(&page)?;
+                let blobs = self.needing_replicas(&page)?;
                 let n_missing = self.count_missing(&blobs, without_this).await;
                 if n_missing == 0 {
                     break;
                 }
                 if reported.elapsed() >= REPORT_INTERVAL {
                     reported = Instant::now();
-                    tracing::info!(n_missing, next = %blobs[0], "other nodes still lack copies of blobs on this disk");
+                    tracing::info!(n_missing, next = %blobs[0], "other nodes still lack replicas of blobs on this disk");
                 }
-                self.wait_while_surplus().await?;
+                self.wait_while_unwanted().await?;
             }
             after = Some(last);
         }
     }
 
-    fn needing_copies(&self, page: &[BlobStat]) -> Result<Vec<Digest>, ReadError> {
+    fn needing_replicas(&self, page: &[BlobStat]) -> Result<Vec<Digest>, ReadError> {
         let state = self.metadata.local();
         let mut blobs = Vec::new();
         for stat in page {
@@ -219,24 +187,24 @@ impl Departure {
         let mut n_missing = 0;
         let mut expected: BTreeMap<Ordinal, Vec<Digest>> = BTreeMap::new();
         for digest in blobs {
-            let holders = view.holders(digest.as_str()).into_iter();
-            let mut holders = holders
-                .filter(|holder| *holder != self.ordinal && view.is_up(*holder))
+            let nodes = view.current_replicas(digest).into_iter();
+            let mut nodes = nodes
+                .filter(|node| *node != self.ordinal && view.is_up(*node))
                 .peekable();
-            n_missing += usize::from(holders.peek().is_none());
-            for holder in holders {
-                expected.entry(holder).or_default().push(digest.clone());
+            n_missing += usize::from(nodes.peek().is_none());
+            for node in nodes {
+                expected.entry(node).or_default().push(digest.clone());
             }
         }
-        for (holder, digests) in expected {
-            let stored = self.peers.have_blobs_under(holder, &digests, without_this.clone());
+        for (node, digests) in expected {
+            let stored = self.peers.have_blobs_under(node, &digests, without_this.clone());
             n_missing += match stored.await {
                 Ok(stored) => stored.iter().filter(|is_stored| !**is_stored).count(),
                 Err(error) => {
                     tracing::debug!(
-                        peer = holder,
+                        peer = node,
                         error = one_line(&error),
-                        "peer did not report its copies"
+                        "peer did not report its replicas"
                     );
                     digests.len()
                 }
@@ -253,35 +221,10 @@ fn is_alone(view: &PeerView) -> bool {
     staying.peek().is_some() && staying.all(|ordinal| view.has_been_down_for(ordinal, ALONE_MAX))
 }
 
-/// Whether `condition` becomes true before `end` completes, or is true at that moment.
-async fn becomes_true_before<E>(
-    mut end: impl Future + Unpin,
-    condition: impl Fn() -> Result<bool, E>,
-) -> Result<bool, E> {
-    while !condition()? {
-        if timeout(POLL_INTERVAL, &mut end).await.is_ok() {
-            return condition();
-        }
-    }
-    Ok(true)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
     use super::*;
     use crate::peers::test_view;
-
-    /// Returns when a node that may stop after 30 seconds knows whether it is removed, and the answer. The news arrives after
-    /// `news`.
-    async fn learns(news: Duration) -> (bool, Duration) {
-        let started = Instant::now();
-        let end = pin!(sleep(Duration::from_secs(30)));
-        let is_surplus = || Ok::<_, Infallible>(started.elapsed() >= news);
-        let is_removed = becomes_true_before(end, is_surplus).await.unwrap();
-        (is_removed, started.elapsed())
-    }
 
     #[tokio::test(start_paused = true)]
     async fn node_is_alone_once_all_others_have_been_down_for_long() {
@@ -294,16 +237,5 @@ mod tests {
         tokio::time::advance(ALONE_MAX).await;
         assert!(is_alone(&view));
         assert!(!is_alone(&test_view(0, 1)), "the others are not known yet");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn news_of_the_removal_counts_until_the_node_may_stop() {
-        for seconds in [0, 1, 10, 30] {
-            let news = Duration::from_secs(seconds);
-            let (is_removed, after) = learns(news).await;
-            assert!(is_removed && after <= news + POLL_INTERVAL, "{news:?}: {after:?}");
-        }
-        let (is_removed, after) = learns(Duration::from_secs(40)).await;
-        assert!(!is_removed && after < Duration::from_secs(31), "{after:?}");
     }
 }

@@ -5,7 +5,7 @@
 
 mod table;
 
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -13,8 +13,8 @@ use meta::{NodeId, view};
 use raft::{MetaHandle, RaftStatus};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
+use super::state_machine::StateMachine;
 use crate::peers::{Ordinal, PeerView, Peers};
 
 pub(crate) use table::{Answer, Boot, Question};
@@ -35,53 +35,40 @@ const DOWN_FOR_LONG: Duration = Duration::from_secs(10);
 #[error("this node is not the leader, or has no quorum")]
 pub(crate) struct NotLeader;
 
-/// Answers nodes that were told to stop, if this node is the leader. Also tracks whether other nodes can rely on this
-/// node.
-pub(crate) struct StopTurns {
+/// Answers nodes that were told to stop, if this node is the leader. Also tells other nodes whether they can rely on
+/// this node.
+pub(crate) struct RestartOrder {
     metadata: MetaHandle,
     peers: Peers,
     turns: Mutex<Turns>,
-    has_all: OnceLock<()>,
-    stops: CancellationToken,
+    state: StateMachine,
 }
 
-impl StopTurns {
-    /// `stops` is cancelled when the shutdown begins.
-    pub(crate) fn new(metadata: MetaHandle, peers: Peers, stops: CancellationToken) -> Self {
+impl RestartOrder {
+    pub(crate) fn new(metadata: MetaHandle, peers: Peers, state: StateMachine) -> Self {
         Self {
             metadata,
             peers,
             turns: Mutex::default(),
-            has_all: OnceLock::new(),
-            stops,
+            state,
         }
-    }
-
-    /// Notes that this node has joined, and on a new disk also has its vote and its replicas.
-    pub(crate) fn note_ready(&self) {
-        self.has_all.set(()).ok();
-    }
-
-    /// Notes that this node is about to stop.
-    pub(crate) fn note_stop(&self) {
-        self.stops.cancel();
     }
 
     /// Whether other nodes can rely on this node: it is ready, and not stopping.
     pub(crate) fn is_ready(&self) -> bool {
-        self.has_all.get().is_some() && !self.stops.is_cancelled()
+        self.state.is_ready()
     }
 
     /// Whether this node could be the leader. It may still lack replicas of blobs: the metadata does not need them.
     pub(crate) fn could_lead(&self) -> bool {
-        !self.stops.is_cancelled() && self.metadata.could_lead()
+        self.state.stays() && self.metadata.could_lead()
     }
 
     /// If this node is the only voter, transfers its vote to another node that could lead. Otherwise the cluster would
     /// have no quorum until this node has returned. Tries for [`TRANSFER_MAX`] at most.
     pub(crate) async fn transfer_only_vote(&self) {
         if retry_transfer(|| self.try_transfer()).await.is_err() {
-            tracing::warn!("this node keeps the only vote, no other one could take it: no quorum until it returns");
+            tracing::warn!("no other node could take over the only vote, no quorum until this node returns");
         }
     }
 
@@ -103,7 +90,7 @@ impl StopTurns {
         for candidate in candidates {
             let successor = NodeId::new(candidate.node_id);
             if self.metadata.transfer_only_vote(successor).await {
-                tracing::info!(%successor, "this node had the only vote, another one has it now");
+                tracing::info!(%successor, "only vote transferred to another node");
                 return true;
             }
         }

@@ -1,4 +1,4 @@
-//! Makes a node that was told to stop wait for its turn, if other nodes restart at the same time.
+//! Makes a node that was told to stop wait for the leader's permit, in case other nodes restart at the same time.
 //!
 //! The node keeps serving while it waits. The leader decides ([`super::restart_order`]).
 
@@ -10,7 +10,8 @@ use proto::v1::MayStopRequest;
 use raft::MetaHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::membership::restart_order::{Answer, Question, StopTurns, TRANSFER_MAX};
+use crate::clock::milliseconds;
+use crate::membership::restart_order::{Answer, Question, RestartOrder, TRANSFER_MAX};
 use crate::peers::{Ordinal, Peers};
 
 /// Interval between requests to the leader.
@@ -29,14 +30,14 @@ const WAIT_MAX_WITH_DISK: Duration = Duration::from_secs(60);
 /// node may be the only voter, or may learn at the end of the wait that it is removed.
 const LEAVE_MIN: Duration = Duration::from_secs(5);
 
-/// The parts that a node needs to wait for its turn.
-pub(crate) struct StopTurn {
+/// The parts that a node needs to ask for a permit.
+pub(crate) struct RestartPermit {
     pub(crate) ordinal: Ordinal,
     /// Whether its disk is still there when it returns.
     pub(crate) keeps_disk: bool,
     pub(crate) metadata: MetaHandle,
     pub(crate) peers: Peers,
-    pub(crate) turns: Arc<StopTurns>,
+    pub(crate) order: Arc<RestartOrder>,
     /// Timeout of a decommissioning ([`Config::leave_max`](crate::Config::leave_max)).
     pub(crate) leave_max: Duration,
 }
@@ -47,7 +48,7 @@ fn time_before_shutdown(leave_max: Duration) -> Duration {
     leave_max.saturating_sub(GRACE_DEFAULT.saturating_sub(leave_max))
 }
 
-/// Returns how long a node may wait for its turn, given the time that is `left` before its shutdown. The node may still
+/// Returns how long a node may wait for its permit, given the time that is `left` before its shutdown. The node may still
 /// have to be decommissioned afterwards.
 fn wait_max(left: Duration, keeps_disk: bool) -> Duration {
     let time_max = left.saturating_sub(LEAVE_MIN);
@@ -65,20 +66,25 @@ fn no_leader_max(do_others_restart: bool) -> Duration {
     }
 }
 
-impl StopTurn {
-    /// Waits until this node, which was told to stop at `told_at`, may stop. Afterwards the other nodes no longer rely
-    /// on this node or on its vote. It is safe to drop the future early and wait again later.
-    pub(crate) async fn wait(&self, told_at: Instant) {
-        let end = told_at + time_before_shutdown(self.leave_max);
-        let left = || end.saturating_duration_since(Instant::now());
-        let time_max = wait_max(left(), self.keeps_disk);
+impl RestartPermit {
+    /// Waits until this node, which was told to stop at `told_at`, may stop. It is safe to drop the future early and
+    /// wait again later.
+    pub(super) async fn wait(&self, told_at: Instant) {
+        let time_max = wait_max(self.time_left(told_at), self.keeps_disk);
         if !time_max.is_zero() {
             self.wait_at_most(time_max).await;
         }
-        self.turns.note_stop();
-        if left() >= TRANSFER_MAX {
-            self.turns.transfer_only_vote().await;
+    }
+
+    /// Transfers the cluster's only vote, if this node has it and there is enough time.
+    pub(super) async fn transfer_only_vote(&self, told_at: Instant) {
+        if self.time_left(told_at) >= TRANSFER_MAX {
+            self.order.transfer_only_vote().await;
         }
+    }
+
+    fn time_left(&self, told_at: Instant) -> Duration {
+        time_before_shutdown(self.leave_max).saturating_sub(told_at.elapsed())
     }
 
     async fn wait_at_most(&self, time_max: Duration) {
@@ -93,7 +99,7 @@ impl StopTurn {
         if is_late {
             tracing::warn!(after = ?time_max, ?waited_for, "stopping, other cache nodes did not return in time");
         } else {
-            tracing::info!(waited = ?started.elapsed(), "it is this node's turn to stop");
+            tracing::info!(waited = ?started.elapsed(), "restart permitted");
         }
     }
 
@@ -121,34 +127,34 @@ impl StopTurn {
             }
             sleep(ASK_INTERVAL).await;
         }
-        tracing::info!("no leader says whether other cache nodes restart, stopping");
+        tracing::info!("no leader available to coordinate the restart, shutting down");
     }
 
     /// Whether one of these nodes may still be copying blobs from this node, whose disk will be lost. Copying continues
     /// even without a leader.
     async fn is_needed_by(&self, others: &[Ordinal]) -> bool {
-        !self.keeps_disk && self.turns.is_ready() && self.turns.is_any_unready(others).await
+        !self.keeps_disk && self.order.is_ready() && self.order.is_any_unready(others).await
     }
 
     /// Asks the leader whether this node may stop; `None` without a leader. `waited` is how long this node has waited
-    /// for its turn.
+    /// for its permit.
     async fn ask(&self, waited: Duration) -> Option<Answer> {
         let question = Question {
             ordinal: self.ordinal,
-            boot: self.turns.own_boot(),
+            boot: self.order.own_boot(),
             keeps_disk: self.keeps_disk,
             waited,
         };
         let leader = self.peers.leader(&self.metadata)?;
         if leader == self.ordinal {
-            return self.turns.answer(&question).await.ok();
+            return self.order.answer(&question).await.ok();
         }
         let request = MayStopRequest {
             ordinal: question.ordinal,
             node_id: question.boot.node_id,
             boot_count: question.boot.count,
             keeps_disk: question.keeps_disk,
-            waited_ms: u64::try_from(waited.as_millis()).unwrap_or(u64::MAX),
+            waited_ms: milliseconds(waited),
         };
         match self.peers.may_stop(leader, request).await {
             Ok(reply) if !reply.may_stop => Some(Answer::Wait(reply.waits_for)),

@@ -212,7 +212,7 @@ fn control_parts(
         controller_heartbeat,
         provisional_access,
         reports,
-        stop_turns: Arc::clone(&base.stop_turns),
+        restart_order: Arc::clone(&base.restart_order),
         collections: base.collections.clone(),
         extra_copies,
     })

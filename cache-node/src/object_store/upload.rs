@@ -257,7 +257,7 @@ async fn attempt(objects: &Objects, digest: &Digest) -> Result<Attempt, ObjectEr
         return Ok(Attempt::Unneeded);
     };
     let Some(copy) = objects.parts.store.find(digest).await? else {
-        let will_arrive = blob.object.is_some() || objects.parts.peers.view().is_holder(digest.as_str());
+        let will_arrive = blob.object.is_some() || objects.parts.peers.view().is_replica_node(digest);
         return Ok(if will_arrive { Attempt::Later } else { Attempt::Unneeded });
     };
     if is_uploaded_elsewhere(objects, &state, digest)? {

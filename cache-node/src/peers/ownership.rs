@@ -1,4 +1,4 @@
-//! Which cache node owns a key, by rendezvous hashing, and which nodes store its replicas.
+//! Which cache node owns a key, by rendezvous hashing.
 //!
 //! The owner of a digest fetches it from its source registry. Each node decides for itself which node that is, from the
 //! ranking and from the nodes that are up. A wrong decision costs a second fetch, never a wrong byte.
@@ -23,20 +23,6 @@ impl PeerView {
         ranking
     }
 
-    /// The replica nodes of `key`. A node that is gone is replaced by the next node in the ranking, so that there are
-    /// enough replicas again before another node fails.
-    pub(crate) fn holders(&self, key: &str) -> Vec<Ordinal> {
-        let mut ranking = self.ranking(key);
-        ranking.sort_by_key(|ordinal| (self.is_leaving(*ordinal), self.is_gone(*ordinal)));
-        ranking.truncate(self.copies());
-        ranking
-    }
-
-    /// Whether this node is a replica node of `key`.
-    pub(crate) fn is_holder(&self, key: &str) -> bool {
-        self.holders(key).contains(&self.own)
-    }
-
     /// Whether this node is the owner of `key`, or will be once all nodes are up. Two nodes may briefly disagree about
     /// which nodes are up, so each may name the other as the owner. This method still returns `true` on at least one of
     /// them.
@@ -56,8 +42,6 @@ impl PeerView {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::peers::view::tests::view;
 
@@ -100,42 +84,5 @@ mod tests {
         assert!(first.may_own(&key) && !second.may_own(&key));
         second.mark_down(ranking[0], "no response");
         assert!(first.may_own(&key) && second.may_own(&key));
-    }
-
-    #[test]
-    fn the_number_of_copies_is_at_most_that_of_the_nodes() {
-        assert_eq!(view(0, 1).copies(), 1);
-        assert_eq!(view(0, 5).holders(&digest("x")).len(), 3);
-        assert!(view(0, 3).is_holder(&digest("x")));
-    }
-
-    #[test]
-    fn leaving_nodes_store_no_copies_and_own_nothing() {
-        let (all, key) = (view(0, 5), digest("x"));
-        let ranking = all.ranking(&key);
-        let addresses: Vec<_> = all.peers.iter().map(|peer| peer.address.clone()).collect();
-        let leaving = [ranking[0], ranking[2], ranking[3]].into();
-        let view = all.with_nodes(&addresses, leaving);
-        assert_eq!(view.copies(), 2);
-        assert_eq!(view.holders(&key), [ranking[1], ranking[4]]);
-        let order = [1, 4, 0, 2, 3].map(|rank: usize| ranking[rank]);
-        assert_eq!(view.ranking(&key), order, "others can still copy from them");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn another_node_stores_the_copies_of_one_that_is_gone() {
-        let (view, key) = (view(0, 5), digest("x"));
-        let ranking = view.ranking(&key);
-        let away = *ranking[..3].iter().find(|ordinal| **ordinal != 0).unwrap();
-        view.mark_down(away, "no response");
-        assert_eq!(view.holders(&key), ranking[..3], "it may be restarting");
-        tokio::time::advance(Duration::from_secs(600)).await;
-        let expected: Vec<_> = ranking
-            .iter()
-            .copied()
-            .filter(|ordinal| *ordinal != away)
-            .take(3)
-            .collect();
-        assert_eq!(view.holders(&key), expected);
     }
 }

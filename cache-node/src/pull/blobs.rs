@@ -1,7 +1,8 @@
 //! Blobs: served from this node's disk, or from a fill that all clients of the same blob share.
 //!
 //! A blob is stored once, however many repositories have it; [`claims`] decides which repositories may serve it.
-//! [`stored`] reads this node's disk, and [`fetch_plan`] decides where a missing blob is fetched from.
+//! [`stored`] reads this node's disk, [`recorded`] reads the replicated state, and [`fetch_plan`] decides where a
+//! missing blob is fetched from.
 
 mod announce;
 mod answer;
@@ -13,13 +14,13 @@ mod fill_sources;
 mod misses;
 mod object_source;
 mod range_request;
+mod recorded;
 mod stored;
 
 use std::sync::{Arc, Mutex};
 
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
-use meta::{ObjectName, view};
 use oci::{Digest, Repository};
 use proto::node_http::Urgency;
 use raft::MetaHandle;
@@ -41,12 +42,11 @@ use answer::{FillAnswer, PeerCopy, StoredAnswer};
 pub(crate) use background_fetch::FetchOutcome;
 use claims::Claims;
 pub(crate) use copy_rate::CopyRate;
-use copy_rate::LimitedCopy;
 use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
 pub(crate) use fill_sources::UPSTREAM;
 use misses::Misses;
-use object_source::ObjectSource;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
+use recorded::RecordedBlob;
 
 /// The dependencies of [`Blobs`].
 pub(crate) struct BlobParts {
@@ -110,15 +110,13 @@ impl Blobs {
     ) -> Result<BlobAnswer, PullError> {
         if request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
             PullError::if_cached_only(request.urgency)?;
-            let fill = self.fetch_exclusively(repository, digest, None, request)?;
+            let fill = self.fetch_exclusively((repository, digest), &self.recorded(digest)?, None, request)?;
             return self
                 .answer_from(fill, (repository, digest), Source::Upstream, request)
                 .await;
         }
         let stat = self.find(digest).await;
-        if request.needs_proof()
-            && (stat.is_some() || self.is_cached(digest)? || self.is_fetched_for_another(repository, digest))
-        {
+        if request.needs_proof() && stat.is_some() {
             self.ensure_claimed(repository, digest).await?;
         }
         if let Some(stat) = stat
@@ -142,7 +140,26 @@ impl Blobs {
                 reader,
             });
         }
-        let source = if self.is_cached(digest)? {
+        self.answer_miss(repository, digest, request).await
+    }
+
+    /// Answers a request for a blob that is not on this node's disk.
+    async fn answer_miss(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        request: RequestScope,
+    ) -> Result<BlobAnswer, PullError> {
+        let mut recorded = self.recorded(digest)?;
+        if request.needs_proof()
+            && (recorded.is_cached() || self.is_fetched_for_another(repository, digest))
+            && !self.is_claimed(repository, digest)?
+        {
+            self.ensure_claimed(repository, digest).await?;
+            // The other repository's fetch may have ended while the source registry was asked.
+            recorded = self.recorded(digest)?;
+        }
+        let source = if recorded.is_cached() {
             Source::Peer
         } else {
             PullError::if_cached_only(request.urgency)?;
@@ -151,7 +168,7 @@ impl Blobs {
             }
             Source::Upstream
         };
-        let fill = self.fetch(repository, digest, None, request)?;
+        let fill = self.fetch((repository, digest), recorded, None, request)?;
         let answer = self.answer_from(fill, (repository, digest), source, request).await?;
         // A repository claims the blob that its source has begun to send.
         if self
@@ -234,7 +251,7 @@ impl Blobs {
         let fill = self.fill_status(digest);
         let stored_size = self.find(digest).await.map(|stat| stat.size_bytes);
         let size = stored_size.or(fill.and_then(|fill| fill.total_bytes));
-        Ok(size.or(self.cached_size(digest)?))
+        Ok(size.or(self.recorded(digest)?.cached_size))
     }
 
     /// Returns the progress of all fills in flight.
@@ -261,8 +278,8 @@ impl Blobs {
     /// already has never starts a fill.
     fn fetch(
         &self,
-        repository: &Repository,
-        digest: &Digest,
+        (repository, digest): (&Repository, &Digest),
+        recorded: RecordedBlob,
         size_bytes: Option<u64>,
         request: RequestScope,
     ) -> Result<FillReader, PullError> {
@@ -275,21 +292,24 @@ impl Blobs {
             return reader.ok_or(PullError::NotFound);
         }
         let allowed = AllowedSources {
-            copies: self.is_cached(digest)?,
+            copies: recorded.is_cached(),
             owner: request.may_ask_owner(),
             ongoing_fetches: self.parts.peers.view().has_restarted_recently() && self.is_claimed(repository, digest)?,
             source_registry: true,
             sharing: Sharing::Shared,
         };
-        self.attach(self.plan(repository, digest, size_bytes, allowed, None)?)
+        self.attach(FetchPlanParts {
+            object: recorded.object,
+            ..self.plan(repository, digest, size_bytes, allowed)
+        })
     }
 
     /// Attaches to a fill that takes all bytes from the source of `repository`. The blob's owner applies the same rule, so
     /// the fill may go through the owner.
     fn fetch_exclusively(
         &self,
-        repository: &Repository,
-        digest: &Digest,
+        (repository, digest): (&Repository, &Digest),
+        recorded: &RecordedBlob,
         size_bytes: Option<u64>,
         request: RequestScope,
     ) -> Result<FillReader, PullError> {
@@ -300,27 +320,40 @@ impl Blobs {
             source_registry: true,
             sharing: Sharing::Exclusive,
         };
-        let mut plan = self.plan(repository, digest, size_bytes, allowed, None)?;
+        let mut plan = self.plan(repository, digest, size_bytes, allowed);
         // If the blob is already cached, its replica nodes need not fetch it again.
-        plan.announcer = plan.announcer.filter(|_| !self.is_cached(digest).unwrap_or(true));
+        plan.announcer = plan.announcer.filter(|_| !recorded.is_cached());
         self.attach(plan)
     }
 
     /// Reads a blob from another node that has a complete replica, not from a node that is still fetching it. The
     /// client has received bytes of a stored replica, and unverified bytes must not follow them.
     fn fetch_copy(&self, repository: &Repository, digest: &Digest) -> Result<FillReader, PullError> {
-        self.attach(self.plan(repository, digest, None, AllowedSources::COPIES_ONLY, None)?)
+        self.attach(self.plan_copy(repository, digest, None)?)
     }
 
+    /// Plans a fetch from the complete replicas on other nodes, or from the object store.
+    fn plan_copy(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        size_bytes: Option<u64>,
+    ) -> Result<FetchPlanParts, PullError> {
+        Ok(FetchPlanParts {
+            object: self.recorded(digest)?.object,
+            ..self.plan(repository, digest, size_bytes, AllowedSources::COPIES_ONLY)
+        })
+    }
+
+    /// Plans a fetch without the object store and without a rate limit.
     fn plan(
         &self,
         repository: &Repository,
         digest: &Digest,
         size_bytes: Option<u64>,
         allowed: AllowedSources,
-        limit: Option<LimitedCopy>,
-    ) -> Result<FetchPlanParts, PullError> {
-        Ok(FetchPlanParts {
+    ) -> FetchPlanParts {
+        FetchPlanParts {
             peers: self.parts.peers.clone(),
             sources: Arc::clone(&self.parts.sources),
             announcer: Some(self.announcer.clone()),
@@ -330,12 +363,9 @@ impl Blobs {
             size_bytes: size_bytes.filter(|size| *size > 0),
             limits: *self.parts.fills.limits(),
             allowed,
-            object: match allowed.sharing {
-                Sharing::Shared => self.object_source(digest, limit.clone())?,
-                Sharing::Exclusive => None,
-            },
-            limit,
-        })
+            object: None,
+            limit: None,
+        }
     }
 
     fn attach(&self, plan: FetchPlanParts) -> Result<FillReader, PullError> {
@@ -347,39 +377,5 @@ impl Blobs {
             sources: Box::new(FetchPlan::new(plan)),
         };
         self.parts.fills.attach(&digest, plan)
-    }
-
-    /// Returns the object of a blob, if it is in the object store.
-    fn object_source(&self, digest: &Digest, limit: Option<LimitedCopy>) -> Result<Option<ObjectSource>, PullError> {
-        let Some((bucket, _)) = &self.parts.bucket else {
-            return Ok(None);
-        };
-        let (state, unreadable) = (self.parts.metadata.local(), |error| PullError::unreadable_state(&error));
-        let blob = view::blob(&state, digest).map_err(unreadable)?;
-        let Some((generation, blob)) = blob.and_then(|blob| Some((blob.object?, blob))) else {
-            return Ok(None);
-        };
-        let digest = digest.clone();
-        Ok(Some(ObjectSource {
-            bucket: Arc::clone(bucket),
-            has_copies: view::record_needs_copies(&state, &digest, &blob).map_err(unreadable)?,
-            object: ObjectName { digest, generation },
-            size_bytes: blob.size,
-            sums: blob.object_sums.map(Into::into),
-            last_resort_after: None,
-            limit,
-        }))
-    }
-
-    /// Whether any cache node has the blob, according to the replicated state.
-    fn is_cached(&self, digest: &Digest) -> Result<bool, PullError> {
-        Ok(self.cached_size(digest)?.is_some())
-    }
-
-    /// Returns the length in bytes of a blob that any cache node has, according to the replicated state.
-    fn cached_size(&self, digest: &Digest) -> Result<Option<u64>, PullError> {
-        let blob =
-            view::blob(&self.parts.metadata.local(), digest).map_err(|error| PullError::unreadable_state(&error))?;
-        Ok(blob.filter(|blob| blob.present().is_some()).map(|blob| blob.size))
     }
 }

@@ -123,7 +123,7 @@ impl ExtraCopies {
                 continue;
             };
             // While this node stands in for an unresponsive replica node, it would only recreate the replica.
-            if !peers.is_holder(digest.as_str()) {
+            if !peers.is_replica_node(digest) {
                 candidates.push(Candidate {
                     position,
                     size_bytes,

@@ -21,10 +21,10 @@ pub(crate) mod tests;
 use std::collections::BTreeSet;
 use std::num::NonZeroU8;
 
-use meta::{ClusterId, LayoutRecord, NodeId, Read, ReadError, placement, view};
+use meta::{ClusterId, LayoutRecord, NodeId, Read, ReadError, view};
 use oci::Digest;
 
-use crate::peers::Ordinal;
+use crate::peers::{Ordinal, assigned_replicas};
 
 /// Identifies one layout. A cluster that recovers from a lost quorum gets a new id, since the same version may then
 /// mean a different layout.
@@ -109,14 +109,9 @@ impl Placement {
         confirmation.layout == self.id && self.other_holders(digest).is_some_and(are_confirmed)
     }
 
-    /// Returns the ordinals of the blob's replica nodes. `None` if one of them is to be decommissioned, as its replicas
-    /// will disappear with it.
+    /// Returns the [`assigned_replicas`] of a blob.
     pub(crate) fn holders(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
-        let ranking = placement::rank(self.layout.slots.keys().copied(), digest.as_str().as_bytes());
-        let holders = ranking.into_iter().take(self.copies_max.get().into());
-        let holders: BTreeSet<Ordinal> = holders.collect();
-        let is_staying = |slot: &Ordinal| !self.layout.is_surplus(*slot);
-        (!holders.is_empty() && holders.iter().all(is_staying)).then_some(holders)
+        assigned_replicas(digest, &self.layout, self.copies_max)
     }
 
     /// Whether this node belongs to the layout.

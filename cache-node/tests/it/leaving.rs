@@ -59,6 +59,24 @@ async fn nodes_without_volumes_that_are_wanted_again_while_they_leave_stop_in_tu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_returns_from_a_scale_down_is_ready_only_with_the_blobs_cached_meanwhile() {
+    let image = image("library/app").tag("1").random_layer(LAYER_BYTES, 1).build();
+    let (mut source, settings) = source_of(&image).await;
+    let mut cluster = Cluster::start_with(2, &format!("leave_seconds = 140\n{settings}")).await;
+    cluster.set_size(1).await;
+    cluster.terminate(&[1]);
+    cluster.wait_stopped(1).await;
+    cluster.nodes[0].pull(&image).await;
+    source.stop().await;
+
+    cluster.set_size(2).await;
+    cluster.start_again(1);
+    cluster.wait_until_vote(1).await;
+    let stored = cluster.nodes[1].status().await.unwrap().blobs;
+    assert!(stored.bytes >= LAYER_BYTES as u64, "ready with {stored:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_that_still_copies_blobs_gets_the_only_vote() {
     let image = image_of_many_layers();
     let (source, settings) = source_of(&image).await;

@@ -164,7 +164,7 @@ impl Reports {
         if !here && self.parts.blobs.fills().iter().any(|fill| fill.digest == *digest) {
             return "fill in progress".to_owned();
         }
-        let holders = self.parts.peers.view().holders(digest.as_str());
+        let holders = self.parts.peers.view().current_replicas(digest);
         let own = holders
             .iter()
             .position(|holder| *holder == self.parts.peers.view().own());

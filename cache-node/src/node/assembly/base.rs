@@ -17,12 +17,14 @@ use crate::access::keys::KeyRing;
 use crate::access::stored_credentials::StoredCredentials;
 use crate::config::Config;
 use crate::images::gc::collector::{self, CollectionRequests};
-use crate::membership::decommission::Departure;
+use crate::membership::decommission::Decommission;
 use crate::membership::feature_level;
 use crate::membership::layout::LayoutUpdates;
+use crate::membership::lifecycle::Lifecycle;
 use crate::membership::own_ordinal::OrdinalClaims;
-use crate::membership::restart_order::StopTurns;
-use crate::membership::restart_permit::StopTurn;
+use crate::membership::restart_order::RestartOrder;
+use crate::membership::restart_permit::RestartPermit;
+use crate::membership::state_machine::StateMachine;
 use crate::node::StartError;
 use crate::node::tls::{self, NodeTls};
 use crate::peers::{PeerView, Peers};
@@ -38,7 +40,8 @@ pub(in crate::node) struct Base {
     pub(super) sources: Arc<Sources>,
     pub(super) proposals: Proposals,
     pub(super) hosts: Arc<HostsWithPort>,
-    pub(in crate::node) stop_turns: Arc<StopTurns>,
+    pub(in crate::node) state: StateMachine,
+    pub(super) restart_order: Arc<RestartOrder>,
     pub(super) collections: CollectionRequests,
     pub(super) workers: Workers,
     pub(super) tasks: TaskSet,
@@ -90,10 +93,11 @@ impl Base {
         });
         let client = client.with_granted(Arc::new(stored_credentials));
         let sources = Arc::new(Sources::new(client, &tasks));
-        let stops = shutdown.begun_token().child_token();
+        let state = StateMachine::new(shutdown.begun_token());
         Ok(Self {
             keys,
-            stop_turns: Arc::new(StopTurns::new(metadata.clone(), peers.clone(), stops)),
+            restart_order: Arc::new(RestartOrder::new(metadata.clone(), peers.clone(), state.clone())),
+            state,
             metadata,
             peers,
             sources,
@@ -105,32 +109,25 @@ impl Base {
         })
     }
 
-    /// Returns the decommissioning, which runs before the node stops if the node will not return.
-    pub(in crate::node) fn departure(&self, disk: &Disk, config: &Config, time_max: Duration) -> Departure {
-        Departure {
-            ordinal: config.ordinal,
-            metadata: self.metadata.clone(),
-            peers: self.peers.clone(),
-            store: Arc::clone(&disk.store),
+    /// Returns the work between the stop signal and the shutdown, which may take `time_max`.
+    pub(in crate::node) fn lifecycle(&self, disk: &Disk, config: &Config, time_max: Duration) -> Lifecycle {
+        Lifecycle {
+            state: self.state.clone(),
+            permit: config.keeps_disk.map(|keeps_disk| RestartPermit {
+                ordinal: config.ordinal,
+                keeps_disk,
+                metadata: self.metadata.clone(),
+                peers: self.peers.clone(),
+                order: Arc::clone(&self.restart_order),
+                leave_max: time_max,
+            }),
+            decommission: Decommission {
+                ordinal: config.ordinal,
+                metadata: self.metadata.clone(),
+                peers: self.peers.clone(),
+                store: Arc::clone(&disk.store),
+            },
             time_max,
         }
-    }
-
-    /// Returns the wait for this node's turn, which runs before the node stops if the node will return. `keeps_disk`
-    /// says whether it returns with its disk.
-    pub(in crate::node) fn stop_turn(&self, config: &Config, keeps_disk: bool, leave_max: Duration) -> StopTurn {
-        StopTurn {
-            ordinal: config.ordinal,
-            keeps_disk,
-            metadata: self.metadata.clone(),
-            peers: self.peers.clone(),
-            turns: Arc::clone(&self.stop_turns),
-            leave_max,
-        }
-    }
-
-    /// Waits until this node knows which other cache nodes are up.
-    pub(in crate::node) async fn settle(&self) {
-        self.peers.view().settle().await;
     }
 }

@@ -20,7 +20,7 @@ impl Announcer {
 
     /// Sends an announcement to each other replica node that is up. Does not wait for the responses.
     pub(super) fn announce_fetch(&self, repository: &Repository, digest: &Digest, size_bytes: Option<u64>) {
-        let holders = self.peers.view().holders(digest.as_str()).into_iter();
+        let holders = self.peers.view().current_replicas(digest).into_iter();
         for holder in holders.filter(|holder| *holder != self.peers.view().own() && self.peers.view().is_up(*holder)) {
             let (peers, repository) = (self.peers.clone(), repository.clone());
             let blob = (digest.clone(), size_bytes);

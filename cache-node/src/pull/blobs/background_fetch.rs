@@ -11,7 +11,6 @@ use oci::{Digest, ImageReference, MANIFEST_SIZE_BYTES_MAX, Repository, SourceHos
 
 use super::Blobs;
 use super::copy_rate::LimitedCopy;
-use super::fetch_plan::AllowedSources;
 use crate::blob_store::disk::Thresholds;
 use crate::blob_store::{BlobKey, BlobStat, BlobStore, Space, WriteError};
 use crate::error::PullError;
@@ -86,7 +85,8 @@ impl Blobs {
         if !self.may_fill_in_background(&repository.host) {
             return Ok(FetchOutcome::Filling);
         }
-        let is_cached = self.is_cached(digest)?;
+        let recorded = self.recorded(digest)?;
+        let is_cached = recorded.is_cached();
         let is_only_for_proof = sharing == Sharing::Exclusive && is_cached;
         let space = self.parts.store.space().await.ok();
         let displaces = || !is_cached && space.is_some_and(|space| self.would_displace_images(digest, space));
@@ -99,7 +99,8 @@ impl Blobs {
         if !is_only_for_proof && !self.has_room(size_bytes).await {
             return Ok(FetchOutcome::NoRoom);
         }
-        if self.is_rate_limited(repository, digest, sharing) {
+        let needs_source = sharing == Sharing::Exclusive || !is_cached && self.fill_status(digest).is_none();
+        if needs_source && self.is_rate_limited(repository, digest) {
             return Ok(FetchOutcome::RateLimited);
         }
         // The blobs of an image are requested concurrently. Their fills start one at a time, so that the checks for
@@ -109,8 +110,8 @@ impl Blobs {
             // The fill continues without its reader.
             let request = RequestScope::background();
             match sharing {
-                Sharing::Shared => self.fetch(repository, digest, size_bytes, request)?,
-                Sharing::Exclusive => self.fetch_exclusively(repository, digest, size_bytes, request)?,
+                Sharing::Shared => self.fetch((repository, digest), recorded, size_bytes, request)?,
+                Sharing::Exclusive => self.fetch_exclusively((repository, digest), &recorded, size_bytes, request)?,
             };
         }
         Ok(FetchOutcome::Filling)
@@ -154,13 +155,9 @@ impl Blobs {
             && view::images_of_blob(&state, digest).is_ok_and(|images| !images.iter().any(is_desired))
     }
 
-    /// Whether this node would have to fetch the blob from a source registry that is currently rate limiting.
-    fn is_rate_limited(&self, repository: &Repository, digest: &Digest, sharing: Sharing) -> bool {
-        let is_missing =
-            || self.fill_status(digest).is_none() && self.is_cached(digest).is_ok_and(|is_cached| !is_cached);
-        let needs_source = self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode
-            && (sharing == Sharing::Exclusive || is_missing());
-        needs_source && self.parts.sources.is_limiting(repository)
+    /// Whether this node owns the blob, and its source registry is currently rate limiting.
+    fn is_rate_limited(&self, repository: &Repository, digest: &Digest) -> bool {
+        self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode && self.parts.sources.is_limiting(repository)
     }
 
     /// Returns the owner of a blob if the blob does not fit on the owner's disk. If the owner is another node and has
@@ -196,15 +193,9 @@ impl Blobs {
             fills: self.parts.fills.clone(),
             digest: digest.clone(),
         };
-        let plan = self.plan(
-            repository,
-            digest,
-            Some(size_bytes),
-            AllowedSources::COPIES_ONLY,
-            Some(limit),
-        );
+        let plan = self.plan_copy(repository, digest, Some(size_bytes));
         // The fill continues without its reader. A reader would count as a client that waits.
-        if let Err(error) = plan.and_then(|plan| self.attach(plan)) {
+        if let Err(error) = plan.and_then(|plan| self.attach(plan.limited(limit))) {
             tracing::debug!(digest = %digest, error = one_line(&error), "blob copy not started");
             return false;
         }
@@ -254,8 +245,7 @@ impl Blobs {
         if let Some(bytes) = self.read_small(digest).await {
             return Some(bytes);
         }
-        let plan = self.plan(repository, digest, None, AllowedSources::COPIES_ONLY, None);
-        let mut plan = plan.ok()?;
+        let mut plan = self.plan_copy(repository, digest, None).ok()?;
         if let Some(error) = source_error {
             plan.object = Some(plan.object?.as_last_resort(error)?);
         }

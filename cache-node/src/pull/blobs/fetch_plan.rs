@@ -60,6 +60,17 @@ pub(super) struct FetchPlanParts {
     pub(super) object: Option<ObjectSource>,
 }
 
+impl FetchPlanParts {
+    /// Applies a rate limit to the replicas and to the object.
+    pub(super) fn limited(mut self, limit: LimitedCopy) -> Self {
+        if let Some(object) = &mut self.object {
+            object.limit = Some(limit.clone());
+        }
+        self.limit = Some(limit);
+        self
+    }
+}
+
 /// The sources that a fill may use.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct AllowedSources {

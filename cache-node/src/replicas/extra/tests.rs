@@ -4,6 +4,8 @@ use bytes::Bytes;
 use meta::Family;
 use oci::Digest;
 
+use meta::ReadError;
+
 use super::own_copies::{Applied, AppliedState};
 use super::*;
 use crate::blob_store::memory::MemoryBlobStore;

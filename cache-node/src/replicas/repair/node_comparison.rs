@@ -129,7 +129,7 @@ impl NodeComparison {
             // In doubt, assume that the blob needs replicas. The scan reports the unreadable state.
             Some(_) => view::record_needs_copies(&self.parts.metadata.local(), digest, record).unwrap_or(true),
         };
-        if !needs_copies || !peers.is_holder(digest.as_str()) {
+        if !needs_copies || !peers.is_replica_node(digest) {
             return CopyState::Unneeded;
         }
         match self.parts.blobs.find(digest).await {

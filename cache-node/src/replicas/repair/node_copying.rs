@@ -51,7 +51,7 @@ impl Copying for NodeCopying {
             return Attempt::Failed;
         };
         // Either may have changed since the blob was queued.
-        if !needs_copies || !self.peers.view().is_holder(digest.as_str()) {
+        if !needs_copies || !self.peers.view().is_replica_node(digest) {
             return Attempt::Done;
         }
         let copy = self.blobs.copy_if_missing(&self.repository, digest, blob.size_bytes);

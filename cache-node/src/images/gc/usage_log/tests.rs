@@ -27,7 +27,7 @@ fn pull(state: &State, image: &ImageReference) -> UsageLog {
 
 /// Returns what a node records in the seconds after a request.
 async fn recorded(state: &State, log: &UsageLog) -> News {
-    tokio::time::advance(FLUSH_INTERVAL).await;
+    tokio::time::advance(UsageRecorder::INTERVAL).await;
     let now_ms = view::cluster(&state.records).unwrap().unwrap().logical_now_ms;
     log.take_news(&state.records, now_ms + 2500).unwrap()
 }

@@ -1,0 +1,53 @@
+//! What the replicated state says about a blob. A request reads it once, so that all its decisions agree.
+
+use std::sync::Arc;
+
+use meta::{ObjectName, ReadError, view};
+use oci::Digest;
+
+use super::Blobs;
+use super::object_source::ObjectSource;
+use crate::error::PullError;
+
+/// The record of a blob at one moment.
+#[derive(Default)]
+pub(super) struct RecordedBlob {
+    /// The size in bytes, if a cache node or the object store has the blob.
+    pub(super) cached_size: Option<u64>,
+    /// The blob's object, if it has one and this node has an object store.
+    pub(super) object: Option<ObjectSource>,
+}
+
+impl RecordedBlob {
+    /// Whether a cache node or the object store has the blob.
+    pub(super) fn is_cached(&self) -> bool {
+        self.cached_size.is_some()
+    }
+}
+
+impl Blobs {
+    pub(super) fn recorded(&self, digest: &Digest) -> Result<RecordedBlob, PullError> {
+        let state = self.parts.metadata.local();
+        let unreadable = |error: ReadError| PullError::unreadable_state(&error);
+        let Some(blob) = view::blob(&state, digest).map_err(unreadable)? else {
+            return Ok(RecordedBlob::default());
+        };
+        let cached_size = blob.present().map(|_| blob.size);
+        let object = match (&self.parts.bucket, blob.object) {
+            (Some((bucket, _)), Some(generation)) => Some(ObjectSource {
+                bucket: Arc::clone(bucket),
+                has_copies: view::record_needs_copies(&state, digest, &blob).map_err(unreadable)?,
+                object: ObjectName {
+                    digest: digest.clone(),
+                    generation,
+                },
+                size_bytes: blob.size,
+                sums: blob.object_sums.map(Into::into),
+                last_resort_after: None,
+                limit: None,
+            }),
+            _ => None,
+        };
+        Ok(RecordedBlob { cached_size, object })
+    }
+}
