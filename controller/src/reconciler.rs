@@ -176,7 +176,7 @@ impl Reconciler {
         let now = whole_seconds(Timestamp::now());
         let is_clock_wrong = self.server_clock.differs_from(now);
         if !std::mem::replace(&mut self.state.is_clock_wrong, is_clock_wrong) && is_clock_wrong {
-            tracing::warn!(%now, "the API server has another time, no image expires until the clocks agree");
+            tracing::warn!(%now, "clock skew with the API server, no image expires until the clocks agree");
         }
         self.state.observe_pods(now);
         if self.last_scan.is_none_or(|last| last.elapsed() >= TICK) {

@@ -231,7 +231,7 @@ fn check_nodes(nodes: &[NodeAddress], tls: bool) -> Result<(), ConfigError> {
     if nodes.len() > NODES_MAX {
         return Err(value(
             "nodes",
-            format!("{} listed, at most {NODES_MAX} make sense", nodes.len()),
+            format!("{} listed, the limit is {NODES_MAX}", nodes.len()),
         ));
     }
     let ordinals: BTreeSet<_> = nodes.iter().map(|node| node.ordinal).collect();

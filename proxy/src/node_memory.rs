@@ -53,7 +53,9 @@ impl NodeMemory {
                 self.client.remember_addresses(content.addresses);
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(file = %self.file.display(), %error, "remembered cache nodes not readable"),
+            Err(error) => {
+                tracing::warn!(file = %self.file.display(), %error, "cannot read the saved list of cache nodes")
+            }
         }
     }
 
@@ -72,7 +74,9 @@ impl NodeMemory {
             }
             match write(&self.file, &current) {
                 Ok(()) => saved = current,
-                Err(error) => tracing::debug!(file = %self.file.display(), %error, "cache nodes not remembered"),
+                Err(error) => {
+                    tracing::debug!(file = %self.file.display(), %error, "cannot save the list of cache nodes")
+                }
             }
         }
     }

@@ -231,7 +231,7 @@ fn why(refusal: Refusal, host: &SourceHost, reasons: &FailureReasons) -> String 
         (None, Refusal::TimedOut) => format!("{host} does not respond"),
         (None, _) => format!("{host} is unreachable or fails"),
     };
-    format!("no cache node can supply it{of_nodes}, and {of_upstream}")
+    format!("no cache node can serve it{of_nodes}, and {of_upstream}")
 }
 
 #[cfg(test)]
@@ -256,25 +256,25 @@ mod tests {
                 Refusal::Unavailable,
                 None,
                 None,
-                "no cache node can supply it, and reg.test is unreachable or fails",
+                "no cache node can serve it, and reg.test is unreachable or fails",
             ),
             (
                 Refusal::TimedOut,
                 None,
                 None,
-                "no cache node can supply it, and reg.test does not respond",
+                "no cache node can serve it, and reg.test does not respond",
             ),
             (
                 Refusal::Unavailable,
                 Some("a"),
                 Some("a"),
-                "no cache node can supply it, and a",
+                "no cache node can serve it, and a",
             ),
             (
                 Refusal::TimedOut,
                 Some("a"),
                 Some("b"),
-                "no cache node can supply it (a), and b",
+                "no cache node can serve it (a), and b",
             ),
         ];
         for (refusal, nodes, upstream, expected) in table {

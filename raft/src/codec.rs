@@ -22,7 +22,7 @@ const ENTRY_HEADER_BYTES: usize = 5;
 pub(crate) enum CodecError {
     #[error("log entry {index} does not match its checksum")]
     Checksum { index: u64 },
-    #[error("log entry {index} has format version {version}, this program reads version {ENTRY_FORMAT}")]
+    #[error("log entry {index} has format version {version}, this binary reads version {ENTRY_FORMAT}")]
     Version { index: u64, version: u8 },
     #[error("log entry stored at index {expected} has index {found}")]
     Misplaced { expected: u64, found: u64 },

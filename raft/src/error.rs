@@ -7,8 +7,8 @@ use meta::{ClusterId, DecodeError, FeatureLevel};
 use crate::disk::data_dir::DataDirError;
 
 /// Instructions for a node that could not rejoin automatically. Its blobs are still intact.
-const JOINS_LATER: &str = "the node joins again by itself once the others have a quorum; a single node needs an empty \
-                           data directory (docs/runbooks/lost-disk.md)";
+const JOINS_LATER: &str = "the node rejoins automatically once the other nodes have a quorum; a single node needs an \
+                           empty data directory (docs/runbooks/lost-disk.md)";
 /// Instructions for a disk that the node cannot discard automatically.
 pub(crate) const EMPTY_THE_DISK: &str =
     "stop the node and empty its data directory, then it joins again (docs/runbooks/lost-disk.md)";
@@ -32,7 +32,7 @@ pub enum WriteError {
     #[error("write timed out: no leader or no quorum")]
     TimedOut,
     /// The leader's disk is full, so nothing new is recorded. Existing records are still served.
-    #[error("the leader's disk is full, nothing new is recorded: make room on its volume")]
+    #[error("the leader's disk is full, nothing new is recorded: free up space on its volume")]
     NoRoom,
     /// This node is shutting down, or has failed.
     #[error("consensus has stopped on this node")]
@@ -160,7 +160,7 @@ pub enum FormationError {
         other: ClusterId,
     },
     /// This node tried to bootstrap the cluster, but the log did not record it as the bootstrapping node.
-    #[error("the cluster was founded, but not by this node: {reason}")]
+    #[error("the cluster was bootstrapped, but not by this node: {reason}")]
     NotFounder {
         /// Outcome of the command that failed.
         reason: String,

@@ -228,7 +228,7 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
     /// Makes this node the first member of a new cluster.
     fn found(&mut self) -> Result<Member, FormationError> {
         let cluster = ClusterId::new(self.dependencies.entropy.draw());
-        tracing::info!(%cluster, "founding a cluster, all peers are empty");
+        tracing::info!(%cluster, "bootstrapping a cluster, all peers are empty");
         self.save_member(Member {
             cluster,
             node: NodeId::FIRST,
@@ -304,7 +304,7 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
 /// Ends the process, because the cluster `ours` has lost its quorum and was recovered as `theirs`. The node joins
 /// `theirs` when it restarts.
 fn follow(on_fatal: &dyn OnFatal, ours: ClusterId, theirs: ClusterId) -> FormationError {
-    let reason = format!("cluster {ours} has lost its quorum and continues as {theirs}");
+    let reason = format!("cluster {ours} has lost its quorum and was recovered as {theirs}");
     on_fatal.lost_disk(&reason, Some(theirs));
     FormationError::Stopped { reason }
 }

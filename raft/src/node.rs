@@ -196,7 +196,7 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
         let (done, result) = oneshot::channel();
         self.membership
             .try_send(Request { change, done })
-            .map_err(|_| ReplicaError::Failed("too many changes of the members are waiting".to_owned()))?;
+            .map_err(|_| ReplicaError::Failed("too many membership changes are waiting".to_owned()))?;
         result.await.map_err(|_| ReplicaError::Stopped)?
     }
 

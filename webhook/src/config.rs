@@ -186,7 +186,7 @@ fn check_nodes(nodes: &[NodeAddress], seeds: &[Uri], tls: bool) -> Result<(), Co
     if nodes.len() > NODES_MAX {
         return Err(value(
             "nodes",
-            format!("{} listed, 1 to {NODES_MAX} make sense", nodes.len()),
+            format!("{} listed, expected 1 to {NODES_MAX}", nodes.len()),
         ));
     }
     let ordinals: BTreeSet<_> = nodes.iter().map(|node| node.ordinal).collect();

@@ -14,8 +14,8 @@
       labels:
         severity: critical
       annotations:
-        summary: The state of a cache node differs from the others
-        description: "{{ $labels.pod }} no longer answers pulls by tag; the others do. Give it an empty disk as described in docs/runbooks/corruption.md, and report this: it should never happen."
+        summary: The state of a cache node differs from that of the other cache nodes
+        description: "{{ $labels.pod }} no longer answers pulls by tag; the other cache nodes do. Give it an empty disk as described in docs/runbooks/corruption.md, and report this: it should never happen."
     - alert: KubeImageKeeperCacheNodeAway
       expr: max by (namespace) (kube_image_keeper_node_problems{kind="peer"}) > 0
       for: 15m
@@ -23,7 +23,7 @@
         severity: warning
       annotations:
         summary: A cache node is unreachable
-        description: "{{ $value }} cache nodes in {{ $labels.namespace }} do not respond to the others. Pulls work, but one more failure may cost the quorum. Check their pods and nodes."
+        description: "{{ $value }} cache nodes in {{ $labels.namespace }} do not respond to their peers. Pulls work, but one more failure may cost the quorum. Check their pods and nodes."
     - alert: KubeImageKeeperNoRedundancy
       expr: >-
         max by (namespace) (kube_image_keeper_node_failure_tolerance) == 0
@@ -33,7 +33,7 @@
         severity: warning
       annotations:
         summary: The cache does not survive the loss of another cache node
-        description: "One more lost cache node in {{ $labels.namespace }} costs the quorum, or the last copy of an image in use. Check that all cache nodes are ready and have free disk space."
+        description: "One more lost cache node in {{ $labels.namespace }} costs the quorum, or the last replica of an image in use. Check that all cache nodes are ready and have free disk space."
     - alert: KubeImageKeeperNoVolumes
       expr: max by (namespace) (kube_image_keeper_controller_cache_without_volumes) > 0
       for: 1h
@@ -41,7 +41,7 @@
         severity: warning
       annotations:
         summary: The cache nodes have no volumes, because the chart could not query the cluster's storage
-        description: "Each cache pod in {{ $labels.namespace }} loses its images when it moves to another node, and copies them again. If all their machines fail at once, the cache is empty. To keep it this way, set registry.persistence.enabled to false. To get volumes, install again with true."
+        description: "Each cache node in {{ $labels.namespace }} loses its images when its pod moves, and copies them again. If the machines of all cache nodes fail together, the cache is empty. To keep it this way, set registry.persistence.enabled to false. To get volumes, reinstall with it set to true."
     - alert: KubeImageKeeperVolumeLost
       expr: max by (namespace, cache_pod, claim, volume, machine) (kube_image_keeper_controller_cache_volume_lost) > 0
       for: 15m
@@ -49,22 +49,22 @@
         severity: warning
       annotations:
         summary: The volume of a cache node is on a machine that has left the cluster
-        description: "{{ $labels.cache_pod }} cannot start, because its volume {{ $labels.volume }} is on {{ $labels.machine }}. If that machine does not return, delete PersistentVolumeClaim {{ $labels.claim }} and then the pod: the new cache node takes over the vote and the copies by itself."
+        description: "{{ $labels.cache_pod }} cannot start, because its volume {{ $labels.volume }} is on {{ $labels.machine }}. If that machine does not return, delete PersistentVolumeClaim {{ $labels.claim }} and then the pod: the new cache node automatically takes over the vote and the replicas."
     - alert: KubeImageKeeperCopiesMissing
       expr: sum by (namespace, pod) (kube_image_keeper_node_copies_missing) > 0
       for: 1h
       labels:
         severity: warning
       annotations:
-        summary: Copies of cached blobs are missing
-        description: "{{ $labels.pod }} should have {{ $value }} more blobs. It copies them from other cache nodes; check that those are up and that disk space is free."
+        summary: Replicas of cached blobs are missing
+        description: "{{ $labels.pod }} should have {{ $value }} more blobs. It copies them from other cache nodes; check that those cache nodes are up and that its disk has free space."
     - alert: KubeImageKeeperDegraded
       expr: sum by (namespace, pod) (kube_image_keeper_node_problems{kind="lag"}) > 0
       for: 15m
       labels:
         severity: warning
       annotations:
-        summary: A cache node lags behind the others
+        summary: A cache node lags behind the other cache nodes
         description: "{{ $labels.pod }} serves cached images, but learns of new images and tags late. Check its CPU, its disk and its network."
     - alert: KubeImageKeeperKeyLost
       expr: kube_image_keeper_node_lost_key_credentials > 0
@@ -107,7 +107,7 @@
         severity: warning
       annotations:
         summary: Files on the disk of a cache node were corrupt or missing
-        description: "{{ $labels.pod }} lost cached blobs in the last day, and fetches them again by itself. If the alert returns, replace the disk."
+        description: "{{ $labels.pod }} lost cached blobs in the last day, and fetches them again automatically. If the alert returns, replace the disk."
     - alert: KubeImageKeeperObjectStoreUnhealthy
       expr: max by (namespace) (max_over_time(kube_image_keeper_node_problems{kind="store"}[5m])) > 0
       for: 15m
@@ -177,4 +177,4 @@
         severity: critical
       annotations:
         summary: A certificate is about to expire
-        description: "The certificate in Secret {{ $labels.secret }} expires in {{ $value | humanizeDuration }}, and should have been renewed long ago. The controllers' log says why the renewal failed. Once it has expired, kuik's parts cannot connect to each other."
+        description: "The certificate in Secret {{ $labels.secret }} expires in {{ $value | humanizeDuration }}, and should have been renewed long ago. The controllers' log says why the renewal failed. Once it has expired, kuik's components cannot connect to each other."

@@ -4,7 +4,7 @@ Warnings for the notes after an install, one line each: values without effect, a
 
 {{/* Keys of kube-image-keeper v1 that have no effect any more, and why. README.md lists them too. */}}
 {{- define "kuik.obsoleteValues" -}}
-minio: no store is installed; the cache nodes replicate blobs among their own volumes. To use a store of your own, set registry.persistence.s3
+minio: no object store is installed; the cache nodes replicate blobs among their own volumes. To use your own object store, set registry.persistence.s3
 docker-registry-ui: there is no web UI; use kubectl get cachedimages
 psp: Kubernetes has removed PodSecurityPolicy; the pods comply with Pod Security's restricted profile, except the proxies
 proxy.kubeApiRateLimits: the proxies do not connect to the API server

@@ -41,7 +41,7 @@
 
 {{- with include "kuik.copyBytesPerSecond" . }}
 {{- if lt (float64 .) 1000000.0 }}
-{{- fail (printf "\n\nregistry.copyBytesPerSecond: %s bytes per second are too few to replace lost copies; set at least 1M\n" .) }}
+{{- fail (printf "\n\nregistry.copyBytesPerSecond: %s bytes per second are too few to replace lost replicas; set at least 1M\n" .) }}
 {{- end }}
 {{- end }}
 
@@ -88,7 +88,7 @@
 {{- $host := include "kuik.sourceHost" $key }}
 {{- $first := get $named $host }}
 {{- if and $first (ne (toJson $rule) (toJson (get $.Values.upstream.hosts $first))) }}
-{{- fail (printf "\n\nupstream.hosts: %q and %q are both %s; leave one of them\n" $first $key $host) }}
+{{- fail (printf "\n\nupstream.hosts: %q and %q are both %s; keep only one of them\n" $first $key $host) }}
 {{- end }}
 {{- $_ := set $named $host $key }}
 {{- $url := $rule.url | default "" }}

@@ -152,10 +152,11 @@ fn quorum_notice(report: Report) -> Notice {
     match report {
         Report::Exists => Notice::warning(
             "NoQuorum",
-            "the cache has no quorum: cached images are still served, but new images are not cached, and namespaces get no \
-             access to further private images. More than half of the voting cache nodes must run: check their pods. If \
-             disks are lost for good, delete the volume claims and pods of those cache nodes. The cache continues by \
-             itself five minutes after all cache nodes run. If one of them cannot run any more, use kubectl kuik recover",
+            "the cache has no quorum: cached images are still served, but new images are not cached, and namespaces \
+             get no access to further private images. More than half of the voting cache nodes must run: check their \
+             pods. If disks are permanently lost, delete the volume claims and pods of those cache nodes. The cache \
+             recovers automatically five minutes after all cache nodes run. If one of them cannot run any more, use \
+             kubectl kuik recover",
         ),
         Report::Ended => Notice::normal("QuorumRestored", "the cache has a quorum again, and caches new images"),
     }
@@ -165,9 +166,9 @@ fn redundancy_notice(report: Report) -> Notice {
     match report {
         Report::Exists => Notice::warning(
             "NoRedundancy",
-            "the cache works, but the loss of one more cache node would cost the quorum or the last copy of an image. \
-             Check that all cache nodes are ready and have free disk space: they then replace missing votes and copies \
-             by themselves",
+            "the cache works, but the loss of one more cache node would cost the quorum or the last replica of an \
+             image. Check that all cache nodes are ready and have free disk space: missing voters and replicas are \
+             then replaced automatically",
         ),
         Report::Ended => Notice::normal(
             "RedundancyRestored",

@@ -100,7 +100,7 @@ impl Finding {
                 "ImagesInUse",
                 "images that are used or retained fill the disks: new ones are streamed without being stored",
             ),
-            false => ("False", "HasRoom", "the cache has room for new images"),
+            false => ("False", "HasRoom", "the cache has free space for new images"),
         };
         Self {
             kind: FULL,
@@ -157,11 +157,11 @@ impl PodConditions {
                 pods.items
             }
             Ok(Err(error)) => {
-                tracing::debug!(error = one_line(&error), "pods of the cache nodes not listed, retrying");
+                tracing::debug!(error = one_line(&error), "cannot list the cache node pods, retrying");
                 Vec::new()
             }
             Err(_elapsed) => {
-                tracing::debug!("list of the cache nodes' pods timed out, retrying");
+                tracing::debug!("listing the cache node pods timed out, retrying");
                 Vec::new()
             }
         }
@@ -193,14 +193,14 @@ impl PodConditions {
             Ok(Err(kube::Error::Api(status))) if status.is_forbidden() => {
                 if self.denied_at.replace(now).is_none() {
                     let error = status.message;
-                    tracing::warn!(error, "cache nodes' pods get no conditions");
+                    tracing::warn!(error, "cannot set conditions on the cache node pods");
                 }
             }
             Ok(Err(error)) => {
                 let error = one_line(&error);
-                tracing::debug!(error, "conditions of the cache nodes' pods not written, retrying");
+                tracing::debug!(error, "condition update of the cache node pods failed, retrying");
             }
-            Err(_elapsed) => tracing::debug!("conditions of the cache nodes' pods timed out, retrying"),
+            Err(_elapsed) => tracing::debug!("condition update of the cache node pods timed out, retrying"),
         }
     }
 

@@ -82,8 +82,8 @@ impl Fullness {
             return None;
         };
         let text = format!(
-            "{n_images} images were removed at once, which may have been a mistake, so they stay on the disks for a day. \
-             Create their CachedImages again to keep them, or run kubectl kuik gc to free their space now"
+            "{n_images} images were removed together, which may have been a mistake, so they stay on the disks for a \
+             day. Create their CachedImages again to keep them, or run kubectl kuik gc to reclaim their space now"
         );
         Some(Notice::warning("RemovalDelayed", text))
     }
@@ -104,12 +104,12 @@ fn notice(report: Report, shortage: Option<&Shortage>) -> Notice {
         Report::Exists => Notice::warning(
             "CacheFull",
             format!(
-                "pulls work, but new images are not stored, or with too few copies. Enlarge the volumes of the cache nodes, add \
-                 cache nodes, or remove spec.retain from CachedImages. The images that are used or retained need more \
-                 space{details}"
+                "pulls work, but new images are not stored, or with too few replicas. Enlarge the volumes of the cache \
+                 nodes, add cache nodes, or remove spec.retain from CachedImages. The images that are used or retained \
+                 need more space{details}"
             ),
         ),
-        Report::Ended => Notice::normal("CacheHasRoom", "the cache has room for new images again"),
+        Report::Ended => Notice::normal("CacheHasRoom", "the cache has free space for new images again"),
     }
 }
 

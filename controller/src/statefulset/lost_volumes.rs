@@ -93,7 +93,7 @@ fn replaced_notice(volume: &LostVolume) -> Notice {
     } = volume;
     let text = format!(
         "deleted claim {claim} and pod {pod}, because {machine} has left the cluster: the new cache node gets another \
-         volume, and takes over the vote and the copies of the lost one"
+         volume, and takes over the vote and the replicas of the lost cache node"
     );
     Notice::normal("VolumeReplaced", text)
 }
@@ -142,9 +142,9 @@ impl Watch {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {
                         let error = one_line(&error);
-                        tracing::warn!(error, "search for lost volumes of cache nodes failed, retrying");
+                        tracing::warn!(error, "scan for lost volumes of cache nodes failed, retrying");
                     }
-                    Err(_elapsed) => tracing::warn!("search for lost volumes of cache nodes timed out, retrying"),
+                    Err(_elapsed) => tracing::warn!("scan for lost volumes of cache nodes timed out, retrying"),
                 }
             }
             sleep(CHECK_INTERVAL).await;
@@ -217,8 +217,8 @@ impl Watch {
             false => "",
         };
         let outcome = match replicas {
-            1 => "The cache then begins again, empty",
-            _ => "The new cache node takes over the vote and the copies of the lost one by itself",
+            1 => "The cache then starts empty",
+            _ => "The new cache node automatically takes over the vote and the replicas of the lost cache node",
         };
         let text = format!(
             "pod {pod} cannot start: its volume {volume} (claim {claim}) is on {machine}, which has left the cluster. If it \

@@ -50,7 +50,8 @@ async fn check(client: &Client, install: &Install) -> Result<(), kube::Error> {
             ..set.object_ref(&())
         };
         let text = format!(
-            "a cache node loses its images with its pod, and the cache is empty if all their machines fail at once: {words}"
+            "a cache node loses its images with its pod, and the cache is empty if the machines of all cache nodes \
+             fail together: {words}"
         );
         tracing::warn!(
             statefulset = set.name_any(),

@@ -43,14 +43,14 @@ impl CopyProgress {
         let report = self.missing.observe(missing.map(|missing| missing.blobs > 0), now)?;
         Some(match report {
             Report::Exists => Notice::normal("CopyingImages", copying_text(missing.unwrap_or_default())),
-            Report::Ended => Notice::normal("ImagesCopied", "every cache node has all its copies"),
+            Report::Ended => Notice::normal("ImagesCopied", "every cache node has all its replicas"),
         })
     }
 }
 
 fn copying_text(missing: MissingCopies) -> String {
     let (blobs, size) = (missing.blobs, proto::units::size(missing.bytes));
-    format!("{size} of copies are missing ({blobs} blobs): the cache nodes make them as long as their disks have space")
+    format!("{size} of replicas are missing ({blobs} blobs): the cache nodes copy them while they have free space")
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ async fn send_repeatedly(
         let replies = sent.as_deref().unwrap_or_default();
         needs_room.send_replace(free_space::of(replies, size.replicas));
         if sent.is_ok() && !is_accepted {
-            tracing::info!(replicas = size.replicas, "cache nodes know how many there should be");
+            tracing::info!(replicas = size.replicas, "cache nodes accepted the cluster size");
         }
         is_accepted = sent.is_ok();
         let pause = match sent {
@@ -123,7 +123,7 @@ async fn send_repeatedly(
                     tracing::warn!(
                         error,
                         replicas = size.replicas,
-                        "no cache node accepts the number of cache nodes, retrying"
+                        "no cache node accepts the cluster size, retrying"
                     );
                 }
                 RETRY_AFTER

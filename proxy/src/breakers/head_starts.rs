@@ -74,7 +74,7 @@ impl HeadStarts {
                 tracing::warn!(
                     upstream = %host,
                     hint = "look for a firewall or network policy between them",
-                    "source answers this node but not the cache nodes"
+                    "source registry responds to this proxy but not to the cache nodes"
                 );
             }
             _ => {}

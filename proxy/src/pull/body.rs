@@ -187,7 +187,7 @@ impl<S: Supply> Body<S> {
         self.request.is_resumed = true;
         let has_sent_corrupt = failure == Failure::Invalid && self.progress.has_sent();
         if self.resumes > RESUMES_MAX || has_sent_corrupt {
-            tracing::warn!(digest = %self.request.digest, supplier = ?self.supplier, ?failure, "body cut short");
+            tracing::warn!(digest = %self.request.digest, supplier = ?self.supplier, ?failure, "body truncated");
             return Err(Refusal::Unavailable);
         }
         let moved = std::mem::take(&mut self.moved);

@@ -143,7 +143,7 @@ impl<S: Supply> Pull<S> {
     }
 
     fn failed(&self, supplier: Supplier, failure: Failure, search: &mut Search) {
-        tracing::debug!(?supplier, ?failure, "supplier failed");
+        tracing::debug!(?supplier, ?failure, "backend failed");
         self.breakers.failed(supplier, search.host(), failure, Instant::now());
         search.failed(supplier, failure);
     }

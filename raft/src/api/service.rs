@@ -357,7 +357,7 @@ async fn allocate(handle: &MetaHandle, request: pb::JoinRequest) -> Result<pb::J
         .map_err(|error| Failure::Internal.status(error.to_string()))?
         .is_none()
     {
-        return Err(Failure::Unavailable.status("the founder is not registered here yet"));
+        return Err(Failure::Unavailable.status("the bootstrap node is not registered here yet"));
     }
     let nonce = request
         .nonce

@@ -181,7 +181,7 @@ pub(super) fn parse(text: &str) -> io::Result<Identity> {
     let document: Document = serde_json::from_str(text).map_err(invalid)?;
     if document.version != FORMAT_VERSION {
         return Err(invalid(format!(
-            "{IDENTITY} has version {}, this program reads {FORMAT_VERSION}",
+            "{IDENTITY} has version {}, this binary reads {FORMAT_VERSION}",
             document.version
         )));
     }

@@ -47,7 +47,7 @@ impl DataDir {
         if self.loss()?.is_some() {
             self.keep_identity()?;
         }
-        tracing::warn!("continuing the cluster with the state of a backup");
+        tracing::warn!("restoring the cluster from a backup");
         fs::remove_dir_all(&restored)
     }
 }

@@ -46,13 +46,15 @@ impl FoundingWait {
         }
         // Nodes may have been added since the configuration was written, and they may all be unreachable.
         if !config.search.is_empty() && n_nodes.is_none() {
-            return Some("waiting for a controller to say how many cache nodes there are: check its pods".to_owned());
+            return Some(
+                "waiting for a controller to report the number of cache nodes: check the controller pods".to_owned(),
+            );
         }
         // A node that was removed recently may still have the data of the cluster.
         let has_removed = config.others_of(n_nodes).len() < config.other_peers().count();
         let wait = config.recover_after;
         (has_removed && since.elapsed() < wait)
-            .then(|| format!("no cluster found, founding one after {wait:?} unless a node that was removed has one"))
+            .then(|| format!("no cluster found, bootstrapping one after {wait:?} unless a removed node has one"))
     }
 }
 

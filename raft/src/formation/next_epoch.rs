@@ -49,10 +49,14 @@ pub(crate) async fn begin_planned_epoch(
     // If an earlier attempt crashed halfway, this node already belongs to the next epoch.
     let has_begun = member.cluster == next.cluster;
     if !has_begun && let Err(reason) = check_need(config, &next, member.cluster, dependencies).await {
-        tracing::warn!(reason, "plan dropped, the cluster does not begin a new epoch now");
+        tracing::warn!(reason, "planned recovery cancelled");
         return directory.forget_epoch().map_err(OpenError::Identity);
     }
-    tracing::warn!(cluster = %next.cluster, node = config.ordinal, "continuing the cluster with the state of this node");
+    tracing::warn!(
+        cluster = %next.cluster,
+        node = config.ordinal,
+        "recovering the cluster from the state of this node"
+    );
     let founder = Member {
         cluster: next.cluster,
         node: member.node,

@@ -122,10 +122,12 @@ pub(super) fn plan(config: &Config, n_nodes: Option<u32>, peers: &PeerStates) ->
     }
     let wait = |reason: String| Ok(Plan::Wait { reason });
     if config.ordinal != FOUNDER_ORDINAL {
-        return wait(format!("no member responds; node {FOUNDER_ORDINAL} founds the cluster"));
+        return wait(format!(
+            "no member responds; only node {FOUNDER_ORDINAL} may bootstrap the cluster"
+        ));
     }
     if !config.allow_genesis {
-        return wait("no member responds, and founding a cluster is not allowed".to_owned());
+        return wait("no member responds, and bootstrapping a cluster is not allowed".to_owned());
     }
     for peer in config.others_of(n_nodes) {
         match peers.get(&peer.address).copied().flatten() {
@@ -140,7 +142,9 @@ pub(super) fn plan(config: &Config, n_nodes: Option<u32>, peers: &PeerStates) ->
             _ => {
                 let advice = match n_nodes {
                     Some(_) => "it may have the data of a cluster, so start it",
-                    None if !config.search.is_empty() => "if it was removed, a controller says so: check its pods",
+                    None if !config.search.is_empty() => {
+                        "if it was removed, a controller must report that: check the controller pods"
+                    }
                     None => "if it was removed, reduce the number of nodes in the configuration too",
                 };
                 return wait(format!("{} does not respond; {advice}", peer.address));

@@ -91,7 +91,7 @@ pub(super) fn check(node: &Survivor<'_>, peers: &PeerStates) -> Result<WayOut, H
             return Ok(WayOut::Join(other.cluster));
         }
         if !node.epoch.continues(&epoch) {
-            return not_this_node(format!("{address} is in a later epoch and continues the cluster"));
+            return not_this_node(format!("{address} is in a later epoch and recovers the cluster"));
         }
     }
     let lost = lost(node, peers);
@@ -104,7 +104,7 @@ pub(super) fn check(node: &Survivor<'_>, peers: &PeerStates) -> Result<WayOut, H
     let mut others = members(peers).filter(|(_, other)| other.cluster == node.member.cluster);
     match others.find(|(_, other)| rank(other.last_log, other.node) > own) {
         Some((address, _)) => not_this_node(format!(
-            "{address} has at least as long a log and continues the cluster"
+            "{address} has at least as long a log, so that node recovers the cluster"
         )),
         None => Ok(WayOut::Continue(lost)),
     }
@@ -285,7 +285,7 @@ mod tests {
             let continues = |id: &u64| outage.check(*id).and_then(WayOut::without_a_person).is_ok();
             let survivors: Vec<u64> = outage.ids(outage.alive()).filter(continues).collect();
             n_recovered += survivors.len();
-            assert!(survivors.len() <= 1, "{survivors:?} continue the cluster, each alone");
+            assert!(survivors.len() <= 1, "{survivors:?} recover the cluster, each alone");
             // All nodes that are down may return with their disks, and the network too.
             let n_old = outage.ids(!outage.replaced).count() as u64;
             let has_old_majority = n_old * 2 > outage.n_voters;
@@ -309,7 +309,7 @@ mod tests {
             };
             let survivors: Vec<u64> = outage.ids(outage.alive()).filter(continues).collect();
             n_recovered += survivors.len();
-            assert!(survivors.len() <= 1, "{survivors:?} continue the cluster, each alone");
+            assert!(survivors.len() <= 1, "{survivors:?} recover the cluster, each alone");
             let has_old_majority = outage.ids(outage.alive()).count() as u64 * 2 > outage.n_voters;
             assert!(
                 survivors.is_empty() || !has_old_majority,

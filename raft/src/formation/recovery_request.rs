@@ -54,7 +54,9 @@ impl ClusterWatch {
     fn decide(&self, node: &Survivor<'_>, peers: &PeerStates, names: &Names, request: &pb::RecoverRequest) -> Verdict {
         let lost = match recovery::check(node, peers) {
             Ok(WayOut::Continue(lost)) => lost,
-            Ok(WayOut::Join(cluster)) => return Verdict::NotNeeded(format!("cluster {cluster} continues this one")),
+            Ok(WayOut::Join(cluster)) => {
+                return Verdict::NotNeeded(format!("this cluster was already recovered as cluster {cluster}"));
+            }
             Err(hold) => return refusal(&hold),
         };
         let found = names_of(&lost, node, names);

@@ -12,7 +12,7 @@ impl WaitReason {
         self.0.send_if_modified(|known| {
             let is_new = *known != reason;
             if is_new {
-                tracing::info!(reason, "waiting to join or found a cluster");
+                tracing::info!(reason, "waiting to join or bootstrap a cluster");
                 *known = reason;
             }
             is_new

@@ -63,9 +63,9 @@ impl RecoveryWait {
             Ok(way_out) => {
                 self.n_missed = 0;
                 let since = *self.since.get_or_insert_with(|| {
-                    tracing::warn!(?way_out, after = ?wanted, "quorum lost for good unless lost disks return");
+                    tracing::warn!(?way_out, after = ?wanted, "majority of disks lost, automatic recovery scheduled");
                     self.reason = format!(
-                        "most disks are lost: the cluster continues without them once that has lasted for {wanted:?}"
+                        "most disks are lost: the cluster recovers automatically unless they return within {wanted:?}"
                     );
                     Instant::now()
                 });
@@ -82,7 +82,7 @@ impl RecoveryWait {
         };
         self.since = None;
         if reason != self.reason && !is_fine {
-            tracing::warn!(reason, "no quorum, and this node cannot continue the cluster alone");
+            tracing::warn!(reason, "no quorum, and this node cannot recover the cluster alone");
             self.reason = reason;
         }
         None
@@ -215,7 +215,7 @@ impl ClusterWatch {
         let not_this_node = |reason: &str| Hold::NotThisNode(reason.to_owned());
         if self.dependencies.disk.room() > LogRoom::Enough {
             return Err(not_this_node(
-                "the disk of this node is nearly full, so it cannot continue the cluster",
+                "the disk of this node is nearly full, so it cannot recover the cluster",
             ));
         }
         let status = self.handle.status().borrow().clone();
@@ -263,7 +263,7 @@ impl ClusterWatch {
     /// Ends the process. The next process begins the planned epoch.
     pub(super) fn restart(&self) {
         self.dependencies.on_fatal.restart(
-            "most voters have lost their disks: restarting to continue the cluster with the state of this node",
+            "most voters have lost their disks: restarting to recover the cluster from the state of this node",
         );
     }
 

@@ -67,7 +67,7 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
             tracing::error!(
                 index,
                 action = EMPTY_THE_DISK,
-                "the state of this node differs from that of the others"
+                "the state of this node differs from that of the other nodes"
             );
         }
     }

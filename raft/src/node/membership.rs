@@ -142,7 +142,7 @@ async fn step<RT: Runtime, S: StateStore>(node: &Node<RT, S>, leadership: &mut L
             make(node, &metrics, ChangeMembers::RemoveNodes(nodes)).await;
         }
         Some(Change::HandOver) => {
-            tracing::info!("this node leaves the cluster, transferring leadership");
+            tracing::info!("this node is being decommissioned, transferring leadership");
             node.hand_over_once(tried, Duration::ZERO).await;
         }
         None => {}
@@ -157,7 +157,7 @@ async fn make<RT: Runtime, S: StateStore>(
     kill_point!("members-change-decided");
     match change(node, metrics, changes.clone()).await {
         Ok(()) => tracing::info!(%changes, "cluster members changed"),
-        Err(error) => tracing::debug!(?error, %changes, "change of the cluster members failed, retrying"),
+        Err(error) => tracing::debug!(?error, %changes, "membership change failed, retrying"),
     }
 }
 

@@ -48,7 +48,7 @@ pub async fn open_or_rejoin(
             directory.keep_identity().map_err(OpenError::Identity)?;
         }
         Err(refused) => {
-            tracing::error!(reason = %refused, "not joined as a new node, trying again at the next start");
+            tracing::error!(reason = %refused, "cannot rejoin as a new node, retrying at the next start");
             return Err(error);
         }
     }
@@ -102,7 +102,7 @@ impl OnFatal for MarkLost {
 
     fn lost_disk(&self, reason: &str, successor: Option<ClusterId>) {
         if let Err(error) = self.directory.mark_lost(reason, successor) {
-            tracing::error!(%error, "loss of the disk not recorded on it");
+            tracing::error!(%error, "cannot mark the disk as lost");
         }
         self.on_fatal.lost_disk(reason, successor);
     }

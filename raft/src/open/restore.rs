@@ -64,7 +64,7 @@ pub enum RestoreError {
         level: FeatureLevel,
     },
     /// Nodes of the previous version would not follow.
-    #[error("the last upgrade can still be rolled back: end that with kuik finalize-upgrade, then restore the backup")]
+    #[error("the last upgrade can still be rolled back: run kuik finalize-upgrade, then restore the backup")]
     NotSettled,
     /// Without a quorum, the backup can only replace the state, and it is unknown how much the cluster would lose.
     #[error(
@@ -77,7 +77,7 @@ pub enum RestoreError {
     WouldForget(Missing),
     /// The node's current state cannot be read, so it is unknown which cluster the backup would recover.
     #[error(
-        "read the present state in {}: try again, or restore the backup on another node or an empty disk",
+        "read the current state in {}: try again, or restore the backup on another node or an empty disk",
         path.display()
     )]
     Current {

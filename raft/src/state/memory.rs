@@ -141,7 +141,7 @@ impl StateStore for MemoryStore {
     fn receive(&self, manifest: Manifest, kept_files: BTreeSet<String>) -> io::Result<SnapshotWriter> {
         match kept_files.first() {
             Some(name) => Err(io::Error::other(format!(
-                "the sender left out {name}, but a store in memory keeps no files"
+                "the sender left out {name}, but an in-memory state store keeps no files"
             ))),
             None => SnapshotWriter::to_memory(manifest),
         }

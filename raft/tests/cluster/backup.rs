@@ -54,7 +54,7 @@ async fn the_cluster_continues_with_a_backup() {
     nodes[2].kill().await;
     nodes[2].start().await.unwrap();
     for node in &mut nodes[..2] {
-        assert!(ends(node).await.contains("continues as"));
+        assert!(ends(node).await.contains("was recovered as"));
         restart(node).await;
     }
 
@@ -170,6 +170,6 @@ async fn restore_is_refused_if_the_cluster_of_the_node_is_unknown() {
     let refused = raft::restore(&nodes[0].config, path(&nodes[0]), &mut &*backup);
 
     let message = refused.unwrap_err().to_string();
-    assert!(message.starts_with("read the present state"), "{message}");
+    assert!(message.starts_with("read the current state"), "{message}");
     assert!(!path(&nodes[0]).join("restored").exists());
 }

@@ -45,7 +45,7 @@ async fn lose_disks(nodes: &mut [TestNode], lost: &[usize]) {
     }
 }
 
-/// Starts the nodes at these indexes. They become members once a survivor continues the cluster.
+/// Starts the nodes at these indexes. They become members once a survivor recovers the cluster.
 async fn start_with_survivor(nodes: &mut [TestNode], survivor: usize) {
     let (before, rest) = nodes.split_at_mut(survivor);
     let (survivor, after) = rest.split_first_mut().unwrap();
@@ -53,7 +53,7 @@ async fn start_with_survivor(nodes: &mut [TestNode], survivor: usize) {
     let starts = futures::future::join_all(others.map(TestNode::start));
     let continues = async {
         let reason = ends(survivor).await;
-        assert!(reason.contains("continue the cluster"), "{reason}");
+        assert!(reason.contains("recover the cluster"), "{reason}");
         restart(survivor).await;
     };
     let (started, ()) = tokio::join!(starts, continues);
@@ -102,7 +102,7 @@ async fn the_leader_and_a_follower_of_five_continue() {
     lose_disks(&mut nodes, &lost).await;
     start_with_survivor(&mut nodes, survivor).await;
     // It finds the next epoch, and joins it with a new identity.
-    assert!(ends(&nodes[follower]).await.contains("continues as"));
+    assert!(ends(&nodes[follower]).await.contains("was recovered as"));
     restart(&mut nodes[follower]).await;
 
     for node in &nodes {
@@ -128,7 +128,7 @@ async fn no_epoch_begins_if_the_lost_disks_return_before_the_survivor_restarts()
         let starts = futures::future::join_all(others.iter_mut().map(TestNode::start));
         tokio::select! {
             _ = starts => panic!("nothing can be joined without a quorum"),
-            reason = ends(survivor) => assert!(reason.contains("continue the cluster"), "{reason}"),
+            reason = ends(survivor) => assert!(reason.contains("recover the cluster"), "{reason}"),
         }
     }
     survivor.kill().await;
@@ -173,7 +173,7 @@ async fn cluster_without_a_dead_machine_continues_when_a_person_says_so() {
         let is_silent = |reason: &String| reason.contains("does not respond");
         let waited = tokio::time::timeout(TIMEOUT, reason.wait_for(is_silent)).await;
         waited
-            .expect("the node says why it does not continue the cluster")
+            .expect("the node says why it does not recover the cluster")
             .unwrap();
         let nodes = vec!["1".to_owned(), "2".to_owned()];
         let found = LostDisks { nodes };
@@ -182,7 +182,7 @@ async fn cluster_without_a_dead_machine_continues_when_a_person_says_so() {
         }
         assert!(survivor.fatal.reasons().is_empty(), "node 2 may return");
         assert_eq!(recover(survivor, &["2", "1"]).await, Verdict::Begun(found));
-        assert!(ends(survivor).await.contains("continue the cluster"));
+        assert!(ends(survivor).await.contains("recover the cluster"));
         restart(survivor).await;
     };
     let (joined, ()) = tokio::join!(others[0].start(), recovers);
@@ -190,7 +190,7 @@ async fn cluster_without_a_dead_machine_continues_when_a_person_says_so() {
 
     // The person was wrong.
     nodes[2].start().await.unwrap_err();
-    assert!(ends(&nodes[2]).await.contains("continues as"));
+    assert!(ends(&nodes[2]).await.contains("was recovered as"));
     restart(&mut nodes[2]).await;
     for node in &nodes {
         node.wait_until("three voters", |status| {
@@ -223,7 +223,7 @@ async fn the_survivor_returns_to_the_last_epoch_if_all_lost_disks_return() {
 
     let started = futures::future::join_all(nodes.iter_mut().map(TestNode::start)).await;
     started.into_iter().for_each(|result| result.unwrap());
-    assert!(ends(&nodes[0]).await.contains("continues as"));
+    assert!(ends(&nodes[0]).await.contains("was recovered as"));
     restart(&mut nodes[0]).await;
 
     for node in &nodes {
@@ -256,7 +256,7 @@ async fn nodes_with_disks_of_the_last_epoch_join_the_next_one() {
     assert!(matches!(before, Some(Identity { member: Some(member), .. }) if member.cluster != cluster));
     nodes[2].disk = returning.clone();
     nodes[2].start().await.unwrap_err();
-    assert!(ends(&nodes[2]).await.contains("continues as"));
+    assert!(ends(&nodes[2]).await.contains("was recovered as"));
 
     // The next epoch is away, and this disk is intact: its node serves what it has.
     nodes[0].kill().await;
@@ -265,7 +265,7 @@ async fn nodes_with_disks_of_the_last_epoch_join_the_next_one() {
     assert_ne!(nodes[2].handle().member().cluster, cluster);
     nodes[0].start().await.unwrap();
     nodes[1].start().await.unwrap();
-    assert!(ends(&nodes[2]).await.contains("continues as"));
+    assert!(ends(&nodes[2]).await.contains("was recovered as"));
     restart(&mut nodes[2]).await;
 
     assert_eq!(nodes[2].handle().member().cluster, cluster);

@@ -81,7 +81,7 @@ impl Reader {
             if let Some(why) = problem
                 && self.logged_problems.is_new(format!("{secret}: {why}"))
             {
-                tracing::warn!(%secret, %why, "pull secret not readable, or only in part");
+                tracing::warn!(%secret, %why, "pull secret partly or wholly unreadable");
             }
             credentials.extend(fitting.into_iter().map(|login| Credential {
                 username: login.username.0,
