@@ -13,6 +13,8 @@ use oci::Repository;
 use tokio::sync::mpsc;
 use upstream::{DelegatedAuthorizations, RegistryClient, UpstreamSection};
 
+use crate::backend_client::Supply;
+use crate::backend_client::network::{NODES_TO_SOURCE, NetworkSupply};
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
 use crate::config::Config;
@@ -25,8 +27,6 @@ use crate::missed_manifests::MissedManifests;
 use crate::node_memory::NodeMemory;
 use crate::pull::Pull;
 use crate::registry::ProxyRegistry;
-use crate::supply::Supply;
-use crate::supply::network::{NODES_TO_SOURCE, NetworkSupply};
 use crate::tag_tokens::TagTokens;
 
 /// Reasons why the proxy cannot start.

@@ -6,7 +6,7 @@
 //! through.
 
 mod breaker;
-mod head_starts;
+mod hedge_delays;
 mod slow_sources;
 
 use std::collections::{BTreeMap, HashMap};
@@ -17,13 +17,13 @@ use oci::SourceHost;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use crate::backend::{Ordinal, Supplier};
 use crate::failure::Failure;
 use crate::metrics::{BreakerChange, Metrics};
-use crate::supplier::{Ordinal, Supplier};
 use breaker::{Breaker, Fault};
-pub(crate) use head_starts::{Content, HEAD_START, HeadStarts, Target, Winner};
+pub(crate) use hedge_delays::{Content, HEAD_START, HeadStarts, Target, Winner};
 #[cfg(test)]
-pub(crate) use head_starts::{HEAD_START_LONG, HEAD_START_SHORT};
+pub(crate) use hedge_delays::{HEAD_START_LONG, HEAD_START_SHORT};
 use slow_sources::SlowSources;
 
 /// Maximum number of source registries with a breaker; a node pulls from a dozen.

@@ -9,8 +9,8 @@ use meta::placement;
 use proto::node_list::{KnownNodes, ListedNode, NodeList};
 use upstream::NodeUrl;
 
+use crate::backend::Ordinal;
 use crate::config::NodeAddress;
-use crate::supplier::Ordinal;
 
 /// The cache nodes, with the URLs of their registry ports.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! The ways in which a cache node or a source registry fails a request.
 
-use crate::supplier::Supplier;
+use crate::backend::Supplier;
 
 /// How a backend failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

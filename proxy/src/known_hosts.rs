@@ -16,8 +16,8 @@ use proto::access::TierFacts;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+use crate::backend_client::Supply;
 use crate::pull::Pull;
-use crate::supply::Supply;
 
 /// Interval between queries. After it, a host that a pod names for the first time can be written `host-port`.
 const QUERY_INTERVAL: Duration = Duration::from_secs(5);

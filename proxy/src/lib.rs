@@ -6,6 +6,8 @@
 //! It deliberately stores no content on disk, accepts no writes, and knows neither Raft nor how cache nodes store blobs.
 
 mod app;
+mod backend;
+mod backend_client;
 mod breakers;
 mod cache_nodes;
 pub mod check;
@@ -21,8 +23,6 @@ mod node_memory;
 mod pull;
 mod refusal;
 mod registry;
-mod supplier;
-mod supply;
 mod tag_tokens;
 
 pub use app::{Proxy, StartError, start};

@@ -9,8 +9,8 @@ use std::time::Duration;
 use distribution::Source;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
+use crate::backend::{Ordinal, Supplier};
 use crate::refusal::Refusal;
-use crate::supplier::{Ordinal, Supplier};
 
 /// How a request for content ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@
 
 mod body;
 mod hedging;
-mod next_supplier;
+mod next_backend;
 mod node_queries;
 mod progress;
 mod proof;
@@ -26,6 +26,10 @@ use tokio::time::Instant;
 pub(crate) use body::Body;
 use search::Search;
 
+use crate::backend_client::{
+    BlobRequest, BlobStat, ClientFallback, ManifestRequest, OpenBlob, Part, ReferrersRequest, Supplier, Supply,
+    SupplyFuture, TagsRequest,
+};
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
 use crate::delegated_tokens::DelegatedTokens;
@@ -33,10 +37,6 @@ use crate::failure::Failure;
 use crate::metrics::{Metrics, Outcome};
 use crate::missed_manifests::MissedManifests;
 use crate::refusal::Refusal;
-use crate::supply::{
-    BlobRequest, BlobStat, ClientFallback, ManifestRequest, OpenBlob, Part, ReferrersRequest, Supplier, Supply,
-    SupplyFuture, TagsRequest,
-};
 use crate::tag_tokens::{Judgement, TagTokens};
 
 /// The state that all pulls share.

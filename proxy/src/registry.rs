@@ -16,13 +16,13 @@ use futures::stream;
 use oci::{ByteRange, Repository, RepositoryName, SourceHost, only_host_and_port};
 use tokio::time::Instant;
 
+use crate::backend_client::{
+    BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, ReferrersRequest, Supply, TagsRequest,
+};
 use crate::http_totals::{HttpEnd, HttpTotals};
 use crate::known_hosts::KnownHosts;
 use crate::pull::{Body, Pull};
 use crate::refusal::Refusal;
-use crate::supply::{
-    BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, ReferrersRequest, Supply, TagsRequest,
-};
 
 /// The `Retry-After` of errors: long enough for a node to restart, short compared to a runtime's own back-off.
 const RETRY_AFTER: Duration = Duration::from_secs(1);

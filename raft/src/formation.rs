@@ -1,8 +1,6 @@
 //! How a node becomes a member: it bootstraps a cluster, joins a cluster, or returns to its own cluster.
 
-mod founding_wait;
-#[cfg(feature = "rocksdb")]
-pub(crate) mod join_anew;
+mod bootstrap_wait;
 mod joiner;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod next_epoch;
@@ -10,6 +8,8 @@ mod plan;
 mod probe;
 mod recovery;
 mod recovery_request;
+#[cfg(feature = "rocksdb")]
+pub(crate) mod rejoin;
 mod start;
 mod wait_reason;
 mod watch;
@@ -42,7 +42,7 @@ use crate::network::connect::{Connect, Peers};
 use crate::state::machine::StateMachine;
 use crate::state::store::StateStore;
 use crate::types::NodeInfo;
-use founding_wait::FoundingWait;
+use bootstrap_wait::FoundingWait;
 use joiner::Joiner;
 use plan::{Epoch, Plan, epochs, members, plan, replacement, successor};
 use start::RunningNode;

@@ -21,11 +21,11 @@ use super::Pull;
 use super::progress::{EndOutcome, FrameOutcome, JoinOutcome, Progress};
 use super::proof::Provenance;
 use super::search::Search;
+use crate::backend_client::network::NODES_TO_SOURCE;
+use crate::backend_client::{BlobRequest, Frames, OpenBlob, Supplier, Supply};
 use crate::failure::Failure;
 use crate::metrics::BodyEnd;
 use crate::refusal::Refusal;
-use crate::supply::network::NODES_TO_SOURCE;
-use crate::supply::{BlobRequest, Frames, OpenBlob, Supplier, Supply};
 
 /// Maximum number of backend changes within one body. If the cache nodes restart one by one during a 20 GB layer, it
 /// needs a handful.

@@ -15,10 +15,10 @@ use tokio::time::{Instant, timeout};
 use super::Pull;
 use super::node_queries::{TOKEN_DEADLINE_IN_PULL, TokenReply};
 use super::search::{Next, SHORT_SOURCE_TIMEOUT, Search};
+use crate::backend_client::{Supplier, Supply, SupplyFuture};
 use crate::breakers::{HEAD_START, Winner};
 use crate::failure::Failure;
 use crate::refusal::Refusal;
-use crate::supply::{Supplier, Supply, SupplyFuture};
 
 /// How long a cache node may still answer after the source registry has answered this proxy. A registry that was slow
 /// for everybody answers the cache node at about the same time, and should not have to send the same layer to every

@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Pull, manifest_key};
+use crate::backend_client::{Ordinal, Supply};
 use crate::failure::Failure;
 use crate::missed_manifests::{CacheOutcome, ManifestId};
-use crate::supply::{Ordinal, Supply};
 
 /// Maximum number of nodes per query. If a node has no answer, further nodes are unlikely to have one.
 const NODES_MAX: usize = 2;

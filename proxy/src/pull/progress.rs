@@ -8,7 +8,7 @@ use bytes::Bytes;
 use oci::{ByteRange, Digest};
 
 use super::proof::{Proof, Provenance, REREAD_BYTES_MAX};
-use crate::supply::{OpenBlob, Part};
+use crate::backend_client::{OpenBlob, Part};
 
 /// The state of one body.
 pub(super) struct Progress {

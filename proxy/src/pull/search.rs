@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::next_supplier::{self, SearchState, Step, SupplierState};
+use super::next_backend::{self, SearchState, Step, SupplierState};
 use super::node_queries::TokenReply;
+use crate::backend_client::{Ordinal, Supplier};
 use crate::breakers::{Breakers, Content, Target};
 use crate::failure::Failure;
 use crate::refusal::Refusal;
-use crate::supply::{Ordinal, Supplier};
 
 /// Maximum number of cache nodes per request: all nodes of a five-node cluster. Any node can serve or relay anything,
 /// so trying more would only delay the request to the source registry.
@@ -97,7 +97,7 @@ impl Search {
     /// Returns the next step.
     pub(crate) fn next(&mut self) -> Next {
         self.state.elapsed = self.elapsed();
-        let supplier = match next_supplier::next(&self.state) {
+        let supplier = match next_backend::next(&self.state) {
             Step::Node(position) => Supplier::Node(self.nodes[position]),
             Step::Upstream => Supplier::Upstream,
             Step::Answer(refusal) => return Next::Answer(refusal),

@@ -13,9 +13,9 @@ use distribution::Source;
 use oci::{ByteRange, Digest, RangeHeader, Repository};
 
 use super::*;
+use crate::backend_client::Ordinal;
+use crate::backend_client::scripted::{Behaviour, Break, Script, ScriptedSupply};
 use crate::cache_nodes::tests::nodes;
-use crate::supply::Ordinal;
-use crate::supply::scripted::{Behaviour, Break, Script, ScriptedSupply};
 
 const NODES: Ordinal = 3;
 

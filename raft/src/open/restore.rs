@@ -5,7 +5,7 @@
 //! Only blobs in the object store count as stored afterwards, since a backup cannot know which blobs are still on
 //! disks. The nodes then record the blobs that they have again.
 
-mod surroundings;
+mod carry_over;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -168,7 +168,7 @@ impl Unpacked {
         {
             return Err(RestoreError::NotSettled);
         }
-        surroundings::keep(&state, present.as_ref())?;
+        carry_over::keep(&state, present.as_ref())?;
         prepare(config, &scratch.directory, &state)?;
         drop(state);
         let restored = path.join(RESTORED);

@@ -8,8 +8,8 @@
 
 #[cfg(feature = "rocksdb")]
 mod backup;
+mod bootstrap;
 mod disk;
-mod founding;
 mod harness;
 mod lost_disk;
 #[cfg(feature = "rocksdb")]

@@ -1,4 +1,4 @@
-//! A cache node as a backend: translates between [`NodeClient`] and [`Supply`](crate::supply::Supply).
+//! A cache node as a backend: translates between [`NodeClient`] and [`Supply`](crate::backend_client::Supply).
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use upstream::{BodyStream, NodeCall, NodeClient, NodeManifest, NodeUrl, UpstreamError, node_failure, node_notes};
 
+use crate::backend_client::{BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, TagsRequest};
 use crate::failure::Failure;
-use crate::supply::{BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, TagsRequest};
 
 /// Maximum size of a list of tags or referrers, the same that `upstream` accepts from a registry.
 const LIST_BYTES_MAX: usize = 16 << 20;

@@ -1,11 +1,11 @@
-//! A source registry as a backend: translates between [`RegistryClient`] and [`Supply`](crate::supply::Supply).
+//! A source registry as a backend: translates between [`RegistryClient`] and [`Supply`](crate::backend_client::Supply).
 
 use distribution::{ManifestAnswer, Notes, ReferrersAnswer, Source, TagList};
 use futures::{StreamExt, stream};
 use upstream::{FailureStatus, ManifestHead, RegistryClient, UpstreamError};
 
+use crate::backend_client::{BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, TagsRequest};
 use crate::failure::Failure;
-use crate::supply::{BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, TagsRequest};
 
 pub(super) async fn manifest(client: &RegistryClient, request: &ManifestRequest) -> Result<ManifestAnswer, Failure> {
     if request.head {

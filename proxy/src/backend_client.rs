@@ -14,8 +14,8 @@ use futures::stream::{self, BoxStream, StreamExt};
 use oci::{Digest, ManifestReference, Repository, Tag};
 use proto::access::{SourceAuthorization, TierFacts};
 
+pub(crate) use crate::backend::{Ordinal, Supplier};
 use crate::failure::Failure;
-pub(crate) use crate::supplier::{Ordinal, Supplier};
 
 /// The frames of a body in order. Nothing follows an error.
 pub(crate) type Frames = BoxStream<'static, Result<Bytes, Failure>>;
