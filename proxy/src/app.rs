@@ -13,8 +13,8 @@ use oci::Repository;
 use tokio::sync::mpsc;
 use upstream::{DelegatedAuthorizations, RegistryClient, UpstreamSection};
 
-use crate::backend_client::Supply;
-use crate::backend_client::network::{NODES_TO_SOURCE, NetworkSupply};
+use crate::backend_client::BackendClient;
+use crate::backend_client::network::{NODES_TO_SOURCE, NetworkBackends};
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
 use crate::config::Config;
@@ -85,8 +85,8 @@ pub fn start(
     // The extra hop leaves a short time for the source registry after the cache nodes have timed out.
     let answer_max = registries.patience().manifest_behind(NODES_TO_SOURCE + 1);
     let cache_nodes = Arc::new(CacheNodes::new(&config.nodes, &config.seeds, tls.is_some()));
-    let has_tier = !cache_nodes.is_empty();
-    let supply = NetworkSupply::new(
+    let has_cache_nodes = !cache_nodes.is_empty();
+    let backends = NetworkBackends::new(
         Arc::clone(&cache_nodes),
         tls.as_ref(),
         config.node_name.clone(),
@@ -94,7 +94,7 @@ pub fn start(
         authorizations,
     );
     if let Some(socket) = &config.check_socket {
-        let memory = NodeMemory::beside(socket, Arc::clone(&cache_nodes), supply.node_client().clone());
+        let memory = NodeMemory::beside(socket, Arc::clone(&cache_nodes), backends.node_client().clone());
         memory.restore();
         spawn_until_stopped(shutdown.tasks(Phase::Work), "node memory", async move {
             match memory.keep().await {}
@@ -109,8 +109,8 @@ pub fn start(
         missed_manifests: MissedManifests::default(),
         metrics,
         next_host_limit: config.next_host_after,
-        source_patience: registries.patience().clone(),
-        supply,
+        source_timeouts: registries.patience().clone(),
+        backends,
         cache_nodes,
     });
     start_background(&pull, &known_hosts, token_requests, shutdown);
@@ -119,7 +119,7 @@ pub fn start(
         pull,
         totals: HttpTotals::default(),
         knows_host: Box::new(move |host| registries.knows(host) || hosts.knows(host)),
-        has_tier,
+        has_cache_nodes,
         known_hosts,
     });
     let bounds = Bounds {
@@ -134,7 +134,7 @@ pub fn start(
 
 /// Starts the background tasks: probes of unhealthy nodes, queries for known hosts, requests for delegated tokens, and
 /// requests to cache missed manifests.
-fn start_background<S: Supply>(
+fn start_background<S: BackendClient>(
     pull: &Arc<Pull<S>>,
     known_hosts: &Arc<KnownHosts>,
     token_requests: mpsc::Receiver<Repository>,
@@ -143,7 +143,7 @@ fn start_background<S: Supply>(
     let tasks = shutdown.tasks(Phase::Work);
     let probing = Arc::clone(pull);
     spawn_until_stopped(tasks, "node probes", async move {
-        probing.breakers.run_probes(|node| probing.supply.ping(node)).await;
+        probing.breakers.run_probes(|node| probing.backends.ping(node)).await;
     });
     let (querying, known_hosts) = (Arc::clone(pull), Arc::clone(known_hosts));
     spawn_until_stopped(tasks, "known hosts", async move {

@@ -5,7 +5,7 @@ pub(crate) type Ordinal = u32;
 
 /// A cache node or a source registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Supplier {
+pub(crate) enum Backend {
     /// A cache node.
     Node(Ordinal),
     /// The source registry of the requested content.

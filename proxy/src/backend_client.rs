@@ -1,4 +1,4 @@
-//! The trait [`Supply`]: all requests that a pull may send to cache nodes and source registries.
+//! The trait [`BackendClient`]: all requests that a pull may send to cache nodes and source registries.
 
 pub(crate) mod network;
 #[cfg(test)]
@@ -14,7 +14,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use oci::{Digest, ManifestReference, Repository, Tag};
 use proto::access::{SourceAuthorization, TierFacts};
 
-pub(crate) use crate::backend::{Ordinal, Supplier};
+pub(crate) use crate::backend::{Backend, Ordinal};
 use crate::failure::Failure;
 
 /// The frames of a body in order. Nothing follows an error.
@@ -31,25 +31,25 @@ pub(crate) type Frames = BoxStream<'static, Result<Bytes, Failure>>;
 ///   arrived.
 /// - The digest of a manifest has been verified against its bytes.
 /// - Dropping a future or a stream returns its connection or closes it.
-pub(crate) trait Supply: Send + Sync + 'static {
+pub(crate) trait BackendClient: Send + Sync + 'static {
     /// Fetches a manifest, or only its properties.
-    fn manifest<'a>(&'a self, from: Supplier, request: &'a ManifestRequest) -> SupplyFuture<'a, ManifestAnswer>;
+    fn manifest<'a>(&'a self, from: Backend, request: &'a ManifestRequest) -> BackendFuture<'a, ManifestAnswer>;
 
     /// Opens a blob at an offset.
-    fn blob<'a>(&'a self, from: Supplier, request: &'a BlobRequest, part: Part) -> SupplyFuture<'a, OpenBlob>;
+    fn blob<'a>(&'a self, from: Backend, request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob>;
 
     /// Fetches a blob's length without its bytes.
-    fn stat<'a>(&'a self, from: Supplier, request: &'a BlobRequest) -> SupplyFuture<'a, BlobStat>;
+    fn stat<'a>(&'a self, from: Backend, request: &'a BlobRequest) -> BackendFuture<'a, BlobStat>;
 
     /// Lists tags.
-    fn tags<'a>(&'a self, from: Supplier, request: &'a TagsRequest) -> SupplyFuture<'a, TagList>;
+    fn tags<'a>(&'a self, from: Backend, request: &'a TagsRequest) -> BackendFuture<'a, TagList>;
 
     /// Lists a manifest's referrers. `None` if the source registry does not support that, which counts as an answer.
     fn referrers<'a>(
         &'a self,
-        from: Supplier,
+        from: Backend,
         request: &'a ReferrersRequest,
-    ) -> SupplyFuture<'a, Option<ReferrersAnswer>>;
+    ) -> BackendFuture<'a, Option<ReferrersAnswer>>;
 
     /// Makes a cache node fetch and store a manifest, though no client waits for it.
     fn keep<'a>(
@@ -57,13 +57,13 @@ pub(crate) trait Supply: Send + Sync + 'static {
         node: Ordinal,
         repository: &'a Repository,
         reference: &'a ManifestReference,
-    ) -> SupplyFuture<'a, ()>;
+    ) -> BackendFuture<'a, ()>;
 
     /// Returns whether the backend verifies the bytes itself and sends them over an authenticated link.
-    fn trusts(&self, supplier: Supplier) -> bool;
+    fn trusts(&self, backend: Backend) -> bool;
 
     /// Queries a cache node for the facts that every proxy needs, within a second.
-    fn facts(&self, node: Ordinal) -> SupplyFuture<'_, TierFacts>;
+    fn facts(&self, node: Ordinal) -> BackendFuture<'_, TierFacts>;
 
     /// Requests a delegated token for a repository from a cache node, within `deadline`. [`Failure::Denied`] if this
     /// node may not use the repository.
@@ -72,7 +72,7 @@ pub(crate) trait Supply: Send + Sync + 'static {
         node: Ordinal,
         repository: &'a Repository,
         deadline: Duration,
-    ) -> SupplyFuture<'a, SourceAuthorization>;
+    ) -> BackendFuture<'a, SourceAuthorization>;
 
     /// Returns why the last requests for a repository failed.
     fn failure_reasons(&self, _: &Repository) -> FailureReasons {
@@ -84,7 +84,7 @@ pub(crate) trait Supply: Send + Sync + 'static {
 }
 
 /// The result of a request to a backend.
-pub(crate) type SupplyFuture<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+pub(crate) type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 
 /// The backends' human-readable reasons for failures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub(crate) enum ClientFallback {
     /// Any pod on the node can cause one, and the runtime has that pod's credentials for its next host.
     NextHost,
     /// A mirror request that gets the error immediately unless the content is cached.
-    NextHostAtOnce,
+    NextHostImmediately,
 }
 
 /// A request for a manifest.

@@ -17,13 +17,13 @@ use oci::SourceHost;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
-use crate::backend::{Ordinal, Supplier};
+use crate::backend::{Backend, Ordinal};
 use crate::failure::Failure;
 use crate::metrics::{BreakerChange, Metrics};
 use breaker::{Breaker, Fault};
-pub(crate) use hedge_delays::{Content, HEAD_START, HeadStarts, Target, Winner};
+pub(crate) use hedge_delays::{Content, HEDGE_DELAY, HedgeDelays, Target, Winner};
 #[cfg(test)]
-pub(crate) use hedge_delays::{HEAD_START_LONG, HEAD_START_SHORT};
+pub(crate) use hedge_delays::{HEDGE_DELAY_LONG, HEDGE_DELAY_SHORT};
 use slow_sources::SlowSources;
 
 /// Maximum number of source registries with a breaker; a node pulls from a dozen.
@@ -37,7 +37,7 @@ pub(crate) struct Breakers {
     opened: Notify,
     metrics: Metrics,
     /// How long to wait for a node before the source registry is queried as well.
-    pub(crate) head_starts: HeadStarts,
+    pub(crate) hedge_delays: HedgeDelays,
     /// The source registries that mirror requests do not wait for.
     pub(crate) slow_sources: SlowSources,
 }
@@ -57,7 +57,7 @@ impl Breakers {
             state: Mutex::default(),
             opened: Notify::new(),
             metrics,
-            head_starts: HeadStarts::default(),
+            hedge_delays: HedgeDelays::default(),
             slow_sources: SlowSources::default(),
         };
         breakers.set_nodes(nodes);
@@ -69,14 +69,14 @@ impl Breakers {
         let mut state = self.lock();
         for node in nodes {
             state.nodes.entry(*node).or_insert_with(|| {
-                self.metrics.breaker(Supplier::Node(*node), BreakerChange::Closed);
+                self.metrics.breaker(Backend::Node(*node), BreakerChange::Closed);
                 Breaker::default()
             });
         }
         state.nodes.retain(|node, _| {
             let stays = nodes.contains(node);
             if !stays {
-                self.metrics.breaker(Supplier::Node(*node), BreakerChange::Closed);
+                self.metrics.breaker(Backend::Node(*node), BreakerChange::Closed);
             }
             stays
         });
@@ -99,40 +99,40 @@ impl Breakers {
     }
 
     /// Records that a backend answered.
-    pub(crate) fn answered(&self, supplier: Supplier, host: &SourceHost) {
+    pub(crate) fn answered(&self, backend: Backend, host: &SourceHost) {
         let mut state = self.lock();
-        match supplier {
-            Supplier::Node(node) => {
+        match backend {
+            Backend::Node(node) => {
                 let Some(breaker) = state.nodes.get_mut(&node) else {
                     return;
                 };
                 if !breaker.is_closed() {
-                    self.metrics.breaker(supplier, BreakerChange::Closed);
+                    self.metrics.breaker(backend, BreakerChange::Closed);
                 }
                 breaker.succeeded();
             }
-            Supplier::Upstream => {
+            Backend::Upstream => {
                 if state.upstreams.remove(host).is_some_and(|breaker| !breaker.is_closed()) {
-                    self.metrics.breaker(supplier, BreakerChange::Closed);
+                    self.metrics.breaker(backend, BreakerChange::Closed);
                 }
             }
         }
     }
 
     /// Records how a backend failed. A failure that is a valid response, such as "not found", counts as an answer.
-    pub(crate) fn failed(&self, supplier: Supplier, host: &SourceHost, failure: Failure, now: Instant) {
-        let fault = match verdict(supplier, failure) {
+    pub(crate) fn failed(&self, backend: Backend, host: &SourceHost, failure: Failure, now: Instant) {
+        let fault = match verdict(backend, failure) {
             Verdict::Faulty(fault) => fault,
-            Verdict::Answered => return self.answered(supplier, host),
+            Verdict::Answered => return self.answered(backend, host),
             Verdict::Unknown => return,
         };
         let mut state = self.lock();
-        let breaker = match supplier {
-            Supplier::Node(node) => match state.nodes.get_mut(&node) {
+        let breaker = match backend {
+            Backend::Node(node) => match state.nodes.get_mut(&node) {
                 Some(breaker) => breaker,
                 None => return,
             },
-            Supplier::Upstream => {
+            Backend::Upstream => {
                 if state.upstreams.len() >= UPSTREAMS_MAX && !state.upstreams.contains_key(host) {
                     return;
                 }
@@ -142,11 +142,11 @@ impl Breakers {
         let was_closed = breaker.is_closed();
         breaker.failed(fault, now);
         if was_closed && !breaker.is_closed() {
-            self.metrics.breaker(supplier, BreakerChange::Opened);
-            match supplier {
-                Supplier::Node(node) => tracing::warn!(node, ?failure, "circuit breaker opened for cache node"),
+            self.metrics.breaker(backend, BreakerChange::Opened);
+            match backend {
+                Backend::Node(node) => tracing::warn!(node, ?failure, "circuit breaker opened for cache node"),
                 // The registry client has logged the cause.
-                Supplier::Upstream => {
+                Backend::Upstream => {
                     tracing::debug!(upstream = %host, ?failure, "circuit breaker opened for source registry");
                 }
             }
@@ -195,7 +195,7 @@ impl Breakers {
             return;
         }
         breaker.succeeded();
-        self.metrics.breaker(Supplier::Node(node), BreakerChange::Closed);
+        self.metrics.breaker(Backend::Node(node), BreakerChange::Closed);
         tracing::info!(node, "circuit breaker closed for cache node");
     }
 
@@ -213,18 +213,18 @@ enum Verdict {
     Unknown,
 }
 
-fn verdict(supplier: Supplier, failure: Failure) -> Verdict {
-    match (supplier, failure) {
-        (_, Failure::Unreachable) | (Supplier::Upstream, Failure::SourceTimedOut) => Verdict::Faulty(Fault::Dead),
-        (_, Failure::Unavailable | Failure::Invalid) | (Supplier::Upstream, Failure::SourceFailed) => {
+fn verdict(backend: Backend, failure: Failure) -> Verdict {
+    match (backend, failure) {
+        (_, Failure::Unreachable) | (Backend::Upstream, Failure::SourceTimedOut) => Verdict::Faulty(Fault::Dead),
+        (_, Failure::Unavailable | Failure::Invalid) | (Backend::Upstream, Failure::SourceFailed) => {
             Verdict::Faulty(Fault::Refusing)
         }
         // However many of its sources fail, the node's cached content is available.
-        (Supplier::Node(_), Failure::SourceFailed) => Verdict::Answered,
+        (Backend::Node(_), Failure::SourceFailed) => Verdict::Answered,
         (_, Failure::Outdated | Failure::CacheMiss | Failure::NotFound | Failure::Denied) => Verdict::Answered,
         // Either the node correctly waited for its source, or the node hangs and the proxy did not wait long enough to
         // find out.
-        (Supplier::Node(_), Failure::SourceTimedOut) => Verdict::Unknown,
+        (Backend::Node(_), Failure::SourceTimedOut) => Verdict::Unknown,
         (_, Failure::Forbidden) => Verdict::Unknown,
     }
 }

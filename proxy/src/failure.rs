@@ -1,6 +1,6 @@
 //! The ways in which a cache node or a source registry fails a request.
 
-use crate::backend::Supplier;
+use crate::backend::Backend;
 
 /// How a backend failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl Failure {
 
     /// Returns whether other credentials may help. To anonymous clients, some registries deny that a private repository
     /// exists.
-    pub(crate) fn may_lack_credentials(self, supplier: Supplier) -> bool {
-        self == Self::Denied || (self == Self::NotFound && supplier == Supplier::Upstream)
+    pub(crate) fn may_lack_credentials(self, backend: Backend) -> bool {
+        self == Self::Denied || (self == Self::NotFound && backend == Backend::Upstream)
     }
 }

@@ -16,7 +16,7 @@ use proto::access::TierFacts;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use crate::backend_client::Supply;
+use crate::backend_client::BackendClient;
 use crate::pull::Pull;
 
 /// Interval between queries. After it, a host that a pod names for the first time can be written `host-port`.
@@ -132,7 +132,7 @@ impl KnownHosts {
     }
 
     /// Queries the cache nodes regularly, until dropped.
-    pub(crate) async fn run<S: Supply>(&self, pull: &Pull<S>) -> Infallible {
+    pub(crate) async fn run<S: BackendClient>(&self, pull: &Pull<S>) -> Infallible {
         loop {
             let began = Instant::now();
             let facts = pull.facts(&self.node_name).await;

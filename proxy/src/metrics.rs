@@ -9,14 +9,14 @@ use std::time::Duration;
 use distribution::Source;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use crate::backend::{Ordinal, Supplier};
+use crate::backend::{Backend, Ordinal};
 use crate::refusal::Refusal;
 
 /// How a request for content ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// Answered with content from this backend, which got it from this source.
-    Found(Supplier, Source),
+    Found(Backend, Source),
     /// Answered without content.
     Refused(Refusal),
 }
@@ -68,8 +68,8 @@ impl Metrics {
     /// Registers all metrics with the recorder that is installed now.
     pub(crate) fn new() -> Self {
         let request = |outcome| counter!("kube_image_keeper_proxy_requests_total", "outcome" => outcome);
-        let bytes = |supplier| counter!("kube_image_keeper_proxy_sent_bytes_total", "supplier" => supplier);
-        let resumed = |supplier| counter!("kube_image_keeper_proxy_resumed_bodies_total", "supplier" => supplier);
+        let bytes = |backend| counter!("kube_image_keeper_proxy_sent_bytes_total", "supplier" => backend);
+        let resumed = |backend| counter!("kube_image_keeper_proxy_resumed_bodies_total", "supplier" => backend);
         let ended = |end| counter!("kube_image_keeper_proxy_bodies_total", "end" => end);
         Self(Arc::new(Handles {
             found_at_node: [request("node_local"), request("node_peer"), request("node_upstream")],
@@ -95,10 +95,10 @@ impl Metrics {
         let handles = &self.0;
         handles.first_byte.record(took.as_secs_f64());
         let counter = match outcome {
-            Outcome::Found(Supplier::Upstream, _) => &handles.found_upstream,
-            Outcome::Found(Supplier::Node(_), Source::Local) => &handles.found_at_node[0],
-            Outcome::Found(Supplier::Node(_), Source::Peer) => &handles.found_at_node[1],
-            Outcome::Found(Supplier::Node(_), Source::Upstream) => &handles.found_at_node[2],
+            Outcome::Found(Backend::Upstream, _) => &handles.found_upstream,
+            Outcome::Found(Backend::Node(_), Source::Local) => &handles.found_at_node[0],
+            Outcome::Found(Backend::Node(_), Source::Peer) => &handles.found_at_node[1],
+            Outcome::Found(Backend::Node(_), Source::Upstream) => &handles.found_at_node[2],
             Outcome::Refused(Refusal::NotFound) => &handles.refused[0],
             Outcome::Refused(Refusal::Denied) => &handles.refused[1],
             Outcome::Refused(Refusal::Unavailable) => &handles.refused[2],
@@ -108,18 +108,18 @@ impl Metrics {
     }
 
     /// Counts bytes that were sent to clients.
-    pub(crate) fn sent(&self, supplier: Supplier, n_bytes: u64) {
-        match supplier {
-            Supplier::Node(_) => self.0.bytes_from_nodes.increment(n_bytes),
-            Supplier::Upstream => self.0.bytes_from_upstream.increment(n_bytes),
+    pub(crate) fn sent(&self, backend: Backend, n_bytes: u64) {
+        match backend {
+            Backend::Node(_) => self.0.bytes_from_nodes.increment(n_bytes),
+            Backend::Upstream => self.0.bytes_from_upstream.increment(n_bytes),
         }
     }
 
     /// Counts a body that continues from another backend.
-    pub(crate) fn resumed(&self, supplier: Supplier) {
-        match supplier {
-            Supplier::Node(_) => self.0.resumed_at_node.increment(1),
-            Supplier::Upstream => self.0.resumed_upstream.increment(1),
+    pub(crate) fn resumed(&self, backend: Backend) {
+        match backend {
+            Backend::Node(_) => self.0.resumed_at_node.increment(1),
+            Backend::Upstream => self.0.resumed_upstream.increment(1),
         }
     }
 
@@ -134,12 +134,12 @@ impl Metrics {
     }
 
     /// Records that a breaker opened or closed.
-    pub(crate) fn breaker(&self, supplier: Supplier, change: BreakerChange) {
-        match (supplier, change) {
-            (Supplier::Node(node), BreakerChange::Opened) => breaker_gauge(node).set(1.0),
-            (Supplier::Node(node), BreakerChange::Closed) => breaker_gauge(node).set(0.0),
-            (Supplier::Upstream, BreakerChange::Opened) => self.0.opened_upstream.increment(1),
-            (Supplier::Upstream, BreakerChange::Closed) => {}
+    pub(crate) fn breaker(&self, backend: Backend, change: BreakerChange) {
+        match (backend, change) {
+            (Backend::Node(node), BreakerChange::Opened) => breaker_gauge(node).set(1.0),
+            (Backend::Node(node), BreakerChange::Closed) => breaker_gauge(node).set(0.0),
+            (Backend::Upstream, BreakerChange::Opened) => self.0.opened_upstream.increment(1),
+            (Backend::Upstream, BreakerChange::Closed) => {}
         }
     }
 }

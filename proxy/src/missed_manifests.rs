@@ -1,4 +1,4 @@
-//! Manifests that this proxy fetched from their source itself because no cache node could supply them.
+//! Manifests that this proxy fetched from their source itself because no cache node could serve them.
 //!
 //! The cache nodes store what they are asked for. So once they respond again, the proxy requests these manifests in the
 //! background, in the same way as for a pull. The cache nodes decide whether this node may have them, and whether the
@@ -63,7 +63,7 @@ struct Plan {
 }
 
 impl MissedManifests {
-    /// Adds a manifest that the cache nodes could not supply. Does not wait.
+    /// Adds a manifest that the cache nodes could not serve. Does not wait.
     pub(crate) fn add(&self, repository: &Repository, reference: &ManifestReference, now: Instant) {
         let manifest = (repository.clone(), reference.clone());
         let mut plans = self.lock();

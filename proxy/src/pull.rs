@@ -27,8 +27,8 @@ pub(crate) use body::Body;
 use search::Search;
 
 use crate::backend_client::{
-    BlobRequest, BlobStat, ClientFallback, ManifestRequest, OpenBlob, Part, ReferrersRequest, Supplier, Supply,
-    SupplyFuture, TagsRequest,
+    Backend, BackendClient, BackendFuture, BlobRequest, BlobStat, ClientFallback, ManifestRequest, OpenBlob, Part,
+    ReferrersRequest, TagsRequest,
 };
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
@@ -41,7 +41,7 @@ use crate::tag_tokens::{Judgement, TagTokens};
 
 /// The state that all pulls share.
 pub(crate) struct Pull<S> {
-    pub(crate) supply: S,
+    pub(crate) backends: S,
     pub(crate) cache_nodes: Arc<CacheNodes>,
     pub(crate) breakers: Breakers,
     pub(crate) tag_tokens: TagTokens,
@@ -51,10 +51,10 @@ pub(crate) struct Pull<S> {
     /// The timeout of a request whose client has a next host.
     pub(crate) next_host_limit: Duration,
     /// The timeouts that the cache nodes use for a source registry.
-    pub(crate) source_patience: upstream::Patience,
+    pub(crate) source_timeouts: upstream::Patience,
 }
 
-impl<S: Supply> Pull<S> {
+impl<S: BackendClient> Pull<S> {
     /// Finds a manifest by tag or digest.
     pub(crate) async fn manifest(&self, mut request: ManifestRequest) -> Result<ManifestAnswer, Refusal> {
         let tag = tag_of(&request.reference).cloned();
@@ -66,29 +66,29 @@ impl<S: Supply> Pull<S> {
         let mut behind = None;
         loop {
             let result = self
-                .find(&mut search, &|supplier| self.supply.manifest(supplier, &request))
+                .find(&mut search, &|backend| self.backends.manifest(backend, &request))
                 .await;
             match result {
-                Ok((supplier, answer)) if self.is_behind(&request, tag.as_ref(), &answer) => {
-                    search.failed(supplier, Failure::Outdated);
-                    behind.get_or_insert((supplier, answer));
+                Ok((backend, answer)) if self.is_behind(&request, tag.as_ref(), &answer) => {
+                    search.failed(backend, Failure::Outdated);
+                    behind.get_or_insert((backend, answer));
                 }
-                Ok((supplier, answer)) => {
-                    match supplier {
-                        Supplier::Node(_) => self.delegated_tokens.request(&request.repository, Instant::now()),
-                        Supplier::Upstream if self.cache_nodes.is_empty() => {}
-                        Supplier::Upstream => {
+                Ok((backend, answer)) => {
+                    match backend {
+                        Backend::Node(_) => self.delegated_tokens.request(&request.repository, Instant::now()),
+                        Backend::Upstream if self.cache_nodes.is_empty() => {}
+                        Backend::Upstream => {
                             self.missed_manifests
                                 .add(&request.repository, &request.reference, Instant::now());
                         }
                     }
-                    return Ok(self.answered(&search, supplier, answer));
+                    return Ok(self.answered(&search, backend, answer));
                 }
                 // No backend has a newer state: an old answer with a warning is better than none.
                 Err(_) if behind.is_some() => {
-                    let (supplier, mut answer) = behind.ok_or(Refusal::Unavailable)?;
+                    let (backend, mut answer) = behind.ok_or(Refusal::Unavailable)?;
                     answer.notes.warning = Some(Warning::Stale);
-                    return Ok(self.answered(&search, supplier, answer));
+                    return Ok(self.answered(&search, backend, answer));
                 }
                 Err(refusal) => {
                     // The client pulls the image from its next host, and the cache should still get it.
@@ -115,27 +115,27 @@ impl<S: Supply> Pull<S> {
             Some(range) => part_from_start(range),
         };
         let result = self
-            .find(&mut search, &|supplier| self.open(supplier, &request, part))
+            .find(&mut search, &|backend| self.open(backend, &request, part))
             .await;
-        let (supplier, opened) = result.map_err(|refusal| self.refused(&search, refusal))?;
+        let (backend, opened) = result.map_err(|refusal| self.refused(&search, refusal))?;
         let stat = BlobStat {
             size: opened.size,
             source: opened.source,
         };
         self.metrics
-            .answered(Outcome::Found(supplier, opened.source), search.elapsed());
-        Ok((stat, Body::new(Arc::clone(self), request, search, supplier, opened)))
+            .answered(Outcome::Found(backend, opened.source), search.elapsed());
+        Ok((stat, Body::new(Arc::clone(self), request, search, backend, opened)))
     }
 
     /// Finds a blob's properties without its bytes.
     pub(crate) async fn stat(&self, request: &BlobRequest) -> Result<BlobStat, Refusal> {
         let mut search = self.blob_search(request);
         let result = self
-            .find(&mut search, &|supplier| self.supply.stat(supplier, request))
+            .find(&mut search, &|backend| self.backends.stat(backend, request))
             .await;
-        let (supplier, stat) = result.map_err(|refusal| self.refused(&search, refusal))?;
+        let (backend, stat) = result.map_err(|refusal| self.refused(&search, refusal))?;
         self.metrics
-            .answered(Outcome::Found(supplier, stat.source), search.elapsed());
+            .answered(Outcome::Found(backend, stat.source), search.elapsed());
         Ok(stat)
     }
 
@@ -147,7 +147,7 @@ impl<S: Supply> Pull<S> {
             request.fallback,
         );
         let result = self
-            .find(&mut search, &|supplier| self.supply.tags(supplier, request))
+            .find(&mut search, &|backend| self.backends.tags(backend, request))
             .await;
         result.map(|(_, list)| list)
     }
@@ -160,26 +160,26 @@ impl<S: Supply> Pull<S> {
             request.fallback,
         );
         let result = self
-            .find(&mut search, &|supplier| self.supply.referrers(supplier, request))
+            .find(&mut search, &|backend| self.backends.referrers(backend, request))
             .await;
         result.map(|(_, answer)| answer)
     }
 
     /// Opens a blob. A source registry may send headers and then nothing, so its answer counts only with its first
     /// bytes.
-    fn open<'a>(&'a self, supplier: Supplier, request: &'a BlobRequest, part: Part) -> SupplyFuture<'a, OpenBlob> {
-        let opening = self.supply.blob(supplier, request, part);
-        match supplier {
-            Supplier::Node(_) => opening,
-            Supplier::Upstream => opening.and_then(OpenBlob::begun).boxed(),
+    fn open<'a>(&'a self, backend: Backend, request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob> {
+        let opening = self.backends.blob(backend, request, part);
+        match backend {
+            Backend::Node(_) => opening,
+            Backend::Upstream => opening.and_then(OpenBlob::begun).boxed(),
         }
     }
 
     fn search(&self, key: &[u8], repository: &Repository, fallback: ClientFallback) -> Search {
         let limit = (fallback != ClientFallback::None).then_some(self.next_host_limit);
         let mut search = Search::new(&self.cache_nodes.ranked(key), repository, &self.breakers, limit);
-        if fallback == ClientFallback::NextHostAtOnce {
-            search.failed(Supplier::Upstream, Failure::SourceTimedOut);
+        if fallback == ClientFallback::NextHostImmediately {
+            search.failed(Backend::Upstream, Failure::SourceTimedOut);
         }
         search
     }
@@ -201,7 +201,7 @@ impl<S: Supply> Pull<S> {
         range: RangeHeader,
     ) -> Result<Part, Refusal> {
         let (_, stat) = self
-            .find(search, &|supplier| self.supply.stat(supplier, request))
+            .find(search, &|backend| self.backends.stat(backend, request))
             .await?;
         Ok(match stat.size.map(|size| range.resolve(size)) {
             Some(ResolvedRange::Partial(range)) => part(range),
@@ -216,10 +216,9 @@ impl<S: Supply> Pull<S> {
         self.tag_tokens.judge(&request.repository, tag, index) == Judgement::Behind
     }
 
-    fn answered(&self, search: &Search, supplier: Supplier, answer: ManifestAnswer) -> ManifestAnswer {
+    fn answered(&self, search: &Search, backend: Backend, answer: ManifestAnswer) -> ManifestAnswer {
         let source = answer.notes.source.unwrap_or(distribution::Source::Upstream);
-        self.metrics
-            .answered(Outcome::Found(supplier, source), search.elapsed());
+        self.metrics.answered(Outcome::Found(backend, source), search.elapsed());
         answer
     }
 

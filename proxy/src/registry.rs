@@ -17,7 +17,8 @@ use oci::{ByteRange, Repository, RepositoryName, SourceHost, only_host_and_port}
 use tokio::time::Instant;
 
 use crate::backend_client::{
-    BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, ReferrersRequest, Supply, TagsRequest,
+    BackendClient, BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, ReferrersRequest,
+    TagsRequest,
 };
 use crate::http_totals::{HttpEnd, HttpTotals};
 use crate::known_hosts::KnownHosts;
@@ -35,7 +36,7 @@ pub(crate) struct ProxyRegistry<S> {
     /// write as `host-port`, or a host whose own name looks like `host-port`.
     pub(crate) knows_host: Box<dyn Fn(&SourceHost) -> bool + Send + Sync>,
     /// Whether there are cache nodes, which know the registries in pods.
-    pub(crate) has_tier: bool,
+    pub(crate) has_cache_nodes: bool,
     /// The hosts that the cache nodes know; refreshed if a path may name an unknown host.
     pub(crate) known_hosts: Arc<KnownHosts>,
 }
@@ -64,7 +65,7 @@ impl<S> ProxyRegistry<S> {
         let slow_sources = &self.pull.breakers.slow_sources;
         match context.ns {
             None => ClientFallback::None,
-            Some(_) if slow_sources.contains(repository, Instant::now()) => ClientFallback::NextHostAtOnce,
+            Some(_) if slow_sources.contains(repository, Instant::now()) => ClientFallback::NextHostImmediately,
             Some(_) => ClientFallback::NextHost,
         }
     }
@@ -72,7 +73,10 @@ impl<S> ProxyRegistry<S> {
     /// Returns whether a path that begins like an unknown host with a port can be interpreted unambiguously.
     async fn can_read(&self, name: &RepositoryName) -> bool {
         let is_plain = name.components().next().and_then(only_host_and_port).is_some();
-        if (is_plain && self.known_hosts.are_all_nodes_down()) || self.known_hosts.refresh().await || !self.has_tier {
+        if (is_plain && self.known_hosts.are_all_nodes_down())
+            || self.known_hosts.refresh().await
+            || !self.has_cache_nodes
+        {
             return true;
         }
         if is_plain {
@@ -83,7 +87,7 @@ impl<S> ProxyRegistry<S> {
     }
 }
 
-impl<S: Supply> ProxyRegistry<S> {
+impl<S: BackendClient> ProxyRegistry<S> {
     async fn open(&self, request: BlobRequest, query: &BlobQuery) -> Result<(BlobStat, Box<dyn BlobReader>), Refusal> {
         if query.head {
             let stat = self.pull.stat(&request).await?;
@@ -96,7 +100,7 @@ impl<S: Supply> ProxyRegistry<S> {
     }
 }
 
-impl<S: Supply> Registry for ProxyRegistry<S> {
+impl<S: BackendClient> Registry for ProxyRegistry<S> {
     async fn manifest(&self, query: ManifestQuery) -> Result<ManifestAnswer, RegistryError> {
         let repository = self.repository(&query.name, &query.context).await?;
         let request = ManifestRequest {
@@ -171,13 +175,13 @@ impl<S: Supply> Registry for ProxyRegistry<S> {
     }
 }
 
-struct BodyReader<S: Supply> {
+struct BodyReader<S: BackendClient> {
     body: Body<S>,
     pull: Arc<Pull<S>>,
     repository: Repository,
 }
 
-impl<S: Supply> BlobReader for BodyReader<S> {
+impl<S: BackendClient> BlobReader for BodyReader<S> {
     fn read(mut self: Box<Self>, range: Option<ByteRange>) -> BlobStream {
         self.body.select(range);
         let next = |mut reader: Box<Self>| async move {
@@ -196,13 +200,13 @@ impl<S: Supply> BlobReader for BodyReader<S> {
 }
 
 /// Returns the error for the client after a refusal, for a request in `repository`.
-fn error<S: Supply>(
+fn error<S: BackendClient>(
     pull: &Pull<S>,
     refusal: Refusal,
     repository: &Repository,
     unknown: RegistryError,
 ) -> RegistryError {
-    let why = || why(refusal, &repository.host, &pull.supply.failure_reasons(repository));
+    let why = || why(refusal, &repository.host, &pull.backends.failure_reasons(repository));
     match refusal {
         Refusal::NotFound => unknown,
         Refusal::Denied => RegistryError::Denied { why: why() },
@@ -239,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_names_the_supplier_that_refused_and_its_reason() {
+    fn error_names_the_backend_that_refused_and_its_reason() {
         let host = "reg.test".parse().unwrap();
         let text = |refusal, nodes: Option<&str>, upstream: Option<&str>| {
             let reasons = FailureReasons {

@@ -1,4 +1,4 @@
-//! [`Supply`] over the network: cache nodes by [`NodeClient`], source registries by [`RegistryClient`].
+//! [`BackendClient`] over the network: cache nodes by [`NodeClient`], source registries by [`RegistryClient`].
 
 mod node;
 mod upstream;
@@ -16,8 +16,8 @@ use oci::{ManifestReference, Repository};
 use proto::access::{NODE_HEADER, SourceAuthorization, TierFacts};
 
 use super::{
-    BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, OpenBlob, Ordinal, Part, ReferrersRequest,
-    Supplier, Supply, SupplyFuture, TagsRequest,
+    Backend, BackendClient, BackendFuture, BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest,
+    OpenBlob, Ordinal, Part, ReferrersRequest, TagsRequest,
 };
 use crate::cache_nodes::CacheNodes;
 use crate::failure::Failure;
@@ -28,7 +28,7 @@ use node::Node;
 pub(crate) const NODES_TO_SOURCE: u32 = 2;
 
 /// The clients of all backends.
-pub(crate) struct NetworkSupply {
+pub(crate) struct NetworkBackends {
     cache_nodes: Arc<CacheNodes>,
     /// All cache nodes share it.
     client: NodeClient,
@@ -37,7 +37,7 @@ pub(crate) struct NetworkSupply {
     registries_with_tokens: RegistryClient,
 }
 
-impl NetworkSupply {
+impl NetworkBackends {
     /// Creates the clients without connecting. `tls` has the client certificate for nodes at `https`, and their CA.
     /// Every request has the header with `node_name`, the name of this node.
     pub(crate) fn new(
@@ -71,14 +71,14 @@ impl NetworkSupply {
     fn registries(&self, fallback: ClientFallback) -> &RegistryClient {
         match fallback {
             ClientFallback::None => &self.registries_with_tokens,
-            ClientFallback::NextHost | ClientFallback::NextHostAtOnce => &self.registries,
+            ClientFallback::NextHost | ClientFallback::NextHostImmediately => &self.registries,
         }
     }
 
     /// Returns a node for the request of a client.
     fn node_for(&self, node: Ordinal, fallback: ClientFallback) -> Result<Node, Failure> {
         let mut node = self.node(node)?;
-        if fallback == ClientFallback::NextHostAtOnce {
+        if fallback == ClientFallback::NextHostImmediately {
             node.client = node.client.with_urgency(Urgency::CachedOnly);
         }
         Ok(node)
@@ -99,49 +99,49 @@ impl From<Part> for BlobPart {
     }
 }
 
-impl Supply for NetworkSupply {
-    fn manifest<'a>(&'a self, from: Supplier, request: &'a ManifestRequest) -> SupplyFuture<'a, ManifestAnswer> {
+impl BackendClient for NetworkBackends {
+    fn manifest<'a>(&'a self, from: Backend, request: &'a ManifestRequest) -> BackendFuture<'a, ManifestAnswer> {
         match from {
-            Supplier::Node(node) => {
+            Backend::Node(node) => {
                 async move { self.node_for(node, request.fallback)?.manifest(request).await }.boxed()
             }
-            Supplier::Upstream => upstream::manifest(self.registries(request.fallback), request).boxed(),
+            Backend::Upstream => upstream::manifest(self.registries(request.fallback), request).boxed(),
         }
     }
 
-    fn blob<'a>(&'a self, from: Supplier, request: &'a BlobRequest, part: Part) -> SupplyFuture<'a, OpenBlob> {
+    fn blob<'a>(&'a self, from: Backend, request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob> {
         match from {
-            Supplier::Node(node) => {
+            Backend::Node(node) => {
                 async move { self.node_for(node, request.fallback)?.blob(request, part).await }.boxed()
             }
-            Supplier::Upstream => upstream::blob(self.registries(request.fallback), request, part).boxed(),
+            Backend::Upstream => upstream::blob(self.registries(request.fallback), request, part).boxed(),
         }
     }
 
-    fn stat<'a>(&'a self, from: Supplier, request: &'a BlobRequest) -> SupplyFuture<'a, BlobStat> {
+    fn stat<'a>(&'a self, from: Backend, request: &'a BlobRequest) -> BackendFuture<'a, BlobStat> {
         match from {
-            Supplier::Node(node) => async move { self.node_for(node, request.fallback)?.stat(request).await }.boxed(),
-            Supplier::Upstream => upstream::stat(self.registries(request.fallback), request).boxed(),
+            Backend::Node(node) => async move { self.node_for(node, request.fallback)?.stat(request).await }.boxed(),
+            Backend::Upstream => upstream::stat(self.registries(request.fallback), request).boxed(),
         }
     }
 
-    fn tags<'a>(&'a self, from: Supplier, request: &'a TagsRequest) -> SupplyFuture<'a, TagList> {
+    fn tags<'a>(&'a self, from: Backend, request: &'a TagsRequest) -> BackendFuture<'a, TagList> {
         match from {
-            Supplier::Node(node) => async move { self.node(node)?.tags(request).await }.boxed(),
-            Supplier::Upstream => upstream::tags(self.registries(request.fallback), request).boxed(),
+            Backend::Node(node) => async move { self.node(node)?.tags(request).await }.boxed(),
+            Backend::Upstream => upstream::tags(self.registries(request.fallback), request).boxed(),
         }
     }
 
     fn referrers<'a>(
         &'a self,
-        from: Supplier,
+        from: Backend,
         request: &'a ReferrersRequest,
-    ) -> SupplyFuture<'a, Option<ReferrersAnswer>> {
+    ) -> BackendFuture<'a, Option<ReferrersAnswer>> {
         match from {
-            Supplier::Node(node) => {
+            Backend::Node(node) => {
                 async move { self.node_for(node, request.fallback)?.referrers(request).await }.boxed()
             }
-            Supplier::Upstream => upstream::referrers(self.registries(request.fallback), request).boxed(),
+            Backend::Upstream => upstream::referrers(self.registries(request.fallback), request).boxed(),
         }
     }
 
@@ -150,18 +150,18 @@ impl Supply for NetworkSupply {
         node: Ordinal,
         repository: &'a Repository,
         reference: &'a ManifestReference,
-    ) -> SupplyFuture<'a, ()> {
+    ) -> BackendFuture<'a, ()> {
         async move { self.node(node)?.keep(repository, reference).await }.boxed()
     }
 
-    fn trusts(&self, supplier: Supplier) -> bool {
-        match supplier {
-            Supplier::Node(node) => self.cache_nodes.is_authenticated(node),
-            Supplier::Upstream => false,
+    fn trusts(&self, backend: Backend) -> bool {
+        match backend {
+            Backend::Node(node) => self.cache_nodes.is_authenticated(node),
+            Backend::Upstream => false,
         }
     }
 
-    fn facts(&self, node: Ordinal) -> SupplyFuture<'_, TierFacts> {
+    fn facts(&self, node: Ordinal) -> BackendFuture<'_, TierFacts> {
         async move { self.node(node)?.facts().await }.boxed()
     }
 
@@ -170,7 +170,7 @@ impl Supply for NetworkSupply {
         node: Ordinal,
         repository: &'a Repository,
         deadline: Duration,
-    ) -> SupplyFuture<'a, SourceAuthorization> {
+    ) -> BackendFuture<'a, SourceAuthorization> {
         async move { self.node(node)?.authorization(repository, deadline).await }.boxed()
     }
 

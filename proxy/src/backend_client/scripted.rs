@@ -1,4 +1,4 @@
-//! A [`Supply`] for tests: its backends follow scripts, and it records all requests.
+//! A [`BackendClient`] for tests: its backends follow scripts, and it records all requests.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -13,8 +13,8 @@ use proto::access::{SourceAuthorization, TierFacts};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    BlobRequest, BlobStat, ManifestRequest, OpenBlob, Ordinal, Part, ReferrersRequest, Supplier, Supply, SupplyFuture,
-    TagsRequest,
+    Backend, BackendClient, BackendFuture, BlobRequest, BlobStat, ManifestRequest, OpenBlob, Ordinal, Part,
+    ReferrersRequest, TagsRequest,
 };
 use crate::failure::Failure;
 
@@ -56,9 +56,9 @@ pub(crate) enum Break {
 
 /// The scripts and the recorded requests.
 #[derive(Debug, Default)]
-pub(crate) struct ScriptedSupply {
-    pub(crate) behaviours: Mutex<HashMap<Supplier, Behaviour>>,
-    pub(crate) requests: Mutex<Vec<(Supplier, Part)>>,
+pub(crate) struct ScriptedBackends {
+    pub(crate) behaviours: Mutex<HashMap<Backend, Behaviour>>,
+    pub(crate) requests: Mutex<Vec<(Backend, Part)>>,
     /// Whether links to cache nodes are without TLS.
     pub(crate) plain: bool,
     /// The hosts that cache nodes know; `None` if they cannot answer.
@@ -139,30 +139,30 @@ fn ending_once(frames: Vec<Result<Bytes, Failure>>) -> impl Stream<Item = Result
     })
 }
 
-impl ScriptedSupply {
-    pub(crate) fn set(&self, supplier: Supplier, behaviour: Behaviour) {
-        self.behaviours.lock().unwrap().insert(supplier, behaviour);
+impl ScriptedBackends {
+    pub(crate) fn set(&self, backend: Backend, behaviour: Behaviour) {
+        self.behaviours.lock().unwrap().insert(backend, behaviour);
     }
 
-    pub(crate) fn requests(&self) -> Vec<(Supplier, Part)> {
+    pub(crate) fn requests(&self) -> Vec<(Backend, Part)> {
         self.requests.lock().unwrap().clone()
     }
 
-    fn behaviour_of(&self, supplier: Supplier, part: Part) -> Behaviour {
-        self.requests.lock().unwrap().push((supplier, part));
+    fn behaviour_of(&self, backend: Backend, part: Part) -> Behaviour {
+        self.requests.lock().unwrap().push((backend, part));
         let behaviours = self.behaviours.lock().unwrap();
         behaviours
-            .get(&supplier)
+            .get(&backend)
             .cloned()
             .unwrap_or(Behaviour::Fails(Failure::Unreachable))
     }
 
     fn answer<T: Send + 'static>(
         &self,
-        from: Supplier,
+        from: Backend,
         part: Part,
         make: impl FnOnce(Behaviour) -> Option<T>,
-    ) -> SupplyFuture<'_, T> {
+    ) -> BackendFuture<'_, T> {
         let (thinks, behaviour) = match self.behaviour_of(from, part) {
             Behaviour::Thinks(time, then) => (Some(time), *then),
             other => (None, other),
@@ -182,22 +182,22 @@ impl ScriptedSupply {
     }
 }
 
-impl Supply for ScriptedSupply {
-    fn manifest<'a>(&'a self, from: Supplier, _request: &'a ManifestRequest) -> SupplyFuture<'a, ManifestAnswer> {
+impl BackendClient for ScriptedBackends {
+    fn manifest<'a>(&'a self, from: Backend, _request: &'a ManifestRequest) -> BackendFuture<'a, ManifestAnswer> {
         self.answer(from, Part::WHOLE, |behaviour| match behaviour {
             Behaviour::Answers(answer) => Some(answer),
             _ => None,
         })
     }
 
-    fn blob<'a>(&'a self, from: Supplier, _request: &'a BlobRequest, part: Part) -> SupplyFuture<'a, OpenBlob> {
+    fn blob<'a>(&'a self, from: Backend, _request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob> {
         self.answer(from, part, |behaviour| match behaviour {
             Behaviour::Serves(script) => Some(script.open(part)),
             _ => None,
         })
     }
 
-    fn stat<'a>(&'a self, from: Supplier, _request: &'a BlobRequest) -> SupplyFuture<'a, BlobStat> {
+    fn stat<'a>(&'a self, from: Backend, _request: &'a BlobRequest) -> BackendFuture<'a, BlobStat> {
         self.answer(from, Part::WHOLE, |behaviour| match behaviour {
             Behaviour::Serves(script) => Some(BlobStat {
                 size: script.tells_size.then_some(script.body.len() as u64),
@@ -207,33 +207,33 @@ impl Supply for ScriptedSupply {
         })
     }
 
-    fn tags<'a>(&'a self, from: Supplier, _request: &'a TagsRequest) -> SupplyFuture<'a, TagList> {
+    fn tags<'a>(&'a self, from: Backend, _request: &'a TagsRequest) -> BackendFuture<'a, TagList> {
         self.answer(from, Part::WHOLE, |_| Some(TagList::default()))
     }
 
     fn referrers<'a>(
         &'a self,
-        from: Supplier,
+        from: Backend,
         _request: &'a ReferrersRequest,
-    ) -> SupplyFuture<'a, Option<ReferrersAnswer>> {
+    ) -> BackendFuture<'a, Option<ReferrersAnswer>> {
         self.answer(from, Part::WHOLE, |_| Some(Some(ReferrersAnswer::none())))
     }
 
-    fn keep<'a>(&'a self, node: Ordinal, _: &'a Repository, _: &'a ManifestReference) -> SupplyFuture<'a, ()> {
-        self.answer(Supplier::Node(node), Part::WHOLE, |behaviour| match behaviour {
+    fn keep<'a>(&'a self, node: Ordinal, _: &'a Repository, _: &'a ManifestReference) -> BackendFuture<'a, ()> {
+        self.answer(Backend::Node(node), Part::WHOLE, |behaviour| match behaviour {
             Behaviour::Answers(_) => Some(()),
             _ => None,
         })
     }
 
-    fn trusts(&self, supplier: Supplier) -> bool {
-        !self.plain && supplier != Supplier::Upstream
+    fn trusts(&self, backend: Backend) -> bool {
+        !self.plain && backend != Backend::Upstream
     }
 
-    fn facts(&self, node: Ordinal) -> SupplyFuture<'_, TierFacts> {
+    fn facts(&self, node: Ordinal) -> BackendFuture<'_, TierFacts> {
         self.facts_queries.lock().unwrap().push(node);
         let behaviours = self.behaviours.lock().unwrap();
-        if let Some(Behaviour::Hangs) = behaviours.get(&Supplier::Node(node)) {
+        if let Some(Behaviour::Hangs) = behaviours.get(&Backend::Node(node)) {
             return pending().boxed();
         }
         let facts = self.facts.lock().unwrap().clone();
@@ -245,7 +245,7 @@ impl Supply for ScriptedSupply {
         node: Ordinal,
         _repository: &'a Repository,
         deadline: Duration,
-    ) -> SupplyFuture<'a, SourceAuthorization> {
+    ) -> BackendFuture<'a, SourceAuthorization> {
         self.authorization_queries.lock().unwrap().push(node);
         let authorization = self.authorization.lock().unwrap().clone();
         async move {
@@ -261,7 +261,7 @@ impl Supply for ScriptedSupply {
 
     fn ping(&self, node: Ordinal) -> BoxFuture<'_, bool> {
         let alive = matches!(
-            self.behaviours.lock().unwrap().get(&Supplier::Node(node)),
+            self.behaviours.lock().unwrap().get(&Backend::Node(node)),
             Some(Behaviour::Serves(_) | Behaviour::Answers(_))
         );
         async move { alive }.boxed()

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 
 /// The default hedge delay. A cache node repeats an unanswered request after 31 s, and the content should not be
 /// fetched twice if that retry succeeds.
-pub(crate) const HEAD_START: Duration = Duration::from_secs(35);
+pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(35);
 /// The hedge delay if the source won the last race: long enough for a cache node to serve cached content.
-pub(crate) const HEAD_START_SHORT: Duration = Duration::from_secs(1);
+pub(crate) const HEDGE_DELAY_SHORT: Duration = Duration::from_secs(1);
 /// The hedge delay if the cache node won the last race.
-pub(crate) const HEAD_START_LONG: Duration = Duration::from_secs(120);
+pub(crate) const HEDGE_DELAY_LONG: Duration = Duration::from_secs(120);
 /// How long the result of a race is remembered.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of remembered results; a node pulls from a dozen registries.
@@ -44,17 +44,17 @@ pub(crate) enum Winner {
 
 /// The last race for each source registry for which cache nodes were slow.
 #[derive(Debug, Default)]
-pub(crate) struct HeadStarts(Mutex<Races>);
+pub(crate) struct HedgeDelays(Mutex<Races>);
 
 type Races = HashMap<(SourceHost, Content), (Winner, Instant)>;
 
-impl HeadStarts {
+impl HedgeDelays {
     /// Returns how long to wait for a healthy node before the source registry is queried as well.
-    pub(crate) fn head_start(&self, target: Target<'_>, now: Instant) -> Duration {
+    pub(crate) fn hedge_delay(&self, target: Target<'_>, now: Instant) -> Duration {
         match self.last_winner(target, now) {
-            None => HEAD_START,
-            Some(Winner::Source) => HEAD_START_SHORT,
-            Some(Winner::Node) => HEAD_START_LONG,
+            None => HEDGE_DELAY,
+            Some(Winner::Source) => HEDGE_DELAY_SHORT,
+            Some(Winner::Node) => HEDGE_DELAY_LONG,
         }
     }
 
@@ -119,45 +119,45 @@ mod tests {
     }
 
     #[test]
-    fn last_winner_decides_the_head_start_for_some_minutes() {
-        let (head_starts, host, now) = (HeadStarts::default(), host("quay.io"), Instant::now());
+    fn last_winner_decides_the_hedge_delay_for_some_minutes() {
+        let (hedge_delays, host, now) = (HedgeDelays::default(), host("quay.io"), Instant::now());
         let blobs = (&host, Content::Blob);
         let mut at = now;
         for (winner, expected) in [
-            (Winner::Source, HEAD_START_SHORT),
-            (Winner::Node, HEAD_START),
-            (Winner::Node, HEAD_START_LONG),
-            (Winner::Source, HEAD_START_SHORT),
+            (Winner::Source, HEDGE_DELAY_SHORT),
+            (Winner::Node, HEDGE_DELAY),
+            (Winner::Node, HEDGE_DELAY_LONG),
+            (Winner::Source, HEDGE_DELAY_SHORT),
         ] {
             at += S;
-            head_starts.record_race(blobs, winner, at);
-            assert_eq!(head_starts.head_start(blobs, at), expected, "{winner:?}");
+            hedge_delays.record_race(blobs, winner, at);
+            assert_eq!(hedge_delays.hedge_delay(blobs, at), expected, "{winner:?}");
         }
-        assert_eq!(head_starts.head_start(blobs, at + REMEMBERED_FOR), HEAD_START);
+        assert_eq!(hedge_delays.hedge_delay(blobs, at + REMEMBERED_FOR), HEDGE_DELAY);
     }
 
     #[test]
     fn timeout_of_a_cdn_does_not_count_for_its_registry_but_vice_versa() {
-        let (head_starts, host, now) = (HeadStarts::default(), host("quay.io"), Instant::now());
+        let (hedge_delays, host, now) = (HedgeDelays::default(), host("quay.io"), Instant::now());
         let (blobs, documents) = ((&host, Content::Blob), (&host, Content::Document));
-        head_starts.record_race(blobs, Winner::Source, now);
-        assert!(head_starts.is_direct(blobs, now) && !head_starts.is_direct(documents, now));
-        head_starts.record_race(blobs, Winner::Node, now);
-        head_starts.record_race(documents, Winner::Source, now);
-        assert!(head_starts.is_direct(blobs, now) && head_starts.is_direct(documents, now));
-        head_starts.record_race(blobs, Winner::Node, now);
-        assert!(!head_starts.is_direct(blobs, now) && !head_starts.is_direct(documents, now));
+        hedge_delays.record_race(blobs, Winner::Source, now);
+        assert!(hedge_delays.is_direct(blobs, now) && !hedge_delays.is_direct(documents, now));
+        hedge_delays.record_race(blobs, Winner::Node, now);
+        hedge_delays.record_race(documents, Winner::Source, now);
+        assert!(hedge_delays.is_direct(blobs, now) && hedge_delays.is_direct(documents, now));
+        hedge_delays.record_race(blobs, Winner::Node, now);
+        assert!(!hedge_delays.is_direct(blobs, now) && !hedge_delays.is_direct(documents, now));
     }
 
     #[test]
     fn memory_is_bounded_and_old_results_make_room() {
-        let (head_starts, now) = (HeadStarts::default(), Instant::now());
+        let (hedge_delays, now) = (HedgeDelays::default(), Instant::now());
         let know =
-            |n: usize, at| head_starts.record_race((&host(&format!("r{n}.example")), Content::Blob), Winner::Node, at);
+            |n: usize, at| hedge_delays.record_race((&host(&format!("r{n}.example")), Content::Blob), Winner::Node, at);
         (0..2 * REMEMBERED_MAX).for_each(|n| know(n, now));
-        assert_eq!(head_starts.lock().len(), REMEMBERED_MAX);
+        assert_eq!(hedge_delays.lock().len(), REMEMBERED_MAX);
         know(0, now + REMEMBERED_FOR);
         know(2 * REMEMBERED_MAX, now + REMEMBERED_FOR);
-        assert_eq!(head_starts.lock().len(), 2);
+        assert_eq!(hedge_delays.lock().len(), 2);
     }
 }

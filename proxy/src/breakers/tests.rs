@@ -17,7 +17,7 @@ fn breakers() -> Breakers {
 #[tokio::test(start_paused = true)]
 async fn breaker_of_a_node_is_open_until_a_ping_is_answered() {
     let breakers = Arc::new(breakers());
-    breakers.failed(Supplier::Node(1), &host(), Failure::Unreachable, Instant::now());
+    breakers.failed(Backend::Node(1), &host(), Failure::Unreachable, Instant::now());
     assert!(breakers.suspects_node(1) && !breakers.suspects_node(0));
     let pings = AtomicUsize::new(0);
     let probes = breakers.run_probes(|node| {
@@ -34,10 +34,10 @@ async fn breaker_of_a_node_is_open_until_a_ping_is_answered() {
 #[tokio::test(start_paused = true)]
 async fn failed_node_is_probed_soon_even_if_another_is_down_for_long() {
     let breakers = Arc::new(breakers());
-    let fail = |node| breakers.failed(Supplier::Node(node), &host(), Failure::Unreachable, Instant::now());
+    let fail = |node| breakers.failed(Backend::Node(node), &host(), Failure::Unreachable, Instant::now());
     fail(0);
     let probes = breakers.run_probes(|node| async move { node == 1 });
-    let story = async {
+    let scenario = async {
         // Node 0 is now probed every 8 s, next in four.
         tokio::time::sleep(Duration::from_millis(500 + 1000 + 2000 + 4000 + 8000 + 4000)).await;
         fail(1);
@@ -47,14 +47,14 @@ async fn failed_node_is_probed_soon_even_if_another_is_down_for_long() {
     };
     tokio::select! {
         () = probes => unreachable!("probes run until dropped"),
-        () = story => {}
+        () = scenario => {}
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_that_left_is_neither_suspected_nor_probed() {
     let breakers = breakers();
-    let fail = |node| breakers.failed(Supplier::Node(node), &host(), Failure::Unreachable, Instant::now());
+    let fail = |node| breakers.failed(Backend::Node(node), &host(), Failure::Unreachable, Instant::now());
     fail(0);
     fail(1);
     breakers.set_nodes(&[1, 2, 3]);
@@ -70,8 +70,8 @@ async fn node_that_left_is_neither_suspected_nor_probed() {
 #[tokio::test(start_paused = true)]
 async fn source_timeout_does_not_close_the_breaker_of_a_node() {
     let breakers = breakers();
-    breakers.failed(Supplier::Node(0), &host(), Failure::Unreachable, Instant::now());
-    breakers.failed(Supplier::Node(0), &host(), Failure::SourceTimedOut, Instant::now());
+    breakers.failed(Backend::Node(0), &host(), Failure::Unreachable, Instant::now());
+    breakers.failed(Backend::Node(0), &host(), Failure::SourceTimedOut, Instant::now());
     assert!(breakers.suspects_node(0), "it may hang");
 }
 
@@ -87,7 +87,7 @@ async fn breaker_of_a_node_stays_closed_for_answers_of_any_kind() {
         Failure::SourceTimedOut,
     ] {
         for _ in 0..5 {
-            breakers.failed(Supplier::Node(0), &host(), failure, Instant::now());
+            breakers.failed(Backend::Node(0), &host(), failure, Instant::now());
         }
         assert!(!breakers.suspects_node(0), "{failure:?}");
     }
@@ -96,12 +96,12 @@ async fn breaker_of_a_node_stays_closed_for_answers_of_any_kind() {
 #[tokio::test(start_paused = true)]
 async fn unresponsive_source_registry_gets_one_request_per_pause() {
     let breakers = breakers();
-    breakers.failed(Supplier::Upstream, &host(), Failure::Unreachable, Instant::now());
+    breakers.failed(Backend::Upstream, &host(), Failure::Unreachable, Instant::now());
     assert!(breakers.suspects_upstream(&host(), Instant::now()));
     tokio::time::advance(Duration::from_millis(500)).await;
     assert!(!breakers.suspects_upstream(&host(), Instant::now()), "one may try");
     assert!(breakers.suspects_upstream(&host(), Instant::now()), "and no other");
-    breakers.answered(Supplier::Upstream, &host());
+    breakers.answered(Backend::Upstream, &host());
     assert!(!breakers.suspects_upstream(&host(), Instant::now()));
 }
 
@@ -110,7 +110,7 @@ async fn memory_for_source_registries_is_bounded() {
     let breakers = breakers();
     for n in 0..2 * UPSTREAMS_MAX {
         let host = format!("r{n}.example").parse().unwrap();
-        breakers.failed(Supplier::Upstream, &host, Failure::Unreachable, Instant::now());
+        breakers.failed(Backend::Upstream, &host, Failure::Unreachable, Instant::now());
     }
     assert_eq!(breakers.lock().upstreams.len(), UPSTREAMS_MAX);
 }

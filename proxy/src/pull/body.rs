@@ -22,7 +22,7 @@ use super::progress::{EndOutcome, FrameOutcome, JoinOutcome, Progress};
 use super::proof::Provenance;
 use super::search::Search;
 use crate::backend_client::network::NODES_TO_SOURCE;
-use crate::backend_client::{BlobRequest, Frames, OpenBlob, Supplier, Supply};
+use crate::backend_client::{Backend, BackendClient, BlobRequest, Frames, OpenBlob};
 use crate::failure::Failure;
 use crate::metrics::BodyEnd;
 use crate::refusal::Refusal;
@@ -32,11 +32,11 @@ use crate::refusal::Refusal;
 pub(crate) const RESUMES_MAX: u32 = 32;
 
 /// The body of a blob that was found.
-pub(crate) struct Body<S: Supply> {
+pub(crate) struct Body<S: BackendClient> {
     pull: Arc<Pull<S>>,
     request: BlobRequest,
     search: Search,
-    supplier: Supplier,
+    backend: Backend,
     /// Counts this body while it comes directly from its source.
     _direct: Option<Arc<()>>,
     /// `None` if the opened part is not the one that the client selected, and after the frames have ended: no stream is
@@ -56,25 +56,25 @@ pub(crate) struct Body<S: Supply> {
     end: BodyEnd,
 }
 
-impl<S: Supply> Body<S> {
+impl<S: BackendClient> Body<S> {
     pub(super) fn new(
         pull: Arc<Pull<S>>,
         request: BlobRequest,
         search: Search,
-        supplier: Supplier,
+        backend: Backend,
         opened: OpenBlob,
     ) -> Self {
         let provenance = Provenance {
-            trusted: pull.supply.trusts(supplier),
+            trusted: pull.backends.trusts(backend),
             source: opened.source,
         };
         Self {
             progress: Progress::new(request.digest.clone(), opened.size, opened.start),
-            _direct: (supplier == Supplier::Upstream).then(|| pull.missed_manifests.direct_body()),
+            _direct: (backend == Backend::Upstream).then(|| pull.missed_manifests.direct_body()),
             pull,
             request,
             search,
-            supplier,
+            backend,
             frames: Some(opened.frames),
             frames_end: opened.end,
             provenance,
@@ -169,25 +169,25 @@ impl<S: Supply> Body<S> {
     }
 
     async fn resume(&mut self, failure: Failure) -> Result<(), Refusal> {
-        let patience = &self.pull.source_patience;
+        let timeouts = &self.pull.source_timeouts;
         let failure = match failure {
-            Failure::Unreachable | Failure::Unavailable if patience.is_used_up_by(self.silent_for) => {
+            Failure::Unreachable | Failure::Unavailable if timeouts.is_used_up_by(self.silent_for) => {
                 Failure::SourceTimedOut
             }
             failure => failure,
         };
         if self.progress.has_sent() {
-            let limit = patience.rest_behind(NODES_TO_SOURCE, self.silent_for);
+            let limit = timeouts.rest_behind(NODES_TO_SOURCE, self.silent_for);
             self.search.limit_rest(limit);
         }
-        tracing::debug!(supplier = ?self.supplier, ?failure, received = self.progress.received(), "body interrupted, resuming");
+        tracing::debug!(supplier = ?self.backend, ?failure, received = self.progress.received(), "body interrupted, resuming");
         let breakers = &self.pull.breakers;
-        breakers.failed(self.supplier, self.search.host(), failure, Instant::now());
+        breakers.failed(self.backend, self.search.host(), failure, Instant::now());
         self.resumes += 1;
         self.request.is_resumed = true;
         let has_sent_corrupt = failure == Failure::Invalid && self.progress.has_sent();
         if self.resumes > RESUMES_MAX || has_sent_corrupt {
-            tracing::warn!(digest = %self.request.digest, supplier = ?self.supplier, ?failure, "body truncated");
+            tracing::warn!(digest = %self.request.digest, supplier = ?self.backend, ?failure, "body truncated");
             return Err(Refusal::Unavailable);
         }
         let moved = std::mem::take(&mut self.moved);
@@ -195,8 +195,8 @@ impl<S: Supply> Body<S> {
             self.search.reset(breakers);
         }
         match failure {
-            Failure::Unreachable | Failure::Unavailable if moved => self.search.suspect(self.supplier),
-            _ => self.search.failed(self.supplier, self.as_existing(failure)),
+            Failure::Unreachable | Failure::Unavailable if moved => self.search.suspect(self.backend),
+            _ => self.search.failed(self.backend, self.as_existing(failure)),
         }
         if failure == Failure::Invalid {
             self.progress.forget();
@@ -210,36 +210,36 @@ impl<S: Supply> Body<S> {
         let mut expected = Source::Local;
         loop {
             let (request, progress) = (&self.request, &self.progress);
-            let provenance = |supplier, source| Provenance {
-                trusted: pull.supply.trusts(supplier),
+            let provenance = |backend, source| Provenance {
+                trusted: pull.backends.trusts(backend),
                 source,
             };
-            let open_at = |supplier| match progress.part_from(provenance(supplier, expected)) {
-                Some(part) => pull.open(supplier, request, part),
+            let open_at = |backend| match progress.part_from(provenance(backend, expected)) {
+                Some(part) => pull.open(backend, request, part),
                 None => Box::pin(ready(Err(Failure::Forbidden))),
             };
-            let (supplier, opened) = pull.find(&mut self.search, &open_at).await?;
-            let provenance = provenance(supplier, opened.source);
+            let (backend, opened) = pull.find(&mut self.search, &open_at).await?;
+            let provenance = provenance(backend, opened.source);
             match self.progress.join(&opened, provenance) {
                 JoinOutcome::Fits => {
-                    self.continue_with(supplier, provenance, opened.frames);
+                    self.continue_with(backend, provenance, opened.frames);
                     return Ok(());
                 }
                 JoinOutcome::FromStartOnly if expected == Source::Local => expected = Source::Upstream,
                 JoinOutcome::FromStartOnly | JoinOutcome::Mismatch => {
                     pull.breakers
-                        .failed(supplier, self.search.host(), Failure::Invalid, Instant::now());
-                    self.search.failed(supplier, Failure::Invalid);
+                        .failed(backend, self.search.host(), Failure::Invalid, Instant::now());
+                    self.search.failed(backend, Failure::Invalid);
                 }
             }
         }
     }
 
-    fn continue_with(&mut self, supplier: Supplier, provenance: Provenance, frames: Frames) {
-        self.pull.metrics.resumed(supplier);
+    fn continue_with(&mut self, backend: Backend, provenance: Provenance, frames: Frames) {
+        self.pull.metrics.resumed(backend);
         self.flush_count();
-        self.supplier = supplier;
-        self._direct = (supplier == Supplier::Upstream).then(|| self.pull.missed_manifests.direct_body());
+        self.backend = backend;
+        self._direct = (backend == Backend::Upstream).then(|| self.pull.missed_manifests.direct_body());
         self.provenance = provenance;
         self.frames = Some(frames);
     }
@@ -256,11 +256,11 @@ impl<S: Supply> Body<S> {
     fn flush_count(&mut self) {
         self.pull
             .metrics
-            .sent(self.supplier, std::mem::take(&mut self.n_bytes_sent));
+            .sent(self.backend, std::mem::take(&mut self.n_bytes_sent));
     }
 }
 
-impl<S: Supply> Drop for Body<S> {
+impl<S: BackendClient> Drop for Body<S> {
     fn drop(&mut self) {
         self.flush_count();
         self.pull.metrics.ended(self.end);

@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout};
 use super::Pull;
 use super::node_queries::{TOKEN_DEADLINE_IN_PULL, TokenReply};
 use super::search::{Next, SHORT_SOURCE_TIMEOUT, Search};
-use crate::backend_client::{Supplier, Supply, SupplyFuture};
-use crate::breakers::{HEAD_START, Winner};
+use crate::backend_client::{Backend, BackendClient, BackendFuture};
+use crate::breakers::{HEDGE_DELAY, Winner};
 use crate::failure::Failure;
 use crate::refusal::Refusal;
 
@@ -26,20 +26,20 @@ use crate::refusal::Refusal;
 pub(crate) const GRACE_AFTER_SOURCE: Duration = Duration::from_secs(2);
 
 /// Sends the request to any backend.
-type Query<'a, 'b, T> = &'b (dyn Fn(Supplier) -> SupplyFuture<'a, T> + Sync);
+type Query<'a, 'b, T> = &'b (dyn Fn(Backend) -> BackendFuture<'a, T> + Sync);
 
-impl<S: Supply> Pull<S> {
+impl<S: BackendClient> Pull<S> {
     /// Queries one backend after the other until one has the content.
     pub(super) async fn find<'a, T>(
         &'a self,
         search: &mut Search,
         query: Query<'a, '_, T>,
-    ) -> Result<(Supplier, T), Refusal> {
+    ) -> Result<(Backend, T), Refusal> {
         // A request to the source registry that continues while cache nodes are queried.
         let mut hedge = None;
         loop {
             let (chosen, limit) = match search.next() {
-                Next::Query(supplier, limit) => (supplier, limit),
+                Next::Query(backend, limit) => (backend, limit),
                 Next::Answer(refusal) => {
                     if search.deadline().is_some_and(|deadline| deadline <= Instant::now()) {
                         self.breakers.slow_sources.insert(search.repository(), Instant::now());
@@ -48,11 +48,11 @@ impl<S: Supply> Pull<S> {
                 }
             };
             let mut outcome = match chosen {
-                Supplier::Node(_) => {
+                Backend::Node(_) => {
                     let node = within(limit, query(chosen)).map_ok(|content| (chosen, content));
                     self.node_or_source(node, &mut hedge, search, query).await
                 }
-                Supplier::Upstream => {
+                Backend::Upstream => {
                     let answer = hedge.take().unwrap_or_else(|| query(chosen));
                     within(limit, answer).await.map(|content| (chosen, content))
                 }
@@ -63,15 +63,15 @@ impl<S: Supply> Pull<S> {
                 outcome = within(limit, query(chosen)).await.map(|content| (chosen, content));
             }
             match outcome {
-                Ok((supplier, content)) => {
-                    self.breakers.answered(supplier, search.host());
-                    let is_race = chosen != supplier || search.source_timed_out();
+                Ok((backend, content)) => {
+                    self.breakers.answered(backend, search.host());
+                    let is_race = chosen != backend || search.source_timed_out();
                     // After a body that broke off, the source may be slow for everybody, so the race does not count.
-                    if supplier == Supplier::Upstream && is_race && !search.is_for_rest() {
-                        let head_starts = &self.breakers.head_starts;
-                        head_starts.record_race(search.target(), Winner::Source, Instant::now());
+                    if backend == Backend::Upstream && is_race && !search.is_for_rest() {
+                        let hedge_delays = &self.breakers.hedge_delays;
+                        hedge_delays.record_race(search.target(), Winner::Source, Instant::now());
                     }
-                    return Ok((supplier, content));
+                    return Ok((backend, content));
                 }
                 Err(failure) => self.failed(chosen, failure, search),
             }
@@ -84,19 +84,19 @@ impl<S: Supply> Pull<S> {
     /// another cache node may have the content that the registry refuses to this proxy.
     async fn node_or_source<'a, T>(
         &'a self,
-        node: impl Future<Output = Result<(Supplier, T), Failure>>,
-        hedge: &mut Option<SupplyFuture<'a, T>>,
+        node: impl Future<Output = Result<(Backend, T), Failure>>,
+        hedge: &mut Option<BackendFuture<'a, T>>,
         search: &mut Search,
         query: Query<'a, '_, T>,
-    ) -> Result<(Supplier, T), Failure> {
-        let head_starts = &self.breakers.head_starts;
+    ) -> Result<(Backend, T), Failure> {
+        let hedge_delays = &self.breakers.hedge_delays;
         let mut node = pin!(node);
         if hedge.is_none() {
-            let head_start = head_starts.head_start(search.target(), Instant::now());
-            if let Ok(from_node) = timeout(head_start, &mut node).await {
+            let hedge_delay = hedge_delays.hedge_delay(search.target(), Instant::now());
+            if let Ok(from_node) = timeout(hedge_delay, &mut node).await {
                 return from_node;
             }
-            *hedge = search.can_query_source().then(|| query(Supplier::Upstream));
+            *hedge = search.can_query_source().then(|| query(Backend::Upstream));
         }
         while let Some(source) = hedge {
             let from_source = tokio::select! {
@@ -104,33 +104,33 @@ impl<S: Supply> Pull<S> {
                 from_node = &mut node => return from_node.inspect(|_| self.node_won(search)),
                 from_source = source => from_source,
             };
-            let is_direct = head_starts.is_direct(search.target(), Instant::now());
+            let is_direct = hedge_delays.is_direct(search.target(), Instant::now());
             let failure = match from_source {
-                Ok(content) if is_direct => return Ok((Supplier::Upstream, content)),
+                Ok(content) if is_direct => return Ok((Backend::Upstream, content)),
                 Ok(content) => {
                     let from_node = within(Some(GRACE_AFTER_SOURCE), node).await;
                     let from_node = from_node.inspect(|_| self.node_won(search));
-                    return from_node.or(Ok((Supplier::Upstream, content)));
+                    return from_node.or(Ok((Backend::Upstream, content)));
                 }
                 Err(failure) => failure,
             };
-            let may_retry = self.has_other_credentials(Supplier::Upstream, failure, search).await;
-            *hedge = may_retry.then(|| query(Supplier::Upstream));
+            let may_retry = self.has_other_credentials(Backend::Upstream, failure, search).await;
+            *hedge = may_retry.then(|| query(Backend::Upstream));
             if may_retry {
                 continue;
             }
             tracing::debug!(?failure, "hedged request to the source failed");
             let breakers = &self.breakers;
-            breakers.failed(Supplier::Upstream, search.host(), failure, Instant::now());
+            breakers.failed(Backend::Upstream, search.host(), failure, Instant::now());
             let limit = match failure {
                 Failure::NotFound if is_direct => Some(SHORT_SOURCE_TIMEOUT),
                 // Without credentials, this may be a private image that the cache node is about to get.
-                Failure::NotFound if search.has_token_reply() => Some(HEAD_START),
+                Failure::NotFound if search.has_token_reply() => Some(HEDGE_DELAY),
                 _ => None,
             };
             let from_node = within(limit, node).await;
             if from_node.as_ref().is_err_and(|from_node| !from_node.is_of_node()) {
-                search.failed(Supplier::Upstream, failure);
+                search.failed(Backend::Upstream, failure);
             }
             return from_node;
         }
@@ -138,40 +138,40 @@ impl<S: Supply> Pull<S> {
     }
 
     fn node_won(&self, search: &Search) {
-        let head_starts = &self.breakers.head_starts;
-        head_starts.record_race(search.target(), Winner::Node, Instant::now());
+        let hedge_delays = &self.breakers.hedge_delays;
+        hedge_delays.record_race(search.target(), Winner::Node, Instant::now());
     }
 
-    fn failed(&self, supplier: Supplier, failure: Failure, search: &mut Search) {
-        tracing::debug!(?supplier, ?failure, "backend failed");
-        self.breakers.failed(supplier, search.host(), failure, Instant::now());
-        search.failed(supplier, failure);
+    fn failed(&self, backend: Backend, failure: Failure, search: &mut Search) {
+        tracing::debug!(supplier = ?backend, ?failure, "backend failed");
+        self.breakers.failed(backend, search.host(), failure, Instant::now());
+        search.failed(backend, failure);
     }
 
     /// Returns whether to repeat a refused request with a delegated token. If a cache node refused it, the token for
     /// the repository is dropped.
-    async fn has_other_credentials(&self, supplier: Supplier, failure: Failure, search: &mut Search) -> bool {
-        if !failure.may_lack_credentials(supplier) {
+    async fn has_other_credentials(&self, backend: Backend, failure: Failure, search: &mut Search) -> bool {
+        if !failure.may_lack_credentials(backend) {
             return false;
         }
-        match supplier {
-            Supplier::Node(_) => {
+        match backend {
+            Backend::Node(_) => {
                 self.delegated_tokens.revoke(search.repository(), Instant::now());
                 false
             }
-            Supplier::Upstream
+            Backend::Upstream
                 if failure == Failure::NotFound
                     && self.delegated_tokens.has_valid(search.repository(), Instant::now()) =>
             {
                 search.set_token_reply(TokenReply::Refused);
                 false
             }
-            Supplier::Upstream if search.may_fetch_token() => {
+            Backend::Upstream if search.may_fetch_token() => {
                 let reply = self.fetch_token(search.repository(), TOKEN_DEADLINE_IN_PULL).await;
                 search.set_token_reply(reply);
                 reply == TokenReply::Granted
             }
-            Supplier::Upstream => false,
+            Backend::Upstream => false,
         }
     }
 }

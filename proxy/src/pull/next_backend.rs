@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 
 /// The state of one backend, for one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SupplierState {
+pub(crate) enum BackendState {
     /// Not queried yet. `suspect` while its breaker is not closed.
     Untried { suspect: bool },
     /// Queried, without an answer for the client.
@@ -25,9 +25,9 @@ pub(crate) enum SupplierState {
 #[derive(Debug, Clone)]
 pub(crate) struct SearchState {
     /// The cache nodes, in the order of preference for the content.
-    pub(crate) nodes: Vec<SupplierState>,
+    pub(crate) nodes: Vec<BackendState>,
     /// The state of the source registry.
-    pub(crate) upstream: SupplierState,
+    pub(crate) upstream: BackendState,
     /// Whether the client has a next host, and so prefers a quick error to a slow answer.
     pub(crate) next_host: bool,
     /// Time since the request arrived.
@@ -63,13 +63,13 @@ pub(crate) fn next(state: &SearchState) -> Step {
     }
     // All cache nodes would refuse too. The source registry may know this node by other credentials, so it is queried
     // once.
-    if state.nodes.contains(&SupplierState::Failed(Failure::Denied)) {
+    if state.nodes.contains(&BackendState::Failed(Failure::Denied)) {
         return match state.upstream {
-            SupplierState::Untried { suspect } if !(suspect && state.next_host) => Step::Upstream,
+            BackendState::Untried { suspect } if !(suspect && state.next_host) => Step::Upstream,
             _ => Step::Answer(verdict(state)),
         };
     }
-    let may_ask_upstream = state.upstream == (SupplierState::Untried { suspect: false });
+    let may_ask_upstream = state.upstream == (BackendState::Untried { suspect: false });
     // The other cache nodes would only query the same source registry, so the registry comes next. They are still
     // queried afterwards, since one of them may have the content.
     let is_upstream_next = may_ask_upstream && (state.any(Failure::CacheMiss) || state.any(Failure::SourceFailed));
@@ -83,7 +83,7 @@ pub(crate) fn next(state: &SearchState) -> Step {
     if let Some(position) = state.untried_node(true) {
         return Step::Node(position);
     }
-    if state.upstream == (SupplierState::Untried { suspect: true }) && !state.next_host {
+    if state.upstream == (BackendState::Untried { suspect: true }) && !state.next_host {
         return Step::Upstream;
     }
     Step::Answer(verdict(state))
@@ -95,13 +95,13 @@ fn verdict(state: &SearchState) -> Refusal {
     match state.upstream {
         _ if state.any(Failure::NotFound) => Refusal::NotFound,
         // If one cache node denies access, all of them would.
-        _ if state.nodes.contains(&SupplierState::Failed(Failure::Denied)) => Refusal::Denied,
+        _ if state.nodes.contains(&BackendState::Failed(Failure::Denied)) => Refusal::Denied,
         // Cache nodes may have credentials that this proxy does not have.
-        SupplierState::Failed(Failure::Denied) if state.any(Failure::CacheMiss) => Refusal::NotFound,
-        SupplierState::Failed(Failure::Denied) => Refusal::Denied,
-        SupplierState::Failed(Failure::SourceTimedOut) => Refusal::TimedOut,
-        SupplierState::Failed(Failure::Forbidden) if state.any(Failure::CacheMiss) => Refusal::NotFound,
-        SupplierState::Failed(Failure::Forbidden) if state.nodes.is_empty() => Refusal::Denied,
+        BackendState::Failed(Failure::Denied) if state.any(Failure::CacheMiss) => Refusal::NotFound,
+        BackendState::Failed(Failure::Denied) => Refusal::Denied,
+        BackendState::Failed(Failure::SourceTimedOut) => Refusal::TimedOut,
+        BackendState::Failed(Failure::Forbidden) if state.any(Failure::CacheMiss) => Refusal::NotFound,
+        BackendState::Failed(Failure::Forbidden) if state.nodes.is_empty() => Refusal::Denied,
         _ if state.any(Failure::SourceTimedOut) => Refusal::TimedOut,
         _ => Refusal::Unavailable,
     }
@@ -109,17 +109,17 @@ fn verdict(state: &SearchState) -> Refusal {
 
 impl SearchState {
     fn any(&self, failure: Failure) -> bool {
-        let failed = SupplierState::Failed(failure);
+        let failed = BackendState::Failed(failure);
         self.upstream == failed || self.nodes.contains(&failed)
     }
 
     fn untried_node(&self, suspect: bool) -> Option<usize> {
-        if self.nodes.contains(&SupplierState::Failed(Failure::SourceTimedOut)) {
+        if self.nodes.contains(&BackendState::Failed(Failure::SourceTimedOut)) {
             return None;
         }
         self.nodes
             .iter()
-            .position(|node| *node == SupplierState::Untried { suspect })
+            .position(|node| *node == BackendState::Untried { suspect })
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Pull, manifest_key};
-use crate::backend_client::{Ordinal, Supply};
+use crate::backend_client::{BackendClient, Ordinal};
 use crate::failure::Failure;
 use crate::missed_manifests::{CacheOutcome, ManifestId};
 
@@ -46,7 +46,7 @@ pub(crate) enum TokenReply {
     Unknown,
 }
 
-impl<S: Supply> Pull<S> {
+impl<S: BackendClient> Pull<S> {
     /// Queries the cache nodes for the facts that every proxy needs. Which node gets the query depends on `node_name`: if all proxies
     /// queried the same one, it would have a connection to every node of the cluster.
     pub(crate) async fn facts(&self, node_name: &[u8]) -> Option<TierFacts> {
@@ -56,7 +56,7 @@ impl<S: Supply> Pull<S> {
             .zip(turns)
             .map(|(node, turn)| async move {
                 sleep(turn).await;
-                let answer = self.supply.facts(node).await;
+                let answer = self.backends.facts(node).await;
                 answer.inspect_err(|failure| tracing::debug!(node, ?failure, "no known hosts from cache node"))
             })
             .collect();
@@ -96,7 +96,9 @@ impl<S: Supply> Pull<S> {
     /// Pings all cache nodes: if any is up, its answer is worth waiting for.
     pub(crate) async fn is_any_node_alive(&self) -> bool {
         let nodes = self.cache_nodes.ranked(b"").into_iter();
-        join_all(nodes.map(|node| self.supply.ping(node))).await.contains(&true)
+        join_all(nodes.map(|node| self.backends.ping(node)))
+            .await
+            .contains(&true)
     }
 
     /// Sends the queued requests for tokens, one after the other, until dropped.
@@ -112,7 +114,7 @@ impl<S: Supply> Pull<S> {
         let give_up = Instant::now() + deadline;
         for node in self.healthy_nodes(repository.to_string().as_bytes()) {
             let left = give_up.saturating_duration_since(Instant::now());
-            let answer = self.supply.authorization(node, repository, left).await;
+            let answer = self.backends.authorization(node, repository, left).await;
             self.delegated_tokens
                 .store(repository, answer.as_ref().map_err(|failure| *failure), Instant::now());
             match answer {
@@ -140,7 +142,7 @@ impl<S: Supply> Pull<S> {
             sleep(CHECK_INTERVAL).await;
         }
         for node in self.healthy_nodes(&key) {
-            match timeout(CACHE_DEADLINE, self.supply.keep(node, repository, reference)).await {
+            match timeout(CACHE_DEADLINE, self.backends.keep(node, repository, reference)).await {
                 Ok(Ok(())) => {
                     self.breakers.slow_sources.remove(&repository.host);
                     return CacheOutcome::Cached;

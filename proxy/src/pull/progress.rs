@@ -97,13 +97,13 @@ impl Progress {
     /// Processes the next frame of the backend.
     pub(super) fn take(&mut self, mut frame: Bytes) -> FrameOutcome {
         let offset = self.received;
-        let room = self.end.map_or(u64::MAX, |end| end.saturating_sub(offset));
-        if frame.len() as u64 > room {
+        let remaining = self.end.map_or(u64::MAX, |end| end.saturating_sub(offset));
+        if frame.len() as u64 > remaining {
             if !matches!(self.proof, Some(Proof::Partial)) {
                 return FrameOutcome::Corrupt;
             }
             // A backend that ignores the end of a range continues after it.
-            frame.truncate(usize::try_from(room).unwrap_or(usize::MAX));
+            frame.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
         }
         self.received += frame.len() as u64;
         if let Some(proof) = &mut self.proof {

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::next_backend::{self, SearchState, Step, SupplierState};
+use super::next_backend::{self, BackendState, SearchState, Step};
 use super::node_queries::TokenReply;
-use crate::backend_client::{Ordinal, Supplier};
+use crate::backend_client::{Backend, Ordinal};
 use crate::breakers::{Breakers, Content, Target};
 use crate::failure::Failure;
 use crate::refusal::Refusal;
@@ -38,7 +38,7 @@ pub(crate) struct Search {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Query this backend, with this timeout if there is one.
-    Query(Supplier, Option<Duration>),
+    Query(Backend, Option<Duration>),
     /// Stop, and answer with this refusal.
     Answer(Refusal),
 }
@@ -57,7 +57,7 @@ impl Search {
         let nodes: Vec<Ordinal> = good.into_iter().chain(suspect).take(NODES_MAX).collect();
         let state = SearchState {
             nodes: Vec::new(),
-            upstream: SupplierState::Untried { suspect: false },
+            upstream: BackendState::Untried { suspect: false },
             next_host: limit.is_some(),
             elapsed: Duration::ZERO,
             limit,
@@ -86,27 +86,27 @@ impl Search {
 
     /// Resets every backend to untried, with the current state of its breaker.
     pub(crate) fn reset(&mut self, breakers: &Breakers) {
-        let state = |node: &Ordinal| SupplierState::Untried {
+        let state = |node: &Ordinal| BackendState::Untried {
             suspect: breakers.suspects_node(*node),
         };
         self.state.nodes = self.nodes.iter().map(state).collect();
         let suspect = breakers.suspects_upstream(&self.repository.host, self.started + self.elapsed());
-        self.state.upstream = SupplierState::Untried { suspect };
+        self.state.upstream = BackendState::Untried { suspect };
     }
 
     /// Returns the next step.
     pub(crate) fn next(&mut self) -> Next {
         self.state.elapsed = self.elapsed();
-        let supplier = match next_backend::next(&self.state) {
-            Step::Node(position) => Supplier::Node(self.nodes[position]),
-            Step::Upstream => Supplier::Upstream,
+        let backend = match next_backend::next(&self.state) {
+            Step::Node(position) => Backend::Node(self.nodes[position]),
+            Step::Upstream => Backend::Upstream,
             Step::Answer(refusal) => return Next::Answer(refusal),
         };
         let left = self.state.limit.map(|limit| limit.saturating_sub(self.state.elapsed));
-        let short = supplier == Supplier::Upstream && (self.source_timed_out() || self.is_refused());
+        let short = backend == Backend::Upstream && (self.source_timed_out() || self.is_refused());
         let short = short.then_some(SHORT_SOURCE_TIMEOUT);
-        let rest = self.rest_limit.filter(|_| supplier != Supplier::Upstream);
-        Next::Query(supplier, left.into_iter().chain(short).chain(rest).min())
+        let rest = self.rest_limit.filter(|_| backend != Backend::Upstream);
+        Next::Query(backend, left.into_iter().chain(short).chain(rest).min())
     }
 
     /// Limits the wait for cache nodes that are to continue a body: its client has already been waiting, and may
@@ -121,19 +121,19 @@ impl Search {
     }
 
     /// Records a failure.
-    pub(crate) fn failed(&mut self, supplier: Supplier, failure: Failure) {
-        self.set(supplier, SupplierState::Failed(failure));
+    pub(crate) fn failed(&mut self, backend: Backend, failure: Failure) {
+        self.set(backend, BackendState::Failed(failure));
     }
 
     /// Makes a backend a last resort: it broke off, but only after it had sent something.
-    pub(crate) fn suspect(&mut self, supplier: Supplier) {
-        self.set(supplier, SupplierState::Untried { suspect: true });
+    pub(crate) fn suspect(&mut self, backend: Backend) {
+        self.set(backend, BackendState::Untried { suspect: true });
     }
 
-    fn set(&mut self, supplier: Supplier, state: SupplierState) {
-        match supplier {
-            Supplier::Upstream => self.state.upstream = state,
-            Supplier::Node(node) => {
+    fn set(&mut self, backend: Backend, state: BackendState) {
+        match backend {
+            Backend::Upstream => self.state.upstream = state,
+            Backend::Node(node) => {
                 for (position, _) in self
                     .nodes
                     .iter()
@@ -179,8 +179,8 @@ impl Search {
     /// Returns whether the source registry is untried and may be queried.
     pub(crate) fn can_query_source(&self) -> bool {
         match self.state.upstream {
-            SupplierState::Untried { suspect } => !(suspect && self.state.next_host),
-            SupplierState::Failed(_) => false,
+            BackendState::Untried { suspect } => !(suspect && self.state.next_host),
+            BackendState::Failed(_) => false,
         }
     }
 
@@ -201,13 +201,13 @@ impl Search {
     }
 
     fn is_refused(&self) -> bool {
-        self.state.nodes.contains(&SupplierState::Failed(Failure::Denied))
+        self.state.nodes.contains(&BackendState::Failed(Failure::Denied))
     }
 
     /// Returns whether a cache node's source did not respond within the node's timeout.
     pub(crate) fn source_timed_out(&self) -> bool {
         self.state
             .nodes
-            .contains(&SupplierState::Failed(Failure::SourceTimedOut))
+            .contains(&BackendState::Failed(Failure::SourceTimedOut))
     }
 }

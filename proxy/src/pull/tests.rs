@@ -1,4 +1,4 @@
-//! Tests of pulls with scripted suppliers, on tokio's paused time.
+//! Tests of pulls with scripted backends, on tokio's paused time.
 
 mod bodies;
 mod hedging;
@@ -14,15 +14,15 @@ use oci::{ByteRange, Digest, RangeHeader, Repository};
 
 use super::*;
 use crate::backend_client::Ordinal;
-use crate::backend_client::scripted::{Behaviour, Break, Script, ScriptedSupply};
+use crate::backend_client::scripted::{Behaviour, Break, Script, ScriptedBackends};
 use crate::cache_nodes::tests::nodes;
 
 const NODES: Ordinal = 3;
 
-fn pull_over(supply: ScriptedSupply) -> Arc<Pull<ScriptedSupply>> {
+fn pull_over(backends: ScriptedBackends) -> Arc<Pull<ScriptedBackends>> {
     let metrics = Metrics::new();
     Arc::new(Pull {
-        supply,
+        backends,
         cache_nodes: Arc::new(nodes(0..NODES)),
         breakers: Breakers::new(&[0, 1, 2], metrics.clone()),
         tag_tokens: TagTokens::default(),
@@ -30,12 +30,12 @@ fn pull_over(supply: ScriptedSupply) -> Arc<Pull<ScriptedSupply>> {
         missed_manifests: MissedManifests::default(),
         metrics,
         next_host_limit: Duration::from_secs(3),
-        source_patience: upstream::Patience::default(),
+        source_timeouts: upstream::Patience::default(),
     })
 }
 
-fn pull() -> Arc<Pull<ScriptedSupply>> {
-    pull_over(ScriptedSupply::default())
+fn pull() -> Arc<Pull<ScriptedBackends>> {
+    pull_over(ScriptedBackends::default())
 }
 
 fn repository() -> Repository {
@@ -46,21 +46,21 @@ fn content(length: usize) -> Bytes {
     (0..length).map(|n| (n * 31 % 251) as u8).collect()
 }
 
-impl Pull<ScriptedSupply> {
+impl Pull<ScriptedBackends> {
     /// Returns the cache nodes in the order in which a blob's request queries them.
-    fn nodes_for(&self, body: &Bytes) -> Vec<Supplier> {
+    fn nodes_for(&self, body: &Bytes) -> Vec<Backend> {
         let order = self.cache_nodes.ranked(&placement::digest_key(&Digest::sha256(body)));
-        order.into_iter().map(Supplier::Node).collect()
+        order.into_iter().map(Backend::Node).collect()
     }
 
-    fn serve(&self, supplier: Supplier, script: Script) {
-        self.supply.set(supplier, Behaviour::Serves(script));
+    fn serve(&self, backend: Backend, script: Script) {
+        self.backends.set(backend, Behaviour::Serves(script));
     }
 }
 
 /// Reads a blob like a client. Returns the bytes, and whether the end was clean.
 async fn fetch(
-    pull: &Arc<Pull<ScriptedSupply>>,
+    pull: &Arc<Pull<ScriptedBackends>>,
     body: &Bytes,
     range: Option<&str>,
     fallback: ClientFallback,
@@ -90,7 +90,7 @@ async fn fetch(
     }
 }
 
-async fn fetch_whole(pull: &Arc<Pull<ScriptedSupply>>, body: &Bytes) -> (Bytes, Result<(), Refusal>) {
+async fn fetch_whole(pull: &Arc<Pull<ScriptedBackends>>, body: &Bytes) -> (Bytes, Result<(), Refusal>) {
     fetch(pull, body, None, ClientFallback::None).await.unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! A cache node as a backend: translates between [`NodeClient`] and [`Supply`](crate::backend_client::Supply).
+//! A cache node as a backend: translates between [`NodeClient`] and [`BackendClient`](crate::backend_client::BackendClient).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A source registry as a backend: translates between [`RegistryClient`] and [`Supply`](crate::backend_client::Supply).
+//! A source registry as a backend: translates between [`RegistryClient`] and [`BackendClient`](crate::backend_client::BackendClient).
 
 use distribution::{ManifestAnswer, Notes, ReferrersAnswer, Source, TagList};
 use futures::{StreamExt, stream};

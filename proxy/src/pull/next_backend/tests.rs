@@ -4,11 +4,11 @@ use proptest::prelude::*;
 
 use super::*;
 
-const FRESH: SupplierState = SupplierState::Untried { suspect: false };
-const SUSPECT: SupplierState = SupplierState::Untried { suspect: true };
-const DEAD: SupplierState = SupplierState::Failed(Failure::Unreachable);
+const FRESH: BackendState = BackendState::Untried { suspect: false };
+const SUSPECT: BackendState = BackendState::Untried { suspect: true };
+const DEAD: BackendState = BackendState::Failed(Failure::Unreachable);
 
-fn state(nodes: &[SupplierState], upstream: SupplierState) -> SearchState {
+fn state(nodes: &[BackendState], upstream: BackendState) -> SearchState {
     SearchState {
         nodes: nodes.to_vec(),
         upstream,
@@ -19,7 +19,7 @@ fn state(nodes: &[SupplierState], upstream: SupplierState) -> SearchState {
 }
 
 #[test]
-fn suppliers_are_queried_in_order() {
+fn backends_are_queried_in_order() {
     let table = [
         (state(&[FRESH, FRESH, FRESH], FRESH), Step::Node(0)),
         (state(&[DEAD, FRESH, FRESH], FRESH), Step::Node(1)),
@@ -37,7 +37,7 @@ fn suppliers_are_queried_in_order() {
 
 #[test]
 fn cache_miss_of_a_node_is_no_final_answer() {
-    let missing = SupplierState::Failed(Failure::CacheMiss);
+    let missing = BackendState::Failed(Failure::CacheMiss);
     assert_eq!(
         next(&state(&[missing, FRESH], FRESH)),
         Step::Upstream,
@@ -53,7 +53,7 @@ fn cache_miss_of_a_node_is_no_final_answer() {
         next(&state(&[missing, missing], DEAD)),
         Step::Answer(Refusal::Unavailable)
     );
-    let denied = SupplierState::Failed(Failure::Denied);
+    let denied = BackendState::Failed(Failure::Denied);
     assert_eq!(
         next(&state(&[missing, missing], denied)),
         Step::Answer(Refusal::NotFound),
@@ -63,21 +63,21 @@ fn cache_miss_of_a_node_is_no_final_answer() {
 
 #[test]
 fn failed_source_is_queried_directly_before_other_nodes() {
-    let failed = SupplierState::Failed(Failure::SourceFailed);
+    let failed = BackendState::Failed(Failure::SourceFailed);
     assert_eq!(next(&state(&[failed, FRESH, FRESH], FRESH)), Step::Upstream);
-    let of_source = [Failure::Denied, Failure::SourceTimedOut].map(SupplierState::Failed);
+    let of_source = [Failure::Denied, Failure::SourceTimedOut].map(BackendState::Failed);
     for upstream in [DEAD, SUSPECT].into_iter().chain(of_source) {
         let state = state(&[failed, FRESH, FRESH], upstream);
         assert_eq!(next(&state), Step::Node(1), "it may have a copy: {upstream:?}");
     }
-    let absent = SupplierState::Failed(Failure::NotFound);
+    let absent = BackendState::Failed(Failure::NotFound);
     assert_eq!(next(&state(&[failed, FRESH], absent)), Step::Node(1));
     assert_eq!(next(&state(&[failed, DEAD], absent)), Step::Answer(Refusal::NotFound));
 }
 
 #[test]
 fn not_found_from_the_source_registry_ends_the_search() {
-    let absent = SupplierState::Failed(Failure::NotFound);
+    let absent = BackendState::Failed(Failure::NotFound);
     assert_eq!(
         next(&state(&[DEAD, absent, FRESH], FRESH)),
         Step::Answer(Refusal::NotFound)
@@ -97,7 +97,7 @@ fn final_refusal_matches_the_last_failure() {
     ];
     for (failure, refusal) in table {
         assert_eq!(
-            next(&state(&[DEAD], SupplierState::Failed(failure))),
+            next(&state(&[DEAD], BackendState::Failed(failure))),
             Step::Answer(refusal),
             "{failure:?}"
         );
@@ -107,23 +107,23 @@ fn final_refusal_matches_the_last_failure() {
 #[test]
 fn nodes_decide_the_refusal_for_a_forbidden_host() {
     let table = [
-        (vec![SupplierState::Failed(Failure::Denied)], Refusal::Denied),
-        (vec![SupplierState::Failed(Failure::CacheMiss)], Refusal::NotFound),
+        (vec![BackendState::Failed(Failure::Denied)], Refusal::Denied),
+        (vec![BackendState::Failed(Failure::CacheMiss)], Refusal::NotFound),
         (vec![DEAD], Refusal::Unavailable),
         (vec![], Refusal::Denied),
     ];
     for (nodes, refusal) in table {
-        let state = state(&nodes, SupplierState::Failed(Failure::Forbidden));
+        let state = state(&nodes, BackendState::Failed(Failure::Forbidden));
         assert_eq!(next(&state), Step::Answer(refusal), "{nodes:?}");
     }
 }
 
 #[test]
 fn refusal_of_one_node_counts_for_all_and_the_source_is_queried_once() {
-    let denied = SupplierState::Failed(Failure::Denied);
+    let denied = BackendState::Failed(Failure::Denied);
     assert_eq!(next(&state(&[denied, FRESH, SUSPECT], FRESH)), Step::Upstream);
     assert_eq!(next(&state(&[denied, FRESH], SUSPECT)), Step::Upstream);
-    for upstream in [denied, DEAD, SupplierState::Failed(Failure::SourceTimedOut)] {
+    for upstream in [denied, DEAD, BackendState::Failed(Failure::SourceTimedOut)] {
         let state = state(&[DEAD, denied, FRESH], upstream);
         assert_eq!(next(&state), Step::Answer(Refusal::Denied), "{upstream:?}");
     }
@@ -131,7 +131,7 @@ fn refusal_of_one_node_counts_for_all_and_the_source_is_queried_once() {
 
 #[test]
 fn source_timeout_counts_for_all_nodes() {
-    let silent = SupplierState::Failed(Failure::SourceTimedOut);
+    let silent = BackendState::Failed(Failure::SourceTimedOut);
     assert_eq!(next(&state(&[silent, FRESH, SUSPECT], FRESH)), Step::Upstream);
     assert_eq!(
         next(&state(&[silent, FRESH, SUSPECT], DEAD)),
@@ -180,24 +180,24 @@ proptest! {
         next_host: bool,
         failures in prop::collection::vec(failure(), 9),
     ) {
-        let nodes: Vec<_> = suspects.iter().map(|suspect| SupplierState::Untried { suspect: *suspect }).collect();
-        let mut state = state(&nodes, SupplierState::Untried { suspect: suspect_upstream });
+        let nodes: Vec<_> = suspects.iter().map(|suspect| BackendState::Untried { suspect: *suspect }).collect();
+        let mut state = state(&nodes, BackendState::Untried { suspect: suspect_upstream });
         state.next_host = next_host;
         for _ in 0..=nodes.len() + 1 {
             match next(&state) {
                 Step::Node(position) => {
-                    let SupplierState::Untried { suspect } = state.nodes[position] else {
+                    let BackendState::Untried { suspect } = state.nodes[position] else {
                         return Err(TestCaseError::fail("queried twice"));
                     };
                     prop_assert!(!suspect || !state.nodes.contains(&FRESH), "an open breaker before a closed one");
-                    state.nodes[position] = SupplierState::Failed(failures[position]);
+                    state.nodes[position] = BackendState::Failed(failures[position]);
                 }
                 Step::Upstream => {
-                    prop_assert!(matches!(state.upstream, SupplierState::Untried { .. }), "queried twice");
-                    state.upstream = SupplierState::Failed(failures[8]);
+                    prop_assert!(matches!(state.upstream, BackendState::Untried { .. }), "queried twice");
+                    state.upstream = BackendState::Failed(failures[8]);
                 }
                 Step::Answer(refusal) => {
-                    let queried_upstream = matches!(state.upstream, SupplierState::Failed(_));
+                    let queried_upstream = matches!(state.upstream, BackendState::Failed(_));
                     let is_not_found = state.any(Failure::NotFound);
                     prop_assert!(queried_upstream || is_not_found || (next_host && suspect_upstream));
                     prop_assert!(!is_not_found || refusal == Refusal::NotFound);

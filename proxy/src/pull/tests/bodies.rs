@@ -1,4 +1,4 @@
-//! Bodies: if suppliers die, stall or send corrupt bytes, the client gets the right bytes or a visible end.
+//! Bodies: if backends die, stall or send corrupt bytes, the client gets the right bytes or a visible end.
 
 use proptest::prelude::*;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ async fn client_does_not_notice_a_node_that_dies_during_a_body() {
         pull.serve(nodes[1], Script::new(&body, Source::Local));
         assert_eq!(fetch_whole(&pull, &body).await, (body.clone(), Ok(())), "{how:?}");
         assert_eq!(
-            pull.supply.requests(),
+            pull.backends.requests(),
             [(nodes[0], Part::WHOLE), (nodes[1], from(33))],
             "{how:?}"
         );
@@ -48,9 +48,9 @@ async fn fill_continues_at_the_source_if_all_nodes_die() {
             ..Script::new(&body, Source::Upstream)
         },
     );
-    pull.serve(Supplier::Upstream, Script::new(&body, Source::Upstream));
+    pull.serve(Backend::Upstream, Script::new(&body, Source::Upstream));
     assert_eq!(fetch_whole(&pull, &body).await, (body.clone(), Ok(())));
-    assert_eq!(pull.supply.requests().last(), Some(&(Supplier::Upstream, from(55))));
+    assert_eq!(pull.backends.requests().last(), Some(&(Backend::Upstream, from(55))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -64,9 +64,9 @@ async fn cached_body_that_continues_at_the_source_is_verified_from_the_start() {
             ..Script::new(&body, Source::Local)
         },
     );
-    pull.serve(Supplier::Upstream, Script::new(&body, Source::Upstream));
+    pull.serve(Backend::Upstream, Script::new(&body, Source::Upstream));
     assert_eq!(fetch_whole(&pull, &body).await, (body.clone(), Ok(())));
-    assert_eq!(pull.supply.requests().last(), Some(&(Supplier::Upstream, Part::WHOLE)));
+    assert_eq!(pull.backends.requests().last(), Some(&(Backend::Upstream, Part::WHOLE)));
 
     let lying = super::pull();
     lying.serve(
@@ -77,7 +77,7 @@ async fn cached_body_that_continues_at_the_source_is_verified_from_the_start() {
         },
     );
     lying.serve(
-        Supplier::Upstream,
+        Backend::Upstream,
         Script {
             flips: Some(90),
             ..Script::new(&body, Source::Upstream)
@@ -119,7 +119,7 @@ async fn stored_copy_that_continues_as_a_fill_is_verified_from_the_start() {
     pull.serve(nodes[0], dying);
     pull.serve(nodes[1], Script::new(&body, Source::Upstream));
     assert_eq!(fetch_whole(&pull, &body).await, (body, Ok(())));
-    let requests = pull.supply.requests();
+    let requests = pull.backends.requests();
     assert_eq!(requests[1..], [(nodes[1], from(55)), (nodes[1], Part::WHOLE)]);
 }
 
@@ -139,7 +139,7 @@ async fn bytes_the_client_has_are_skipped_if_the_source_ignores_ranges() {
             },
         );
         pull.serve(
-            Supplier::Upstream,
+            Backend::Upstream,
             Script {
                 ignores_ranges: true,
                 ..script
@@ -159,7 +159,7 @@ async fn corrupt_body_from_the_source_never_ends_cleanly() {
                 tells_size,
                 ..Script::new(&body, Source::Upstream)
             };
-            pull.serve(Supplier::Upstream, script);
+            pull.serve(Backend::Upstream, script);
             let (got, end) = fetch_whole(&pull, &body).await;
             assert!(
                 end.is_err() && got.len() < body.len(),
@@ -172,9 +172,9 @@ async fn corrupt_body_from_the_source_never_ends_cleanly() {
 
 #[tokio::test(start_paused = true)]
 async fn corrupt_body_over_a_link_without_tls_never_ends_cleanly() {
-    let pull = pull_over(ScriptedSupply {
+    let pull = pull_over(ScriptedBackends {
         plain: true,
-        ..ScriptedSupply::default()
+        ..ScriptedBackends::default()
     });
     let body = content(100);
     let nodes = pull.nodes_for(&body);
@@ -195,14 +195,14 @@ async fn small_corrupt_body_is_replaced_before_the_client_gets_it() {
     let (pull, body) = (pull(), content(8));
     let nodes = pull.nodes_for(&body);
     pull.serve(
-        Supplier::Upstream,
+        Backend::Upstream,
         Script {
             flips: Some(3),
             ..Script::new(&body, Source::Upstream)
         },
     );
     let (got, end) = fetch_whole(&pull, &body).await;
-    assert!(got.is_empty() && end.is_err(), "no supplier has a correct copy");
+    assert!(got.is_empty() && end.is_err(), "no backend has a correct copy");
     pull.serve(nodes[2], Script::new(&body, Source::Local));
     assert_eq!(
         fetch_whole(&pull, &body).await,
@@ -217,7 +217,7 @@ async fn empty_blobs_and_unknown_lengths_are_served() {
         // The frames panic if they are polled after their end.
         let (pull, body) = (pull(), content(length));
         pull.serve(
-            Supplier::Upstream,
+            Backend::Upstream,
             Script {
                 tells_size,
                 ..Script::new(&body, Source::Upstream)
@@ -228,7 +228,7 @@ async fn empty_blobs_and_unknown_lengths_are_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn body_does_not_continue_at_a_supplier_with_another_length() {
+async fn body_does_not_continue_at_a_backend_with_another_length() {
     let (pull, body) = (pull(), content(100));
     let nodes = pull.nodes_for(&body);
     pull.serve(
@@ -258,11 +258,11 @@ async fn range_is_requested_and_resumed_as_a_range() {
     let got = fetch(&pull, &body, Some("bytes=40-79"), ClientFallback::None).await;
     assert_eq!(got, Ok((body.slice(40..80), Ok(()))));
     let part = |start| Part { start, end: Some(80) };
-    assert_eq!(pull.supply.requests(), [(nodes[0], part(40)), (nodes[1], part(55))]);
+    assert_eq!(pull.backends.requests(), [(nodes[0], part(40)), (nodes[1], part(55))]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn ranges_work_with_suppliers_that_ignore_them() {
+async fn ranges_work_with_backends_that_ignore_them() {
     for ignores_ranges in [true, false] {
         for (range, expected) in [
             ("bytes=90-", 90..100),
@@ -272,7 +272,7 @@ async fn ranges_work_with_suppliers_that_ignore_them() {
         ] {
             let (pull, body) = (pull(), content(100));
             pull.serve(
-                Supplier::Upstream,
+                Backend::Upstream,
                 Script {
                     ignores_ranges,
                     ..Script::new(&body, Source::Upstream)
@@ -291,7 +291,7 @@ async fn range_of_a_blob_of_unknown_length_gets_the_complete_blob() {
         tells_size: false,
         ..Script::new(&body, Source::Upstream)
     };
-    pull.serve(Supplier::Upstream, script);
+    pull.serve(Backend::Upstream, script);
     let got = fetch(&pull, &body, Some("bytes=0-9"), ClientFallback::None).await;
     assert_eq!(got, Ok((body, Ok(()))));
 }
@@ -301,7 +301,7 @@ async fn client_with_a_next_host_gets_an_error_after_its_limit() {
     let (pull, body) = (pull(), content(100));
     let nodes = pull.nodes_for(&body);
     for node in &nodes {
-        pull.supply.set(*node, Behaviour::Hangs);
+        pull.backends.set(*node, Behaviour::Hangs);
     }
     let started = Instant::now();
     assert_eq!(
@@ -329,12 +329,12 @@ async fn client_with_a_next_host_gets_an_error_after_its_limit() {
 async fn timeout_is_short_for_a_source_that_timed_out_for_a_node() {
     let (pull, body) = (pull(), content(100));
     let nodes = pull.nodes_for(&body);
-    pull.supply.set(nodes[0], Behaviour::Fails(Failure::SourceTimedOut));
+    pull.backends.set(nodes[0], Behaviour::Fails(Failure::SourceTimedOut));
     let headers_only = Script {
         breaks: Some((0, Break::Hang)),
         ..Script::new(&body, Source::Upstream)
     };
-    pull.serve(Supplier::Upstream, headers_only);
+    pull.serve(Backend::Upstream, headers_only);
     let started = Instant::now();
     let got = fetch(&pull, &body, None, ClientFallback::None).await;
     assert_eq!(got, Err(Refusal::TimedOut), "headers are not yet an answer");
@@ -346,7 +346,7 @@ async fn stalled_source_ends_the_pull_after_the_configured_timeout() {
     for seconds in [10, 30, 120] {
         let limit = Duration::from_secs(seconds);
         let mut pull = pull();
-        Arc::get_mut(&mut pull).unwrap().source_patience.no_progress = limit;
+        Arc::get_mut(&mut pull).unwrap().source_timeouts.no_progress = limit;
         let body = content(100);
         // Each cache node reports that it has the blob, waits for the source until its timeout, and breaks off.
         let stops = Script {
@@ -360,7 +360,7 @@ async fn stalled_source_ends_the_pull_after_the_configured_timeout() {
             breaks: Some((0, Break::Hang)),
             ..Script::new(&body, Source::Upstream)
         };
-        pull.serve(Supplier::Upstream, silent);
+        pull.serve(Backend::Upstream, silent);
         let started = Instant::now();
         let (got, end) = fetch_whole(&pull, &body).await;
         assert_eq!((got.len(), end), (33, Err(Refusal::TimedOut)));
@@ -377,12 +377,12 @@ async fn client_with_part_of_a_layer_does_not_wait_as_for_a_first_byte() {
         ..Script::new(&body, Source::Upstream)
     };
     pull.serve(nodes[0], breaks_off);
-    pull.supply.set(nodes[1], Behaviour::Hangs);
+    pull.backends.set(nodes[1], Behaviour::Hangs);
     let silent = Script {
         breaks: Some((0, Break::Hang)),
         ..Script::new(&body, Source::Upstream)
     };
-    pull.serve(Supplier::Upstream, silent);
+    pull.serve(Backend::Upstream, silent);
     let started = Instant::now();
     let (got, end) = fetch_whole(&pull, &body).await;
     assert_eq!((got.len(), end), (33, Err(Refusal::TimedOut)));
@@ -398,16 +398,16 @@ async fn dead_node_costs_one_timeout() {
         assert_eq!(fetch_whole(&pull, &body).await, (body.clone(), Ok(())));
     }
     let n_requests_to_dead = pull
-        .supply
+        .backends
         .requests()
         .iter()
-        .filter(|(supplier, _)| *supplier == nodes[0])
+        .filter(|(backend, _)| *backend == nodes[0])
         .count();
     assert_eq!(n_requests_to_dead, 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn body_ends_if_its_suppliers_keep_breaking_off() {
+async fn body_ends_if_its_backends_keep_breaking_off() {
     let (pull, body) = (pull(), content(10_000));
     for node in pull.nodes_for(&body) {
         pull.serve(
@@ -421,9 +421,9 @@ async fn body_ends_if_its_suppliers_keep_breaking_off() {
     let (got, end) = fetch_whole(&pull, &body).await;
     assert_eq!(end, Err(Refusal::Unavailable));
     assert!(
-        body.starts_with(&got) && pull.supply.requests().len() < 100,
+        body.starts_with(&got) && pull.backends.requests().len() < 100,
         "requests {}",
-        pull.supply.requests().len()
+        pull.backends.requests().len()
     );
 }
 
@@ -441,7 +441,7 @@ async fn recovered_node_is_used_again_by_the_same_body() {
         );
     }
     assert_eq!(fetch_whole(&pull, &body).await, (body, Ok(())));
-    assert_eq!(pull.supply.requests().len(), 3);
+    assert_eq!(pull.backends.requests().len(), 3);
 }
 
 fn break_strategy() -> impl Strategy<Value = Option<(usize, Break)>> {
@@ -463,20 +463,20 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
-            let pull = pull_over(ScriptedSupply { plain, ..ScriptedSupply::default() });
+            let pull = pull_over(ScriptedBackends { plain, ..ScriptedBackends::default() });
             let body = content(length);
-            let suppliers: Vec<_> = pull.nodes_for(&body).into_iter().chain([Supplier::Upstream]).collect();
-            for ((supplier, script), flip) in suppliers.iter().zip(&scripts).zip(&flips) {
+            let backends: Vec<_> = pull.nodes_for(&body).into_iter().chain([Backend::Upstream]).collect();
+            for ((backend, script), flip) in backends.iter().zip(&scripts).zip(&flips) {
                 let Some((tells_size, ignores_ranges, frame_bytes, breaks, source)) = *script else { continue };
                 let body = body.clone();
-                let source = if *supplier == Supplier::Upstream { Source::Upstream } else { source };
+                let source = if *backend == Backend::Upstream { Source::Upstream } else { source };
                 // A cache node behind an authenticated link verifies stored chunks before it sends them, and a fill
                 // before it sends its last bytes.
-                let checks = pull.supply.trusts(*supplier);
+                let checks = pull.backends.trusts(*backend);
                 let flips = flip.filter(|at| *at < length && !(checks && source == Source::Local));
                 // A trusted node frames its answers, so a clean end is never an early one.
                 let tells_size = tells_size || breaks.is_some_and(|(_, how)| how == Break::End);
-                pull.serve(*supplier, Script { body, source, tells_size, ignores_ranges, frame_bytes, breaks, flips, checks });
+                pull.serve(*backend, Script { body, source, tells_size, ignores_ranges, frame_bytes, breaks, flips, checks });
             }
             match fetch(&pull, &body, None, ClientFallback::None).await {
                 Ok((got, Ok(()))) => prop_assert_eq!(got, body),
@@ -495,11 +495,11 @@ proptest! {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let (pull, body) = (pull(), content(length));
-            let suppliers: Vec<_> = pull.nodes_for(&body).into_iter().chain([Supplier::Upstream]).collect();
-            for (supplier, script) in suppliers.iter().zip(&scripts) {
+            let backends: Vec<_> = pull.nodes_for(&body).into_iter().chain([Backend::Upstream]).collect();
+            for (backend, script) in backends.iter().zip(&scripts) {
                 let Some((_, ignores_ranges, frame_bytes, breaks, source)) = *script else { continue };
                 let script = Script { ignores_ranges, frame_bytes, breaks, ..Script::new(&body, source) };
-                pull.serve(*supplier, script);
+                pull.serve(*backend, script);
             }
             let last = last.max(start);
             let range = format!("bytes={start}-{last}");

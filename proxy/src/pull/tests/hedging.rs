@@ -4,7 +4,7 @@ use proto::access::SourceAuthorization;
 use tokio::time::Instant;
 
 use super::*;
-use crate::breakers::{HEAD_START, HEAD_START_LONG, HEAD_START_SHORT};
+use crate::breakers::{HEDGE_DELAY, HEDGE_DELAY_LONG, HEDGE_DELAY_SHORT};
 use crate::pull::hedging::GRACE_AFTER_SOURCE;
 use crate::pull::search::SHORT_SOURCE_TIMEOUT;
 
@@ -16,22 +16,22 @@ fn thinks(time: Duration, body: &Bytes) -> Behaviour {
 }
 
 /// Makes the cache nodes answer that they have no credentials.
-fn answer_no_credentials(pull: &Pull<ScriptedSupply>) {
+fn answer_no_credentials(pull: &Pull<ScriptedBackends>) {
     let nothing = SourceAuthorization {
         authorization: None,
         seconds: 60,
         server: None,
     };
-    *pull.supply.authorization.lock().unwrap() = Some(Ok(nothing));
+    *pull.backends.authorization.lock().unwrap() = Some(Ok(nothing));
 }
 
-fn n_asked(pull: &Pull<ScriptedSupply>, supplier: Supplier) -> usize {
-    let requests = pull.supply.requests();
-    requests.iter().filter(|(asked, _)| *asked == supplier).count()
+fn n_asked(pull: &Pull<ScriptedBackends>, backend: Backend) -> usize {
+    let requests = pull.backends.requests();
+    requests.iter().filter(|(asked, _)| *asked == backend).count()
 }
 
 /// Pulls blobs of these lengths, and returns how long each took.
-async fn times(pull: &Arc<Pull<ScriptedSupply>>, behave: impl Fn(&Bytes), lengths: &[usize]) -> Vec<Duration> {
+async fn times(pull: &Arc<Pull<ScriptedBackends>>, behave: impl Fn(&Bytes), lengths: &[usize]) -> Vec<Duration> {
     let mut times = Vec::new();
     for length in lengths {
         let body = content(*length);
@@ -49,13 +49,13 @@ async fn source_that_answers_only_this_node_costs_one_long_wait() {
     let behave = |body: &Bytes| {
         pull.nodes_for(body)
             .iter()
-            .for_each(|node| pull.supply.set(*node, Behaviour::Hangs));
-        pull.serve(Supplier::Upstream, Script::new(body, Source::Upstream));
+            .for_each(|node| pull.backends.set(*node, Behaviour::Hangs));
+        pull.serve(Backend::Upstream, Script::new(body, Source::Upstream));
     };
     let taken = times(&pull, behave, &[10, 11, 12]).await;
     assert_eq!(
         taken,
-        [HEAD_START + GRACE_AFTER_SOURCE, HEAD_START_SHORT, HEAD_START_SHORT]
+        [HEDGE_DELAY + GRACE_AFTER_SOURCE, HEDGE_DELAY_SHORT, HEDGE_DELAY_SHORT]
     );
 }
 
@@ -64,8 +64,8 @@ async fn source_that_answers_only_this_node_costs_one_long_wait() {
 async fn cache_node_is_preferred_if_both_get_an_answer() {
     let pull = pull();
     let behave = |body: &Bytes| {
-        pull.supply.set(pull.nodes_for(body)[0], thinks(61 * S, body));
-        pull.supply.set(Supplier::Upstream, thinks(60 * S - HEAD_START, body));
+        pull.backends.set(pull.nodes_for(body)[0], thinks(61 * S, body));
+        pull.backends.set(Backend::Upstream, thinks(60 * S - HEDGE_DELAY, body));
     };
     assert_eq!(times(&pull, behave, &[10]).await, [61 * S]);
 }
@@ -74,11 +74,11 @@ async fn cache_node_is_preferred_if_both_get_an_answer() {
 async fn slow_source_gets_few_hedged_requests() {
     let pull = pull();
     let behave = |body: &Bytes| {
-        let suppliers = pull.nodes_for(body).into_iter().chain([Supplier::Upstream]);
-        suppliers.for_each(|supplier| pull.supply.set(supplier, thinks(90 * S, body)));
+        let backends = pull.nodes_for(body).into_iter().chain([Backend::Upstream]);
+        backends.for_each(|backend| pull.backends.set(backend, thinks(90 * S, body)));
     };
     assert_eq!(times(&pull, behave, &[10, 11, 12, 13]).await, [90 * S; 4]);
-    assert_eq!(n_asked(&pull, Supplier::Upstream), 1);
+    assert_eq!(n_asked(&pull, Backend::Upstream), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -88,11 +88,11 @@ async fn no_hedged_request_while_a_node_waits_for_a_rate_limit() {
         let nodes = pull.nodes_for(body);
         nodes
             .iter()
-            .for_each(|node| pull.supply.set(*node, thinks(32 * S, body)));
-        pull.serve(Supplier::Upstream, Script::new(body, Source::Upstream));
+            .for_each(|node| pull.backends.set(*node, thinks(32 * S, body)));
+        pull.serve(Backend::Upstream, Script::new(body, Source::Upstream));
     };
     times(&pull, behave, &[10, 11]).await;
-    assert_eq!(n_asked(&pull, Supplier::Upstream), 0);
+    assert_eq!(n_asked(&pull, Backend::Upstream), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -104,8 +104,8 @@ async fn failure_of_a_hedged_request_does_not_end_the_wait_for_the_node() {
         Failure::Unreachable,
     ] {
         let (pull, body) = (pull(), content(10));
-        pull.supply.set(pull.nodes_for(&body)[0], thinks(60 * S, &body));
-        pull.supply.set(Supplier::Upstream, Behaviour::Fails(failure));
+        pull.backends.set(pull.nodes_for(&body)[0], thinks(60 * S, &body));
+        pull.backends.set(Backend::Upstream, Behaviour::Fails(failure));
         let started = Instant::now();
         assert_eq!(fetch_whole(&pull, &body).await, (body, Ok(())), "{failure:?}");
         assert_eq!(started.elapsed(), 60 * S, "{failure:?}");
@@ -117,15 +117,16 @@ async fn missing_image_is_refused_soon_if_the_source_answers_only_this_node() {
     let (pull, body) = (pull(), content(10));
     answer_no_credentials(&pull);
     for node in pull.nodes_for(&body) {
-        pull.supply.set(node, Behaviour::Hangs);
+        pull.backends.set(node, Behaviour::Hangs);
     }
-    pull.serve(Supplier::Upstream, Script::new(&body, Source::Upstream));
+    pull.serve(Backend::Upstream, Script::new(&body, Source::Upstream));
     fetch_whole(&pull, &body).await.1.unwrap();
-    pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::NotFound));
+    pull.backends
+        .set(Backend::Upstream, Behaviour::Fails(Failure::NotFound));
     let started = Instant::now();
     let got = fetch(&pull, &body, None, ClientFallback::None).await;
     assert_eq!(got, Err(Refusal::NotFound));
-    assert_eq!(started.elapsed(), HEAD_START_SHORT + SHORT_SOURCE_TIMEOUT);
+    assert_eq!(started.elapsed(), HEDGE_DELAY_SHORT + SHORT_SOURCE_TIMEOUT);
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,64 +134,66 @@ async fn other_nodes_are_queried_after_one_dies_whatever_the_source_answers() {
     for failure in [Failure::NotFound, Failure::Denied, Failure::SourceTimedOut] {
         let (pull, body) = (pull(), content(10));
         let nodes = pull.nodes_for(&body);
-        let dies = Behaviour::Thinks(HEAD_START + S, Box::new(Behaviour::Fails(Failure::Unreachable)));
-        pull.supply.set(nodes[0], dies);
-        pull.supply.set(Supplier::Upstream, Behaviour::Fails(failure));
+        let dies = Behaviour::Thinks(HEDGE_DELAY + S, Box::new(Behaviour::Fails(Failure::Unreachable)));
+        pull.backends.set(nodes[0], dies);
+        pull.backends.set(Backend::Upstream, Behaviour::Fails(failure));
         pull.serve(nodes[1], Script::new(&body, Source::Local));
         assert_eq!(fetch_whole(&pull, &body).await, (body, Ok(())), "{failure:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_image_is_refused_within_two_head_starts() {
+async fn missing_image_is_refused_within_two_hedge_delays() {
     let (pull, body) = (pull(), content(10));
     answer_no_credentials(&pull);
     for node in pull.nodes_for(&body) {
-        pull.supply.set(node, Behaviour::Hangs);
+        pull.backends.set(node, Behaviour::Hangs);
     }
-    pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::NotFound));
+    pull.backends
+        .set(Backend::Upstream, Behaviour::Fails(Failure::NotFound));
     let started = Instant::now();
     let got = fetch(&pull, &body, None, ClientFallback::None).await;
     assert_eq!(got, Err(Refusal::NotFound));
-    assert!(started.elapsed() <= 2 * HEAD_START + S, "{:?}", started.elapsed());
+    assert!(started.elapsed() <= 2 * HEDGE_DELAY + S, "{:?}", started.elapsed());
 }
 
 /// Some registries answer like this to clients that may not know whether a repository exists.
 #[tokio::test(start_paused = true)]
 async fn image_hidden_from_anonymous_clients_is_left_to_the_cache_node() {
     let (pull, body) = (pull(), content(10));
-    pull.supply.set(pull.nodes_for(&body)[0], thinks(90 * S, &body));
-    pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::NotFound));
-    *pull.supply.authorization.lock().unwrap() = Some(Err(Failure::Unavailable));
+    pull.backends.set(pull.nodes_for(&body)[0], thinks(90 * S, &body));
+    pull.backends
+        .set(Backend::Upstream, Behaviour::Fails(Failure::NotFound));
+    *pull.backends.authorization.lock().unwrap() = Some(Err(Failure::Unavailable));
     assert_eq!(fetch_whole(&pull, &body).await, (body, Ok(())));
 }
 
 #[tokio::test(start_paused = true)]
 async fn hedged_request_continues_after_the_node_times_out() {
     let (pull, body) = (pull(), content(10));
-    let gives_up = Behaviour::Thinks(HEAD_START + S, Box::new(Behaviour::Fails(Failure::SourceTimedOut)));
-    pull.supply.set(pull.nodes_for(&body)[0], gives_up);
-    pull.supply.set(Supplier::Upstream, thinks(3 * S, &body));
+    let gives_up = Behaviour::Thinks(HEDGE_DELAY + S, Box::new(Behaviour::Fails(Failure::SourceTimedOut)));
+    pull.backends.set(pull.nodes_for(&body)[0], gives_up);
+    pull.backends.set(Backend::Upstream, thinks(3 * S, &body));
     let started = Instant::now();
     assert_eq!(fetch_whole(&pull, &body).await, (body, Ok(())));
-    assert_eq!(started.elapsed(), HEAD_START + 3 * S);
-    assert_eq!(n_asked(&pull, Supplier::Upstream), 1);
+    assert_eq!(started.elapsed(), HEDGE_DELAY + 3 * S);
+    assert_eq!(n_asked(&pull, Backend::Upstream), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn very_slow_source_gets_a_hedged_request_in_the_end() {
     let pull = pull();
     let slow = |body: &Bytes| {
-        pull.supply.set(pull.nodes_for(body)[0], thinks(60 * S, body));
-        pull.supply.set(Supplier::Upstream, Behaviour::Hangs);
+        pull.backends.set(pull.nodes_for(body)[0], thinks(60 * S, body));
+        pull.backends.set(Backend::Upstream, Behaviour::Hangs);
     };
     times(&pull, slow, &[10]).await;
     let silent = |body: &Bytes| {
-        pull.supply.set(pull.nodes_for(body)[0], Behaviour::Hangs);
-        pull.serve(Supplier::Upstream, Script::new(body, Source::Upstream));
+        pull.backends.set(pull.nodes_for(body)[0], Behaviour::Hangs);
+        pull.serve(Backend::Upstream, Script::new(body, Source::Upstream));
     };
     assert_eq!(
         times(&pull, silent, &[10]).await,
-        [HEAD_START_LONG + GRACE_AFTER_SOURCE]
+        [HEDGE_DELAY_LONG + GRACE_AFTER_SOURCE]
     );
 }

@@ -1,4 +1,4 @@
-//! Manifests: which suppliers are queried, what a cache miss means, and that tags do not go back in time.
+//! Manifests: which backends are queried, what a cache miss means, and that tags do not go back in time.
 
 use distribution::{CacheIndex, Notes};
 use oci::MediaType;
@@ -34,32 +34,33 @@ fn by_tag() -> ManifestRequest {
     }
 }
 
-async fn get(pull: &Pull<ScriptedSupply>) -> Result<ManifestAnswer, Refusal> {
+async fn get(pull: &Pull<ScriptedBackends>) -> Result<ManifestAnswer, Refusal> {
     pull.manifest(by_tag()).await
 }
 
-fn nodes(pull: &Pull<ScriptedSupply>) -> Vec<Supplier> {
+fn nodes(pull: &Pull<ScriptedBackends>) -> Vec<Backend> {
     pull.cache_nodes
         .ranked(b"quay.io/a/b:v1")
         .into_iter()
-        .map(Supplier::Node)
+        .map(Backend::Node)
         .collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn source_registry_answers_if_all_cache_nodes_are_down() {
     let pull = pull();
-    pull.supply.set(Supplier::Upstream, Behaviour::Answers(answer(None)));
+    pull.backends.set(Backend::Upstream, Behaviour::Answers(answer(None)));
     assert_eq!(get(&pull).await.unwrap().bytes, BYTES);
 }
 
 #[tokio::test(start_paused = true)]
 async fn cache_miss_counts_only_if_the_source_registry_confirms_it() {
     let pull = pull();
-    pull.supply.set(nodes(&pull)[0], Behaviour::Fails(Failure::CacheMiss));
-    pull.supply.set(Supplier::Upstream, Behaviour::Answers(answer(None)));
+    pull.backends.set(nodes(&pull)[0], Behaviour::Fails(Failure::CacheMiss));
+    pull.backends.set(Backend::Upstream, Behaviour::Answers(answer(None)));
     assert!(get(&pull).await.is_ok());
-    pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::NotFound));
+    pull.backends
+        .set(Backend::Upstream, Behaviour::Fails(Failure::NotFound));
     assert_eq!(get(&pull).await.unwrap_err(), Refusal::NotFound);
 }
 
@@ -67,10 +68,10 @@ async fn cache_miss_counts_only_if_the_source_registry_confirms_it() {
 async fn outdated_answer_is_not_used() {
     let pull = pull();
     let nodes = nodes(&pull);
-    pull.supply.set(nodes[0], Behaviour::Answers(answer(Some(7))));
+    pull.backends.set(nodes[0], Behaviour::Answers(answer(Some(7))));
     assert_eq!(get(&pull).await.unwrap().notes.cache_index.unwrap().index, 7);
-    pull.supply.set(nodes[0], Behaviour::Answers(answer(Some(6))));
-    pull.supply.set(nodes[1], Behaviour::Answers(answer(Some(8))));
+    pull.backends.set(nodes[0], Behaviour::Answers(answer(Some(6))));
+    pull.backends.set(nodes[1], Behaviour::Answers(answer(Some(8))));
     assert_eq!(get(&pull).await.unwrap().notes.cache_index.unwrap().index, 8);
 }
 
@@ -78,9 +79,9 @@ async fn outdated_answer_is_not_used() {
 async fn outdated_answer_gets_a_warning_if_there_is_no_newer_one() {
     let pull = pull();
     let nodes = nodes(&pull);
-    pull.supply.set(nodes[0], Behaviour::Answers(answer(Some(7))));
+    pull.backends.set(nodes[0], Behaviour::Answers(answer(Some(7))));
     get(&pull).await.unwrap();
-    pull.supply.set(nodes[0], Behaviour::Answers(answer(Some(6))));
+    pull.backends.set(nodes[0], Behaviour::Answers(answer(Some(6))));
     let stale = get(&pull).await.unwrap();
     assert_eq!(stale.notes.warning, Some(Warning::Stale));
 }
@@ -88,9 +89,9 @@ async fn outdated_answer_gets_a_warning_if_there_is_no_newer_one() {
 #[tokio::test(start_paused = true)]
 async fn second_timeout_of_a_source_registry_is_short() {
     let pull = pull();
-    pull.supply
+    pull.backends
         .set(nodes(&pull)[0], Behaviour::Fails(Failure::SourceTimedOut));
-    pull.supply.set(Supplier::Upstream, Behaviour::Hangs);
+    pull.backends.set(Backend::Upstream, Behaviour::Hangs);
     let started = tokio::time::Instant::now();
     assert_eq!(get(&pull).await.unwrap_err(), Refusal::TimedOut);
     assert_eq!(started.elapsed(), search::SHORT_SOURCE_TIMEOUT);
@@ -104,7 +105,7 @@ async fn failures_of_the_source_registry_keep_their_meaning() {
         (Failure::SourceTimedOut, Refusal::TimedOut),
     ] {
         let pull = pull();
-        pull.supply.set(Supplier::Upstream, Behaviour::Fails(failure));
+        pull.backends.set(Backend::Upstream, Behaviour::Fails(failure));
         assert_eq!(get(&pull).await.unwrap_err(), refusal, "{failure:?}");
     }
 }
@@ -112,18 +113,18 @@ async fn failures_of_the_source_registry_keep_their_meaning() {
 #[tokio::test(start_paused = true)]
 async fn missed_manifest_is_requested_in_the_background() {
     let pull = pull();
-    pull.supply.set(Supplier::Upstream, Behaviour::Answers(answer(None)));
+    pull.backends.set(Backend::Upstream, Behaviour::Answers(answer(None)));
     get(&pull).await.unwrap();
     let first = nodes(&pull)[0];
     let catching_up = async {
         sleep(Duration::from_secs(600)).await;
-        let requests = pull.supply.requests().into_iter();
+        let requests = pull.backends.requests().into_iter();
         assert_eq!(
-            requests.filter(|(supplier, _)| *supplier == first).count(),
+            requests.filter(|(backend, _)| *backend == first).count(),
             1,
             "it is down"
         );
-        pull.supply.set(first, Behaviour::Answers(answer(None)));
+        pull.backends.set(first, Behaviour::Answers(answer(None)));
         pull.breakers.answered(first, &repository().host);
         sleep(Duration::from_secs(600)).await;
     };
@@ -131,9 +132,9 @@ async fn missed_manifest_is_requested_in_the_background() {
         _ = pull.run_missed_manifests() => {}
         () = catching_up => {}
     }
-    let requests = pull.supply.requests().into_iter();
+    let requests = pull.backends.requests().into_iter();
     assert_eq!(
-        requests.filter(|(supplier, _)| *supplier == first).count(),
+        requests.filter(|(backend, _)| *backend == first).count(),
         3,
         "until it has cached it twice"
     );
@@ -143,16 +144,16 @@ async fn missed_manifest_is_requested_in_the_background() {
 async fn failed_source_is_queried_directly_before_the_next_node() {
     let pull = pull();
     let nodes = nodes(&pull);
-    pull.supply.set(nodes[0], Behaviour::Fails(Failure::SourceFailed));
-    pull.supply
-        .set(Supplier::Upstream, Behaviour::Fails(Failure::Unavailable));
-    pull.supply.set(nodes[1], Behaviour::Answers(answer(None)));
+    pull.backends.set(nodes[0], Behaviour::Fails(Failure::SourceFailed));
+    pull.backends
+        .set(Backend::Upstream, Behaviour::Fails(Failure::Unavailable));
+    pull.backends.set(nodes[1], Behaviour::Answers(answer(None)));
     assert!(get(&pull).await.is_ok(), "another node has a copy");
     let requests: Vec<_> = pull
-        .supply
+        .backends
         .requests()
         .into_iter()
-        .map(|(supplier, _)| supplier)
+        .map(|(backend, _)| backend)
         .collect();
-    assert_eq!(requests, [nodes[0], Supplier::Upstream, nodes[1]]);
+    assert_eq!(requests, [nodes[0], Backend::Upstream, nodes[1]]);
 }

@@ -24,31 +24,31 @@ async fn known_hosts_are_kept_during_an_outage() {
         hosts_with_port: vec!["reg.corp:5000".to_owned()],
         ..TierFacts::default()
     };
-    let story = async {
+    let scenario = async {
         tokio::time::sleep(Duration::from_secs(6)).await;
         assert!(!known_hosts.knows(&host));
-        *pull.supply.facts.lock().unwrap() = Some(facts);
+        *pull.backends.facts.lock().unwrap() = Some(facts);
         tokio::time::sleep(Duration::from_secs(6)).await;
         assert!(known_hosts.knows(&host));
-        *pull.supply.facts.lock().unwrap() = None;
+        *pull.backends.facts.lock().unwrap() = None;
         tokio::time::sleep(Duration::from_secs(600)).await;
         assert!(known_hosts.knows(&host));
     };
     tokio::select! {
         never = known_hosts.run(&pull) => match never {},
-        () = story => (),
+        () = scenario => (),
     }
 }
 
 /// Returns the cache nodes that the proxy on a node queries for known hosts, while the nodes in `hanging` hang.
 async fn queried_nodes(node_name: &str, hanging: &[Ordinal]) -> Vec<Ordinal> {
     let pull = pull();
-    *pull.supply.facts.lock().unwrap() = Some(TierFacts::default());
+    *pull.backends.facts.lock().unwrap() = Some(TierFacts::default());
     for node in hanging {
-        pull.supply.set(Supplier::Node(*node), Behaviour::Hangs);
+        pull.backends.set(Backend::Node(*node), Behaviour::Hangs);
     }
     assert!(pull.facts(node_name.as_bytes()).await.is_some());
-    pull.supply.facts_queries.lock().unwrap().clone()
+    pull.backends.facts_queries.lock().unwrap().clone()
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,34 +87,34 @@ async fn refused_request_is_retried_only_with_a_delegated_token() {
     let body = content(10);
     for has_token in [true, false] {
         let pull = pull();
-        pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::Denied));
+        pull.backends.set(Backend::Upstream, Behaviour::Fails(Failure::Denied));
         let answer = SourceAuthorization {
             authorization: has_token.then(|| "Bearer t".to_owned()),
             seconds: 60,
             server: None,
         };
-        *pull.supply.authorization.lock().unwrap() = Some(Ok(answer));
+        *pull.backends.authorization.lock().unwrap() = Some(Ok(answer));
         // The cache nodes are up but have no content, as after a loss.
         for node in 0..NODES {
-            pull.supply
-                .set(Supplier::Node(node), Behaviour::Fails(Failure::Unavailable));
+            pull.backends
+                .set(Backend::Node(node), Behaviour::Fails(Failure::Unavailable));
         }
         let found = pull.stat(&blob_request(&body)).await;
         assert_eq!(found.unwrap_err(), Refusal::Denied);
-        let requests = pull.supply.requests();
+        let requests = pull.backends.requests();
         let n_upstream = requests
             .iter()
-            .filter(|(supplier, _)| *supplier == Supplier::Upstream)
+            .filter(|(backend, _)| *backend == Backend::Upstream)
             .count();
         assert_eq!(n_upstream, if has_token { 2 } else { 1 });
-        assert_eq!(pull.supply.authorization_queries.lock().unwrap().len(), 1);
+        assert_eq!(pull.backends.authorization_queries.lock().unwrap().len(), 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn hanging_node_delays_a_refused_pull_by_at_most_a_second() {
     let pull = pull();
-    pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::Denied));
+    pull.backends.set(Backend::Upstream, Behaviour::Fails(Failure::Denied));
     let started = Instant::now();
     let found = pull.stat(&blob_request(&content(10))).await;
     assert_eq!(found.unwrap_err(), Refusal::Denied);
@@ -126,40 +126,42 @@ async fn refusal_of_the_cache_nodes_ends_the_search_within_seconds() {
     let body = content(10);
     let pull = pull();
     for node in 0..NODES {
-        pull.supply.set(Supplier::Node(node), Behaviour::Fails(Failure::Denied));
+        pull.backends
+            .set(Backend::Node(node), Behaviour::Fails(Failure::Denied));
     }
-    pull.supply.set(Supplier::Upstream, Behaviour::Hangs);
+    pull.backends.set(Backend::Upstream, Behaviour::Hangs);
     let started = Instant::now();
     let found = pull.stat(&blob_request(&body)).await;
     assert_eq!(found.unwrap_err(), Refusal::Denied);
     assert!(started.elapsed() <= Duration::from_secs(5), "{:?}", started.elapsed());
-    assert_eq!(pull.supply.requests().len(), 2, "one cache node, and the source");
+    assert_eq!(pull.backends.requests().len(), 2, "one cache node, and the source");
 }
 
 #[tokio::test(start_paused = true)]
 async fn missing_image_is_requested_once_with_valid_credentials() {
     let (pull, body) = (pull(), content(10));
-    pull.supply.set(Supplier::Upstream, Behaviour::Fails(Failure::NotFound));
+    pull.backends
+        .set(Backend::Upstream, Behaviour::Fails(Failure::NotFound));
     for node in 0..NODES {
-        pull.supply
-            .set(Supplier::Node(node), Behaviour::Fails(Failure::Unavailable));
+        pull.backends
+            .set(Backend::Node(node), Behaviour::Fails(Failure::Unavailable));
     }
     let token = SourceAuthorization {
         authorization: Some("Bearer t".to_owned()),
         seconds: 60,
         server: None,
     };
-    *pull.supply.authorization.lock().unwrap() = Some(Ok(token));
+    *pull.backends.authorization.lock().unwrap() = Some(Ok(token));
     // At the first pull the proxy requests a token from the cache nodes, and queries the source again with it.
     for expected in [2, 3] {
         let found = pull.stat(&blob_request(&body)).await;
         assert_eq!(found.unwrap_err(), Refusal::NotFound);
-        let requests = pull.supply.requests();
+        let requests = pull.backends.requests();
         let n_upstream = requests
             .iter()
-            .filter(|(supplier, _)| *supplier == Supplier::Upstream)
+            .filter(|(backend, _)| *backend == Backend::Upstream)
             .count();
         assert_eq!(n_upstream, expected);
     }
-    assert_eq!(pull.supply.authorization_queries.lock().unwrap().len(), 1);
+    assert_eq!(pull.backends.authorization_queries.lock().unwrap().len(), 1);
 }

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 /// No test takes longer. A test that hangs fails after this time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response, as it was read.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Open {
     /// Reads at least `n_bytes` of the body.
     pub(crate) async fn read_at_least(&mut self, n_bytes: usize) {
         while self.head.body.len() < n_bytes {
-            let n = timeout(PATIENCE, self.stream.read_buf(&mut self.head.body))
+            let n = timeout(TIMEOUT, self.stream.read_buf(&mut self.head.body))
                 .await
                 .unwrap()
                 .unwrap();
@@ -56,7 +56,7 @@ impl Open {
     /// Reads the body to its end.
     pub(crate) async fn finish(mut self) -> Reply {
         // A reset is an end like any other: only the completeness of the body matters.
-        let _ = timeout(PATIENCE, self.stream.read_to_end(&mut self.head.body))
+        let _ = timeout(TIMEOUT, self.stream.read_to_end(&mut self.head.body))
             .await
             .unwrap();
         let expected = self
@@ -85,7 +85,7 @@ pub(crate) async fn open(address: SocketAddr, method: &str, path: &str, headers:
         if let Some(end) = read.windows(4).position(|window| window == b"\r\n\r\n") {
             break end;
         }
-        let n = timeout(PATIENCE, stream.read_buf(&mut read)).await.unwrap().unwrap();
+        let n = timeout(TIMEOUT, stream.read_buf(&mut read)).await.unwrap().unwrap();
         assert_ne!(n, 0, "no response to {method} {path}");
     };
     let head = String::from_utf8(read[..end].to_vec()).unwrap();

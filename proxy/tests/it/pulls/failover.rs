@@ -1,4 +1,4 @@
-//! If a supplier dies, the client still gets the right bytes.
+//! If a backend dies, the client still gets the right bytes.
 
 use distribution::{CacheIndex, Hops, Source};
 use testkit::{Fault, On, Pull, Stage, image};

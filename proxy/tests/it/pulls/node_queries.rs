@@ -23,10 +23,10 @@ pub(crate) async fn until(mut done: impl AsyncFnMut() -> bool) {
 
 /// Repeats a test until it takes less than `limit` by its own measure, at most five times: it may have to wait for a
 /// CPU.
-async fn quick_once(limit: Duration, mut story: impl AsyncFnMut() -> Duration) {
+async fn quick_once(limit: Duration, mut scenario: impl AsyncFnMut() -> Duration) {
     let mut times = Vec::new();
     while times.len() < 5 {
-        let took = story().await;
+        let took = scenario().await;
         if took < limit {
             return;
         }
