@@ -30,7 +30,7 @@ use crate::metrics;
 use crate::plan::action::{Action, ActionKey};
 use crate::plan::{Plan, Policy, for_new_pods, plan};
 use crate::state::{Change, State, WatchEvent};
-use crate::statefulset::free_space::Room;
+use crate::statefulset::free_space::FreeSpace;
 
 /// Changes come in bursts. One plan covers all changes within this time.
 const BURST: Duration = Duration::from_millis(50);
@@ -57,7 +57,7 @@ pub(crate) struct Reconciler {
     /// When the regular scan last advanced and the metrics of the state were updated.
     last_scan: Option<Instant>,
     /// Whether the cache needs free space, updated with each report of its nodes. `None` if that is unknown.
-    needs_room: watch::Receiver<Option<Room>>,
+    needs_space: watch::Receiver<Option<FreeSpace>>,
     /// Images with a blob that the cache nodes have lately found missing or corrupt in the object store.
     images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     bad_object_reports: BadObjectReports,
@@ -79,7 +79,7 @@ impl Reconciler {
         policy: Policy,
         executor: Executor,
         objects_max: usize,
-        needs_room: watch::Receiver<Option<Room>>,
+        needs_space: watch::Receiver<Option<FreeSpace>>,
         images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     ) -> Self {
         Self {
@@ -92,7 +92,7 @@ impl Reconciler {
             last_plan: watch::channel(None).0,
             pods_to_check: BTreeSet::new(),
             last_scan: None,
-            needs_room,
+            needs_space,
             images_with_bad_objects,
             bad_object_reports: BadObjectReports::default(),
             bootstrap: None,
@@ -189,7 +189,7 @@ impl Reconciler {
             }
             self.last_scan = Some(Instant::now());
         }
-        self.make_room(now);
+        self.reclaim_space(now);
         let touched = self.state.take_touched();
         let Plan {
             actions,
@@ -209,15 +209,15 @@ impl Reconciler {
     }
 
     /// Lets unused images expire early after each report that the cache needs free space.
-    fn make_room(&mut self, now: Timestamp) {
-        if !self.state.is_synced() || !self.needs_room.has_changed().unwrap_or(false) {
+    fn reclaim_space(&mut self, now: Timestamp) {
+        if !self.state.is_synced() || !self.needs_space.has_changed().unwrap_or(false) {
             return;
         }
-        let needs_room = match *self.needs_room.borrow_and_update() {
-            Some(Room::Needed { bytes_min }) => self.state.can_make_room(bytes_min, now),
-            Some(Room::Enough) | None => false,
+        let needs_space = match *self.needs_space.borrow_and_update() {
+            Some(FreeSpace::Needed { bytes_min }) => self.state.can_reclaim_space(bytes_min, now),
+            Some(FreeSpace::Enough) | None => false,
         };
-        let n_images = self.state.make_room(needs_room, now);
+        let n_images = self.state.reclaim_space(needs_space, now);
         if n_images > 0 {
             tracing::info!(
                 n_images,

@@ -24,7 +24,7 @@ use crate::pki::{Identity, Keeper};
 use crate::plan::Policy;
 use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
-use crate::statefulset::free_space::Room;
+use crate::statefulset::free_space::FreeSpace;
 use crate::statefulset::{availability, lost_volumes, missing_volumes, observed, scale};
 use crate::watches;
 
@@ -74,7 +74,7 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
     spawn(tasks, "watch-image-states", watching_images);
     let cache_nodes = CacheNodes::new(channels);
     let (found, images_with_bad_objects) = watch::channel(BTreeSet::new());
-    let needs_room = start_stateful_set(&config, &client, &cache_nodes, found, tasks);
+    let needs_space = start_stateful_set(&config, &client, &cache_nodes, found, tasks);
     let policy = Policy {
         expiry_delay: config.expiry_delay,
         ignored_namespaces: config.ignored_namespaces,
@@ -88,7 +88,7 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
         policy,
         executor,
         config.reconciles_max,
-        needs_room,
+        needs_space,
         images_with_bad_objects,
     );
     reconciler.server_clock = server_clock;
@@ -117,16 +117,16 @@ fn start_stateful_set(
     cache_nodes: &CacheNodes,
     images_with_bad_objects: watch::Sender<BTreeSet<String>>,
     tasks: &TaskSet,
-) -> watch::Receiver<Option<Room>> {
+) -> watch::Receiver<Option<FreeSpace>> {
     let (found, sets) = watch::channel(None);
-    let (reported, needs_room) = watch::channel(None);
+    let (reported, needs_space) = watch::channel(None);
     let watching = observed::follow(client.clone(), config.install.clone(), config.watch_lasts, found);
     spawn(tasks, "watch-stateful-set", watching);
     let checking = availability::watch(
         client.clone(),
         cache_nodes.clone(),
         sets.clone(),
-        needs_room.clone(),
+        needs_space.clone(),
         images_with_bad_objects,
     );
     spawn(tasks, "availability", checking);
@@ -144,7 +144,7 @@ fn start_stateful_set(
         "volumes",
         missing_volumes::watch(client.clone(), config.install.clone()),
     );
-    needs_room
+    needs_space
 }
 
 /// Starts the certificates, and the connections to the cache nodes that use them.

@@ -21,7 +21,7 @@ const KEY_NAME_BYTES_MAX: usize = 63;
 
 /// The part of a pod that names an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Place {
+pub enum ImageField {
     /// An entry of `spec.containers`.
     Container,
     /// An entry of `spec.initContainers`.
@@ -32,7 +32,7 @@ pub enum Place {
     Volume,
 }
 
-impl Place {
+impl ImageField {
     fn prefix(self) -> &'static str {
         match self {
             Self::Container => "original-image-",
@@ -46,14 +46,14 @@ impl Place {
 /// Returns the key of the annotation with the original image of the container or volume `name`.
 ///
 /// If the name makes the key too long, its SHA-1 in hexadecimal replaces it, as in kube-image-keeper v1.
-pub fn original_image_key(place: Place, name: &str) -> String {
-    let key = format!("{}{name}", place.prefix());
+pub fn original_image_key(field: ImageField, name: &str) -> String {
+    let key = format!("{}{name}", field.prefix());
     if key.len() <= KEY_NAME_BYTES_MAX {
         return key;
     }
     let hash = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, name.as_bytes());
     let hex: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{}{hex}", place.prefix())
+    format!("{}{hex}", field.prefix())
 }
 
 #[cfg(test)]
@@ -62,9 +62,9 @@ mod tests {
 
     #[test]
     fn keys_are_those_of_v1() {
-        assert_eq!(original_image_key(Place::Container, "app"), "original-image-app");
+        assert_eq!(original_image_key(ImageField::Container, "app"), "original-image-app");
         assert_eq!(
-            original_image_key(Place::InitContainer, "setup"),
+            original_image_key(ImageField::InitContainer, "setup"),
             "original-init-image-setup"
         );
     }
@@ -72,8 +72,8 @@ mod tests {
     #[test]
     fn key_that_would_be_too_long_is_hashed() {
         let name = "a".repeat(63);
-        let key = original_image_key(Place::Container, &name);
+        let key = original_image_key(ImageField::Container, &name);
         assert_eq!(key, "original-image-03f09f5b158a7a8cdad920bddc29b81c18a551f5");
-        assert!(original_image_key(Place::Volume, &name).len() <= 63);
+        assert!(original_image_key(ImageField::Volume, &name).len() <= 63);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::pod::Place;
+use proto::pod::ImageField;
 use serde::Deserialize;
 
 /// A pod of the Kubernetes API.
@@ -157,9 +157,9 @@ pub struct ContainerStatus {
 
 /// One image of a pod, and its position in the spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Slot<'pod> {
+pub struct PodImage<'pod> {
     /// The list that has it.
-    pub place: Place,
+    pub field: ImageField,
     /// The index in that list.
     pub index: usize,
     /// Name of the container or volume.
@@ -170,12 +170,12 @@ pub struct Slot<'pod> {
     pub pull_policy: Option<&'pod str>,
 }
 
-impl Slot<'_> {
+impl PodImage<'_> {
     /// Returns the key of this image in annotations. Containers of all sorts share one namespace.
     pub fn key(&self) -> String {
-        match self.place {
-            Place::Volume => format!("volume/{}", self.name),
-            Place::Container | Place::InitContainer | Place::EphemeralContainer => self.name.to_owned(),
+        match self.field {
+            ImageField::Volume => format!("volume/{}", self.name),
+            ImageField::Container | ImageField::InitContainer | ImageField::EphemeralContainer => self.name.to_owned(),
         }
     }
 
@@ -183,36 +183,36 @@ impl Slot<'_> {
     pub fn path(&self) -> Vec<String> {
         let index = self.index.to_string();
         let list = |list: &str| vec!["spec".into(), list.into(), index.clone(), "image".into()];
-        match self.place {
-            Place::Container => list("containers"),
-            Place::InitContainer => list("initContainers"),
-            Place::EphemeralContainer => list("ephemeralContainers"),
-            Place::Volume => [list("volumes"), vec!["reference".into()]].concat(),
+        match self.field {
+            ImageField::Container => list("containers"),
+            ImageField::InitContainer => list("initContainers"),
+            ImageField::EphemeralContainer => list("ephemeralContainers"),
+            ImageField::Volume => [list("volumes"), vec!["reference".into()]].concat(),
         }
     }
 }
 
 impl Pod {
     /// Returns every image in the pod's spec.
-    pub fn images(&self) -> Vec<Slot<'_>> {
+    pub fn images(&self) -> Vec<PodImage<'_>> {
         let spec = &self.spec;
         let containers = [
-            (Place::InitContainer, &spec.init_containers),
-            (Place::Container, &spec.containers),
-            (Place::EphemeralContainer, &spec.ephemeral_containers),
+            (ImageField::InitContainer, &spec.init_containers),
+            (ImageField::Container, &spec.containers),
+            (ImageField::EphemeralContainer, &spec.ephemeral_containers),
         ];
-        let containers = containers.into_iter().flat_map(|(place, list)| {
+        let containers = containers.into_iter().flat_map(|(field, list)| {
             let list = list.iter().flatten().enumerate();
-            list.filter_map(move |(index, container)| container.slot(place, index))
+            list.filter_map(move |(index, container)| container.pod_image(field, index))
         });
         let volumes = spec.volumes.iter().flatten().enumerate();
-        let volumes = volumes.filter_map(|(index, volume)| volume.slot(index));
+        let volumes = volumes.filter_map(|(index, volume)| volume.pod_image(index));
         containers.chain(volumes).collect()
     }
 
     /// Returns the image in the same list under the same name, whatever its index.
-    pub fn image_of(&self, slot: &Slot<'_>) -> Option<&str> {
-        let same = |other: &Slot<'_>| other.place == slot.place && other.name == slot.name;
+    pub fn image_of(&self, pod_image: &PodImage<'_>) -> Option<&str> {
+        let same = |other: &PodImage<'_>| other.field == pod_image.field && other.name == pod_image.name;
         self.images().into_iter().find(same).map(|other| other.image)
     }
 
@@ -242,11 +242,11 @@ impl Pod {
     }
 
     /// Returns whether the container's image has been pulled.
-    pub fn has_pulled(&self, slot: &Slot<'_>) -> bool {
+    pub fn has_pulled(&self, pod_image: &PodImage<'_>) -> bool {
         let Some(status) = &self.status else { return false };
         let lists = [&status.container_statuses, &status.init_container_statuses];
         let mut statuses = lists.into_iter().flatten().flatten();
-        statuses.any(|status| status.name == slot.name && !status.image_id.is_empty())
+        statuses.any(|status| status.name == pod_image.name && !status.image_id.is_empty())
     }
 }
 
@@ -258,10 +258,10 @@ impl OwnerReference {
 }
 
 impl Container {
-    fn slot(&self, place: Place, index: usize) -> Option<Slot<'_>> {
+    fn pod_image(&self, field: ImageField, index: usize) -> Option<PodImage<'_>> {
         let image = self.image.as_deref().filter(|image| !image.is_empty())?;
-        Some(Slot {
-            place,
+        Some(PodImage {
+            field,
             index,
             name: &self.name,
             image,
@@ -271,11 +271,11 @@ impl Container {
 }
 
 impl Volume {
-    fn slot(&self, index: usize) -> Option<Slot<'_>> {
+    fn pod_image(&self, index: usize) -> Option<PodImage<'_>> {
         let volume = self.image.as_ref()?;
         let image = volume.reference.as_deref().filter(|image| !image.is_empty())?;
-        Some(Slot {
-            place: Place::Volume,
+        Some(PodImage {
+            field: ImageField::Volume,
             index,
             name: &self.name,
             image,

@@ -10,7 +10,7 @@ use regex::{Regex, RegexBuilder};
 use serde::Deserialize;
 
 use crate::not_rewritten::{NotRewritten, SkipReason};
-use crate::pod::{OwnerReference, Pod, Slot};
+use crate::pod::{OwnerReference, Pod, PodImage};
 use crate::scope::Scope;
 
 /// Owners whose operators compare pods with their own template, and recreate them when an image differs.
@@ -146,11 +146,16 @@ impl Policy {
     }
 
     /// Returns why this image is not rewritten, if that is so; `original` is the reference that its user wrote.
-    pub fn image_exclusion(&self, slot: &Slot<'_>, original: &str, parsed: &ImageReference) -> Option<NotRewritten> {
-        if slot.pull_policy == Some("Never") {
+    pub fn image_exclusion(
+        &self,
+        pod_image: &PodImage<'_>,
+        original: &str,
+        parsed: &ImageReference,
+    ) -> Option<NotRewritten> {
+        if pod_image.pull_policy == Some("Never") {
             return Some(NotRewritten::PullPolicyNever);
         }
-        if self.ignore_pull_policy_always && is_pulled_always(slot.pull_policy, parsed) {
+        if self.ignore_pull_policy_always && is_pulled_always(pod_image.pull_policy, parsed) {
             return Some(NotRewritten::PullPolicyAlways);
         }
         if let Some(pattern) = self.ignored_images.iter().find(|pattern| pattern.is_match(original)) {

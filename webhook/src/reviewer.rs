@@ -199,7 +199,9 @@ impl Reviewer {
 fn rewritten_names(subject: &Subject, rewriting: &Rewriting) -> BTreeSet<String> {
     let images = subject.pod.images().into_iter().zip(&rewriting.decisions);
     let rewritten = images.filter(|(_, decision)| **decision == Decision::Rewritten);
-    rewritten.map(|(slot, _)| name_of(slot.image).to_owned()).collect()
+    rewritten
+        .map(|(pod_image, _)| name_of(pod_image.image).to_owned())
+        .collect()
 }
 
 /// Returns the name of an image without its tag and digest.

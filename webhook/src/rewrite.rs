@@ -18,7 +18,7 @@ use proto::pod::{
 
 use crate::image_admission::ImageAdmission;
 use crate::not_rewritten::NotRewritten;
-use crate::pod::{Pod, Slot};
+use crate::pod::{Pod, PodImage};
 use crate::policy::Policy;
 use crate::proxy_coverage::ProxyCoverage;
 use crate::scope::Scope;
@@ -102,7 +102,7 @@ pub struct Rewriting {
 /// Returns the canonical references that the cache nodes must be queried about, without duplicates.
 pub fn references(subject: &Subject, rules: &Rules) -> Vec<String> {
     let images = subject.pod.images().into_iter();
-    let prechecks = images.map(|slot| precheck::check(subject, &slot, rules));
+    let prechecks = images.map(|pod_image| precheck::check(subject, &pod_image, rules));
     let references: BTreeSet<String> = prechecks
         .flat_map(|precheck| match precheck {
             Precheck::Ask(candidates) => candidates,
@@ -116,15 +116,15 @@ pub fn references(subject: &Subject, rules: &Rules) -> Vec<String> {
 /// Decides about every image, and returns the smallest patch for these decisions.
 pub fn rewrite(subject: &Subject, rules: &Rules, admissions: &Admissions) -> Rewriting {
     let images = subject.pod.images();
-    let verdicts = images.iter().map(|slot| {
-        let precheck = precheck::check(subject, slot, rules);
-        verdict(slot, precheck, admissions, subject.scope)
+    let verdicts = images.iter().map(|pod_image| {
+        let precheck = precheck::check(subject, pod_image, rules);
+        verdict(pod_image, precheck, admissions, subject.scope)
     });
     let verdicts: Vec<Verdict> = verdicts.collect();
     let mut patch = PatchBuilder::new(&subject.pod);
-    for (slot, verdict) in images.iter().zip(&verdicts) {
-        if let Some(image) = verdict.image.as_ref().filter(|image| *image != slot.image) {
-            patch.replace(&slot.path(), image);
+    for (pod_image, verdict) in images.iter().zip(&verdicts) {
+        if let Some(image) = verdict.image.as_ref().filter(|image| *image != pod_image.image) {
+            patch.replace(&pod_image.path(), image);
         }
     }
     // The API server accepts no other change together with ephemeral containers.
@@ -148,7 +148,7 @@ struct Verdict {
     original: Option<String>,
 }
 
-fn verdict(slot: &Slot<'_>, precheck: Precheck, admissions: &Admissions, scope: Scope) -> Verdict {
+fn verdict(pod_image: &PodImage<'_>, precheck: Precheck, admissions: &Admissions, scope: Scope) -> Verdict {
     let left = Verdict {
         decision: Decision::Left,
         image: None,
@@ -156,11 +156,11 @@ fn verdict(slot: &Slot<'_>, precheck: Precheck, admissions: &Admissions, scope: 
     };
     match precheck {
         Precheck::Left => left,
-        Precheck::Keep { image, why } => not_rewritten(slot, image, why),
+        Precheck::Keep { image, why } => not_rewritten(pod_image, image, why),
         Precheck::Ask(candidates) => match first_admitted(candidates, admissions) {
             Ok(_) if scope == Scope::BehindProxy => left,
             Ok((original, rewritten)) => Verdict {
-                decision: if rewritten == slot.image {
+                decision: if rewritten == pod_image.image {
                     Decision::Already
                 } else {
                     Decision::Rewritten
@@ -168,13 +168,13 @@ fn verdict(slot: &Slot<'_>, precheck: Precheck, admissions: &Admissions, scope: 
                 image: Some(rewritten),
                 original: Some(original),
             },
-            Err((original, why)) => not_rewritten(slot, original, why),
+            Err((original, why)) => not_rewritten(pod_image, original, why),
         },
     }
 }
 
-fn not_rewritten(slot: &Slot<'_>, image: String, why: NotRewritten) -> Verdict {
-    let decision = if image == slot.image {
+fn not_rewritten(pod_image: &PodImage<'_>, image: String, why: NotRewritten) -> Verdict {
+    let decision = if image == pod_image.image {
         Decision::Kept(why)
     } else {
         Decision::Restored(why)
@@ -224,23 +224,23 @@ fn first_admitted(
 }
 
 /// Records the decisions in the pod's label and annotations.
-fn annotate(patch: &mut PatchBuilder<'_>, subject: &Subject, images: &[Slot<'_>], verdicts: &[Verdict]) {
+fn annotate(patch: &mut PatchBuilder<'_>, subject: &Subject, images: &[PodImage<'_>], verdicts: &[Verdict]) {
     patch.label(LABEL_MANAGED, "true");
     let pod = &subject.pod;
     let mut reasons = Notes::read(pod, ANNOTATION_NOT_REWRITTEN, images);
     let mut restored = Notes::read(pod, ANNOTATION_RESTORED, images);
-    for (slot, verdict) in images.iter().zip(verdicts) {
-        let key = original_image_key(slot.place, slot.name);
+    for (pod_image, verdict) in images.iter().zip(verdicts) {
+        let key = original_image_key(pod_image.field, pod_image.name);
         match &verdict.decision {
             Decision::Left => continue,
             Decision::Rewritten | Decision::Already => {
-                reasons.now.remove(&slot.key());
+                reasons.now.remove(&pod_image.key());
             }
             Decision::Kept(why) | Decision::Restored(why) => {
-                reasons.now.insert(slot.key(), why.to_string());
+                reasons.now.insert(pod_image.key(), why.to_string());
             }
         }
-        restored.now.remove(&slot.key());
+        restored.now.remove(&pod_image.key());
         patch.annotation(&key, verdict.original.as_deref());
     }
     reasons.write(patch);
@@ -258,12 +258,12 @@ fn annotate(patch: &mut PatchBuilder<'_>, subject: &Subject, images: &[Slot<'_>]
 }
 
 /// Records in a pod that is otherwise unchanged which images got their original reference back.
-fn annotate_restored(patch: &mut PatchBuilder<'_>, pod: &Pod, images: &[Slot<'_>], verdicts: &[Verdict]) {
+fn annotate_restored(patch: &mut PatchBuilder<'_>, pod: &Pod, images: &[PodImage<'_>], verdicts: &[Verdict]) {
     let mut reasons = Notes::read(pod, ANNOTATION_NOT_REWRITTEN, images);
-    for (slot, verdict) in images.iter().zip(verdicts) {
+    for (pod_image, verdict) in images.iter().zip(verdicts) {
         if let Decision::Restored(why) = &verdict.decision {
-            reasons.now.insert(slot.key(), why.to_string());
-            patch.annotation(&original_image_key(slot.place, slot.name), None);
+            reasons.now.insert(pod_image.key(), why.to_string());
+            patch.annotation(&original_image_key(pod_image.field, pod_image.name), None);
         }
     }
     if verdicts
@@ -275,14 +275,14 @@ fn annotate_restored(patch: &mut PatchBuilder<'_>, pod: &Pod, images: &[Slot<'_>
 }
 
 /// Returns whether any image goes through the proxy after this review, or the pod already asked for rewriting before.
-fn is_rewritten(subject: &Subject, images: &[Slot<'_>], verdicts: &[Verdict]) -> bool {
+fn is_rewritten(subject: &Subject, images: &[PodImage<'_>], verdicts: &[Verdict]) -> bool {
     let through_proxy = images
         .iter()
         .zip(verdicts)
-        .any(|(slot, verdict)| match verdict.decision {
+        .any(|(pod_image, verdict)| match verdict.decision {
             Decision::Rewritten | Decision::Already => true,
             Decision::Kept(_) | Decision::Restored(_) => false,
-            Decision::Left => precheck::is_ours(&subject.pod, slot),
+            Decision::Left => precheck::is_ours(&subject.pod, pod_image),
         });
     let was_requested = match &subject.operation {
         Operation::Create => false,
@@ -293,7 +293,7 @@ fn is_rewritten(subject: &Subject, images: &[Slot<'_>], verdicts: &[Verdict]) ->
     through_proxy || was_requested
 }
 
-/// An annotation with a text per image, by [`Slot::key`].
+/// An annotation with a text per image, by [`PodImage::key`].
 struct Notes {
     annotation: &'static str,
     before: Option<BTreeMap<String, String>>,
@@ -302,10 +302,10 @@ struct Notes {
 
 impl Notes {
     /// Reads the entries of images that still exist. An invalid annotation counts as empty.
-    fn read(pod: &Pod, annotation: &'static str, images: &[Slot<'_>]) -> Self {
+    fn read(pod: &Pod, annotation: &'static str, images: &[PodImage<'_>]) -> Self {
         let written = pod.annotation(annotation);
         let before: Option<BTreeMap<String, String>> = written.and_then(|text| serde_json::from_str(text).ok());
-        let keys: BTreeSet<String> = images.iter().map(Slot::key).collect();
+        let keys: BTreeSet<String> = images.iter().map(PodImage::key).collect();
         let mut now = before.clone().unwrap_or_default();
         now.retain(|key, _reason| keys.contains(key));
         Self {

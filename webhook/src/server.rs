@@ -102,14 +102,14 @@ struct Port {
 
 impl Port {
     async fn accept(&self, listener: TcpListener, tasks: TaskSet) -> Infallible {
-        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
-            let slot = Arc::clone(&slots).acquire_owned().await;
+            let permit = Arc::clone(&permits).acquire_owned().await;
             match listener.accept().await {
                 Ok((stream, _peer)) => {
                     let port = self.clone();
                     tasks.spawn_request(async move {
-                        let _slot = slot;
+                        let _permit = permit;
                         port.serve(stream).await;
                     });
                 }

@@ -1,7 +1,7 @@
 //! Generates the objects of a large cluster. They need a few bytes in memory, and their JSON is as large as that of
 //! real objects.
 
-use proto::pod::{ANNOTATION_REWRITE_IMAGES, LABEL_MANAGED, Place, original_image_key};
+use proto::pod::{ANNOTATION_REWRITE_IMAGES, ImageField, LABEL_MANAGED, original_image_key};
 use serde_json::{Value, json};
 
 use super::store::Object;
@@ -200,7 +200,7 @@ impl Pod {
 impl Object for Pod {
     fn json(&self, version: u64) -> String {
         let deployment = self.deployment;
-        let original = |name: &str| original_image_key(Place::Container, name);
+        let original = |name: &str| original_image_key(ImageField::Container, name);
         let mut object = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {

@@ -19,7 +19,7 @@ const PAGE: u32 = 200;
 /// version (five minutes), and is then restarted. If it keeps expiring, the objects cannot be listed at all.
 const LISTS_MAX: usize = 3;
 /// Maximum number of objects changed concurrently. An uninstall has minutes, and the API server has other clients.
-const AT_ONCE_MAX: usize = 8;
+const CONCURRENCY_MAX: usize = 8;
 /// Timeout for one object, so that someone else's hanging webhook does not hold up the other objects.
 const OBJECT_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum number of attempts for an object that keeps changing.
@@ -52,7 +52,7 @@ where
                 (name, done.unwrap_or(Err(CleanupError::Deadline)))
             }
         });
-        let mut done = std::pin::pin!(futures::stream::iter(done).buffer_unordered(AT_ONCE_MAX));
+        let mut done = std::pin::pin!(futures::stream::iter(done).buffer_unordered(CONCURRENCY_MAX));
         while let Some((name, done)) = done.next().await {
             report(name, done);
         }

@@ -78,7 +78,7 @@ fn restoration(key: &PodKey, facts: &PodFacts) -> Option<Restoration> {
 
 #[cfg(test)]
 mod tests {
-    use proto::pod::Place;
+    use proto::pod::ImageField;
 
     use super::*;
     use crate::kubernetes::pod::PodImage;
@@ -86,9 +86,9 @@ mod tests {
     #[test]
     fn only_waiting_containers_get_their_original_images() {
         let key = PodKey::new("n", "p");
-        let mut waits = PodImage::new(Place::Container, "waits", "nginx".to_owned(), true);
+        let mut waits = PodImage::new(ImageField::Container, "waits", "nginx".to_owned(), true);
         waits.waiting = Waiting::Creating;
-        let runs = PodImage::new(Place::Container, "runs", "nginx".to_owned(), true);
+        let runs = PodImage::new(ImageField::Container, "runs", "nginx".to_owned(), true);
         let facts = |images: Vec<PodImage>| PodFacts {
             images,
             ..PodFacts::default()

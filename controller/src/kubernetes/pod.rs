@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kube::discovery::ApiResource;
 use oci::rewritten::Origin;
-use proto::pod::{ANNOTATION_FALLBACK, ANNOTATION_RESTORED, Place, original_image_key};
+use proto::pod::{ANNOTATION_FALLBACK, ANNOTATION_RESTORED, ImageField, original_image_key};
 
 use crate::config::Config;
 use crate::crd::FINALIZER_POD_V1;
@@ -127,7 +127,7 @@ pub(crate) struct PodImage {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct NamedImage {
     /// Whether it belongs to a container, an init container, an ephemeral container or a volume.
-    pub(crate) place: Place,
+    pub(crate) field: ImageField,
     /// Name of the container or volume.
     pub(crate) name: String,
     /// The original image, as the user wrote it.
@@ -147,10 +147,10 @@ impl std::ops::Deref for PodImage {
 }
 
 impl PodImage {
-    pub(crate) fn new(place: Place, name: &str, original: String, rewritten: bool) -> Self {
+    pub(crate) fn new(field: ImageField, name: &str, original: String, rewritten: bool) -> Self {
         let image = Image::parse(&original).ok().filter(|image| !image.is_node_local());
         let named = NamedImage {
-            place,
+            field,
             name: name.to_owned(),
             original,
             image,
@@ -270,9 +270,9 @@ fn images(pod: &Pod, proxy_port: u16) -> Vec<PodImage> {
     };
     let init_statuses = statuses(|status| &status.init_container_statuses);
     let main_statuses = statuses(|status| &status.container_statuses);
-    let image = |place, name: &str, written: &str| image(pod, place, name, written, proxy_port);
-    let container = |place, container: &Container, statuses| {
-        let image = image(place, &container.name, container.image.as_deref()?);
+    let image = |field, name: &str, written: &str| image(pod, field, name, written, proxy_port);
+    let container = |field, container: &Container, statuses| {
+        let image = image(field, &container.name, container.image.as_deref()?);
         let waiting = waiting_for(pod, &container.name, statuses);
         let has_bad_signature = has_bad_signature(&container.name, statuses);
         Some(PodImage {
@@ -283,30 +283,30 @@ fn images(pod: &Pod, proxy_port: u16) -> Vec<PodImage> {
     };
     let init = spec.init_containers.iter().flatten();
     let mut images: Vec<PodImage> = Vec::new();
-    images.extend(init.filter_map(|one| container(Place::InitContainer, one, init_statuses)));
+    images.extend(init.filter_map(|one| container(ImageField::InitContainer, one, init_statuses)));
     images.extend(
         spec.containers
             .iter()
             .flatten()
-            .filter_map(|one| container(Place::Container, one, main_statuses)),
+            .filter_map(|one| container(ImageField::Container, one, main_statuses)),
     );
     for ephemeral in spec.ephemeral_containers.iter().flatten() {
         let written = ephemeral.image.as_deref();
-        images.extend(written.map(|written| image(Place::EphemeralContainer, &ephemeral.name, written)));
+        images.extend(written.map(|written| image(ImageField::EphemeralContainer, &ephemeral.name, written)));
     }
     for volume in spec.volumes.iter().flatten() {
         let written = volume.image.as_ref().and_then(|image| image.reference.as_deref());
-        images.extend(written.map(|written| image(Place::Volume, &volume.name, written)));
+        images.extend(written.map(|written| image(ImageField::Volume, &volume.name, written)));
     }
     images
 }
 
-fn image(pod: &Pod, place: Place, name: &str, written: &str, proxy_port: u16) -> PodImage {
+fn image(pod: &Pod, field: ImageField, name: &str, written: &str, proxy_port: u16) -> PodImage {
     let annotations = pod.metadata.annotations.as_ref();
-    let annotation = annotations.and_then(|all| all.get(&original_image_key(place, name)));
+    let annotation = annotations.and_then(|all| all.get(&original_image_key(field, name)));
     let original = Origin::of(written, annotation.map(String::as_str), proxy_port).likeliest();
     let rewritten = original.is_some();
-    PodImage::new(place, name, original.unwrap_or_else(|| written.to_owned()), rewritten)
+    PodImage::new(field, name, original.unwrap_or_else(|| written.to_owned()), rewritten)
 }
 
 /// Whether the pod has not started yet, so that missing container statuses mean nothing.

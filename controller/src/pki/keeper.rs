@@ -14,7 +14,7 @@ use super::ca::CaSet;
 use super::certificate::{CertificateError, CertificateInfo, CertifiedKey, create_certificate};
 use super::component::{Component, components};
 use super::plan::{Due, due};
-use super::secrets::Slot;
+use super::secrets::ManagedSecret;
 use super::webhook::write_bundle;
 use crate::config::Install;
 use crate::metrics;
@@ -147,10 +147,11 @@ impl Keeper {
 
     async fn ca_set(&self, now: Timestamp) -> Result<CaSet, KeeperError> {
         let name = self.install.name("ca");
-        let slot = self.slot(&self.install.namespace, &name).await?;
-        let Some(current) = slot.ca_set() else {
+        let secret = self.read_secret(&self.install.namespace, &name).await?;
+        let Some(current) = secret.ca_set() else {
             let created = CaSet::make(now)?;
-            slot.write_ca_set(&created)
+            secret
+                .write_ca_set(&created)
                 .await
                 .map_err(|source| api_error(&name, source))?;
             tracing::info!(secret = name, "certificate authority created");
@@ -166,7 +167,8 @@ impl Keeper {
         match rotated {
             None => Ok(current),
             Some(rotated) => {
-                slot.write_ca_set(&rotated)
+                secret
+                    .write_ca_set(&rotated)
                     .await
                     .map_err(|source| api_error(&name, source))?;
                 tracing::info!(secret = name, "certificate authority rotation advanced");
@@ -181,8 +183,8 @@ impl Keeper {
         ca_set: &CaSet,
         now: Timestamp,
     ) -> Result<bool, KeeperError> {
-        let slot = self.slot(&component.namespace, &component.secret).await?;
-        let stored = slot.stored();
+        let secret = self.read_secret(&component.namespace, &component.secret).await?;
+        let stored = secret.stored();
         metrics::certificate_end(
             &component.secret,
             stored
@@ -190,14 +192,14 @@ impl Keeper {
                 .and_then(|stored| CertificateInfo::read(&stored.cert))
                 .map(|info| info.end),
         );
-        let pair = match (due(component, stored.as_ref(), ca_set, now), slot.leaf()) {
+        let pair = match (due(component, stored.as_ref(), ca_set, now), secret.leaf()) {
             (Due::Nothing, _) => return Ok(false),
             (Due::Bundle, Some(pair)) => pair,
             (Due::Bundle, None) | (Due::Certificate, _) => {
                 create_certificate(&component.secret, &component.names, &ca_set.active, now)?
             }
         };
-        let result = slot.write_leaf(ca_set.bundle(), pair).await;
+        let result = secret.write_leaf(ca_set.bundle(), pair).await;
         result.map_err(|source| api_error(&component.secret, source))?;
         tracing::info!(
             secret = component.secret,
@@ -210,8 +212,8 @@ impl Keeper {
     /// Creates the key that encrypts credentials, if there is none. An existing key is never changed.
     async fn write_sealing_key(&self) -> Result<bool, KeeperError> {
         let name = self.install.name("kek");
-        let slot = self.slot(&self.install.namespace, &name).await?;
-        if !slot.is_absent() {
+        let secret = self.read_secret(&self.install.namespace, &name).await?;
+        if !secret.is_absent() {
             return Ok(false);
         }
         let mut key = [0; KEY_BYTES];
@@ -221,7 +223,8 @@ impl Keeper {
         // encrypted.
         let id = format!("k{}", Timestamp::now().as_second());
         let data = vec![("active", id.clone()), (id.as_str(), STANDARD.encode(key))];
-        slot.write_opaque(data)
+        secret
+            .write_opaque(data)
             .await
             .map_err(|source| api_error(&name, source))?;
         Ok(true)
@@ -248,9 +251,9 @@ impl Keeper {
         })
     }
 
-    async fn slot(&self, namespace: &str, name: &str) -> Result<Slot, KeeperError> {
-        let slot = Slot::read(&self.client, namespace, name).await;
-        slot.map_err(|source| api_error(name, source))
+    async fn read_secret(&self, namespace: &str, name: &str) -> Result<ManagedSecret, KeeperError> {
+        let secret = ManagedSecret::read(&self.client, namespace, name).await;
+        secret.map_err(|source| api_error(name, source))
     }
 }
 

@@ -24,13 +24,13 @@ const TYPE_OPAQUE: &str = "Opaque";
 const LABELS: [(&str, &str); 1] = [("app.kubernetes.io/managed-by", "kuik-controller")];
 
 /// A Secret as it was read. Writing fails if someone else has changed it since.
-pub(crate) struct Slot {
+pub(crate) struct ManagedSecret {
     api: Api<Secret>,
     name: String,
     found: Option<Secret>,
 }
 
-impl Slot {
+impl ManagedSecret {
     pub(crate) async fn read(client: &Client, namespace: &str, name: &str) -> Result<Self, kube::Error> {
         let api = Api::namespaced(client.clone(), namespace);
         let found = api.get_opt(name).await?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use proto::pod::Place;
+use proto::pod::ImageField;
 use proto::v1::{ChangeDesiredRequest, PlaceRequest};
 
 use crate::crd::{CachedImageStatus, RepositoryStatus};
@@ -147,7 +147,7 @@ pub(crate) struct Fallback {
 /// A container and its new image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RestoredImage {
-    pub(crate) place: Place,
+    pub(crate) field: ImageField,
     pub(crate) container: String,
     pub(crate) image: String,
 }
@@ -156,8 +156,8 @@ impl RestoredImage {
     /// Returns `None` for volumes and ephemeral containers: in an existing pod, Kubernetes allows new images only for
     /// containers and init containers.
     pub(crate) fn of(image: &PodImage) -> Option<Self> {
-        matches!(image.place, Place::Container | Place::InitContainer).then(|| Self {
-            place: image.place,
+        matches!(image.field, ImageField::Container | ImageField::InitContainer).then(|| Self {
+            field: image.field,
             container: image.name.clone(),
             image: image.original.clone(),
         })

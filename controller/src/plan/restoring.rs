@@ -73,12 +73,12 @@ fn restoration(view: &View<'_>, key: &PodKey, pod: &PodFacts) -> Option<Restorat
 
 /// Returns why a waiting container should get its original image, if it should.
 fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Option<String> {
-    let patience = match image.waiting {
+    let timeout = match image.waiting {
         Waiting::No => return None,
         Waiting::PullFailed => PROXY_UNAVAILABLE,
         Waiting::Creating => PROXY_UNAVAILABLE_CREATING,
     };
-    if has_lasted(view, view.state.proxies.without_since(&pod.node), patience) {
+    if has_lasted(view, view.state.proxies.without_since(&pod.node), timeout) {
         return Some(format!("no proxy is ready on node {}", pod.node));
     }
     if image.waiting != Waiting::PullFailed {
@@ -101,18 +101,18 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
         ));
     }
     let (node, original, failed_pulls) = (&pod.node, &image.original, &view.state.failed_pulls);
-    let has_failed_for = |patience| has_lasted(view, failed_pulls.since(pod, image), patience);
+    let has_failed_for = |timeout| has_lasted(view, failed_pulls.since(pod, image), timeout);
     // A failure in an outage says nothing about the node, whose pods must be able to fall back afterwards.
     if may_be_outage(view, image) {
         let reason = || format!("node {node} cannot pull {original} from the cache, which may be unavailable");
         return has_failed_for(PULL_FAILS_IN_OUTAGE).then(reason);
     }
     // While the source is available, a direct pull cannot be worse.
-    let patience = match failed_pulls.is_usual_on(node) {
+    let timeout = match failed_pulls.is_usual_on(node) {
         true => PULL_FAILS_AGAIN,
         false => PULL_FAILS,
     };
-    has_failed_for(patience).then(|| {
+    has_failed_for(timeout).then(|| {
         format!(
             "node {node} cannot pull {original} {THROUGH_A_READY_PROXY}: the pod's events have the runtime's message \
              (CRI-O needs `insecure = true` for `localhost:{}` in registries.conf)",
@@ -121,8 +121,8 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
     })
 }
 
-pub(super) fn has_lasted(view: &View<'_>, since: Option<Timestamp>, patience: Duration) -> bool {
-    since.is_some_and(|since| view.now.duration_since(since).unsigned_abs() >= patience)
+pub(super) fn has_lasted(view: &View<'_>, since: Option<Timestamp>, timeout: Duration) -> bool {
+    since.is_some_and(|since| view.now.duration_since(since).unsigned_abs() >= timeout)
 }
 
 /// Returns why the cache could not fetch an image. A direct pull may work, and cannot be worse.

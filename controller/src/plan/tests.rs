@@ -2,7 +2,7 @@
 
 use jiff::ToSpan;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use proto::pod::Place;
+use proto::pod::ImageField;
 use proto::v1::{ImageChanges, ImagePhase, ImageState};
 
 use super::action::ObjectKind;
@@ -82,7 +82,7 @@ impl Cluster {
 
     fn pod(mut self, name: &str, image: &str) -> Self {
         let key = PodKey::new("n", name);
-        let image = PodImage::new(Place::Container, "c", image.to_owned(), false);
+        let image = PodImage::new(ImageField::Container, "c", image.to_owned(), false);
         self.0.apply(Change::Pod(WatchEvent::Changed(
             key,
             PodFacts {

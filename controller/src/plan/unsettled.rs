@@ -47,7 +47,7 @@ fn add(action: &Action, view: &View<'_>, unsettled: &mut Touched) {
             .repositories
             .extend(repositories.get(name).map(|object| object.spec.name.clone())),
         Action::ChangeDesired(request) => desired(request, view, unsettled),
-        Action::SetNodeAccess(request) => places(request, view, unsettled),
+        Action::SetNodeAccess(request) => node_access(request, view, unsettled),
         Action::Grant { key, .. } | Action::Revoke { key } => _ = unsettled.grants.insert(key.clone()),
         // Every plan covers these pods anyway, and recording the list of grants touches all parts.
         Action::ListGrants { .. }
@@ -76,7 +76,7 @@ fn desired(request: &ChangeDesiredRequest, view: &View<'_>, unsettled: &mut Touc
         .extend(images.map(|image| image.repository().to_string()));
 }
 
-fn places(request: &PlaceRequest, view: &View<'_>, unsettled: &mut Touched) {
+fn node_access(request: &PlaceRequest, view: &View<'_>, unsettled: &mut Touched) {
     if request.replace {
         unsettled.nodes.clone_from(&view.touched.nodes);
         return;

@@ -76,13 +76,13 @@ fn original<'pod>(pod: &'pod PodFacts, image: &Image) -> &'pod str {
 
 #[cfg(test)]
 mod tests {
-    use proto::pod::Place;
+    use proto::pod::ImageField;
 
     use super::*;
     use crate::kubernetes::pod::PodImage;
 
     fn pod(namespace: &str, name: &str, images: &[&str]) -> (PodKey, PodFacts) {
-        let image = |original: &&str| PodImage::new(Place::Container, "c", (*original).to_owned(), false);
+        let image = |original: &&str| PodImage::new(ImageField::Container, "c", (*original).to_owned(), false);
         let key = PodKey::new(namespace, name);
         (
             key,

@@ -59,14 +59,14 @@ impl State {
     /// Whether expiring the unused images could free at least `bytes`. A shared layer counts once for each image.
     /// Always true once early expiry has begun, because the cache nodes keep the first expired images until enough have
     /// expired.
-    pub(crate) fn can_make_room(&self, bytes: u64, now: Timestamp) -> bool {
+    pub(crate) fn can_reclaim_space(&self, bytes: u64, now: Timestamp) -> bool {
         let positions = self.images.iter().filter_map(|(_, object)| position(object, now));
         let states = positions.filter_map(|(_, name)| self.image_states.get(&self.images.image_of(name)?));
         bytes == 0 || self.early_expiry.last.is_some() || states.map(|state| state.size_bytes).sum::<u64>() >= bytes
     }
 
     /// Selects a few more unused images to expire if the cache needs free space. Returns how many were selected.
-    pub(crate) fn make_room(&mut self, is_needed: bool, now: Timestamp) -> usize {
+    pub(crate) fn reclaim_space(&mut self, is_needed: bool, now: Timestamp) -> usize {
         if !is_needed {
             self.early_expiry.last = None;
             return 0;

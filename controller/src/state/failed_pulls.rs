@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
-use proto::pod::Place;
+use proto::pod::ImageField;
 
 use super::pods::Pods;
 use crate::kubernetes::pod::{PodFacts, PodImage, Waiting};
@@ -61,7 +61,7 @@ impl FailedPulls {
 }
 
 fn has_pulled(pod: &PodFacts) -> bool {
-    let is_container = |image: &PodImage| matches!(image.place, Place::Container | Place::InitContainer);
+    let is_container = |image: &PodImage| matches!(image.field, ImageField::Container | ImageField::InitContainer);
     let pulled = |image: &PodImage| image.rewritten && image.waiting == Waiting::No && is_container(image);
     pod.images.iter().any(pulled)
 }
@@ -79,13 +79,13 @@ fn key(pod: &PodFacts, image: &PodImage) -> (String, String, bool) {
 #[cfg(test)]
 mod tests {
     use jiff::ToSpan;
-    use proto::pod::Place;
+    use proto::pod::ImageField;
 
     use super::*;
     use crate::kubernetes::pod::PodKey;
 
     fn pod(uid: &str, waiting: Waiting) -> PodFacts {
-        let image = PodImage::new(Place::Container, "app", "nginx".to_owned(), true);
+        let image = PodImage::new(ImageField::Container, "app", "nginx".to_owned(), true);
         PodFacts {
             uid: uid.to_owned(),
             images: vec![PodImage { waiting, ..image }],

@@ -12,8 +12,8 @@ pub(crate) struct NodeAccessSync {
 
 impl NodeAccessSync {
     /// Records whether a plan contains node access that must be sent.
-    pub(crate) fn plan(&mut self, has_places: bool, now: Timestamp) {
-        match has_places {
+    pub(crate) fn plan(&mut self, has_node_access: bool, now: Timestamp) {
+        match has_node_access {
             true => _ = self.waits_since.get_or_insert(now),
             false => *self = Self::default(),
         }

@@ -200,7 +200,7 @@ mod tests {
     use std::sync::Arc;
 
     use proptest::prelude::*;
-    use proto::pod::Place;
+    use proto::pod::ImageField;
 
     use super::*;
 
@@ -211,7 +211,7 @@ mod tests {
     fn pod() -> impl Strategy<Value = PodFacts> {
         let image = ("[abc]", any::<bool>(), 0..3_usize).prop_map(|(image, rewritten, waiting)| PodImage {
             waiting: [Waiting::No, Waiting::Creating, Waiting::PullFailed][waiting],
-            ..PodImage::new(Place::Container, "c", image, rewritten)
+            ..PodImage::new(ImageField::Container, "c", image, rewritten)
         });
         let images = proptest::collection::vec(image, 0..4);
         (images, "[xy]?", any::<bool>(), any::<bool>()).prop_map(|(images, node, finished, is_ready_proxy)| PodFacts {
@@ -242,16 +242,21 @@ mod tests {
             for event in event {
                 pods.apply(event, &mut Touched::default());
             }
-            let mut anew = Index::default();
-            pods.all.iter().for_each(|(key, pod)| anew.insert(key, pod));
-            prop_assert_eq!(&pods.index, &anew);
+            let mut rebuilt = Index::default();
+            pods.all.iter().for_each(|(key, pod)| rebuilt.insert(key, pod));
+            prop_assert_eq!(&pods.index, &rebuilt);
         }
     }
 
     #[test]
     fn pods_share_equal_values() {
         let pod = |n: usize| PodFacts {
-            images: vec![PodImage::new(Place::Container, "c", "quay.io/a:1".to_owned(), false)],
+            images: vec![PodImage::new(
+                ImageField::Container,
+                "c",
+                "quay.io/a:1".to_owned(),
+                false,
+            )],
             uid: n.to_string(),
             ..PodFacts::default()
         };
@@ -273,7 +278,12 @@ mod tests {
             let facts = PodFacts {
                 version: version.to_owned(),
                 node: node.to_owned(),
-                images: vec![PodImage::new(Place::Container, "c", "quay.io/a:1".to_owned(), false)],
+                images: vec![PodImage::new(
+                    ImageField::Container,
+                    "c",
+                    "quay.io/a:1".to_owned(),
+                    false,
+                )],
                 ..PodFacts::default()
             };
             WatchEvent::Changed(key(), facts)

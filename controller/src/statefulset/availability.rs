@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::conditions::PodConditions;
 use super::corrupt_disks::CorruptDisks;
-use super::free_space::{Fullness, Room};
+use super::free_space::{FreeSpace, Fullness};
 use super::object_store::StoreReports;
 use super::observed::CacheNodeSet;
 use super::problem::{Problem, Report};
@@ -178,12 +178,12 @@ fn redundancy_notice(report: Report) -> Notice {
 }
 
 /// Checks the cache periodically, for as long as the future is polled. Reports no problems while the cache is paused or
-/// being uninstalled. `room` says whether the cache needs free space, and is `None` if that is unknown.
+/// being uninstalled. `space` says whether the cache needs free space, and is `None` if that is unknown.
 pub(crate) async fn watch(
     client: Client,
     cache_nodes: CacheNodes,
     sets: watch::Receiver<Option<CacheNodeSet>>,
-    room: watch::Receiver<Option<Room>>,
+    space: watch::Receiver<Option<FreeSpace>>,
     images_with_bad_objects: watch::Sender<BTreeSet<String>>,
 ) -> Infallible {
     let mut conditions = PodConditions::new(client.clone());
@@ -200,15 +200,15 @@ pub(crate) async fn watch(
         };
         let pods = conditions.pods(&set).await;
         let health = cache_nodes.health().await;
-        let (needs_room, now) = (room.borrow().map(Room::is_needed), Instant::now());
+        let (needs_space, now) = (space.borrow().map(FreeSpace::is_needed), Instant::now());
         let mut due = problems.observe(health.availability, size.replicas, now);
         due.extend(copies.observe(health.missing_copies, now));
         due.extend(corrupt_disks.observe(&health.bad_copies, now));
-        due.extend(fullness.observe(needs_room, health.shortage.as_ref(), now));
+        due.extend(fullness.observe(needs_space, health.shortage.as_ref(), now));
         due.extend(fullness.observe_kept(health.n_kept_removed, now));
         due.extend(scrubs.observe(&health.scrubs));
         due.extend(store.observe(&health.store_problems, now));
-        let is_full = fullness.is_full(needs_room);
+        let is_full = fullness.is_full(needs_space);
         conditions.update(&set, &pods, health.availability, is_full).await;
         for notice in due {
             set.report(&events, "Replicating", &notice).await;

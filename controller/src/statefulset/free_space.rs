@@ -18,7 +18,7 @@ const FULL_AFTER: Duration = Duration::from_secs(15 * 60);
 
 /// Whether images have to be evicted to free space for new images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum FreeSpace {
     Enough,
     Needed {
         /// Minimum number of bytes to free. If the space is needed only for one large blob, freeing less does not help.
@@ -26,7 +26,7 @@ pub(crate) enum Room {
     },
 }
 
-impl Room {
+impl FreeSpace {
     pub(super) fn is_needed(self) -> bool {
         self != Self::Enough
     }
@@ -36,15 +36,15 @@ impl Room {
 /// cache nodes. `None` if no node reports whether it needs space, as before an upgrade.
 ///
 /// An image is evicted from all nodes, so a majority of the nodes must need space.
-pub(super) fn of(replies: &[SetSizeReply], replicas: u32) -> Option<Room> {
+pub(super) fn of(replies: &[SetSizeReply], replicas: u32) -> Option<FreeSpace> {
     let short = replies.iter().filter(|reply| reply.needs_room());
     let mut bytes: Vec<u64> = short.map(|reply| reply.blob_bytes).collect();
     bytes.sort_unstable();
     let n_nodes = replies.len().max(usize::try_from(replicas).unwrap_or(usize::MAX));
-    let room = bytes
+    let space = bytes
         .get(n_nodes / 2)
-        .map_or(Room::Enough, |bytes| Room::Needed { bytes_min: *bytes });
-    replies.iter().any(|reply| reply.needs_room.is_some()).then_some(room)
+        .map_or(FreeSpace::Enough, |bytes| FreeSpace::Needed { bytes_min: *bytes });
+    replies.iter().any(|reply| reply.needs_room.is_some()).then_some(space)
 }
 
 /// Decides when to report that the cache is full.
@@ -62,17 +62,19 @@ impl Fullness {
         }
     }
 
-    /// Returns the event that is due. `needs_room` is `None` if it is unknown.
+    /// Returns the event that is due. `needs_space` is `None` if it is unknown.
     pub(super) fn observe(
         &mut self,
-        needs_room: Option<bool>,
+        needs_space: Option<bool>,
         shortage: Option<&Shortage>,
         now: Instant,
     ) -> Option<Notice> {
         // Waiting images count too, because the nodes do not ask for free space for an image that is too large for the
         // disks.
         let is_waiting = shortage.is_some_and(|shortage| shortage.waiting_count > 0);
-        let report = self.full.observe(if is_waiting { Some(true) } else { needs_room }, now);
+        let report = self
+            .full
+            .observe(if is_waiting { Some(true) } else { needs_space }, now);
         report.map(|report| notice(report, shortage))
     }
 
@@ -89,10 +91,10 @@ impl Fullness {
     }
 
     /// Returns whether the cache is full. `None` if that is unknown, or if the cache may still reclaim enough space.
-    pub(super) fn is_full(&self, needs_room: Option<bool>) -> Option<bool> {
+    pub(super) fn is_full(&self, needs_space: Option<bool>) -> Option<bool> {
         match self.full.is_reported() {
             true => Some(true),
-            false => needs_room.filter(|needs_room| !needs_room),
+            false => needs_space.filter(|needs_space| !needs_space),
         }
     }
 }
@@ -119,41 +121,45 @@ mod tests {
 
     use super::*;
 
-    fn reply(needs_room: impl Into<Option<bool>>) -> SetSizeReply {
+    fn reply(needs_space: impl Into<Option<bool>>) -> SetSizeReply {
         SetSizeReply {
-            needs_room: needs_room.into(),
+            needs_room: needs_space.into(),
             blob_bytes: 0,
         }
     }
 
     #[test]
-    fn room_is_needed_if_most_nodes_say_so() {
-        let (short, has_room, earlier) = (reply(true), reply(false), reply(None));
+    fn space_is_needed_if_most_nodes_say_so() {
+        let (short, has_space, earlier) = (reply(true), reply(false), reply(None));
         let table = [
             (vec![], 3, None),
             (vec![earlier, earlier], 2, None),
-            (vec![short, short, has_room], 3, Some(true)),
-            (vec![short, has_room, has_room], 3, Some(false)),
+            (vec![short, short, has_space], 3, Some(true)),
+            (vec![short, has_space, has_space], 3, Some(false)),
             (vec![short, short, earlier], 3, Some(true)),
             (vec![short, earlier, earlier], 3, Some(false)),
             (vec![short], 3, Some(false)),
-            (vec![short, has_room], 2, Some(false)),
+            (vec![short, has_space], 2, Some(false)),
             (vec![short], 1, Some(true)),
             // Nodes are being decommissioned.
-            (vec![short, short, has_room, has_room, has_room], 3, Some(false)),
+            (vec![short, short, has_space, has_space, has_space], 3, Some(false)),
         ];
         for (replies, replicas, expected) in table {
-            assert_eq!(of(&replies, replicas).map(Room::is_needed), expected, "{replies:?}");
+            assert_eq!(
+                of(&replies, replicas).map(FreeSpace::is_needed),
+                expected,
+                "{replies:?}"
+            );
         }
     }
 
     #[test]
-    fn room_for_a_blob_must_be_enough_for_most_nodes() {
+    fn space_for_a_blob_must_be_enough_for_most_nodes() {
         let replies = [700, 0, 500].map(|blob_bytes| SetSizeReply {
             blob_bytes,
             ..reply(true)
         });
-        assert_eq!(of(&replies, 3), Some(Room::Needed { bytes_min: 500 }));
+        assert_eq!(of(&replies, 3), Some(FreeSpace::Needed { bytes_min: 500 }));
     }
 
     #[test]
@@ -173,11 +179,11 @@ mod tests {
         let mut events = Vec::new();
         for second in (0..3600).step_by(10) {
             // Ten minutes are enough at first. Later, images in use take all the space.
-            let needs_room = Some((0..600).contains(&second) || (1200..2700).contains(&second));
-            let notice = fullness.observe(needs_room, None, began + Duration::from_secs(second));
-            let is_full = fullness.is_full(needs_room);
+            let needs_space = Some((0..600).contains(&second) || (1200..2700).contains(&second));
+            let notice = fullness.observe(needs_space, None, began + Duration::from_secs(second));
+            let is_full = fullness.is_full(needs_space);
             assert_eq!(is_full == Some(true), (2100..2730).contains(&second), "{second}");
-            assert!(is_full != Some(false) || needs_room == Some(false), "{second}");
+            assert!(is_full != Some(false) || needs_space == Some(false), "{second}");
             events.extend(notice.map(|notice| (second, notice.reason)));
         }
         assert_eq!(events, [(2100, "CacheFull"), (2730, "CacheHasRoom")]);

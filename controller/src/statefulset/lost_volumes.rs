@@ -210,7 +210,7 @@ impl Watch {
             machine,
             ..
         } = volume;
-        let by_itself = match self.replaces {
+        let automatic = match self.replaces {
             true => {
                 " The controllers do that after ten minutes if the cache has a quorum and all other cache nodes are ready."
             }
@@ -222,7 +222,7 @@ impl Watch {
         };
         let text = format!(
             "pod {pod} cannot start: its volume {volume} (claim {claim}) is on {machine}, which has left the cluster. If it \
-             does not return, replace the volume: {replacement}.{by_itself} {outcome}"
+             does not return, replace the volume: {replacement}.{automatic} {outcome}"
         );
         Notice::warning("VolumeLost", text)
     }

@@ -17,12 +17,12 @@ use proto::v1::{LostVolumes, SetSizeReply, SetSizeRequest};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::free_space::{self, Room};
+use super::free_space::{self, FreeSpace};
 use super::observed::CacheNodeSet;
 use crate::cache_nodes::{CacheNodes, CacheNodesError, with_deadline};
 
 /// Hedge delay: the time between the call to one node and the call to the next. A healthy node responds sooner.
-const HEAD_START: Duration = Duration::from_millis(300);
+const HEDGE_DELAY: Duration = Duration::from_millis(300);
 /// Pause after no node accepted the size. The first node waits for the size before it bootstraps a cluster. During an
 /// installation, that node looks for other nodes for longer than this pause anyway.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -67,21 +67,21 @@ pub(super) fn wanted_size(set: &StatefulSet) -> Option<Size> {
 }
 
 /// Sends the size after each change of the StatefulSet, and periodically in between. Each request includes the
-/// currently lost volumes. After each request, `needs_room` receives whether the cache needs free space, or `None` if
+/// currently lost volumes. After each request, `needs_space` receives whether the cache needs free space, or `None` if
 /// that is unknown.
 pub(crate) async fn keep_sending(
     cache_nodes: CacheNodes,
     mut sets: watch::Receiver<Option<CacheNodeSet>>,
     lost_volumes: watch::Receiver<Option<LostVolumes>>,
-    needs_room: watch::Sender<Option<Room>>,
+    needs_space: watch::Sender<Option<FreeSpace>>,
 ) {
     loop {
         let size = sets.borrow_and_update().as_ref().and_then(|set| set.size);
         let sending = async {
             match size {
-                Some(size) => send_repeatedly(&cache_nodes, size, &lost_volumes, &needs_room).await,
+                Some(size) => send_repeatedly(&cache_nodes, size, &lost_volumes, &needs_space).await,
                 None => {
-                    needs_room.send_replace(None);
+                    needs_space.send_replace(None);
                     pending().await
                 }
             }
@@ -99,14 +99,14 @@ async fn send_repeatedly(
     cache_nodes: &CacheNodes,
     size: Size,
     lost_volumes: &watch::Receiver<Option<LostVolumes>>,
-    needs_room: &watch::Sender<Option<Room>>,
+    needs_space: &watch::Sender<Option<FreeSpace>>,
 ) -> Infallible {
     let (mut is_accepted, mut refused_since) = (false, None);
     loop {
         let request = size.request(lost_volumes.borrow().clone());
         let sent = cache_nodes.set_size(&request).await;
         let replies = sent.as_deref().unwrap_or_default();
-        needs_room.send_replace(free_space::of(replies, size.replicas));
+        needs_space.send_replace(free_space::of(replies, size.replicas));
         if sent.is_ok() && !is_accepted {
             tracing::info!(replicas = size.replicas, "cache nodes accepted the cluster size");
         }
@@ -151,7 +151,7 @@ impl CacheNodes {
         let calls = (0..)
             .zip(channels.in_turn())
             .map(|(turn, (ordinal, channel))| async move {
-                sleep(HEAD_START * turn).await;
+                sleep(HEDGE_DELAY * turn).await;
                 let request = with_deadline(request.clone());
                 let reply = ControlClient::new(channel).set_size(request).await;
                 let failed = |status: tonic::Status| CacheNodesError::Call {
@@ -238,22 +238,22 @@ mod tests {
         set(Some(size))
     }
 
-    /// Runs `story` while the sizes that it publishes are sent to these nodes.
-    async fn while_sending(nodes: &[&FakeNode], story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>)) {
-        while_watching_room(nodes, async |sets, _| story(sets).await).await;
+    /// Runs `scenario` while the sizes that it publishes are sent to these nodes.
+    async fn while_sending(nodes: &[&FakeNode], scenario: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>)) {
+        while_watching_space(nodes, async |sets, _| scenario(sets).await).await;
     }
 
     /// Like `while_sending`, for a scenario that also observes whether the cache needs free space.
-    async fn while_watching_room(
+    async fn while_watching_space(
         nodes: &[&FakeNode],
-        story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<Room>>),
+        scenario: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<FreeSpace>>),
     ) {
         let (sets, receiver) = watch::channel(None);
-        let (needs_room, room) = watch::channel(None);
-        let sending = keep_sending(FakeNode::client(nodes), receiver, watch::channel(None).1, needs_room);
+        let (needs_space, space) = watch::channel(None);
+        let sending = keep_sending(FakeNode::client(nodes), receiver, watch::channel(None).1, needs_space);
         tokio::select! {
             () = sending => panic!("it ended"),
-            told = timeout(Duration::from_secs(600), story(sets, room)) => told.unwrap(),
+            told = timeout(Duration::from_secs(600), scenario(sets, space)) => told.unwrap(),
         }
     }
 
@@ -306,9 +306,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn cache_needs_room_while_most_nodes_say_so() {
+    async fn cache_needs_space_while_most_nodes_say_so() {
         let (one, another, earlier) = (FakeNode::default(), FakeNode::default(), FakeNode::default());
-        while_watching_room(&[&one, &another, &earlier], async |sets, room| {
+        while_watching_space(&[&one, &another, &earlier], async |sets, space| {
             sets.send_replace(sized(3));
             let steps = [
                 ([None, None], None),
@@ -321,11 +321,15 @@ mod tests {
                 one.set_needs_room(first);
                 another.set_needs_room(second);
                 sleep(RESEND_INTERVAL * 2).await;
-                assert_eq!(room.borrow().map(Room::is_needed), expected, "{first:?}, {second:?}");
+                assert_eq!(
+                    space.borrow().map(FreeSpace::is_needed),
+                    expected,
+                    "{first:?}, {second:?}"
+                );
             }
             sets.send_replace(set(None));
             sleep(RESEND_INTERVAL).await;
-            assert_eq!(*room.borrow(), None, "the cache is paused");
+            assert_eq!(*space.borrow(), None, "the cache is paused");
         })
         .await;
     }

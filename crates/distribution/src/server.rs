@@ -96,12 +96,12 @@ impl<R: Registry, H: Routes> Server<R, H> {
     /// current response, the last accepted ones after their first. Dropping the future closes everything at once.
     pub async fn run(self, mut incoming: impl Incoming, stop: CancellationToken) {
         let grace = self.limits.grace;
-        let slots = Arc::new(Semaphore::new(self.limits.connections_max));
+        let permits = Arc::new(Semaphore::new(self.limits.connections_max));
         let acceptor = Acceptor {
             tls: self.tls.map(TlsAcceptor::from),
             service: Arc::new(Service::new(self.registry, self.routes, self.limits)),
             draining: stop.clone(),
-            slots,
+            permits,
         };
         let mut connections = JoinSet::new();
         tokio::select! {
@@ -172,7 +172,7 @@ enum Never {}
 struct Acceptor<R, H> {
     service: Arc<Service<R, H>>,
     tls: Option<TlsAcceptor>,
-    slots: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     draining: CancellationToken,
 }
 
@@ -199,7 +199,7 @@ impl<R: Registry, H: Routes> Acceptor<R, H> {
     }
 
     fn admit(&self, stream: TcpStream, connections: &mut JoinSet<()>) {
-        let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
             debug!("connection refused, limit reached");
             if self.tls.is_none() {
                 // Best effort: without the response, the client only sees a closed connection.
@@ -211,7 +211,7 @@ impl<R: Registry, H: Routes> Acceptor<R, H> {
         let (tls, draining) = (self.tls.clone(), self.draining.clone());
         connections.spawn(async move {
             serve_stream(stream, service, tls, draining).await;
-            drop(slot);
+            drop(permit);
         });
     }
 }

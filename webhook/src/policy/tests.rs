@@ -11,15 +11,17 @@ fn pod(metadata: serde_json::Value) -> Pod {
 }
 
 fn exclusion(policy: &str, image: &str, pull_policy: Option<&str>) -> Option<NotRewritten> {
-    let slot = Slot {
-        place: proto::pod::Place::Container,
+    let pod_image = PodImage {
+        field: proto::pod::ImageField::Container,
         index: 0,
         name: "app",
         image,
         pull_policy,
     };
     let parsed = image.parse().unwrap();
-    Policy::parse(policy).unwrap().image_exclusion(&slot, image, &parsed)
+    Policy::parse(policy)
+        .unwrap()
+        .image_exclusion(&pod_image, image, &parsed)
 }
 
 #[test]
@@ -152,8 +154,8 @@ fn pods_on_platforms_without_proxies_are_excluded() {
             None,
         ),
     ];
-    for (pod, place) in table {
-        assert_eq!(exclusion(&pod), place.map(NotRewritten::NoProxyThere), "{pod:?}");
+    for (pod, nodes) in table {
+        assert_eq!(exclusion(&pod), nodes.map(NotRewritten::NoProxyThere), "{pod:?}");
     }
 }
 

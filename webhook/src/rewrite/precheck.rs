@@ -2,11 +2,11 @@
 
 use oci::ImageReference;
 use oci::rewritten::{self, Origin, is_on_node, split};
-use proto::pod::{ANNOTATION_RESTORED, ANNOTATION_REWRITE_IMAGES, Place, original_image_key};
+use proto::pod::{ANNOTATION_RESTORED, ANNOTATION_REWRITE_IMAGES, ImageField, original_image_key};
 
 use super::{Operation, Rules, Subject};
 use crate::not_rewritten::NotRewritten;
-use crate::pod::{Pod, Slot};
+use crate::pod::{Pod, PodImage};
 use crate::proxy_coverage::ProxyCoverage;
 use crate::scope::Scope;
 
@@ -35,38 +35,42 @@ pub(super) struct Candidate {
 }
 
 /// Checks an image by the rules.
-pub(super) fn check(subject: &Subject, slot: &Slot<'_>, rules: &Rules) -> Precheck {
-    if !is_affected(subject, slot, rules.proxy_port) {
+pub(super) fn check(subject: &Subject, pod_image: &PodImage<'_>, rules: &Rules) -> Precheck {
+    if !is_affected(subject, pod_image, rules.proxy_port) {
         return Precheck::Left;
     }
     let keep = |why| Precheck::Keep {
-        image: slot.image.to_owned(),
+        image: pod_image.image.to_owned(),
         why,
     };
-    if subject.scope == Scope::BehindProxy && port_of(slot) != Some(rules.proxy_port) {
+    if subject.scope == Scope::BehindProxy && port_of(pod_image) != Some(rules.proxy_port) {
         return Precheck::Left;
     }
-    match Origin::of(slot.image, annotated_original(&subject.pod, slot), rules.proxy_port) {
+    match Origin::of(
+        pod_image.image,
+        annotated_original(&subject.pod, pod_image),
+        rules.proxy_port,
+    ) {
         Origin::Noted(original) => match &subject.excluded {
             // Another webhook may have added an excluding label after the image was rewritten.
             Some(why) => Precheck::Keep {
                 image: original.to_owned(),
                 why: why.clone(),
             },
-            None => check_originals(&[original.to_owned()], slot, rules),
+            None => check_originals(&[original.to_owned()], pod_image, rules),
         },
-        Origin::Likely(originals) => check_originals(&originals, slot, rules),
-        Origin::Written => match (registry_on_node(slot), &subject.excluded) {
+        Origin::Likely(originals) => check_originals(&originals, pod_image, rules),
+        Origin::Written => match (registry_on_node(pod_image), &subject.excluded) {
             (Some(registry), _) => keep(NotRewritten::RegistryOnNode(registry)),
             (None, Some(why)) => keep(why.clone()),
-            (None, None) => check_originals(&[slot.image.to_owned()], slot, rules),
+            (None, None) => check_originals(&[pod_image.image.to_owned()], pod_image, rules),
         },
     }
 }
 
 /// Returns whether this webhook rewrote the image, for any proxy port.
-pub(super) fn is_ours(pod: &Pod, slot: &Slot<'_>) -> bool {
-    annotated_original(pod, slot).is_some_and(|original| rewritten::became(original, slot.image))
+pub(super) fn is_ours(pod: &Pod, pod_image: &PodImage<'_>) -> bool {
+    annotated_original(pod, pod_image).is_some_and(|original| rewritten::became(original, pod_image.image))
 }
 
 /// Returns whether the pod's annotation asks for rewriting when the pod is changed.
@@ -76,68 +80,68 @@ pub(super) fn asks_for_rewriting(pod: &Pod) -> bool {
 
 /// Returns whether this operation may change the image. A running pod's container restarts when its image changes, so
 /// an update affects only images that it changes anyway, or that the user asks to rewrite. A dry run restarts nothing.
-fn is_affected(subject: &Subject, slot: &Slot<'_>, proxy_port: u16) -> bool {
+fn is_affected(subject: &Subject, pod_image: &PodImage<'_>, proxy_port: u16) -> bool {
     let old = match &subject.operation {
         Operation::Create => return true,
-        Operation::Ephemeral { old } => return old.image_of(slot).is_none(),
+        Operation::Ephemeral { old } => return old.image_of(pod_image).is_none(),
         Operation::Update { old } => old,
     };
-    if !can_change(slot) {
+    if !can_change(pod_image) {
         return false;
     }
-    let port = port_of(slot);
-    let changed = old.image_of(slot) != Some(slot.image);
+    let port = port_of(pod_image);
+    let changed = old.image_of(pod_image) != Some(pod_image.image);
     if subject.scope == Scope::Fallback || (changed && port == Some(proxy_port)) {
         return true;
     }
-    if is_restored(&subject.pod, slot) {
+    if is_restored(&subject.pod, pod_image) {
         return false;
     }
     let requested = asks_for_rewriting(&subject.pod);
     let requested_now = requested && !asks_for_rewriting(old);
-    let old_port = port.is_some_and(|port| port != proxy_port) && is_ours(&subject.pod, slot);
-    requested && (changed || requested_now || (old_port && !subject.pod.has_pulled(slot)))
+    let old_port = port.is_some_and(|port| port != proxy_port) && is_ours(&subject.pod, pod_image);
+    requested && (changed || requested_now || (old_port && !subject.pod.has_pulled(pod_image)))
 }
 
 /// Returns whether the API server accepts a new image for a running pod.
-fn can_change(slot: &Slot<'_>) -> bool {
-    matches!(slot.place, Place::Container | Place::InitContainer)
+fn can_change(pod_image: &PodImage<'_>) -> bool {
+    matches!(pod_image.field, ImageField::Container | ImageField::InitContainer)
 }
 
 /// Excludes an image that could not be restored later, if its pod may run on a node without a proxy. Returns the
 /// reason.
-fn unrestorable(slot: &Slot<'_>, rules: &Rules) -> Option<NotRewritten> {
-    (!can_change(slot) && rules.proxies == ProxyCoverage::Somewhere).then_some(NotRewritten::NotEveryNode)
+fn unrestorable(pod_image: &PodImage<'_>, rules: &Rules) -> Option<NotRewritten> {
+    (!can_change(pod_image) && rules.proxies == ProxyCoverage::Somewhere).then_some(NotRewritten::NotEveryNode)
 }
 
 /// Returns whether the controller restored the original image, because the proxy on its node was unreachable.
-fn is_restored(pod: &Pod, slot: &Slot<'_>) -> bool {
+fn is_restored(pod: &Pod, pod_image: &PodImage<'_>) -> bool {
     let notes = pod.annotation(ANNOTATION_RESTORED);
     let notes = notes.and_then(|text| serde_json::from_str::<serde_json::Map<_, _>>(text).ok());
-    notes.is_some_and(|notes| notes.contains_key(&slot.key()))
+    notes.is_some_and(|notes| notes.contains_key(&pod_image.key()))
 }
 
 /// Returns the original reference in the pod's annotation, which may be wrong.
-fn annotated_original<'pod>(pod: &'pod Pod, slot: &Slot<'_>) -> Option<&'pod str> {
-    pod.annotation(&original_image_key(slot.place, slot.name))
+fn annotated_original<'pod>(pod: &'pod Pod, pod_image: &PodImage<'_>) -> Option<&'pod str> {
+    pod.annotation(&original_image_key(pod_image.field, pod_image.name))
 }
 
 /// Returns the port if the image comes from a port of the node itself.
-fn port_of(slot: &Slot<'_>) -> Option<u16> {
-    split(slot.image).map(|(port, _stripped)| port)
+fn port_of(pod_image: &PodImage<'_>) -> Option<u16> {
+    split(pod_image.image).map(|(port, _stripped)| port)
 }
 
 /// Returns the registry if the image comes from a port of the node itself.
-fn registry_on_node(slot: &Slot<'_>) -> Option<String> {
-    split(slot.image)?;
-    Some(slot.image.split_once('/')?.0.to_owned())
+fn registry_on_node(pod_image: &PodImage<'_>) -> Option<String> {
+    split(pod_image.image)?;
+    Some(pod_image.image.split_once('/')?.0.to_owned())
 }
 
-fn check_originals(originals: &[String], slot: &Slot<'_>, rules: &Rules) -> Precheck {
+fn check_originals(originals: &[String], pod_image: &PodImage<'_>, rules: &Rules) -> Precheck {
     let mut candidates = Vec::with_capacity(originals.len());
     let mut refusal = None;
     for original in originals {
-        match check_original(original, slot, rules) {
+        match check_original(original, pod_image, rules) {
             Ok(candidate) => candidates.push(candidate),
             Err(keep) => refusal = refusal.or(Some(keep)),
         }
@@ -155,22 +159,22 @@ fn check_originals(originals: &[String], slot: &Slot<'_>, rules: &Rules) -> Prec
     }
 }
 
-fn check_original(original: &str, slot: &Slot<'_>, rules: &Rules) -> Result<Candidate, Precheck> {
+fn check_original(original: &str, pod_image: &PodImage<'_>, rules: &Rules) -> Result<Candidate, Precheck> {
     let keep = |why| Precheck::Keep {
         image: original.to_owned(),
         why,
     };
     let unreadable = |error: oci::ReferenceError| Precheck::Keep {
-        image: slot.image.to_owned(),
+        image: pod_image.image.to_owned(),
         why: NotRewritten::Unreadable(daemon::runtime::one_line(&error)),
     };
     let parsed = original.parse::<ImageReference>().map_err(unreadable)?;
-    let exclusion = rules.policy.image_exclusion(slot, original, &parsed);
-    let rewritten = match exclusion.or_else(|| unrestorable(slot, rules)) {
+    let exclusion = rules.policy.image_exclusion(pod_image, original, &parsed);
+    let rewritten = match exclusion.or_else(|| unrestorable(pod_image, rules)) {
         // Nothing is pulled, so the image must keep the name that it has on the node.
         Some(why @ NotRewritten::PullPolicyNever) => {
             return Err(Precheck::Keep {
-                image: slot.image.to_owned(),
+                image: pod_image.image.to_owned(),
                 why,
             });
         }

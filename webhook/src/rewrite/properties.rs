@@ -126,7 +126,7 @@ proptest! {
         let (before, after_images) = (before.images(), after.images());
         prop_assert_eq!(before.len(), after_images.len());
         for ((old, new), decision) in before.iter().zip(&after_images).zip(&rewriting.decisions) {
-            let key = original_image_key(new.place, new.name);
+            let key = original_image_key(new.field, new.name);
             match decision {
                 Decision::Rewritten | Decision::Already => {
                     let original = after.annotation(&key).unwrap();

@@ -135,10 +135,10 @@ fn unused_for_hours(n_images: i64) -> Cluster {
 }
 
 #[test]
-fn images_unused_for_the_longest_time_expire_early_until_the_cache_has_room() {
+fn images_unused_for_the_longest_time_expire_early_until_the_cache_has_space() {
     let mut cluster = unused_for_hours(100);
-    let deleted_after = |cluster: &mut Cluster, needs_room, seconds: i64| {
-        cluster.0.make_room(needs_room, now() + seconds.seconds());
+    let deleted_after = |cluster: &mut Cluster, needs_space, seconds: i64| {
+        cluster.0.reclaim_space(needs_space, now() + seconds.seconds());
         let mut deleted = cluster.deleted();
         deleted.sort();
         deleted
@@ -163,10 +163,10 @@ fn no_image_expires_early_for_a_blob_that_would_not_fit_anyway() {
         ..image_state(ImagePhase::Ready)
     };
     let mut cluster = (1..=3).map(stored).fold(unused_for_hours(3), Cluster::with_state);
-    assert!(cluster.0.can_make_room(300, now()) && !cluster.0.can_make_room(301, now()));
-    cluster.0.make_room(true, now());
+    assert!(cluster.0.can_reclaim_space(300, now()) && !cluster.0.can_reclaim_space(301, now()));
+    cluster.0.reclaim_space(true, now());
     assert!(
-        cluster.0.can_make_room(301, now()),
+        cluster.0.can_reclaim_space(301, now()),
         "the first ones still take their space"
     );
 }
@@ -176,7 +176,7 @@ fn few_unused_images_expire_early_one_by_one() {
     let mut cluster = unused_for_hours(4);
     let mut n_deleted = Vec::new();
     for minutes in 0..5_i64 {
-        cluster.0.make_room(true, now() + (2 * minutes).minutes());
+        cluster.0.reclaim_space(true, now() + (2 * minutes).minutes());
         n_deleted.push(cluster.deleted().len());
     }
     assert_eq!(n_deleted, [1, 2, 3, 4, 4]);
@@ -187,7 +187,7 @@ fn images_with_the_same_date_expire_early_in_turn() {
     let mut cluster = (0..100).fold(Cluster::new(), |cluster, n| {
         cluster.image_with(&format!("i{n}"), &format!("app:{n}"), unused_for(1))
     });
-    assert_eq!(cluster.0.make_room(true, now()), 16);
+    assert_eq!(cluster.0.reclaim_space(true, now()), 16);
     assert_eq!(cluster.deleted().len(), 16);
 }
 
@@ -195,7 +195,7 @@ fn images_with_the_same_date_expire_early_in_turn() {
 fn next_plan_deletes_images_that_expire_early_and_says_why() {
     let mut cluster = unused_for_hours(1);
     cluster.0.take_touched();
-    cluster.0.make_room(true, now());
+    cluster.0.reclaim_space(true, now());
     let touched = cluster.0.take_touched();
     let actions = plan(&cluster.0, &policy(), touched, now()).actions;
     let notice = actions.into_iter().find_map(|action| match action {
@@ -214,12 +214,12 @@ fn only_images_unused_for_ten_minutes_expire_early() {
             let since = Some(Time(now() - minutes.minutes()));
             object.status.get_or_insert_default().unused_since = since;
         });
-        cluster.0.make_room(true, now());
+        cluster.0.reclaim_space(true, now());
         cluster.deleted().len()
     };
     assert_eq!((minutes(9), minutes(10)), (0, 1));
     let mut unwritten = Cluster::new().image("i", "nginx");
-    unwritten.0.make_room(true, now());
+    unwritten.0.reclaim_space(true, now());
     assert!(unwritten.deleted().is_empty(), "it has just become unused");
 }
 
@@ -231,7 +231,7 @@ proptest! {
         synced in any::<bool>(),
         unused_days in 0_i64..100,
         spec_hours in proptest::option::of(-2000_i64..2000),
-        needs_room in any::<bool>(),
+        needs_space in any::<bool>(),
     ) {
         let cluster = if synced { Cluster::new() } else { Cluster::without_pods() };
         let cluster = cluster.image_with("i", "nginx", |object| {
@@ -240,7 +240,7 @@ proptest! {
             object.spec.expires_at = spec_hours.map(|hours| Time(now() + hours.hours()));
         });
         let mut cluster = if used { cluster.pod("p", "nginx") } else { cluster };
-        cluster.0.make_room(needs_room, now());
+        cluster.0.reclaim_space(needs_space, now());
         if used || retain == Some(true) || !synced {
             prop_assert!(cluster.deleted().is_empty());
         }

@@ -6,7 +6,12 @@ use crate::state::THROUGH_A_READY_PROXY;
 fn failing(rewritten: bool) -> PodFacts {
     let image = |name, waiting| PodImage {
         waiting,
-        ..PodImage::new(Place::Container, name, "nginx".to_owned(), rewritten && name == "app")
+        ..PodImage::new(
+            ImageField::Container,
+            name,
+            "nginx".to_owned(),
+            rewritten && name == "app",
+        )
     };
     PodFacts {
         node: "a".to_owned(),

@@ -23,7 +23,7 @@ pub(super) fn secret_refs(secret: Option<&str>) -> Arc<PullSecretRefs> {
 }
 
 pub(super) fn pod_with_secret(mut cluster: Cluster, name: &str, secret: Option<&str>) -> Cluster {
-    let image = PodImage::new(Place::Container, "app", "quay.io/team/app:1".to_owned(), true);
+    let image = PodImage::new(ImageField::Container, "app", "quay.io/team/app:1".to_owned(), true);
     let facts = PodFacts {
         node: "node".to_owned(),
         images: vec![image],
@@ -201,7 +201,7 @@ fn secrets_of_a_repository_count_for_their_own_namespace() {
 }
 
 pub(super) fn with_image(mut cluster: Cluster, name: &str, image: &str, waiting: Waiting) -> Cluster {
-    let mut image = PodImage::new(Place::Container, "app", image.to_owned(), true);
+    let mut image = PodImage::new(ImageField::Container, "app", image.to_owned(), true);
     image.waiting = waiting;
     let facts = PodFacts {
         images: vec![image],

@@ -98,7 +98,7 @@ fn new_leader_only_adds_node_access_and_sends_nothing_twice() {
     let on = |mut cluster: Cluster, namespace: &str, node: &str, image: &str| {
         let facts = PodFacts {
             node: node.to_owned(),
-            images: vec![PodImage::new(Place::Container, "app", image.to_owned(), true)],
+            images: vec![PodImage::new(ImageField::Container, "app", image.to_owned(), true)],
             secret_refs: secret_refs(Some("one")),
             ..PodFacts::default()
         };
@@ -118,7 +118,7 @@ fn new_leader_only_adds_node_access_and_sends_nothing_twice() {
         !request.replace && request.add,
         "a node may have access that is not known yet"
     );
-    let nodes: Vec<&str> = request.placements.iter().map(|place| place.node.as_str()).collect();
+    let nodes: Vec<&str> = request.placements.iter().map(|access| access.node.as_str()).collect();
     assert_eq!(nodes, ["known", "open"], "no pod waits for another pod's source");
     cluster.0.acknowledged.record_node_access(request);
     assert_eq!(node_access_request(&cluster), None);

@@ -32,7 +32,7 @@ fn policy(image: &str) -> Policy {
 
 /// A cluster with a proxy that fails to pull `image`.
 fn with_failing_proxy(mut cluster: Cluster, image: &str) -> Cluster {
-    let container = PodImage::new(Place::Container, "proxy", image.to_owned(), false);
+    let container = PodImage::new(ImageField::Container, "proxy", image.to_owned(), false);
     let facts = PodFacts {
         node: "new".to_owned(),
         uid: "u".to_owned(),

@@ -1,5 +1,5 @@
 use proptest::prelude::*;
-use proto::pod::Place;
+use proto::pod::ImageField;
 
 use super::*;
 use crate::kubernetes::pod::Waiting;
@@ -8,7 +8,7 @@ use crate::state::{GrantKey, GrantResult, SecretName};
 
 /// A pod on `node` with one rewritten container.
 fn waiting(cluster: Cluster, node: &str, waiting: Waiting) -> Cluster {
-    let mut image = PodImage::new(Place::Container, "app", "nginx".to_owned(), true);
+    let mut image = PodImage::new(ImageField::Container, "app", "nginx".to_owned(), true);
     image.waiting = waiting;
     let facts = PodFacts {
         node: node.to_owned(),
@@ -57,7 +57,7 @@ fn pod_on_a_node_without_a_proxy_gets_its_original_image() {
     );
     let restored = restored_after(&mut cluster, 10);
     let expected = RestoredImage {
-        place: Place::Container,
+        field: ImageField::Container,
         container: "app".to_owned(),
         image: "nginx".to_owned(),
     };
@@ -117,7 +117,12 @@ fn next_pod_on_a_node_with_such_a_runtime_waits_less() {
     let stuck = &*restored[0].reason;
     let earlier = |node: &str, rewritten: bool, reason: &str| PodFacts {
         node: node.to_owned(),
-        images: vec![PodImage::new(Place::Container, "app", "nginx".to_owned(), rewritten)],
+        images: vec![PodImage::new(
+            ImageField::Container,
+            "app",
+            "nginx".to_owned(),
+            rewritten,
+        )],
         restored: BTreeMap::from([("app".to_owned(), reason.to_owned())]),
         ..PodFacts::default()
     };
@@ -177,12 +182,12 @@ fn containers_being_created_get_more_time() {
 
 #[test]
 fn containers_that_do_not_wait_are_never_touched() {
-    let mut broken = PodImage::new(Place::InitContainer, "init", "busybox".to_owned(), true);
+    let mut broken = PodImage::new(ImageField::InitContainer, "init", "busybox".to_owned(), true);
     broken.waiting = Waiting::PullFailed;
-    let running = PodImage::new(Place::Container, "app", "nginx".to_owned(), true);
-    let mut own = PodImage::new(Place::Container, "own", "redis".to_owned(), false);
+    let running = PodImage::new(ImageField::Container, "app", "nginx".to_owned(), true);
+    let mut own = PodImage::new(ImageField::Container, "own", "redis".to_owned(), false);
     own.waiting = Waiting::PullFailed;
-    let mut volume = PodImage::new(Place::Volume, "model", "m".to_owned(), true);
+    let mut volume = PodImage::new(ImageField::Volume, "model", "m".to_owned(), true);
     volume.waiting = Waiting::PullFailed;
     let facts = PodFacts {
         node: "a".to_owned(),
@@ -295,9 +300,9 @@ proptest! {
         ready in any::<bool>(),
         seconds in 0_i64..200,
     ) {
-        let image = |(n, (waiting, rewritten, place)): (usize, &(u8, bool, u8))| {
-            let place = [Place::Container, Place::InitContainer, Place::EphemeralContainer, Place::Volume][usize::from(*place)];
-            let mut image = PodImage::new(place, &n.to_string(), "nginx".to_owned(), *rewritten);
+        let image = |(n, (waiting, rewritten, field)): (usize, &(u8, bool, u8))| {
+            let field = [ImageField::Container, ImageField::InitContainer, ImageField::EphemeralContainer, ImageField::Volume][usize::from(*field)];
+            let mut image = PodImage::new(field, &n.to_string(), "nginx".to_owned(), *rewritten);
             image.waiting = [Waiting::No, Waiting::Creating, Waiting::PullFailed][usize::from(*waiting)];
             image
         };
@@ -307,7 +312,7 @@ proptest! {
         for restored in restored_after(&mut cluster, seconds).into_iter().flat_map(|one| one.images) {
             prop_assert!(!ready);
             let of = &all[restored.container.parse::<usize>().unwrap()];
-            prop_assert!(of.rewritten && of.waiting != Waiting::No && of.place == restored.place);
+            prop_assert!(of.rewritten && of.waiting != Waiting::No && of.field == restored.field);
         }
     }
 }

@@ -63,7 +63,7 @@ fn fallback_patch(fallback: &Fallback) -> Value {
     let mut annotations = json!({ANNOTATION_FALLBACK: reasons(fallback)});
     let mut restored = fallback.restored.clone();
     for (new, original) in &fallback.images {
-        annotations[original_image_key(new.place, &new.container)] = json!(original);
+        annotations[original_image_key(new.field, &new.container)] = json!(original);
         restored.remove(&new.container);
     }
     annotations[ANNOTATION_RESTORED] = json!((!restored.is_empty()).then(|| json!(restored).to_string()));
@@ -88,7 +88,7 @@ fn reason(original: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::pod::Place;
+    use proto::pod::ImageField;
 
     use super::*;
     use crate::kubernetes::pod::PodKey;
@@ -96,7 +96,7 @@ mod tests {
     fn fallback(containers: &[&str]) -> Fallback {
         let image = |container: &&str| {
             let new = RestoredImage {
-                place: Place::Container,
+                field: ImageField::Container,
                 container: (*container).to_owned(),
                 image: "localhost:7439/nginx".to_owned(),
             };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
-use proto::pod::{ANNOTATION_RESTORED, ANNOTATION_REWRITE_IMAGES, Place};
+use proto::pod::{ANNOTATION_RESTORED, ANNOTATION_REWRITE_IMAGES, ImageField};
 use serde_json::{Map, Value, json};
 
 use super::{ActionError, Executor, Outcome};
@@ -105,16 +105,16 @@ pub(crate) fn restoring_patch(restoration: &Restoration) -> Value {
 /// Returns the part of a pod specification that sets these images.
 pub(super) fn spec_of(images: &[RestoredImage]) -> Map<String, Value> {
     let mut spec = Map::new();
-    for (field, place) in [
-        ("containers", Place::Container),
-        ("initContainers", Place::InitContainer),
+    for (key, field) in [
+        ("containers", ImageField::Container),
+        ("initContainers", ImageField::InitContainer),
     ] {
-        let of_place = images.iter().filter(|image| image.place == place);
-        let containers: Vec<Value> = of_place
+        let in_field = images.iter().filter(|image| image.field == field);
+        let containers: Vec<Value> = in_field
             .map(|image| json!({"name": image.container, "image": image.image}))
             .collect();
         if !containers.is_empty() {
-            spec.insert(field.to_owned(), Value::Array(containers));
+            spec.insert(key.to_owned(), Value::Array(containers));
         }
     }
     spec
@@ -131,7 +131,7 @@ mod tests {
             uid: "u".to_owned(),
             version: "7".to_owned(),
             images: vec![RestoredImage {
-                place: Place::Container,
+                field: ImageField::Container,
                 container: "app".to_owned(),
                 image: "nginx".to_owned(),
             }],

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::*;
 use crate::cache_nodes::fake::FakeNode;
 use crate::statefulset::availability;
-use crate::statefulset::free_space::Room;
+use crate::statefulset::free_space::FreeSpace;
 use crate::statefulset::scale::Size;
 
 /// A fake API server with the pods of the cache nodes.
@@ -64,13 +64,13 @@ fn new_pod() -> Vec<Value> {
     vec![json!({"type": "Ready", "status": "True"})]
 }
 
-/// Runs `story` on a cluster with three cache nodes while the cache is watched.
-async fn while_watching(story: impl AsyncFnOnce(&Cluster, &FakeNode)) {
-    while_watching_room(async |cluster, node, _| story(cluster, node).await).await;
+/// Runs `scenario` on a cluster with three cache nodes while the cache is watched.
+async fn while_watching(scenario: impl AsyncFnOnce(&Cluster, &FakeNode)) {
+    while_watching_space(async |cluster, node, _| scenario(cluster, node).await).await;
 }
 
-/// The same for a story that also sets whether the cache needs room.
-async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeNode, watch::Sender<Option<Room>>)) {
+/// The same for a scenario that also sets whether the cache needs free space.
+async fn while_watching_space(scenario: impl AsyncFnOnce(&Cluster, &FakeNode, watch::Sender<Option<FreeSpace>>)) {
     let pods = ["r-0", "r-1", "r-2"].map(|name| (name.to_owned(), new_pod()));
     let cluster = Cluster::new(Mutex::new(Objects {
         pods: pods.into(),
@@ -95,18 +95,18 @@ async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeNode, watch:
         }),
     };
     let (_sets, receiver) = watch::channel(Some(set));
-    let (node, (needs_room, room)) = (FakeNode::default(), watch::channel(None));
+    let (node, (needs_space, space)) = (FakeNode::default(), watch::channel(None));
     let client = Client::new(routes, "default");
     let watching = availability::watch(
         client,
         FakeNode::client(&[&node]),
         receiver,
-        room,
+        space,
         watch::Sender::default(),
     );
     tokio::select! {
         never = watching => match never {},
-        () = story(&cluster, &node, needs_room) => {}
+        () = scenario(&cluster, &node, needs_space) => {}
     }
 }
 
@@ -163,7 +163,7 @@ async fn election_changes_nothing_and_a_lost_quorum_does() {
 
 #[tokio::test(start_paused = true)]
 async fn pods_say_that_the_cache_is_full_only_if_it_stays_so() {
-    while_watching_room(async |cluster, node, needs_room| {
+    while_watching_space(async |cluster, node, needs_space| {
         node.set_availability(true, 1);
         sleep(Duration::from_secs(15)).await;
         assert_eq!(reasons_of(FULL, cluster), [""], "unknown");
@@ -173,10 +173,10 @@ async fn pods_say_that_the_cache_is_full_only_if_it_stays_so() {
             (true, 10, "ImagesInUse"),
             (false, 1, "HasRoom"),
         ] {
-            needs_room.send_replace(Some(if is_short {
-                Room::Needed { bytes_min: 0 }
+            needs_space.send_replace(Some(if is_short {
+                FreeSpace::Needed { bytes_min: 0 }
             } else {
-                Room::Enough
+                FreeSpace::Enough
             }));
             sleep(Duration::from_secs(minutes * 60)).await;
             assert_eq!(reasons_of(FULL, cluster), [expected]);

@@ -18,7 +18,7 @@ use crate::query::BlobQuery;
 use crate::registry::Registry;
 
 /// Parts that are opened at once, so that their round trips to a cache node or a source overlap.
-const PARTS_AT_ONCE: usize = 8;
+const CONCURRENT_PARTS_MAX: usize = 8;
 /// RFC 2046 allows 70 characters.
 const BOUNDARY_CHARS_MAX: usize = 64;
 
@@ -57,7 +57,7 @@ impl Multipart {
         let (query, size) = (self.query, self.size);
         let further = stream::iter(self.ranges).skip(1);
         let further = further.map(move |range| open(Arc::clone(&registry), query.clone(), size, range));
-        let bodies = stream::iter([Ok(first)]).chain(further.buffered(PARTS_AT_ONCE));
+        let bodies = stream::iter([Ok(first)]).chain(further.buffered(CONCURRENT_PARTS_MAX));
         let parts = stream::iter(heads).zip(bodies).map(|(head, body)| {
             let body = body.map_err(io::Error::other)?.into_data_stream();
             Ok::<_, io::Error>(stream::once(ready(Ok(head))).chain(body))

@@ -10,7 +10,7 @@ use crate::admission::harness::{Webhook, image, pod, reason, start, start_signed
 use crate::admission::relay::Relay;
 
 /// Longest time a pod may wait for the webhook; API servers wait at least two seconds.
-const PATIENCE: Duration = Duration::from_millis(1700);
+const TIMEOUT: Duration = Duration::from_millis(1700);
 
 /// Creates pods for an API server with this timeout, until one gets `TierSilent` within `limit`. That may take a few
 /// attempts: some answers have to wait for a CPU.
@@ -32,7 +32,7 @@ async fn times_out_within(limit: Duration, seconds: u64, webhook: &Webhook) {
 async fn hanging_cache_nodes_do_not_block_pods() {
     let node = FakeControl::start(Behaviour::Hangs).await;
     let webhook = webhook(&[&node]).await;
-    times_out_within(PATIENCE, 5, &webhook).await;
+    times_out_within(TIMEOUT, 5, &webhook).await;
 }
 
 #[tokio::test]
@@ -55,7 +55,7 @@ async fn failing_or_missing_cache_nodes_cost_no_time() {
 
     let absent = start("http://127.0.0.1:1").await;
     absent.serves().await;
-    times_out_within(PATIENCE, 5, &absent).await;
+    times_out_within(TIMEOUT, 5, &absent).await;
 }
 
 #[tokio::test]
@@ -73,7 +73,7 @@ async fn one_healthy_cache_node_is_enough() {
         for name in ["nginx", "redis", "postgres", "quay.io/a/b"] {
             let (created, took) = webhook.create("default", &pod(name)).await;
             assert_eq!(image(&created), format!("localhost:7439/{name}"));
-            assert!(took < PATIENCE, "{took:?}");
+            assert!(took < TIMEOUT, "{took:?}");
         }
     }
 }
