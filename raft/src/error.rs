@@ -161,7 +161,7 @@ pub enum FormationError {
     },
     /// This node tried to bootstrap the cluster, but the log did not record it as the bootstrapping node.
     #[error("the cluster was bootstrapped, but not by this node: {reason}")]
-    NotFounder {
+    NotBootstrapNode {
         /// Outcome of the command that failed.
         reason: String,
     },

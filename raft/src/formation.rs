@@ -42,7 +42,7 @@ use crate::network::connect::{Connect, Peers};
 use crate::state::machine::StateMachine;
 use crate::state::store::StateStore;
 use crate::types::NodeInfo;
-use bootstrap_wait::FoundingWait;
+use bootstrap_wait::BootstrapWait;
 use joiner::Joiner;
 use plan::{Epoch, Plan, epochs, members, plan, replacement, successor};
 use start::RunningNode;
@@ -154,14 +154,14 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
         let dependencies = self.dependencies.clone();
         let wait_reason = self.wait_reason.clone();
         let node = self.start(member).await?;
-        if let Some(epoch) = member.founding {
-            found_cluster(&node, &joiner, epoch).await?;
-            let founded = Member {
-                founding: None,
+        if let Some(epoch) = member.bootstrapping {
+            bootstrap_cluster(&node, &joiner, epoch).await?;
+            let bootstrapped = Member {
+                bootstrapping: None,
                 ..member
             };
             let identity = Identity {
-                member: Some(founded),
+                member: Some(bootstrapped),
                 ..identity
             };
             store.store(&identity).map_err(FormationError::Identity)?;
@@ -186,25 +186,25 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
 
     /// Waits until this empty node can bootstrap or join a cluster, and stores its membership on disk.
     async fn find_cluster(&mut self) -> Result<Member, FormationError> {
-        let mut wait = FoundingWait::new();
+        let mut wait = BootstrapWait::new();
         loop {
             let n_nodes = *self.n_nodes.borrow();
             let peer_states = probe::all(&self.peers, &self.config.searched_addresses(n_nodes)).await;
             let plan = match plan(&self.config, n_nodes, &peer_states)? {
-                Plan::Found if !self.config.search.is_empty() && !self.reaches_itself().await => Plan::Wait {
+                Plan::Bootstrap if !self.config.search.is_empty() && !self.reaches_itself().await => Plan::Wait {
                     reason: format!("this node does not reach itself at {}", self.config.addresses.grpc),
                 },
                 plan => plan,
             };
             match plan {
-                Plan::Found => {}
+                Plan::Bootstrap => {}
                 Plan::Wait { .. } => wait.miss(),
-                Plan::Join { .. } => wait = FoundingWait::new(),
+                Plan::Join { .. } => wait = BootstrapWait::new(),
             }
             match plan {
-                Plan::Found => match wait.next(&self.config, n_nodes) {
+                Plan::Bootstrap => match wait.next(&self.config, n_nodes) {
                     Some(reason) => self.wait_reason.set(reason),
-                    None => return self.found(),
+                    None => return self.bootstrap(),
                 },
                 Plan::Join { cluster, through } => match self.joiner().request_id(&through).await {
                     Ok(node) => {
@@ -212,7 +212,7 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
                         return self.save_member(Member {
                             cluster,
                             node,
-                            founding: None,
+                            bootstrapping: None,
                         });
                     }
                     Err(refusal) => self
@@ -226,14 +226,14 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
     }
 
     /// Makes this node the first member of a new cluster.
-    fn found(&mut self) -> Result<Member, FormationError> {
+    fn bootstrap(&mut self) -> Result<Member, FormationError> {
         let cluster = ClusterId::new(self.dependencies.entropy.draw());
         tracing::info!(%cluster, "bootstrapping a cluster, all peers are empty");
         self.save_member(Member {
             cluster,
             node: NodeId::FIRST,
             // Greater than the epoch of an earlier cluster on these nodes, which clients may remember.
-            founding: Some(self.dependencies.clock.now_ms()),
+            bootstrapping: Some(self.dependencies.clock.now_ms()),
         })
     }
 
@@ -262,7 +262,7 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
         let peer_states = probe::all(&self.peers, &self.config.searched_addresses(n_nodes)).await;
         let ours = member.cluster;
         let epoch = epoch_of(&self.state.store().latest()).map(|epoch| Epoch {
-            number: member.founding.unwrap_or(epoch.number),
+            number: member.bootstrapping.unwrap_or(epoch.number),
             ..epoch
         });
         let theirs = match epoch {
@@ -310,7 +310,7 @@ fn follow(on_fatal: &dyn OnFatal, ours: ClusterId, theirs: ClusterId) -> Formati
 }
 
 /// Writes the first entries of a cluster. Safe to repeat: after a crash halfway, it continues where it stopped.
-async fn found_cluster(node: &RunningNode, joiner: &Joiner, epoch: u64) -> Result<(), FormationError> {
+async fn bootstrap_cluster(node: &RunningNode, joiner: &Joiner, epoch: u64) -> Result<(), FormationError> {
     let handle = &node.handle;
     let member = handle.member();
     let info = NodeInfo {
@@ -334,7 +334,7 @@ async fn found_cluster(node: &RunningNode, joiner: &Joiner, epoch: u64) -> Resul
     match write(handle, Command::InitCluster(init)).await? {
         Outcome::Initialized => {}
         other => {
-            return Err(FormationError::NotFounder {
+            return Err(FormationError::NotBootstrapNode {
                 reason: format!("{other:?}"),
             });
         }
@@ -348,7 +348,7 @@ async fn found_cluster(node: &RunningNode, joiner: &Joiner, epoch: u64) -> Resul
     };
     match write(handle, Command::RegisterNode(register)).await? {
         Outcome::NodeRegistered { id } if id == member.node => Ok(()),
-        other => Err(FormationError::NotFounder {
+        other => Err(FormationError::NotBootstrapNode {
             reason: format!("{other:?}"),
         }),
     }

@@ -95,8 +95,8 @@ impl RaftStatus {
         }
         let address = |node: &NodeId| self.members.get(node).map(|info| info.address.as_str());
         let replaces_voter = self.voters.iter().any(|voter| address(voter) == address(&self.node));
-        let places: BTreeSet<&str> = self.members.values().map(|info| info.address.as_str()).collect();
-        !replaces_voter && self.voters.len() >= voters_for(places.len()) && self.behind() == 0
+        let addresses: BTreeSet<&str> = self.members.values().map(|info| info.address.as_str()).collect();
+        !replaces_voter && self.voters.len() >= voters_for(addresses.len()) && self.behind() == 0
     }
 
     /// Returns the number of entries that the cluster has committed and this node has not applied.
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn node_lacks_its_vote_until_it_replaces_the_voter_of_its_place() {
+    fn node_lacks_its_vote_until_it_replaces_the_voter_of_its_address() {
         let three = [(1, "a"), (2, "b"), (3, "c"), (4, "b")];
         assert!(!status(&[], &[]).has_final_role(), "it knows nothing yet");
         assert!(!status(&three, &[1, 2, 3]).has_final_role());

@@ -26,10 +26,10 @@ use crate::types::NodeInfo;
 /// cluster or node.
 #[derive(Clone)]
 pub struct RaftService {
-    slot: Arc<Slot>,
+    shared: Arc<Shared>,
 }
 
-struct Slot {
+struct Shared {
     ordinal: u32,
     state: RwLock<State>,
 }
@@ -51,7 +51,7 @@ pub(crate) struct RecoverCall {
 impl RaftService {
     pub(crate) fn new(ordinal: u32) -> Self {
         RaftService {
-            slot: Arc::new(Slot {
+            shared: Arc::new(Shared {
                 ordinal,
                 state: RwLock::default(),
             }),
@@ -67,18 +67,18 @@ impl RaftService {
 
     /// Makes the node report that it is a member.
     pub(crate) fn set_member(&self, member: Member) {
-        self.slot.state.write().unwrap_or_else(PoisonError::into_inner).member = Some(member);
+        self.shared.state.write().unwrap_or_else(PoisonError::into_inner).member = Some(member);
     }
 
     /// Starts to handle the requests of members; `None` stops that.
     pub(crate) fn set_handle(&self, handle: Option<MetaHandle>) {
-        self.slot.state.write().unwrap_or_else(PoisonError::into_inner).handle = handle;
+        self.shared.state.write().unwrap_or_else(PoisonError::into_inner).handle = handle;
     }
 
     /// Accepts joining nodes from now on. The node that bootstraps a cluster does so only after it has registered
     /// itself as the first node.
     pub(crate) fn accept_joins(&self) {
-        self.slot
+        self.shared
             .state
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -87,7 +87,7 @@ impl RaftService {
 
     /// Passes requests to recover the cluster on to `calls`.
     pub(crate) fn accept_recoveries(&self, calls: mpsc::Sender<RecoverCall>) {
-        self.slot
+        self.shared
             .state
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -95,7 +95,7 @@ impl RaftService {
     }
 
     fn state(&self) -> State {
-        self.slot.state.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.state.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn handle(&self) -> Result<MetaHandle, Status> {
@@ -144,7 +144,7 @@ async fn describe(member: Member, handle: Option<MetaHandle>) -> pb::ProbeMember
             report.storage_id = cluster.storage_id.to_string();
             // A node that is bootstrapping an epoch already belongs to it, although the state does not record the epoch
             // yet.
-            report.epoch = member.founding.unwrap_or(cluster.epoch);
+            report.epoch = member.bootstrapping.unwrap_or(cluster.epoch);
         }
     }
     report
@@ -303,7 +303,7 @@ impl Raft for RaftService {
         let state = self.state();
         let probe_state = match state.member {
             None => ProbeState::Empty(pb::ProbeEmpty {
-                ordinal: self.slot.ordinal,
+                ordinal: self.shared.ordinal,
             }),
             Some(member) => ProbeState::Member(describe(member, state.handle).await),
         };
@@ -352,8 +352,8 @@ impl Raft for RaftService {
 /// The bootstrapping node votes under the first id before the log has recorded that id. Until then, no other node may
 /// get an id, because it would get the same id.
 async fn allocate(handle: &MetaHandle, request: pb::JoinRequest) -> Result<pb::Joined, Status> {
-    let founder = meta::view::node(&handle.local(), meta::NodeId::FIRST);
-    if founder
+    let bootstrap_node = meta::view::node(&handle.local(), meta::NodeId::FIRST);
+    if bootstrap_node
         .map_err(|error| Failure::Internal.status(error.to_string()))?
         .is_none()
     {

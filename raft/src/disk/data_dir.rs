@@ -4,7 +4,7 @@
 //! lock            locked while a process uses the directory
 //! identity.json   cluster and node id of this disk
 //! lost-disk.json  why the node must join again as a new one, or last did
-//! next-epoch.json the epoch that the node is to found when it starts
+//! next-epoch.json the epoch that the node is to bootstrap when it starts
 //! restored/       log, state and identity from a backup, which the node takes over when it starts
 //! log/            the log database
 //! state/          the state database, by generation
@@ -93,8 +93,8 @@ impl From<&Identity> for Document {
             member: identity.member.map(|member| MemberDocument {
                 cluster_id: member.cluster.to_string(),
                 node_id: member.node.get(),
-                is_founding: member.founding.is_some(),
-                epoch: member.founding,
+                is_founding: member.bootstrapping.is_some(),
+                epoch: member.bootstrapping,
             }),
         }
     }
@@ -190,7 +190,7 @@ pub(super) fn parse(text: &str) -> io::Result<Identity> {
         Ok::<_, io::Error>(Member {
             cluster,
             node: meta::NodeId::new(member.node_id),
-            founding: member.is_founding.then_some(member.epoch.unwrap_or(LEGACY_EPOCH)),
+            bootstrapping: member.is_founding.then_some(member.epoch.unwrap_or(LEGACY_EPOCH)),
         })
     });
     Ok(Identity {
@@ -238,7 +238,7 @@ mod tests {
             member: Some(Member {
                 cluster: ClusterId::new(9),
                 node: NodeId::new(2),
-                founding: Some(1_700_000_000_000),
+                bootstrapping: Some(1_700_000_000_000),
             }),
         };
         directory.store(&identity).unwrap();
@@ -248,11 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_without_a_stored_epoch_uses_the_legacy_one() {
+    fn a_bootstrap_node_without_a_stored_epoch_uses_the_legacy_one() {
         let (nonce, cluster) = (JoinNonce::new(7), ClusterId::new(9));
         let member = format!(r#"{{"cluster_id":"{cluster}","node_id":1,"is_founding":true}}"#);
         let text = format!(r#"{{"version":1,"nonce":"{nonce}","boot_count":1,"member":{member}}}"#);
-        assert_eq!(parse(&text).unwrap().member.unwrap().founding, Some(LEGACY_EPOCH));
+        assert_eq!(parse(&text).unwrap().member.unwrap().bootstrapping, Some(LEGACY_EPOCH));
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub struct Member {
     /// Id of the node in that cluster.
     pub node: NodeId,
     /// The epoch that this node is bootstrapping. `None` once the bootstrap is done, and on nodes that joined.
-    pub founding: Option<u64>,
+    pub bootstrapping: Option<u64>,
 }
 
 /// Identifies a disk; written before anything else.

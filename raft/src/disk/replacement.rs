@@ -145,7 +145,7 @@ mod tests {
             member: Some(Member {
                 cluster: ClusterId::new(9),
                 node: NodeId::new(node),
-                founding: None,
+                bootstrapping: None,
             }),
         }
     }

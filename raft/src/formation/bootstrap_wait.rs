@@ -12,15 +12,15 @@ const ROUNDS: u32 = 5;
 const GAP_MAX: Duration = Duration::from_secs(10);
 
 /// How long a node has found nothing but empty nodes.
-pub(super) struct FoundingWait {
+pub(super) struct BootstrapWait {
     n_rounds: u32,
     since: Option<Instant>,
     last_round: Instant,
 }
 
-impl FoundingWait {
+impl BootstrapWait {
     pub(super) fn new() -> Self {
-        FoundingWait {
+        BootstrapWait {
             n_rounds: 0,
             since: None,
             last_round: Instant::now(),
@@ -81,7 +81,7 @@ mod tests {
     async fn waits(n_configured: u32, n_nodes: Option<u32>, is_scalable: bool) -> Duration {
         let config = config(n_configured, is_scalable);
         let started = Instant::now();
-        let mut wait = FoundingWait::new();
+        let mut wait = BootstrapWait::new();
         while wait.next(&config, n_nodes).is_some() {
             tokio::time::sleep(SECOND).await;
         }
@@ -105,7 +105,7 @@ mod tests {
     async fn number_of_nodes_is_awaited_where_it_can_change_and_then_costs_no_time() {
         for n_configured in [1, 3] {
             let config = config(n_configured, true);
-            let mut wait = FoundingWait::new();
+            let mut wait = BootstrapWait::new();
             for _ in 0..3600 {
                 assert!(wait.next(&config, None).is_some());
                 tokio::time::sleep(SECOND).await;
@@ -119,7 +119,7 @@ mod tests {
         let config = config(3, true);
         for (n_missed, n_expected) in [(5, 300), (60, 100 + 60 + 300)] {
             let started = Instant::now();
-            let mut wait = FoundingWait::new();
+            let mut wait = BootstrapWait::new();
             for _ in 0..100 {
                 assert!(wait.next(&config, Some(1)).is_some());
                 tokio::time::sleep(SECOND).await;

@@ -57,14 +57,14 @@ pub(crate) async fn begin_planned_epoch(
         node = config.ordinal,
         "recovering the cluster from the state of this node"
     );
-    let founder = Member {
+    let bootstrap_node = Member {
         cluster: next.cluster,
         node: member.node,
-        founding: Some(next.epoch),
+        bootstrapping: Some(next.epoch),
     };
     // The identity goes first: until the log is written too, this node has no majority in either cluster.
     let identity = Identity {
-        member: Some(founder),
+        member: Some(bootstrap_node),
         ..identity
     };
     directory.store(&identity).map_err(OpenError::Identity)?;

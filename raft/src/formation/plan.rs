@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::error::FormationError;
 
 /// Only this node bootstraps a cluster, so that there is never a second cluster.
-const FOUNDER_ORDINAL: u32 = 0;
+const BOOTSTRAP_ORDINAL: u32 = 0;
 
 /// The state that a peer reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,8 +102,8 @@ pub(super) fn members(peers: &PeerStates) -> impl Iterator<Item = (&String, &Pee
 /// The next step of an empty node.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Plan {
-    /// Bootstrap a cluster, after the [`FoundingWait`](super::FoundingWait).
-    Found,
+    /// Bootstrap a cluster, after the [`BootstrapWait`](super::BootstrapWait).
+    Bootstrap,
     /// Request an id from these members, in turn.
     Join {
         cluster: ClusterId,
@@ -121,9 +121,9 @@ pub(super) fn plan(config: &Config, n_nodes: Option<u32>, peers: &PeerStates) ->
         return Ok(join);
     }
     let wait = |reason: String| Ok(Plan::Wait { reason });
-    if config.ordinal != FOUNDER_ORDINAL {
+    if config.ordinal != BOOTSTRAP_ORDINAL {
         return wait(format!(
-            "no member responds; only node {FOUNDER_ORDINAL} may bootstrap the cluster"
+            "no member responds; only node {BOOTSTRAP_ORDINAL} may bootstrap the cluster"
         ));
     }
     if !config.allow_genesis {
@@ -151,7 +151,7 @@ pub(super) fn plan(config: &Config, n_nodes: Option<u32>, peers: &PeerStates) ->
             }
         }
     }
-    Ok(Plan::Found)
+    Ok(Plan::Bootstrap)
 }
 
 /// Plans to join the cluster of the peers. If they are in several epochs of one cluster, chooses the latest epoch with
@@ -229,12 +229,15 @@ mod tests {
     }
 
     #[test]
-    fn node_0_founds_when_every_peer_responds_and_is_empty() {
-        assert_eq!(plan(&config(0), None, &peers([EMPTY_1, EMPTY_2])).unwrap(), Plan::Found);
+    fn node_0_bootstraps_when_every_peer_responds_and_is_empty() {
+        assert_eq!(
+            plan(&config(0), None, &peers([EMPTY_1, EMPTY_2])).unwrap(),
+            Plan::Bootstrap
+        );
     }
 
     #[test]
-    fn an_unresponsive_or_misplaced_peer_prevents_genesis() {
+    fn an_unresponsive_or_misplaced_peer_prevents_the_bootstrap() {
         for states in [[EMPTY_1, None], [EMPTY_1, EMPTY_1]] {
             assert!(matches!(
                 plan(&config(0), None, &peers(states)).unwrap(),
@@ -253,23 +256,23 @@ mod tests {
 
     #[test]
     fn wanted_number_of_nodes_counts_instead_of_the_configured_one() {
-        let founds = |n_configured, n_nodes, states| {
+        let bootstraps = |n_configured, n_nodes, states| {
             let plan = plan(&scalable(n_configured), n_nodes, &peers(states)).unwrap();
-            plan == Plan::Found
+            plan == Plan::Bootstrap
         };
         // Installed with one node, and scaled up since then. The others may be unreachable.
-        assert!(!founds(1, Some(3), [None, None]));
-        assert!(!founds(1, Some(3), [EMPTY_1, None]));
-        assert!(founds(1, Some(3), [EMPTY_1, EMPTY_2]));
-        assert!(founds(1, Some(1), [None, None]));
+        assert!(!bootstraps(1, Some(3), [None, None]));
+        assert!(!bootstraps(1, Some(3), [EMPTY_1, None]));
+        assert!(bootstraps(1, Some(3), [EMPTY_1, EMPTY_2]));
+        assert!(bootstraps(1, Some(1), [None, None]));
         // Installed with three nodes.
-        assert!(!founds(3, None, [EMPTY_1, None]));
-        assert!(founds(3, None, [EMPTY_1, EMPTY_2]));
-        assert!(founds(3, Some(1), [None, None]), "scaled down");
+        assert!(!bootstraps(3, None, [EMPTY_1, None]));
+        assert!(bootstraps(3, None, [EMPTY_1, EMPTY_2]));
+        assert!(bootstraps(3, Some(1), [None, None]), "scaled down");
     }
 
     #[test]
-    fn only_node_0_founds_and_only_if_allowed() {
+    fn only_node_0_bootstraps_and_only_if_allowed() {
         assert!(matches!(
             plan(&config(1), None, &peers([EMPTY_1, EMPTY_2])).unwrap(),
             Plan::Wait { .. }
@@ -325,7 +328,7 @@ mod tests {
         let alone = plan(&config(0), None, &peers([EMPTY_1, starting])).unwrap();
         assert!(
             matches!(alone, Plan::Wait { .. }),
-            "no cluster is founded beside it: {alone:?}"
+            "no cluster is bootstrapped beside it: {alone:?}"
         );
     }
 

@@ -154,7 +154,7 @@ mod tests {
             member: Member {
                 cluster: CLUSTER,
                 node: NodeId::new(1),
-                founding: None,
+                bootstrapping: None,
             },
             epoch: epoch(5),
             address: "n0",
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_never_gets_two_leaders_by_itself() {
+    fn cluster_never_gets_two_leaders_automatically() {
         let mut n_recovered = 0;
         for_all_outages(|outage| {
             let continues = |id: &u64| outage.check(*id).and_then(WayOut::without_a_person).is_ok();

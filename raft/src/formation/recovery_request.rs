@@ -90,7 +90,7 @@ impl ClusterWatch {
         let joined = layout
             .slots
             .iter()
-            .filter_map(|(slot, id)| Some((members.get(id)?.address.clone(), slot.to_string())));
+            .filter_map(|(ordinal, id)| Some((members.get(id)?.address.clone(), ordinal.to_string())));
         let configured = self.joiner.config.peers.iter();
         let configured = configured.map(|peer| (peer.address.clone(), peer.ordinal.to_string()));
         joined.chain(configured).collect()

@@ -21,7 +21,7 @@ const REGISTRATION_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Why the node of a lost disk cannot join its cluster again automatically.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum JoinAnewError {
+pub(crate) enum RejoinError {
     /// The disk has never belonged to a cluster.
     #[error("the disk belongs to no cluster")]
     NoCluster,
@@ -40,13 +40,13 @@ pub(crate) enum JoinAnewError {
 /// on it joins the same cluster with a new id and takes over the vote of the old id. Blobs stay.
 ///
 /// # Errors
-/// [`JoinAnewError`]. The disk is then as it was, except after [`JoinAnewError::Disk`].
-pub(crate) async fn join_anew(
+/// [`RejoinError`]. The disk is then as it was, except after [`RejoinError::Disk`].
+pub(crate) async fn rejoin(
     config: &Config,
     dependencies: &Dependencies,
     directory: &DataDir,
     reason: &str,
-) -> Result<(), JoinAnewError> {
+) -> Result<(), RejoinError> {
     let now_ms = dependencies.clock.now_ms();
     let lost = directory.lost_disk()?;
     let successor = lost.successor.as_ref().and_then(|cluster| cluster.parse().ok());
@@ -56,10 +56,10 @@ pub(crate) async fn join_anew(
         && ago < REPLACED_AGAIN_AFTER
         && successor.is_none()
     {
-        return Err(JoinAnewError::LostAgain);
+        return Err(RejoinError::LostAgain);
     }
     let member = directory.load()?.and_then(|identity| identity.member);
-    let cluster = successor.unwrap_or(member.ok_or(JoinAnewError::NoCluster)?.cluster);
+    let cluster = successor.unwrap_or(member.ok_or(RejoinError::NoCluster)?.cluster);
     let joiner = Joiner {
         config: config.clone(),
         identity: Identity {
@@ -70,7 +70,7 @@ pub(crate) async fn join_anew(
         peers: Arc::new(Peers::new(Arc::clone(&dependencies.connect))),
     };
     let registration = tokio::time::timeout(REGISTRATION_DEADLINE, register(&joiner, cluster));
-    let member = registration.await.map_err(|_| JoinAnewError::NoQuorum)?;
+    let member = registration.await.map_err(|_| RejoinError::NoQuorum)?;
     let identity = Identity {
         member: Some(member),
         ..joiner.identity
@@ -92,7 +92,7 @@ async fn register(joiner: &Joiner, cluster: ClusterId) -> Member {
             return Member {
                 cluster,
                 node,
-                founding: None,
+                bootstrapping: None,
             };
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -192,7 +192,8 @@ impl ClusterWatch {
     /// joined later.
     pub(super) fn others(&self) -> BTreeSet<String> {
         let layout = view::layout(&self.handle.local()).unwrap_or_default();
-        let has_left = |slot: &u32| !layout.slots.contains_key(slot) && layout.left.values().any(|left| left == slot);
+        let has_left =
+            |ordinal: &u32| !layout.slots.contains_key(ordinal) && layout.left.values().any(|left| left == ordinal);
         let configured = self.joiner.config.other_peers();
         let configured = configured
             .filter(|peer| !has_left(&peer.ordinal))

@@ -109,12 +109,12 @@ impl<IO: LogIo> LogStore<IO> {
     /// until then.
     async fn queue_commit_later(self) {
         tokio::time::sleep(COMMIT_DELAY).await;
-        let Ok(place) = self.queue.reserve().await else { return };
+        let Ok(permit) = self.queue.reserve().await else { return };
         // Under the lock, so that it cannot overtake a later index.
         let mut tail = self.shared.tail();
         tail.has_commit_timer = false;
         if let Some(committed) = tail.unqueued_commit.take() {
-            place.send(Request::Committed {
+            permit.send(Request::Committed {
                 record: log_id_record(&committed),
             });
         }

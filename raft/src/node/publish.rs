@@ -155,7 +155,7 @@ mod tests {
     const MEMBER: Member = Member {
         cluster: ClusterId::new(7),
         node: NodeId::FIRST,
-        founding: None,
+        bootstrapping: None,
     };
 
     async fn only_node(fatal: &Observed) -> Arc<Node<Tokio, MemoryStore>> {

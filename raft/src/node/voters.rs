@@ -137,9 +137,9 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
     voters.retain(|_, voter| !voter.leaves);
 
     let staying = members.iter().filter(|member| !member.leaves);
-    let places: BTreeSet<&str> = staying.map(|member| member.address).collect();
+    let addresses: BTreeSet<&str> = staying.map(|member| member.address).collect();
     // An even number of voters tolerates no more failures than the odd number below it.
-    let possible = voters_for(places.len().min(voters.len() + candidates.len()));
+    let possible = voters_for(addresses.len().min(voters.len() + candidates.len()));
     while voters.len() < possible {
         let Some(candidate) = take_best(&mut candidates, &voters) else {
             break;
@@ -148,7 +148,7 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
     }
     // There can be too many voters after a decommission, or after the decommission of the previous leader was
     // cancelled.
-    while voters.len() > voters_for(places.len()) {
+    while voters.len() > voters_for(addresses.len()) {
         let least_useful = voters
             .values()
             .filter(|voter| !voter.leads)

@@ -13,7 +13,7 @@ use crate::environment::runtime::Tokio;
 use crate::error::OpenError;
 use crate::formation::Dependencies;
 use crate::formation::next_epoch::begin_planned_epoch;
-use crate::formation::rejoin::{JoinAnewError, join_anew};
+use crate::formation::rejoin::{RejoinError, rejoin};
 use crate::log::rocks::RocksLog;
 use crate::log::store::Driver;
 use crate::state::rocks::RocksState;
@@ -41,10 +41,10 @@ pub async fn open_or_rejoin(
         "this disk cannot be used as it is, joining the cluster again as a new node"
     );
     let directory = DataDir::open(&path).map_err(OpenError::DataDir)?;
-    match join_anew(&config, &dependencies, &directory, &defect).await {
+    match rejoin(&config, &dependencies, &directory, &defect).await {
         Ok(()) => {}
         // This disk is intact. The new epoch has no quorum, so this disk's epoch may be needed again.
-        Err(JoinAnewError::NoQuorum) if directory.has_successor().map_err(OpenError::Identity)? => {
+        Err(RejoinError::NoQuorum) if directory.has_successor().map_err(OpenError::Identity)? => {
             directory.keep_identity().map_err(OpenError::Identity)?;
         }
         Err(refused) => {

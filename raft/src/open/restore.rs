@@ -197,20 +197,20 @@ fn prepare(config: &Config, directory: &DataDir, state: &RocksState) -> Result<(
     let cluster = view::cluster(&state.latest()).map_err(other)?;
     let cluster = cluster.ok_or(RestoreError::Empty)?;
     forget_copies(state, cluster.logical_now_ms)?;
-    let founder = Member {
+    let bootstrap_node = Member {
         cluster: ClusterId::new(System.draw()),
         node: cluster.next_node_id,
-        founding: Some(System.now_ms().max(cluster.epoch + 1)),
+        bootstrapping: Some(System.now_ms().max(cluster.epoch + 1)),
     };
     let info = NodeInfo {
         address: config.addresses.grpc.clone(),
         zone: config.zone.clone(),
     };
-    begin_log(state, directory, founder.node.get(), info)?;
+    begin_log(state, directory, bootstrap_node.node.get(), info)?;
     let identity = Identity {
         nonce: JoinNonce::new(System.draw()),
         boot_count: 0,
-        member: Some(founder),
+        member: Some(bootstrap_node),
     };
     Ok(directory.store(&identity)?)
 }

@@ -6,8 +6,8 @@ use tokio::net::TcpListener;
 
 use super::harness::{Disk, TIMEOUT, TestNode, assert_same_state, nodes};
 
-/// Longer than it takes to found a cluster.
-const FOUNDING: Duration = Duration::from_secs(6);
+/// Longer than it takes to bootstrap a cluster.
+const BOOTSTRAP_TIME: Duration = Duration::from_secs(6);
 
 /// Returns three nodes, of which the first one is configured as the only one.
 fn scaled_up() -> Vec<TestNode> {
@@ -38,7 +38,7 @@ async fn wait_until_closed(address: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_second_cluster_is_founded_while_the_other_nodes_are_unreachable() {
+async fn no_second_cluster_is_bootstrapped_while_the_other_nodes_are_unreachable() {
     let mut nodes = scaled_up();
     nodes[0].n_nodes = Some(1);
     nodes[0].start().await.unwrap();
@@ -53,8 +53,8 @@ async fn no_second_cluster_is_founded_while_the_other_nodes_are_unreachable() {
     // First no controller runs, then it says that there are three nodes.
     for n_nodes in [None, Some(3)] {
         nodes[0].n_nodes = n_nodes;
-        let started = tokio::time::timeout(FOUNDING, nodes[0].start()).await;
-        assert!(started.is_err(), "a second cluster was founded");
+        let started = tokio::time::timeout(BOOTSTRAP_TIME, nodes[0].start()).await;
+        assert!(started.is_err(), "a second cluster was bootstrapped");
         wait_until_closed(&nodes[0].config.addresses.grpc).await;
     }
     start_three(&mut nodes).await;
@@ -64,30 +64,30 @@ async fn no_second_cluster_is_founded_while_the_other_nodes_are_unreachable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_node_that_is_left_founds_a_cluster_on_an_empty_disk() {
+async fn only_node_that_is_left_bootstraps_a_cluster_on_an_empty_disk() {
     let mut nodes = scaled_up();
     nodes.truncate(1);
     nodes[0].config.peers = nodes[0].config.search.clone();
     nodes[0].config.recover_after = Duration::from_secs(1);
     nodes[0].n_nodes = Some(1);
-    let started = tokio::time::timeout(FOUNDING * 5, nodes[0].start()).await;
+    let started = tokio::time::timeout(BOOTSTRAP_TIME * 5, nodes[0].start()).await;
     started
         .expect("it does not wait for the nodes that were removed")
         .unwrap();
 }
 
-/// Starts empty nodes of which the first one may found a cluster, and checks that it does not.
-async fn assert_founds_nothing(nodes: &mut [TestNode]) {
+/// Starts empty nodes of which the first one may bootstrap a cluster, and checks that it does not.
+async fn assert_bootstraps_nothing(nodes: &mut [TestNode]) {
     let started = futures::future::join_all(nodes.iter_mut().map(TestNode::start));
-    let started = tokio::time::timeout(FOUNDING, started).await;
-    assert!(started.is_err(), "a cluster was founded");
+    let started = tokio::time::timeout(BOOTSTRAP_TIME, started).await;
+    assert!(started.is_err(), "a cluster was bootstrapped");
     for node in nodes {
         wait_until_closed(&node.config.addresses.grpc).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_configured_nodes_found_a_cluster_only_if_there_are_no_others() {
+async fn three_configured_nodes_bootstrap_a_cluster_only_if_there_are_no_others() {
     let mut nodes = nodes(5, Disk::memory);
     for node in &mut nodes {
         node.config.search = node.config.peers.clone();
@@ -95,9 +95,9 @@ async fn three_configured_nodes_found_a_cluster_only_if_there_are_no_others() {
     }
     // The others, which `kubectl scale` has added, are unreachable. They may have the data of the cluster.
     let first = &mut nodes[..3];
-    assert_founds_nothing(first).await;
+    assert_bootstraps_nothing(first).await;
     first[0].n_nodes = Some(5);
-    assert_founds_nothing(first).await;
+    assert_bootstraps_nothing(first).await;
     // There are none.
     first[0].n_nodes = Some(3);
     start_three(first).await;

@@ -77,7 +77,7 @@ async fn leadership_reaches_the_only_node_with_free_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_are_refused_at_once_if_every_disk_is_full_and_reads_work() {
+async fn writes_are_refused_immediately_if_every_disk_is_full_and_reads_work() {
     let mut nodes = nodes(3, Disk::memory);
     start_all(&mut nodes).await;
     let version = write_layout(nodes[0].handle()).await;

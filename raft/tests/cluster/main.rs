@@ -149,7 +149,7 @@ fn epoch(handle: &MetaHandle) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_founded_again_on_empty_disks_has_a_greater_epoch() {
+async fn a_cluster_bootstrapped_again_on_empty_disks_has_a_greater_epoch() {
     let mut nodes = nodes(1, Disk::memory);
     start_all(&mut nodes).await;
     let first = epoch(nodes[0].handle());
@@ -162,7 +162,7 @@ async fn a_cluster_founded_again_on_empty_disks_has_a_greater_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_crashed_continues_with_the_same_epoch() {
+async fn a_bootstrap_node_that_crashed_continues_with_the_same_epoch() {
     let mut nodes = nodes(1, Disk::memory);
     start_all(&mut nodes).await;
     let first = epoch(nodes[0].handle());
@@ -170,8 +170,11 @@ async fn a_founder_that_crashed_continues_with_the_same_epoch() {
     let (identities, _, _) = nodes[0].disk.in_memory();
     let mut identity = identities.load().unwrap().unwrap();
     let member = identity.member.unwrap();
-    let founding = Some(first);
-    identity.member = Some(Member { founding, ..member });
+    let bootstrapping = Some(first);
+    identity.member = Some(Member {
+        bootstrapping,
+        ..member
+    });
     identities.store(&identity).unwrap();
 
     nodes[0].start().await.unwrap();

@@ -4,7 +4,7 @@ use meta::NodeId;
 
 use super::harness::{Disk, TestNode, assert_same_state, leader, nodes, start_all, write_layout};
 
-/// Restarts the node at index `at` on `disk`. Returns its id once it votes and is the only node of its place.
+/// Restarts the node at index `at` on `disk`. Returns its id once it votes and is the only node at its address.
 async fn replace_disk(nodes: &mut [TestNode], at: usize, disk: Disk) -> NodeId {
     nodes[at].kill().await;
     nodes[at].disk = disk;
@@ -26,7 +26,7 @@ async fn each_replaced_disk_gets_the_vote_of_the_lost_one() {
     start_all(&mut nodes).await;
     let cluster = nodes[0].handle().member().cluster;
     let mut last_id = NodeId::new(3);
-    // Each place twice, and the leader's disk as well.
+    // Each ordinal twice, and the leader's disk as well.
     for round in 0..7 {
         let lost = match round {
             6 => leader(&nodes).await,

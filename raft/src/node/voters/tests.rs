@@ -6,10 +6,10 @@ use super::*;
 const ADDRESSES: [&str; 6] = ["n0", "n1", "n2", "n3", "n4", "n5"];
 
 /// A node that responds and has caught up, at the address with that number.
-fn node(id: u64, place: usize, votes: bool) -> Member<'static> {
+fn node(id: u64, ordinal: usize, votes: bool) -> Member<'static> {
     Member {
         id,
-        address: ADDRESSES[place],
+        address: ADDRESSES[ordinal],
         zone: "",
         votes,
         leads: id == 1,
@@ -20,12 +20,12 @@ fn node(id: u64, place: usize, votes: bool) -> Member<'static> {
     }
 }
 
-fn voter(id: u64, place: usize) -> Member<'static> {
-    node(id, place, true)
+fn voter(id: u64, ordinal: usize) -> Member<'static> {
+    node(id, ordinal, true)
 }
 
-fn learner(id: u64, place: usize) -> Member<'static> {
-    node(id, place, false)
+fn learner(id: u64, ordinal: usize) -> Member<'static> {
+    node(id, ordinal, false)
 }
 
 fn silent(member: Member<'static>, seconds: u64) -> Member<'static> {
@@ -88,7 +88,7 @@ fn learners_become_voters_up_to_the_largest_odd_number() {
 }
 
 #[test]
-fn a_node_with_a_new_disk_takes_over_the_vote_of_its_place() {
+fn a_node_with_a_new_disk_takes_over_the_vote_of_its_address() {
     let with = |second: Member<'static>, newcomer| vec![voter(1, 0), second, voter(3, 2), newcomer];
     let lost = || silent(voter(2, 1), 3);
     assert_eq!(next_change(&with(lost(), behind(learner(4, 1)))), None);
@@ -116,7 +116,7 @@ fn replaced_nodes_leave_once_they_do_not_vote() {
 }
 
 #[test]
-fn silent_voter_is_replaced_by_another_place_only_after_a_while() {
+fn silent_voter_is_replaced_by_another_address_only_after_a_while() {
     let with = |seconds, fourth| vec![voter(1, 0), silent(voter(2, 1), seconds), voter(3, 2), fourth];
     assert_eq!(next_change(&with(599, learner(4, 3))), None);
     assert_eq!(next_change(&with(600, learner(4, 3))), set_voters(&[1, 3, 4]));
@@ -265,10 +265,10 @@ fn only_vote_is_given_to_a_learner_that_can_lead_and_stays_there() {
 fn member() -> impl Strategy<Value = Member<'static>> {
     let seconds = prop_oneof![Just(0), Just(5), Just(700)];
     let flags = (any::<bool>(), any::<bool>(), prop::bool::weighted(0.2));
-    (0..ADDRESSES.len(), flags, seconds, 0..3_usize).prop_map(|(place, (votes, caught_up, leaves), seconds, zone)| {
+    (0..ADDRESSES.len(), flags, seconds, 0..3_usize).prop_map(|(ordinal, (votes, caught_up, leaves), seconds, zone)| {
         Member {
             id: 0,
-            address: ADDRESSES[place],
+            address: ADDRESSES[ordinal],
             zone: ["", "a", "b"][zone],
             votes,
             leads: false,
@@ -297,11 +297,11 @@ proptest! {
         members.extend((2..).zip(others).map(|(id, member)| Member { id, ..member }));
         let n_voters = |members: &[Member<'_>]| members.iter().filter(|member| member.votes).count();
         // A new disk takes over the vote of the old one in the same change.
-        let places: BTreeSet<_> = members.iter().filter(|member| member.votes).map(|member| member.address).collect();
-        prop_assume!(places.len() == n_voters(&members));
+        let addresses: BTreeSet<_> = members.iter().filter(|member| member.votes).map(|member| member.address).collect();
+        prop_assume!(addresses.len() == n_voters(&members));
         let some_leave = members.iter().any(|member| member.votes && member.leaves);
         let staying = members.iter().filter(|member| !member.leaves);
-        let n_places = staying.map(|member| member.address).collect::<BTreeSet<_>>().len();
+        let n_addresses = staying.map(|member| member.address).collect::<BTreeSet<_>>().len();
         for _ in 0..3 {
             let before = n_voters(&members);
             let Some(change) = next_change(&members) else {
@@ -309,7 +309,7 @@ proptest! {
             };
             apply(&mut members, &change);
             prop_assert!(members.iter().any(|member| member.id == 1 && member.votes), "the leader votes");
-            let n_kept = before.min(voters_for(n_places));
+            let n_kept = before.min(voters_for(n_addresses));
             prop_assert!(n_voters(&members) >= n_kept || some_leave, "{change:?}");
             let responsive = members.iter().filter(|member| member.votes && member.responds).count();
             if let Change::SetVoters(voters) = &change {

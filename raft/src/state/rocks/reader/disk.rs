@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     /// Longer than a busy machine takes for a read that does not hang.
-    const PATIENT: Duration = Duration::from_secs(60);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Returns a read that signals when it begins, and ends when it is told to.
     fn stuck() -> (
@@ -177,7 +177,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn a_wait_for_the_disk_blocks_no_other_task() {
         let (begun, end, read) = stuck();
-        let reading = tokio::task::spawn(async move { DiskReads::with_timeout(PATIENT).run(read) });
+        let reading = tokio::task::spawn(async move { DiskReads::with_timeout(LONG_TIMEOUT).run(read) });
         begun.await.unwrap();
         // The only worker waits for something that another task does.
         tokio::task::spawn(async move { end.send(()) }).await.unwrap().unwrap();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn reads_of_a_hanging_disk_fail_at_once_until_it_responds_again() {
+    async fn reads_of_a_hanging_disk_fail_immediately_until_it_responds_again() {
         let reads = DiskReads::with_timeout(Duration::from_millis(1));
         let mut ends = Vec::new();
         for _ in 0..HUNG_MAX {
@@ -200,7 +200,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let reads = DiskReads {
-            read_max: PATIENT,
+            read_max: LONG_TIMEOUT,
             ..reads
         };
         assert_eq!(reads.run(|| Ok(2)).unwrap(), 2);
