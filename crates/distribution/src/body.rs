@@ -154,8 +154,8 @@ impl CheckedStream {
         }
     }
 
-    /// Returns the failure only at the next poll. hyper flushes its buffer while the body is pending, and drops it when
-    /// the body fails. So a client that resumes need not request those bytes again.
+    /// Delays the failure until the next poll. hyper flushes its buffer while the body is pending, but drops the buffer
+    /// when the body fails. After the flush, a client that resumes need not request the buffered bytes again.
     fn defer(&mut self, err: io::Error, cx: &Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         self.failure = Some(err);
         cx.waker().wake_by_ref();

@@ -27,15 +27,15 @@ use crate::body::Body;
 use crate::limits::Limits;
 use watchdog::Watchdog;
 
-/// Maximum number of response bytes in memory for one connection. A chunk of a blob has up to 1 MiB, and the next one
-/// is prepared while it is written.
+/// Maximum number of response bytes in memory for one connection. A chunk of a blob has up to 1 MiB, and the next chunk
+/// is prepared while the current chunk is written.
 const WRITE_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// How long a connection without any request stays open after shutdown starts: its first request may be in transit.
 const FIRST_REQUEST: Duration = Duration::from_secs(1);
 
-/// Serves requests until the client disconnects, a limit is exceeded or, once `draining`, the current response is
-/// complete. A connection without any request by then may still send one.
+/// Serves requests until the client disconnects or a limit is exceeded. After `draining` is cancelled, the connection
+/// closes when the current response is complete; a connection that has had no request yet may still send one.
 pub(crate) async fn serve<IO, F, A>(
     io: IO,
     progress: Arc<Progress>,
@@ -52,7 +52,7 @@ pub(crate) async fn serve<IO, F, A>(
     let mut watchdog = Watchdog::new(limits, Instant::now());
     let mut tick = interval(limits.tick());
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // A child token, since waiting on the shared one would take its lock at every wake-up of every connection.
+    // Waiting on the shared token would take its lock at every wake-up of every connection, so use a child token.
     let draining = draining.child_token();
     let drain = async {
         draining.cancelled().await;

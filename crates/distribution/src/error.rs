@@ -11,8 +11,8 @@ use thiserror::Error;
 
 /// The reason why a registry does not return the requested object, named for how the client should react.
 ///
-/// A rate limit of the source is [`Unavailable`](Self::Unavailable) for every client, because container runtimes retry
-/// at once after a 429.
+/// A rate limit of the source registry is [`Unavailable`](Self::Unavailable) for every client, because container
+/// runtimes retry immediately after a 429.
 #[derive(Debug, Error)]
 pub enum RegistryError {
     /// 400 `NAME_INVALID`: the name can never exist here, for example because its host is not allowed.
@@ -27,13 +27,14 @@ pub enum RegistryError {
     /// 404 `MANIFEST_UNKNOWN`: no such manifest or tag; the client tries its next host.
     #[error("manifest unknown")]
     ManifestUnknown,
-    /// The same, according to the last response of a source that does not respond now.
+    /// 404 `MANIFEST_UNKNOWN`, based on the last response of a source registry that is not responding now.
     #[error("manifest unknown")]
     ManifestLastSeenMissing,
     /// 404 `BLOB_UNKNOWN`: no such blob; the client tries its next host.
     #[error("blob unknown to registry")]
     BlobUnknown,
-    /// 401 `UNAUTHORIZED`, without a challenge: with one, clients would send the passwords of their pull secrets here.
+    /// 401 `UNAUTHORIZED`, without a challenge: a challenge would make clients send the passwords of their pull secrets
+    /// to this server.
     #[error("authentication required: {why}")]
     Unauthorized {
         /// Shown to the client.
@@ -48,8 +49,8 @@ pub enum RegistryError {
     /// 405 `UNSUPPORTED`: the registry does not implement the operation.
     #[error("{what} is not supported")]
     Unsupported { what: &'static str },
-    /// 404 `UNSUPPORTED`: the source does not support the referrers API, and the client should look for the tag that
-    /// replaces it. With `NAME_UNKNOWN` oras and notation would give up instead.
+    /// 404 `UNSUPPORTED`: the source registry does not support the referrers API, and the client should fall back to
+    /// the referrers tag schema. With `NAME_UNKNOWN`, oras and notation would give up instead.
     #[error("listing referrers is not supported by the source registry")]
     NoReferrersApi,
     /// 503 `UNAVAILABLE`: the client should try its next host, which may have the object.
@@ -60,8 +61,8 @@ pub enum RegistryError {
         /// When the client should retry here (`Retry-After`).
         retry_after: Option<Duration>,
     },
-    /// 429 `TOOMANYREQUESTS`: the source has a rate limit, whose remaining requests are reserved for waiting clients.
-    /// Only for components of the cache that say that no client waits ([`Urgency::Background`](crate::Urgency)).
+    /// 429 `TOOMANYREQUESTS`: the source registry has a rate limit, whose remaining requests are reserved for waiting
+    /// clients. Only background requests of kuik's components get this error ([`Urgency::Background`](crate::Urgency)).
     #[error("rate limited, remaining requests are reserved for waiting clients: {why}")]
     RateLimited {
         /// Shown to the requesting component.
@@ -106,9 +107,9 @@ impl RegistryError {
         }
     }
 
-    /// Returns the failure for other components of kuik, if the status does not say enough. An
-    /// [`Unavailable`](Self::Unavailable) with a time to retry is a failure of the source, and one without is a failure of
-    /// this process.
+    /// Returns the kind of failure for other components of kuik, if the status code is not specific enough.
+    /// [`Unavailable`](Self::Unavailable) with `retry_after` is a failure of the source registry; without
+    /// `retry_after`, it is a failure of this process.
     pub fn node_failure(&self) -> Option<NodeFailure> {
         match self {
             Self::Timeout { .. } => Some(NodeFailure::SourceTimedOut),
@@ -151,8 +152,8 @@ impl RegistryError {
     }
 }
 
-/// Converts the failure of a blob's first chunk: to the registry's own error if the `io::Error` contains one, otherwise
-/// by its kind.
+/// Converts the failure to read a blob's first chunk. If the `io::Error` contains a `RegistryError`, that error is
+/// used; otherwise the error's kind decides.
 impl From<io::Error> for RegistryError {
     fn from(err: io::Error) -> Self {
         let err = match err.downcast::<Self>() {

@@ -35,7 +35,7 @@ pub const X_KUIK_SOURCE: HeaderName = HeaderName::from_static(node_http::SOURCE_
 /// The explanation of an error, for operators; a `HEAD` response has no body that could contain it.
 pub const X_KUIK_CAUSE: HeaderName = HeaderName::from_static(node_http::CAUSE_HEADER);
 
-/// The Kubernetes node on which a proxy runs, as it says itself.
+/// The Kubernetes node on which a proxy runs, as reported by the proxy.
 pub const KUIK_NODE: HeaderName = HeaderName::from_static(proto::access::NODE_HEADER);
 
 /// The [`NodeFailure`](node_http::NodeFailure) of a response without the requested content.

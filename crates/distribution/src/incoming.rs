@@ -10,7 +10,7 @@ pub trait Incoming: Send {
     /// Waits for the next connection. Cancel safe.
     ///
     /// # Errors
-    /// Those of `accept(2)`; the caller retries.
+    /// The errors of `accept(2)`; the caller retries.
     fn accept(&mut self) -> impl Future<Output = io::Result<TcpStream>> + Send;
 
     /// Returns the next connection that must still be served during shutdown; called until there is none. The

@@ -4,8 +4,8 @@
 //! pass it to a [`Server`] with a bound listener. This crate alone defines everything about the wire: routes, status
 //! codes, error documents, ranges, validators, framing, timeouts and shutdown.
 //!
-//! It deliberately knows nothing of caches, sources or storage. No client gets a 429 from it: container runtimes retry
-//! that at once, several times, whatever `Retry-After` says.
+//! It deliberately knows nothing of caches, source registries or storage. Container runtimes never get a 429 from it,
+//! because they retry a 429 immediately, several times, whatever `Retry-After` says.
 
 mod body;
 mod conditional;

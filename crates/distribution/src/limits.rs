@@ -5,29 +5,29 @@ use std::time::Duration;
 /// The limits of one server. [`Default`] is for production; tests use shorter timeouts.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Maximum number of open connections. Further ones get a 503 and are closed, so that the client tries its next
-    /// host at once instead of waiting in the accept queue.
+    /// Maximum number of open connections. Further connections get a 503 and are closed, so that the client tries its
+    /// next host immediately instead of waiting in the accept queue.
     pub connections_max: usize,
     /// Maximum size of the request line and headers together. Bearer tokens of some registries have up to 16 KiB.
     pub head_bytes_max: usize,
-    /// Timeout of a TLS handshake: enough for a slow one, plus one lost packet.
+    /// Timeout of a TLS handshake: enough for a slow handshake that also loses one packet.
     pub tls_handshake: Duration,
     /// Timeout from a request's first byte to the end of its headers.
     pub header_read: Duration,
-    /// Timeout of an idle connection. It is longer than the 90 s after which Go's clients close theirs, so that the
-    /// client closes first and no request reaches a connection that is being closed.
+    /// Timeout of an idle connection. It is longer than the 90 s idle timeout of Go's clients, so that the client
+    /// closes first and no request reaches a connection that is being closed.
     pub idle: Duration,
-    /// Timeout of a client that stops reading a response. Container runtimes unpack while they download, and pause.
+    /// Timeout for a client that stops reading a response. Container runtimes pause a download while they unpack.
     pub write_stall: Duration,
-    /// Timeout of a request for which nothing at all was written. It only guards against leaks: the registry has its
-    /// own timeouts for sources, and a range at the far end of a partly fetched blob may take long.
+    /// Timeout of a response that writes no bytes. It only guards against leaks: the registry has its own timeouts for
+    /// source registries, and a range at the far end of a partly fetched blob may take a long time.
     pub silence: Duration,
     /// Maximum number of bytes of an unneeded request body that are read to keep the connection open. A longer body
     /// closes it.
     pub drain_bytes_max: u64,
     /// Timeout for an unneeded request body, after which the connection is closed.
     pub drain: Duration,
-    /// Time for running responses after shutdown has started.
+    /// Grace period for responses that are in progress when the shutdown starts.
     pub grace: Duration,
 }
 

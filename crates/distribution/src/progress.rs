@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// Counters of one connection. All of its users run in the connection's task; atomics only make it `Sync`.
+/// Counters of one connection. Only the connection's task uses them; they are atomics only to make the type `Sync`.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     read_bytes: AtomicU64,
@@ -62,7 +62,7 @@ impl Progress {
         self.had_request.load(Relaxed)
     }
 
-    /// Records that all bytes read so far do not belong to the next request.
+    /// Records that none of the bytes read so far belong to the next request.
     pub(crate) fn set_mark(&self) {
         self.mark.store(self.read_bytes.load(Relaxed), Relaxed);
     }

@@ -1,10 +1,12 @@
-//! Tells the requests by digest that continue a pull from those that begin one.
+//! Distinguishes requests by digest that continue a pull from requests that start a new pull.
 //!
-//! containerd and Docker resolve a tag with `HEAD`, and then fetch its manifest by digest. All clients that get an index fetch their
-//! platform's manifest by digest, and some fetch further manifests before the first blob. So each of those answers accounts for one
-//! request, and for the requests for other manifests of the index that follow it until the next blob.
+//! containerd and Docker resolve a tag with `HEAD`, and then fetch its manifest by digest. Every client that gets an
+//! index fetches its platform's manifest by digest, and some clients fetch further manifests before the first blob. So
+//! each resolved tag and each served index explains one later request by digest. An index also explains the requests
+//! for its other manifests that follow, until the next request for a blob.
 //!
-//! A request that is forgotten here counts as a pull by digest, which only keeps its image for longer.
+//! If an answer has been forgotten, the request counts as a pull by digest, which only keeps its image cached for
+//! longer.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,15 +16,16 @@ use bytes::Bytes;
 use oci::{Digest, RepositoryName};
 use tokio::time::Instant;
 
-/// A client that has a manifest already never fetches it. An answer is forgotten after this time, at most twice as long.
+/// An answer is forgotten after one to two such periods, because a client that already has the manifest never fetches
+/// it.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Limit of the memory per period, and the least that an answer counts for.
+/// Maximum memory per period, and the minimum size that is counted for an answer.
 const BYTES_MAX: usize = 2 << 20;
 const ANSWER_BYTES_MIN: usize = 1024;
-/// Limit of the different answers per repository and period, all of which a request is compared with.
+/// Maximum number of different answers per repository and period. Each request is compared with all of them.
 const ANSWERS_MAX: usize = 64;
 
-/// The pulls under way at one server.
+/// The pulls in progress at one server.
 #[derive(Debug)]
 pub(crate) struct Pulls(Mutex<Periods>);
 
@@ -31,16 +34,16 @@ struct Periods {
     began_at: Instant,
     present: HashMap<RepositoryName, Vec<Answer>>,
     previous: HashMap<RepositoryName, Vec<Answer>>,
-    /// Memory of the present period.
+    /// Memory used by the current period.
     size_bytes: usize,
 }
 
 /// An answer that leads clients to other manifests.
 #[derive(Debug)]
 struct Answer {
-    /// Text that has the digests of those manifests. An index is not parsed for this.
+    /// Text that contains the digests of those manifests. An index is searched as text, not parsed.
     digests: Bytes,
-    /// Number of clients that got it, and have not asked for a manifest yet.
+    /// Number of clients that got this answer and have not requested a manifest yet.
     n_clients: u32,
     /// The manifests that were requested since the last blob.
     requested: Vec<Digest>,
@@ -56,7 +59,7 @@ impl Pulls {
         }))
     }
 
-    /// Notes that a client has learned of manifests from this text: an index, or the digest of a tag.
+    /// Records that a client was sent manifest digests in this text: an index, or the digest of a tag.
     pub(crate) fn note_answer(&self, name: RepositoryName, digests: Bytes) {
         let periods = &mut *self.periods();
         let size_bytes = periods.size_bytes + digests.len().max(ANSWER_BYTES_MIN);
@@ -73,12 +76,12 @@ impl Pulls {
         }
     }
 
-    /// Notes that a client asks for a blob.
+    /// Records a request for a blob.
     pub(crate) fn note_blob(&self, name: &RepositoryName) {
         self.periods().answers(name).for_each(|answer| answer.requested.clear());
     }
 
-    /// Notes that a client asks for a manifest. Returns whether that continues a pull.
+    /// Records a request for a manifest. Returns whether the request continues a pull.
     pub(crate) fn continues(&self, name: &RepositoryName, digest: &Digest) -> bool {
         self.periods().answers(name).any(|answer| answer.accounts_for(digest))
     }

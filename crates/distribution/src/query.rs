@@ -27,7 +27,7 @@ pub struct RequestContext {
     pub client: Client,
     /// The client's certificate, if it has one.
     pub certificate: Option<PeerCertificate>,
-    /// The Kubernetes node on which the proxy says it runs (`Kuik-Node`). It is not verified.
+    /// The Kubernetes node on which the proxy claims to run (`Kuik-Node`). It is not verified.
     pub node: Option<Arc<str>>,
 }
 
@@ -100,6 +100,6 @@ pub struct ReferrersQuery {
     pub digest: Digest,
     /// Returns only referrers of this artifact type.
     pub artifact_type: Option<String>,
-    /// Returns only referrers after this one, which was the last of an earlier response.
+    /// Returns only the referrers after this digest, which was the last entry of the previous page.
     pub last: Option<Digest>,
 }

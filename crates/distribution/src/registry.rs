@@ -18,14 +18,14 @@ use proto::node_http::Notes;
 /// Duties of an implementation:
 /// - The implementation needs timeouts for all its waits, because only it knows whether its source makes progress. The
 ///   server only closes connections on which nothing at all was written for [`Limits::silence`](crate::Limits).
-/// - A future is dropped when its client disconnects. It must not contain work for which others wait.
+/// - A future is dropped when its client disconnects. It must not contain work for which other requests wait.
 /// - Names arrive as in the path. The implementation distinguishes a host segment from a repository.
-/// - `head` requires the same answer as without it, but the bytes are not read.
+/// - A query with `head` gets the same answer as a query without it, but the bytes are not read.
 pub trait Registry: Send + Sync + 'static {
     /// Finds a manifest by tag or digest. The bytes must be exactly those of the digest.
     fn manifest(&self, query: ManifestQuery) -> impl Future<Output = Result<ManifestAnswer, RegistryError>> + Send;
 
-    /// Finds a blob, which may still be on its way. The reader in the answer returns the bytes.
+    /// Finds a blob, which may still be downloading. The reader in the answer returns the bytes.
     fn blob(&self, query: BlobQuery) -> impl Future<Output = Result<BlobAnswer, RegistryError>> + Send;
 
     /// Lists tags in lexical order. Unsupported unless implemented.
@@ -42,7 +42,7 @@ pub trait Registry: Send + Sync + 'static {
 /// A manifest, or for `head` its metadata.
 #[derive(Debug, Clone)]
 pub struct ManifestAnswer {
-    /// The media type, sent unchanged with the parameters from the push of the manifest.
+    /// The media type, sent unchanged, including any parameters with which the manifest was pushed.
     pub media_type: MediaType,
     /// The digest of the bytes.
     pub digest: Digest,
@@ -59,7 +59,7 @@ pub struct ManifestAnswer {
 pub struct TagList {
     /// The tags in lexical order.
     pub tags: Vec<Tag>,
-    /// True if more tags follow the last of these. Ignored if `tags` is empty.
+    /// True if more tags follow this page. Ignored if `tags` is empty.
     pub more: bool,
     /// The metadata of the response.
     pub notes: Notes,

@@ -31,7 +31,7 @@ const OCTET_STREAM: HeaderValue = HeaderValue::from_static(MediaType::OCTET_STRE
 const OCI_INDEX: HeaderValue = HeaderValue::from_static(MediaType::OCI_INDEX);
 const BYTES: HeaderValue = HeaderValue::from_static("bytes");
 
-/// More headers than any response has, including hyper's own two, so that the map never grows.
+/// More than the number of headers in any response, including the two that hyper adds, so that the map never grows.
 const N_HEADERS: usize = 16;
 
 /// A builder for responses. It starts with the headers of every `/v2` response.
@@ -218,7 +218,7 @@ pub(crate) fn failure(err: &RegistryError, detail: Option<String>, head: bool) -
         reply = reply.header(X_KUIK_CAUSE, cause.clone());
     }
     let mut response = document(reply, code, &err.to_string(), detail, head);
-    // Without a body, a container runtime reports only the status line in the events of its pod.
+    // A response to `HEAD` has no body, so a container runtime reports only the status line in the pod's events.
     if let Some(Ok(reason)) = cause
         .filter(|_| head)
         .map(|cause| ReasonPhrase::try_from(cause.as_bytes()))

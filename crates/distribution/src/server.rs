@@ -26,8 +26,8 @@ use crate::registry::Registry;
 use crate::response;
 use crate::service::Service;
 
-/// First and longest pause after an accept that failed because of missing file descriptors or memory: other connections
-/// that end meanwhile free some.
+/// Backoff after an accept that failed for lack of file descriptors or memory. Connections that end in the meantime
+/// free both.
 const ACCEPT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The response to a client beyond [`Limits::connections_max`].
@@ -92,8 +92,9 @@ impl<R: Registry, H: Routes> Server<R, H> {
     }
 
     /// Serves until `stop` is cancelled. Then accepts the last connections of `incoming` and closes it, gives running
-    /// responses [`Limits::grace`] to finish, and closes the remaining connections. Connections are closed after the
-    /// current response, the last accepted ones after their first. Dropping the future closes everything at once.
+    /// responses [`Limits::grace`] to finish, and closes the remaining connections. An open connection closes after its
+    /// current response, and a newly accepted connection after its first response. Dropping the future closes all
+    /// connections immediately.
     pub async fn run(self, mut incoming: impl Incoming, stop: CancellationToken) {
         let grace = self.limits.grace;
         let permits = Arc::new(Semaphore::new(self.limits.connections_max));
@@ -111,7 +112,8 @@ impl<R: Registry, H: Routes> Server<R, H> {
         while let Some(stream) = incoming.accept_last().await {
             acceptor.admit(stream, &mut connections);
         }
-        // From now on clients must be refused instead of waiting in the backlog of a listener that accepts none.
+        // Close the listener, so that new clients are refused instead of waiting in a backlog that nothing accepts
+        // from.
         drop(incoming);
         let drained = timeout(grace, async {
             while connections.join_next().await.map(report).is_some() {}
@@ -125,8 +127,8 @@ impl<R: Registry, H: Routes> Server<R, H> {
         }
     }
 
-    /// Serves one accepted connection, for callers with their own accept loop, until it ends or, once `stop` is
-    /// cancelled, the current response is complete.
+    /// Serves one accepted connection, for callers with their own accept loop. Returns when the connection ends or,
+    /// after `stop` is cancelled, when the current response is complete.
     pub async fn serve_connection(self, stream: TcpStream, stop: CancellationToken) {
         let service = Arc::new(Service::new(self.registry, self.routes, self.limits));
         serve_stream(stream, service, self.tls.map(TlsAcceptor::from), stop).await;

@@ -81,7 +81,7 @@ impl<R: Registry, H: Routes> Service<R, H> {
     /// Reads and discards an unneeded body, so that the connection can stay open. Returns true if it was read
     /// completely.
     async fn drain(&self, parts: &Parts, mut body: Incoming) -> bool {
-        // Reading would ask the client to send the body.
+        // Reading the body would send `100 Continue`, which asks the client to upload it.
         if parts.headers.contains_key(EXPECT) {
             return false;
         }
@@ -193,7 +193,7 @@ impl<R: Registry> Protocol<R> {
 
     async fn manifest(&self, mut query: ManifestQuery, parts: &Parts) -> Result<Response<Body>, RegistryError> {
         let (head, digest) = (query.head, query.reference.digest());
-        // A proxy follows the pulls of its own clients.
+        // Only direct clients are tracked here: a proxy tracks the pulls of its own clients.
         let name = (query.context.hop == Hops::Client).then(|| query.name.clone());
         if let Some((name, digest)) = name.as_ref().zip(digest).filter(|_| !head) {
             query.context.continues_pull |= self.pulls.continues(name, digest);
@@ -259,7 +259,7 @@ fn context(ns: Option<SourceHost>, parts: &Parts, client: Client) -> RequestCont
     }
 }
 
-/// Returns the response for an invalid request target, by its invalid part.
+/// Returns the response for an invalid request target. The status and code depend on which part is invalid.
 fn malformed(err: &EndpointError, parts: &Parts) -> Response<Body> {
     let (status, code) = match err {
         EndpointError::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::Unsupported),

@@ -24,7 +24,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 pub struct Entry {
     /// The repositories to which the credentials apply.
     pub scope: Scope,
-    /// The credential to use. A token takes precedence over user name and password, which are only placeholders then.
+    /// The credential to use. A token takes precedence over user name and password, which are then only placeholders.
     pub credential: Arc<Credential>,
     /// User name and password; `None` if the entry has only a token.
     login: Option<Arc<Credential>>,
@@ -108,7 +108,7 @@ fn decode_auth(auth: &str) -> Option<Credential> {
     })
 }
 
-/// Decodes base64. Ignores line breaks, which the program `base64` inserts after 76 characters.
+/// Decodes base64. Ignores line breaks, which the `base64` command inserts after 76 characters.
 pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let characters: Vec<u8> = text.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
     BASE64.decode(characters).ok()

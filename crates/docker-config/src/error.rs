@@ -1,4 +1,4 @@
-//! Errors and warnings, with their line in the file. None of them contains a value from the file.
+//! Errors and warnings, with their line in the file. They never contain a value from the file.
 
 use std::fmt;
 
@@ -32,10 +32,10 @@ pub enum ReadError {
     /// `auths` is not an object.
     #[error("its `auths` is {0} and not an object with a key for each registry")]
     Auths(Kind),
-    /// The file is a Kubernetes object that does not contain such a file.
+    /// The file is a Kubernetes object without a `.dockerconfigjson` or `.dockercfg` value.
     #[error("it is a Kubernetes object without `.dockerconfigjson` or `.dockercfg`")]
     OtherObject,
-    /// The file is encoded or wrapped in itself more often than could happen by mistake.
+    /// The file has more layers of encoding or wrapping than could happen by mistake.
     #[error("it is nested too deeply")]
     TooDeep,
 }
@@ -65,7 +65,7 @@ pub enum Problem {
     NotAString {
         /// The JSON key of the field.
         field: &'static str,
-        /// The type that it has instead.
+        /// The type that the value has instead.
         kind: Kind,
     },
     /// A string has bytes or escapes that are not valid characters.

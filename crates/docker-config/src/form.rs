@@ -1,5 +1,4 @@
-//! Reads the entries from each of the forms in which such a file is stored: plain, in base64, or in a Kubernetes
-//! Secret.
+//! Reads the entries from each form in which a credentials file is stored: plain, in base64, or in a Kubernetes Secret.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,14 +41,14 @@ fn unwrap(bytes: &[u8], n_wrappings: u8) -> Result<DockerConfig, ReadError> {
 fn wrapped_file(text: &str) -> Option<Vec<u8>> {
     let is_object = |text: &str| text.trim_start().starts_with('{');
     if is_object(text) {
-        // A truncated or invalid file. It contains no other file to look for.
+        // Truncated or invalid JSON, which cannot wrap another file.
         return None;
     }
     let decoded = decode_base64(text).filter(|decoded| is_object(&decode(decoded)));
     decoded.or_else(|| manifest::secret_value(text).map(String::into_bytes))
 }
 
-/// A JSON text, with what it takes to report line numbers.
+/// A JSON text, with the offsets that are needed to report line numbers.
 struct Source<'a> {
     text: &'a str,
     /// The offsets of the line ends in `text`.
@@ -99,7 +98,7 @@ impl<'a> Source<'a> {
         Ok(self.collect(entries, &Helpers::read(object)))
     }
 
-    /// Reads each entry independently, so that an unusable one does not affect the others.
+    /// Reads each entry independently, so that an unusable entry does not affect the other entries.
     fn collect(&self, entries: BTreeMap<String, Value<'a>>, helpers: &Helpers<'a>) -> DockerConfig {
         let mut config = DockerConfig::default();
         for (key, value) in entries {
@@ -186,15 +185,15 @@ impl<'a> Helpers<'a> {
     }
 }
 
-/// Returns the name of a credential helper; `None` if it cannot be the name of a program, since it may be a secret
-/// then.
+/// Returns the name of a credential helper; `None` if the value is not a plausible command name, because it may then be
+/// a secret.
 fn helper_name(value: Value<'_>) -> Option<String> {
     let name = value.string()?.ok()?;
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     ((1..=HELPER_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_name)).then_some(name)
 }
 
-/// Returns the file in a Secret, or in the `data` of one.
+/// Returns the credentials file from a Secret, or from an object that is only the Secret's `data`.
 fn secret_value<'a>(object: &Object<'a>) -> Option<Value<'a>> {
     let parts = ["stringData", "data"].map(|part| object.get(part).and_then(Value::object));
     let within = |object: &Object<'a>| SECRET_KEYS.iter().find_map(|key| object.get(key));

@@ -1,4 +1,4 @@
-//! Reads a Secret as `kubectl get secret -o yaml` prints it. Parses only as much YAML as it takes to find one value.
+//! Reads a Secret as `kubectl get secret -o yaml` prints it. Parses just enough YAML to find one value.
 
 /// The keys for the two formats in a Kubernetes Secret: `config.json`, and the older `.dockercfg`.
 pub(crate) const SECRET_KEYS: [&str; 2] = [".dockerconfigjson", ".dockercfg"];

@@ -1,4 +1,4 @@
-//! A JSON object whose values are parsed later, so that one value of the wrong type does not affect the others.
+//! A JSON object whose values are parsed lazily, so that one value of the wrong type does not affect the other values.
 //!
 //! Keys are compared as in Go's JSON package, ignoring letter case: docker and the kubelet are written in Go.
 
@@ -40,7 +40,7 @@ impl<'a> Value<'a> {
     pub(crate) fn parse(text: &'a str) -> Result<Self, ReadError> {
         match serde_json::from_str::<&RawValue>(text) {
             Ok(value) => Ok(Self(value.get())),
-            // The parser that checks the values gives a more precise error.
+            // Parse again with a parser that checks the values, because its error is more precise.
             Err(error) => Err(read_error(&serde_json::from_str::<Any>(text).err().unwrap_or(error))),
         }
     }
@@ -78,7 +78,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Converts the parser's error. Takes over its message only for syntax errors, since the others quote the input.
+/// Converts the parser's error. Keeps the message only for syntax errors, because other messages quote the input.
 fn read_error(error: &serde_json::Error) -> ReadError {
     let (line, column) = (error.line(), error.column());
     match error.classify() {

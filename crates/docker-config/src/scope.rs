@@ -10,13 +10,13 @@ use oci::SourceHost;
 /// The registries and repositories to which a key applies. The order is by specificity: greater scopes are more
 /// specific.
 ///
-/// `https://`, `/v1/` and `/v2/`, which docker writes, port 443 and the different names of Docker Hub make no
-/// difference. A `*` matches any characters within one label of the host: `*.azurecr.io` matches `team.azurecr.io`.
+/// The parser ignores `https://`, `/v1/` and `/v2/`, which docker writes, and port 443. All names of Docker Hub are
+/// equivalent. A `*` matches any characters within one label of the host: `*.azurecr.io` matches `team.azurecr.io`.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Scope {
     /// In lower case, with the port. A string instead of a `SourceHost`, since it may be a pattern.
     host: String,
-    /// The path as written, without a leading slash, but with the trailing one if there is one.
+    /// The path as written, without a leading slash. A trailing slash is kept.
     path: String,
 }
 
@@ -37,7 +37,7 @@ impl Scope {
         let (authority, path) = key.split_once('/').unwrap_or((key, ""));
         // Drops `user:password@`, which does not belong in a key.
         let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-        // A pattern is valid if it is a host once its stars are filled in.
+        // A pattern is valid if replacing its wildcards gives a valid host.
         let example: SourceHost = ["x", "1"]
             .iter()
             .find_map(|filling| host.replace('*', filling).parse().ok())?;
@@ -72,8 +72,7 @@ impl Scope {
         self.is_for_host(&canonical(host)) && self.includes_name(name, borders)
     }
 
-    /// Returns the scope as text for messages; `None` if it may be a misplaced secret, since any single word could be a
-    /// host.
+    /// Returns the scope as text for messages; `None` if its host is a single word, which may be a misplaced secret.
     pub fn shown(&self) -> Option<String> {
         let is_registry = self.host.contains(['.', ':']) || self.host == "localhost";
         is_registry.then(|| match self.path.trim_end_matches('/') {
@@ -115,7 +114,7 @@ fn without_scheme(key: &str) -> &str {
     }
 }
 
-/// Returns the same text for all names of a host.
+/// Returns the canonical name of a host, which is the same for all its spellings.
 fn canonical(host: &SourceHost) -> Cow<'_, str> {
     match host.as_str().strip_suffix(":443") {
         None => host.as_str().into(),
@@ -137,7 +136,7 @@ fn split_port(host: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Returns true if a label matches a pattern. Backtracks to the last star only, so that no pattern takes long.
+/// Returns true if a label matches a pattern. Never backtracks, so that no pattern is slow.
 fn is_match(pattern: &str, label: &str) -> bool {
     let mut pieces = pattern.split('*');
     let first = pieces.next().unwrap_or_default();

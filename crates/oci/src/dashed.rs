@@ -1,25 +1,25 @@
 //! Registry ports in paths: `reg.io-5000` means `reg.io:5000`, since a path cannot contain the `:`.
 //!
-//! A registry may also really be called `reg.io-5000`. This file defines when that is impossible.
+//! A registry's host name may also really be `reg.io-5000`. This file defines when that can be ruled out.
 
 use std::net::Ipv4Addr;
 
 use crate::name::SourceHost;
 
-/// The first port that is not a well-known one.
+/// The lowest port above the well-known ports.
 const PORT_MIN: u16 = 1024;
 /// The only well-known port that is common in image names.
 const HTTPS: u16 = 443;
 /// Numbers that look like a year, as in `registry.site-2024`.
 const YEARS: std::ops::RangeInclusive<u16> = 1900..=2099;
 
-/// Returns the host with a port that `first`, the first part of a path, means, if it cannot mean anything else.
+/// Returns the host and port that `first`, the first component of a path, stands for, if that is unambiguous.
 ///
-/// That is so if the text cannot be a host name: after an IPv4 address, and after a top-level domain. Top-level domains
-/// have only letters (RFC 3696, section 2; the `xn--` ones are ignored here), so `io-5000` is not one. Internal domains
-/// of a company may end like that, most likely with a small number: `registry.dc-1` is a host in the first data centre.
-/// A name without a dot belongs to Docker Hub: `my-app-2024`, and `localhost-5000`, to which no proxy sends requests
-/// unless it is configured.
+/// It is unambiguous if the text cannot be a host name, because the number follows an IPv4 address or a top-level
+/// domain. Top-level domains have only letters (RFC 3696, section 2; `xn--` domains are ignored here), so `io-5000` is
+/// not a top-level domain. A company's internal domain may end in a number, but most likely in a small number:
+/// `registry.dc-1` is a host in the first data centre. A name without a dot belongs to Docker Hub. That includes
+/// `my-app-2024`, and also `localhost-5000`: a proxy sends no requests to such a host unless the host is configured.
 ///
 /// A registry that is known to be called `first` takes precedence over this result.
 pub fn only_host_and_port(first: &str) -> Option<SourceHost> {

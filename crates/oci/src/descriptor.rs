@@ -9,7 +9,7 @@ use crate::media_type::MediaType;
 
 /// A reference from a manifest to content. Source: image-spec `descriptor.md`.
 ///
-/// As in Go, missing types, lengths and platforms are not errors: such images exist, and clients pull them.
+/// As in Go clients, a missing type, length or platform is not an error: such images exist, and clients pull them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {

@@ -6,8 +6,7 @@ use std::str::FromStr;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Maximum length of a digest in bytes. `sha512:` and 128 hex digits have 135 bytes, and all registered algorithms need
-/// much less than this limit.
+/// Maximum length of a digest in bytes. All registered algorithms need much less: a `sha512` digest has 135 bytes.
 const DIGEST_BYTES_MAX: usize = 255;
 
 /// A content identifier `<algorithm>:<encoded>`.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An error code of the distribution-spec (code-1 to code-14), or another one that registries commonly use.
+/// An error code of the distribution-spec (code-1 to code-14), or another code that registries commonly use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum ErrorCode {
@@ -58,7 +58,7 @@ pub struct ErrorDocument {
 /// One error of an [`ErrorDocument`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorEntry {
-    /// The error code for programs. Some registries send only the message.
+    /// The machine-readable error code. Some registries send only the message.
     #[serde(default = "unknown")]
     pub code: ErrorCode,
     /// The error message for users.

@@ -1,8 +1,8 @@
 //! The types of the OCI specifications: parse, validate, print.
 //!
-//! Programs convert all data from networks, files and users to these types first, and then rely on it. This crate has
-//! no IO, no async code and no clock. Sources: OCI distribution-spec 1.1, image-spec 1.1, and the
-//! `distribution/reference` grammar, which all container runtimes use.
+//! Components convert all data from networks, files and users to these types first, and then rely on the types'
+//! invariants. This crate has no IO, no async code and no clock. Sources: OCI distribution-spec 1.1, image-spec 1.1,
+//! and the `distribution/reference` grammar, which all container runtimes use.
 
 mod dashed;
 mod descriptor;

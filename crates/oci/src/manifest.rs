@@ -63,7 +63,8 @@ pub enum ManifestError {
 }
 
 impl RawManifest {
-    /// Creates a manifest from bytes with an unknown digest. Its digest becomes the SHA-256 of the covered content.
+    /// Creates a manifest from bytes with an unknown digest. The digest is the SHA-256 of the bytes or, for a signed
+    /// manifest, of the signed payload.
     ///
     /// # Errors
     /// [`ManifestError::TooLarge`].
@@ -117,7 +118,7 @@ impl RawManifest {
         &self.digest
     }
 
-    /// Returns the signed payload, if the digest covers only that and not all bytes.
+    /// Returns the signed payload, if the digest covers only the payload and not all bytes.
     pub fn signed_payload(&self) -> Option<Bytes> {
         let payload = schema_1::payload(&self.bytes)?;
         let mut verifier = self.digest.verifier().ok()?;
@@ -131,11 +132,11 @@ impl RawManifest {
         starts_object && serde_json::from_slice::<IgnoredAny>(&self.bytes).is_ok()
     }
 
-    /// Parses the manifest's references. It may lack fields that the specification requires, and may have Docker's
-    /// schema 1 format.
+    /// Parses the manifest's references. The manifest may lack fields that the specification requires, and may have
+    /// Docker's schema 1 format.
     ///
-    /// The media type decides the format. For an unknown type the `manifests` field does, so that artifacts of any type
-    /// work.
+    /// The media type decides the format. For an unknown type, the presence of a `manifests` field decides, so that
+    /// artifacts of any type work.
     ///
     /// # Errors
     /// [`ManifestError::Malformed`] and [`ManifestError::TooManyDescriptors`].
@@ -150,13 +151,13 @@ impl RawManifest {
         }
     }
 
-    /// Does the same only for manifests that have every required field, in a current format.
+    /// Parses like `parse`, but accepts only manifests in a current format that have every required field.
     ///
-    /// Every replica of the Raft state machine parses stored manifests with this function, including those of older
-    /// releases. So its results must never change.
+    /// Every Raft member's state machine parses stored manifests with this function, including members that run an
+    /// older release. So the function's results must never change.
     ///
     /// # Errors
-    /// Those of [`RawManifest::parse`].
+    /// The same errors as [`RawManifest::parse`].
     pub fn parse_strictly(&self) -> Result<Manifest, ManifestError> {
         let required_fields = match self.is_index() {
             true => serde_json::from_slice::<required::Index>(&self.bytes).map(drop),

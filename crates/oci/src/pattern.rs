@@ -26,11 +26,11 @@ const OFFICIAL: &str = "docker.io/library";
 #[serde(try_from = "String", into = "String")]
 pub struct ImagePattern {
     text: String,
-    /// The pattern matches if any of these matches.
+    /// The pattern matches if any of these globs matches.
     globs: Vec<Glob>,
 }
 
-/// The text between the `*`.
+/// A glob, as the literal parts between its `*` wildcards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Glob(Vec<String>);
 
@@ -53,8 +53,8 @@ impl ImagePattern {
         self.globs.iter().any(|glob| glob.matches(&image))
     }
 
-    /// Returns the text of a pattern that was perhaps meant to match more: `ghcr.io/team` is only one repository, while
-    /// most registries have the repositories of a team below that name.
+    /// Returns the pattern's text if its author may have forgotten a trailing `/*`: `ghcr.io/team` matches only one
+    /// repository, but most registries keep a team's repositories below that name.
     pub fn may_lack_star(&self) -> Option<&str> {
         let text = ImageReference::bare(&self.text);
         let (first, name) = text.split_once('/')?;
@@ -99,7 +99,7 @@ fn parse(text: &str) -> Result<Vec<String>, String> {
     }
     match text.split_once('/') {
         None => parse_short(text),
-        // The end of the host may be anything, so it stays unchanged. It may also be an account on Docker Hub.
+        // A host with a wildcard cannot be parsed, so it is used as written. It may also be an account on Docker Hub.
         Some((first, rest)) if first.contains('*') => {
             let (first, path) = (without_https_port(first).to_ascii_lowercase(), check_path(rest)?);
             let mut globs = with_tag(&first, &path);
@@ -133,12 +133,12 @@ fn parse_short(text: &str) -> Result<Vec<String>, String> {
         return everything_on(text);
     }
     if name.contains('*') && text.matches(':').count() > 1 {
-        // Somewhere after the first * a host with a port ends, and a repository starts.
+        // The wildcard spans the end of a host with a port and the start of a repository.
         return Ok(vec![text.to_owned()]);
     }
     let mut globs = with_tag(OFFICIAL, &check_path(text)?);
     if name.contains('*') {
-        // It may also be the start of a host.
+        // The text may also be the start of a host.
         globs.push(text.to_owned());
     }
     Ok(globs)
@@ -149,7 +149,7 @@ fn everything_on(first: &str) -> Result<Vec<String>, String> {
     Ok(hosts.map(|host| format!("{host}/*")).collect())
 }
 
-/// Returns the other meaning of `registry.corp-5000`, which may also be a host of that name.
+/// Returns `registry.corp:5000` for `registry.corp-5000`, which may also be a host of exactly that name.
 fn dashed(first: &str) -> Option<String> {
     let host = only_host_and_port(&first.to_ascii_lowercase())?;
     Some(without_https_port(host.as_str()).to_owned())

@@ -23,7 +23,7 @@ enum Form {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeList(Vec<RangeHeader>);
 
-/// Maximum number of ranges in a [`RangeList`]: the most that podman and CRI-O request at once.
+/// Maximum number of ranges in a [`RangeList`]: the most that podman and CRI-O send in one request.
 pub const RANGES_MAX: usize = 1024;
 
 /// A non-empty range of bytes, including both ends.
@@ -148,7 +148,7 @@ impl RangeList {
         self.0[0]
     }
 
-    /// Returns the parts that content of `size_bytes` has of these ranges; none if all are unsatisfiable.
+    /// Resolves the ranges for content of `size_bytes`. The result is empty if all ranges are unsatisfiable.
     ///
     /// Clients match the parts with their ranges by position, so the parts keep their order and are not joined. Only if
     /// ranges overlap are they sorted and merged, so that no byte is sent twice.

@@ -31,11 +31,11 @@ impl Repository {
 
     /// Returns the repository of a `/v2/<name>/…` path.
     ///
-    /// With `ns` (containerd's mirror parameter) the complete path is the name. Without it, the first component is the
-    /// host if it contains a `.` or is `localhost`; any other path belongs to Docker Hub. The first component means
-    /// `host:port` if it has the form `host-port` (kuik v1 wrote ports so, since a path cannot contain `:`) and either
-    /// `known_host` returns true for that host and port, or it [can mean nothing else](only_host_and_port) and
-    /// `known_host` returns false for a host of that name.
+    /// With `ns` (containerd's mirror parameter) the complete path is the name. Without `ns`, the first component is
+    /// the host if it contains a `.` or is `localhost`; any other path belongs to Docker Hub. A path cannot contain
+    /// `:`, so ports are written as `host-port`, as in kuik v1. Such a component means `host:port` in two cases: if
+    /// `known_host` returns true for that host and port, or if the component
+    /// [can mean nothing else](only_host_and_port) and `known_host` returns false for a host of that literal name.
     ///
     /// # Errors
     /// [`NameError`] if the first component looks like a host but is not one.
@@ -63,10 +63,10 @@ impl Repository {
 
     /// Returns the repository of a path with `ns`, as a container runtime sends it.
     ///
-    /// Like [`Repository::from_path`], but a first component that is `ns` itself is not part of the name: it is there
-    /// if a mirror is configured as `…/v2/docker.io` with `override_path`. A repository whose name really starts with
-    /// the name of its own registry is interpreted wrongly. So this is not for requests of kuik's own components, which
-    /// send only the name.
+    /// Like [`Repository::from_path`], but a first component that equals `ns` is not part of the name: a runtime sends
+    /// that component if a mirror is configured as `…/v2/docker.io` with `override_path`. A repository whose name
+    /// really starts with the name of its own registry is misread. So do not use this function for requests of kuik's
+    /// own components, which send only the name.
     pub fn from_mirror_path(name: &RepositoryName, ns: &SourceHost) -> Self {
         let is_ns = |first: &str| {
             let host = first.parse::<SourceHost>();

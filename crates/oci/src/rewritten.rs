@@ -22,8 +22,7 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// Returns the reference with which a container runtime requests `image` from the proxy on `port`.
 ///
-/// If `image` is already rewritten, for any port, only the port changes. So rewriting twice gives the same result as
-/// once.
+/// If `image` is already rewritten, for any port, only the port changes. So rewriting is idempotent.
 ///
 /// # Errors
 /// [`ReferenceError`] if `image` is malformed, and [`ReferenceError::NotRewritable`] if no path can express it: an IPv6
@@ -81,7 +80,7 @@ pub fn is_on_node(host: &str) -> bool {
 
 /// Returns all possible originals of a stripped image: `reg.io-5000/a` means `reg.io:5000/a`, or itself.
 ///
-/// The most likely one is first: few host names really end like that.
+/// The most likely original is first: few host names really end in a dash and a number.
 pub fn originals(stripped: &str) -> Vec<String> {
     let with_port = stripped.split_once('/').and_then(|(first, rest)| {
         let (host, port) = first.rsplit_once('-')?;

@@ -1,4 +1,4 @@
-//! Docker's schema 1 manifests, its first format. Registries still have such images that nobody can build again.
+//! Docker's schema 1 manifests, its first format. Registries still serve such images, which nobody can rebuild.
 //!
 //! A signed manifest contains its signatures, and its digest covers the payload without them. Each signature describes
 //! how to restore the payload: a number of bytes from the start, then a tail. Source: distribution's
@@ -42,8 +42,8 @@ struct Layer {
     blob_sum: Digest,
 }
 
-/// Returns the payload that a signed manifest's digest covers. `None` for manifests of other formats, and for one with
-/// content outside its payload, which no signature covers.
+/// Returns the payload that a signed manifest's digest covers. `None` for manifests of other formats, and for a
+/// manifest that has unsigned content outside its payload.
 pub(crate) fn payload(manifest: &[u8]) -> Option<Vec<u8>> {
     let mut complete: Map<String, Value> = serde_json::from_slice(manifest).ok()?;
     let signatures: Vec<Signature> = serde_json::from_value(complete.remove("signatures")?).ok()?;

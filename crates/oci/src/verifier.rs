@@ -1,6 +1,7 @@
 //! Verifies content against a digest, chunk by chunk.
 //!
-//! The hashes are those of `ring`: on CPUs without SHA extensions, `sha2` is about half as fast and would slow pulls down.
+//! The hash functions come from `ring`: on CPUs without SHA extensions, `sha2` is about half as fast and would slow
+//! pulls down.
 
 use std::fmt;
 

@@ -13,8 +13,9 @@ use tokio::time::{Sleep, sleep};
 
 use crate::progress::Progress;
 
-/// Time for a client to close its side after the server closed its own. Closing a socket with unread bytes resets the
-/// connection, and a reset can overtake the response: the client would lose an early error to a large upload.
+/// How long a client has to close its side after the server has shut down writing. Closing a socket with unread bytes
+/// resets the connection, and the reset can overtake the response: a client that sends a large upload would then miss
+/// an early error response.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Maximum number of bytes read and discarded during that time. A client that sends more does not read the response.

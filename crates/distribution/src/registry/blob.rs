@@ -12,15 +12,15 @@ use proto::node_http::Notes;
 
 /// The bytes of a blob in order. After an error, or fewer bytes than announced, the server closes the connection.
 ///
-/// Chunks of 256 KiB to 1 MiB are the fastest; empty ones are skipped.
+/// Chunks of 256 KiB to 1 MiB are the fastest; empty chunks are skipped.
 pub type BlobStream = BoxStream<'static, io::Result<Bytes>>;
 
-/// A blob that is cached or on its way.
+/// A blob that is cached or still downloading.
 pub struct BlobAnswer {
     /// The digest of the complete blob.
     pub digest: Digest,
-    /// The length of the complete blob in bytes. If it is unknown, the blob is sent chunked, and always completely,
-    /// even for a range.
+    /// The length of the complete blob in bytes. If the length is unknown, the complete blob is sent with chunked
+    /// encoding, even if a range was requested.
     pub size: Option<u64>,
     /// The metadata of the response.
     pub notes: Notes,
@@ -42,9 +42,9 @@ impl fmt::Debug for BlobAnswer {
 pub trait BlobReader: Send {
     /// Streams the complete blob, or the given part of it, which is within the announced size.
     ///
-    /// The server sends the response's head only after the stream's first item. If that is an error, it becomes the
-    /// response: a [`RegistryError`](crate::RegistryError) inside the `io::Error` is sent as itself, otherwise the kind
-    /// decides (`NotFound`, `PermissionDenied`, `TimedOut`, and 503 for the rest).
+    /// The server sends the response's head only after the stream's first item. If that item is an error, the error
+    /// becomes the response: a [`RegistryError`](crate::RegistryError) inside the `io::Error` is sent unchanged,
+    /// otherwise the error's kind decides (`NotFound`, `PermissionDenied`, `TimedOut`, and 503 for all other kinds).
     ///
     /// The announced length must be exact. A stream that ends early must end in an error. The last bytes of a blob must
     /// not be returned before its digest is verified.

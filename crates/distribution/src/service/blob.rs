@@ -62,7 +62,7 @@ impl RequestedPart {
         }
     }
 
-    /// Returns the parts to send, none if the ranges are unsatisfiable, or `None` for the complete blob.
+    /// Returns the parts to send: an empty list if the ranges are unsatisfiable, and `None` for the complete blob.
     fn resolve(&self, size: u64) -> Option<Vec<ByteRange>> {
         match &self.range {
             RequestedRange::Full => None,
@@ -92,7 +92,7 @@ pub(super) async fn respond<R: Registry>(
     if requested.head {
         return Ok(reply(StatusCode::OK, &tag, &answer).length_only(answer.size));
     }
-    // A blob of unknown length is sent completely, which every client that resumes accepts or rejects cleanly.
+    // A blob of unknown length is sent completely. Every client that resumes either accepts that or fails cleanly.
     let size = answer.size.filter(|_| tag.if_range_holds(&parts.headers));
     let ranges = size.and_then(|size| requested.resolve(size));
     match (ranges.as_deref(), answer.size) {
@@ -121,7 +121,7 @@ fn reply(status: StatusCode, tag: &EntityTag, answer: &BlobAnswer) -> Reply {
     Reply::new(status).blob_type().tag(tag).notes(&answer.notes)
 }
 
-/// Reads the first chunk, so that a failure of the source before it still gets its own status.
+/// Reads the first chunk before the head is sent, so that an early failure of the source gets its own status code.
 pub(super) async fn start(answer: BlobAnswer, range: Option<ByteRange>) -> Result<Body, RegistryError> {
     let length = range.map(|range| range.len_bytes()).or(answer.size);
     if length == Some(0) {

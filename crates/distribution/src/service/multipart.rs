@@ -1,6 +1,6 @@
 //! Sends several ranges of a blob as `multipart/byteranges` (RFC 9110, section 14.6).
 //!
-//! Each part is a query of its own to the registry, so it is authorized, found and resumed like a single range.
+//! Each part is a separate query to the registry, so it is authorized, found and resumed like a single range.
 
 use std::future::ready;
 use std::io;
@@ -17,7 +17,7 @@ use crate::error::RegistryError;
 use crate::query::BlobQuery;
 use crate::registry::Registry;
 
-/// Parts that are opened at once, so that their round trips to a cache node or a source overlap.
+/// Number of parts that are opened concurrently, so that their round trips to a cache node or source registry overlap.
 const CONCURRENT_PARTS_MAX: usize = 8;
 /// RFC 2046 allows 70 characters.
 const BOUNDARY_CHARS_MAX: usize = 64;
@@ -33,7 +33,7 @@ pub(super) struct Multipart {
 impl Multipart {
     /// `ranges` are within the `size` of the blob.
     pub(super) fn new(query: BlobQuery, size: u64, ranges: &[ByteRange]) -> Self {
-        // No blob contains its own hash.
+        // The hash is a safe boundary, because no blob contains its own hash.
         let hash = query.digest.encoded().chars().filter(char::is_ascii_alphanumeric);
         let boundary = hash.take(BOUNDARY_CHARS_MAX).collect();
         Self {

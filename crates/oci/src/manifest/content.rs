@@ -50,7 +50,7 @@ pub struct ImageIndex {
 }
 
 impl Manifest {
-    /// Treats entries of an index without a type as manifests, like Docker and podman.
+    /// Treats index entries that have no media type as manifests, as Docker and podman do.
     pub(super) fn with_typed_entries(mut self) -> Self {
         if let Self::Index(index) = &mut self
             && let Ok(manifest) = MediaType::OCI_MANIFEST.parse::<MediaType>()

@@ -1,6 +1,7 @@
-//! The types for manifests with all fields that the specification requires and [`crate::Descriptor`] does not.
+//! Strict manifest types: they require the fields that the specification requires but [`crate::Descriptor`] does not.
 //!
-//! JSON may contain an object as a list of its values, so these types have the same fields in the same order.
+//! serde also accepts a struct as a JSON list of its values, so these types must have the same fields in the same order
+//! as the lenient types.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Finds the original of an image in a pod. This file defines how to distinguish images of the proxy from those of
-//! other registries on the node.
+//! Finds the original of an image in a pod. This file defines how to distinguish rewritten images from images of other
+//! registries on the node.
 
 use super::{originals, rewrite, split};
 use crate::name::SourceHost;
@@ -8,11 +8,11 @@ use crate::reference::ImageReference;
 /// The origin of an image in a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin<'noted> {
-    /// The image was not rewritten: the user wrote it so.
+    /// The image was not rewritten: it is as the user wrote it.
     Written,
-    /// The image was rewritten from this one, according to the pod's annotation.
+    /// The image was rewritten from this original, according to the pod's annotation.
     Noted(&'noted str),
-    /// The image points to the proxy, and no annotation matches: the original is one of these, the most likely one
+    /// The image points to the proxy, and no annotation matches. These are the possible originals, the most likely
     /// first.
     Likely(Vec<String>),
 }
@@ -20,8 +20,8 @@ pub enum Origin<'noted> {
 impl<'noted> Origin<'noted> {
     /// Returns the origin of `image`, in a pod with `noted` as the annotated original, if the proxies use `proxy_port`.
     ///
-    /// An image with any other port of the node is from a registry of the user, unless `noted` was rewritten to
-    /// `image`: then the proxies used that port before.
+    /// An image with any other port of the node is from the user's own registry, unless `noted` was rewritten to
+    /// `image`. In that case the proxies used that port earlier.
     pub fn of(image: &str, noted: Option<&'noted str>, proxy_port: u16) -> Self {
         let Some((port, stripped)) = split(image) else {
             return Self::Written;
