@@ -301,7 +301,8 @@ proptest! {
         seconds in 0_i64..200,
     ) {
         let image = |(n, (waiting, rewritten, field)): (usize, &(u8, bool, u8))| {
-            let field = [ImageField::Container, ImageField::InitContainer, ImageField::EphemeralContainer, ImageField::Volume][usize::from(*field)];
+            use ImageField::{Container, EphemeralContainer, InitContainer, Volume};
+            let field = [Container, InitContainer, EphemeralContainer, Volume][usize::from(*field)];
             let mut image = PodImage::new(field, &n.to_string(), "nginx".to_owned(), *rewritten);
             image.waiting = [Waiting::No, Waiting::Creating, Waiting::PullFailed][usize::from(*waiting)];
             image

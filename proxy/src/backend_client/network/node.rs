@@ -1,4 +1,5 @@
-//! A cache node as a backend: translates between [`NodeClient`] and [`BackendClient`](crate::backend_client::BackendClient).
+//! A cache node as a backend: translates between [`NodeClient`] and
+//! [`BackendClient`](crate::backend_client::BackendClient).
 
 use std::time::Duration;
 

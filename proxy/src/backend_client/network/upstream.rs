@@ -1,4 +1,5 @@
-//! A source registry as a backend: translates between [`RegistryClient`] and [`BackendClient`](crate::backend_client::BackendClient).
+//! A source registry as a backend: translates between [`RegistryClient`] and
+//! [`BackendClient`](crate::backend_client::BackendClient).
 
 use distribution::{ManifestAnswer, Notes, ReferrersAnswer, Source, TagList};
 use futures::{StreamExt, stream};

@@ -297,7 +297,8 @@ proptest! {
         members.extend((2..).zip(others).map(|(id, member)| Member { id, ..member }));
         let n_voters = |members: &[Member<'_>]| members.iter().filter(|member| member.votes).count();
         // A new disk takes over the vote of the old one in the same change.
-        let addresses: BTreeSet<_> = members.iter().filter(|member| member.votes).map(|member| member.address).collect();
+        let voters = members.iter().filter(|member| member.votes);
+        let addresses: BTreeSet<_> = voters.map(|member| member.address).collect();
         prop_assume!(addresses.len() == n_voters(&members));
         let some_leave = members.iter().any(|member| member.votes && member.leaves);
         let staying = members.iter().filter(|member| !member.leaves);
