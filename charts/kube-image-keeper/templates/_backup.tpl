@@ -1,13 +1,13 @@
 {{/* The jobs that save and restore backups. */}}
 
-{{/* Settings of the backups. Those of an earlier chart, which `--reuse-values` keeps, have none. */}}
+{{/* Settings of the backups. The values of an earlier chart, which `--reuse-values` keeps, lack them. */}}
 {{- define "kuik.backup" -}}
 {{- $limits := dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" (dict "memory" "128Mi") -}}
 {{- $defaults := dict "schedule" "" "keep" 7 "existingClaim" "" "storageClass" nil "size" "1Gi" "resources" $limits -}}
 {{- mergeOverwrite $defaults (deepCopy (.Values.registry.backup | default dict)) | toJson -}}
 {{- end -}}
 
-{{/* The pod template of a job. Arguments: root, args of the program. */}}
+{{/* The pod template of a job. Arguments: root, args of the command. */}}
 {{- define "kuik.backupPod" -}}
 {{- $it := dict "root" .root "component" "registry" -}}
 {{- $values := .root.Values -}}

@@ -1,4 +1,4 @@
-{{/* The programs' configuration files. Strings are written with toJson, because a JSON string is a valid TOML string. */}}
+{{/* The components' configuration files. Strings are written with toJson, because a JSON string is a valid TOML string. */}}
 
 {{/*
 During an upgrade, pods of the previous version still read their old files, and they reject unknown keys. So the first new

@@ -45,12 +45,12 @@
 {{- concat (include "kuik.systemNamespaces" . | fromJsonArray) $named | uniq | toJson -}}
 {{- end -}}
 
-{{/* Those of them whose images are cached, and whose pods fall back to the cache. Never kuik's own. */}}
+{{/* The namespaces that are not rewritten, but whose images are cached, and whose pods fall back to the cache. Never kuik's own. */}}
 {{- define "kuik.fallbackNamespaces" -}}
 {{- without (.Values.controllers.webhook.fallbackNamespaces | default list) .Release.Namespace (include "kuik.proxyNamespace" .) | toJson -}}
 {{- end -}}
 
-{{/* The others, whose images are not cached. */}}
+{{/* The namespaces that are not rewritten, and whose images are not cached. */}}
 {{- define "kuik.uncachedNamespaces" -}}
 {{- $names := include "kuik.ignoredNamespaces" . | fromJsonArray -}}
 {{- range include "kuik.fallbackNamespaces" . | fromJsonArray }}{{ $names = without $names . }}{{ end -}}

@@ -1,4 +1,4 @@
-{{/* The object store, from the values of kube-image-keeper v1, which are those of distribution's storage drivers. */}}
+{{/* The object store, from the values of kube-image-keeper v1, which are the settings of distribution's storage drivers. */}}
 
 {{/* The providers that have a bucket in the values, separated by spaces. Only the first is used. */}}
 {{- define "kuik.storeProviders" -}}
@@ -65,7 +65,7 @@ encrypt secure forcepathstyle skipverify v4auth
 {{- .Values.registry.persistence.blobHome | default "store" -}}
 {{- end -}}
 
-{{/* The namespaces whose images stay on the cache nodes, as JSON. That of the store is known if its endpoint is a Service. */}}
+{{/* The namespaces whose images stay on the cache nodes, as JSON. The object store's namespace is known if its endpoint is a Service. */}}
 {{- define "kuik.bootstrapNamespaces" -}}
 {{- $labels := include "kuik.storeEndpoint" . | trimPrefix "http://" | trimPrefix "https://" | regexFind "^[^/:\\[]*" | lower | splitList "." -}}
 {{- $own := list -}}
@@ -107,7 +107,7 @@ credentials_dir = "/etc/kuik/object-store"
 {{- get .Values.registry.persistence (printf "%sExistingSecret" (include "kuik.storeProvider" .)) | default "" -}}
 {{- end -}}
 
-{{/* Both Secrets are optional: without them, cache nodes still serve from their disks. Files of the later one take precedence. */}}
+{{/* Both Secrets are optional: without them, cache nodes still serve from their disks. Files of the second Secret take precedence. */}}
 {{- define "kuik.storeVolume" -}}
 {{- $files := dict
   "s3" (dict "accessKey" "AWS_ACCESS_KEY_ID" "secretKey" "AWS_SECRET_ACCESS_KEY")
@@ -132,7 +132,7 @@ credentials_dir = "/etc/kuik/object-store"
       {{- end }}
 {{- end -}}
 
-{{/* Fails on values with which the cache nodes would not start, or which would be less safe than they ask for. */}}
+{{/* Fails on values with which the cache nodes would not start, or which would be less safe than the values request. */}}
 {{- define "kuik.checkStore" -}}
 {{- $store := include "kuik.storeValues" . | fromJson -}}
 {{- $problem := "" -}}

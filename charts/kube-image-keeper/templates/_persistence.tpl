@@ -84,7 +84,7 @@ kubernetes.io/vsphere-volume: csi.vsphere.vmware.com
 
 {{/*
 Quota of a cache node in bytes; empty if only its volume limits it. The kubelet evicts a pod whose emptyDir exceeds its limit, and
-because of the copies all emptyDirs grow alike. So a tenth stays free for data written between two checks of the size. Volumes have
+replication makes all emptyDirs grow alike. So a tenth stays free for data written between two checks of the size. Volumes have
 a quota too: a volume may be larger than its claim, and other data on the same disk needs the rest.
 */}}
 {{- define "kuik.quotaBytes" -}}
@@ -97,7 +97,7 @@ a quota too: a volume may be larger than its claim, and other data on the same d
 {{- end -}}
 {{- end -}}
 
-{{/* Rate of copies between cache nodes in bytes; empty for the programs' default. */}}
+{{/* Replication rate between cache nodes in bytes per second; empty for the cache nodes' default. */}}
 {{- define "kuik.copyBytesPerSecond" -}}
 {{- with .Values.registry.copyBytesPerSecond -}}
 {{- /* YAML reads 50000000 as a number, and prints it as 5e+07. */ -}}

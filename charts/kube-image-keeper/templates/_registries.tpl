@@ -1,4 +1,4 @@
-{{/* Normalizes the different spellings of a source registry to the one that the programs use. */}}
+{{/* Normalizes the different spellings of a source registry to the spelling that the components use. */}}
 
 {{/* The registry as written, without user and password, for an error message. */}}
 {{- define "kuik.withoutUser" -}}

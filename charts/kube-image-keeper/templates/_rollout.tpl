@@ -20,8 +20,8 @@ one of two settings, this drops the default. Arguments: kind, strategy.
 
 {{/*
 Update strategy of the cache nodes: one after the other, with volumes and without. A cache node with an empty disk is ready only
-when it has its vote and its copies, and Kubernetes waits for that. A leader of the first release gives such a node no vote, so an
-upgrade from there loses the quorum with the second emptyDir; a new node then continues the cluster by itself (ADR 22).
+when it has its vote and its replicas, and Kubernetes waits for that. A leader of the first release gives such a node no vote, so an
+upgrade from there loses the quorum with the second emptyDir; a new node then recovers the cluster automatically (ADR 22).
 
 If an upgrade would cost the quorum while a pod restarts, the partition covers all pods, and none is replaced. The partition is
 always set, because Helm would otherwise not reset it after a failed upgrade.
@@ -54,7 +54,7 @@ updated when it is deleted for another reason. A partition in the values takes p
 {{/*
 True if all cache nodes are of the first release, and one has lost its emptyDir, and with it a vote: their pods were then not created
 together, within ten seconds. Another loss would cost the quorum before a cache node of this version has the replicated state, and
-without one the cache cannot continue by itself. A partition in the values takes precedence.
+without such a node the cache cannot recover automatically. A partition in the values takes precedence.
 */}}
 {{- define "kuik.lacksVotes" -}}
 {{- $existing := include "kuik.existingRegistry" . | fromJson -}}
@@ -76,8 +76,9 @@ without one the cache cannot continue by itself. A partition in the values takes
 
 {{/*
 True while the cache could lose its quorum with one more cache node. Kubernetes replaces the outdated pod with the highest ordinal
-first, even if one below it is not ready. If it comes to an unready pod before, the upgrade goes on: it replaces that pod, which may
-repair it, or waits for it. A partition or `OnDelete` in the values takes precedence.
+first, even if a pod with a lower ordinal is not ready. If Kubernetes reaches an unready pod first, the upgrade proceeds:
+Kubernetes replaces that pod, which may repair it, or waits for it.
+A partition or `OnDelete` in the values takes precedence.
 */}}
 {{- define "kuik.cacheNodesStay" -}}
 {{- $strategy := .Values.registry.updateStrategy | default dict -}}
@@ -112,8 +113,8 @@ repair it, or waits for it. A partition or `OnDelete` in the values takes preced
 {{- end -}}
 
 {{/*
-True if all running cache nodes read this version's configuration. Those of the first release do not notice new cache nodes, and do
-not leave the cluster when they are removed.
+True if all running cache nodes read this version's configuration. Cache nodes of the first release do not notice new
+cache nodes, and are not decommissioned when they are removed.
 */}}
 {{- define "kuik.cacheNodesAreCurrent" -}}
 {{- $existing := include "kuik.existingRegistry" . | fromJson -}}

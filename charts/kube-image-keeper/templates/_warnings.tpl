@@ -57,7 +57,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- if has "ReadWriteMany" (ternary (list .Values.registry.persistence.accessModes) .Values.registry.persistence.accessModes (kindIs "string" .Values.registry.persistence.accessModes)) }}
 - registry.persistence.accessModes: ReadWriteMany is not needed: each cache node has its own volume
 {{- end -}}
-{{- /* No warning for the default, 3: it means at most one copy per cache node. */ -}}
+{{- /* No warning for the default, 3: it means at most one replica per cache node. */ -}}
 {{- if and (gt (int .Values.registry.copies) (int (include "kuik.replicas" .))) (ne (int .Values.registry.copies) 3) }}
 - registry.copies: {{ include "kuik.replicas" . }} copies are kept, because there are only {{ include "kuik.replicas" . }} cache nodes
 {{- end -}}

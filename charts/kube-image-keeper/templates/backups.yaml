@@ -1,5 +1,5 @@
 {{- /*
-Saves what the cache nodes have recorded to a volume. The second CronJob never runs by itself: it is the template for a job that
+Saves what the cache nodes have recorded to a volume. The second CronJob never runs on a schedule: it is the template for a job that
 restores the newest backup.
 */}}
 {{- $backup := include "kuik.backup" . | fromJson }}
@@ -29,7 +29,7 @@ spec:
       storage: {{ $backup.size }}
 {{- end }}
 {{- /*
-Many StorageClasses provide the volume only when a pod uses it, and `helm --wait` waits for that. So there is a first backup at once.
+Many StorageClasses provide the volume only when a pod uses it, and `helm --wait` waits for that. So the first backup runs immediately.
 Jobs cannot be changed, so the name depends on the content.
 */}}
 ---

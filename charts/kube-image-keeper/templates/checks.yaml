@@ -100,7 +100,7 @@
 {{- end }}
 {{- end }}
 
-{{- /* The programs would ignore an HTTP proxy of any other kind, and could not reach the source registries. */}}
+{{- /* The components would ignore an HTTP proxy of any other kind, and could not reach the source registries. */}}
 {{- $wayOut := list (dict "path" "registry.env" "env" .Values.registry.env) (dict "path" "proxy.env" "env" .Values.proxy.env) }}
 {{- $wayOut = append $wayOut (dict "path" "controllers.env" "env" (include "kuik.inheritedProxyEnv" . | fromYamlArray)) }}
 {{- range $part := $wayOut }}

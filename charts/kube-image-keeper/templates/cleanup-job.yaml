@@ -1,6 +1,6 @@
 {{- /*
 Runs before an uninstall. It deletes the webhook first, so that no more pods are rewritten. Then it restores the original images
-of pods that wait for an image. Not rendered without a live cluster: applied as plain YAML, the job would run at once.
+of pods that wait for an image. Not rendered without a live cluster: applied as plain YAML, the job would run immediately.
 */}}
 {{- if include "kuik.ifClusterAnswers" (dict "root" . "value" .Values.cleanup.enabled) }}
 {{- $it := dict "root" . "component" "controllers" }}

@@ -1,5 +1,5 @@
 {{- /*
-The configuration of version 0.1.0 (commit 0cdc728), for its pods that restart while an upgrade replaces them: programs
+The configuration of version 0.1.0 (commit 0cdc728), for its pods that restart while an upgrade replaces them: components
 refuse a file with an unknown key. So no key is ever added here; the minor version after the next drops this file.
 */ -}}
 {{- define "kuik1.registryHost" -}}
@@ -65,7 +65,7 @@ keys_dir = "/etc/kuik/kek"
 quota_bytes = {{ . }}
 {{- end }}
 
-{{- /* This version takes no days, and no time of several units. */}}
+{{- /* Version 0.1.0 accepts neither days nor durations with several units. */}}
 {{- $policy := "^(always|never|after: ?[0-9]+[smh])$" }}
 
 [freshness]

@@ -19,7 +19,7 @@ spec:
   {{- else }}
   maxUnavailable: {{ ternary 1 $values.pdb.maxUnavailable (has (toString $values.pdb.maxUnavailable) (list "" "<nil>")) }}
   {{- end }}
-  {{- /* An unready cache node may have the last copy of a blob, so it must not always be evicted. The others lose nothing. */}}
+  {{- /* An unready cache node may have the last replica of a blob, so it must not always be evicted. Other components lose nothing. */}}
   {{- if and (ne $component "registry") (semverCompare ">=1.27-0" (include "kuik.kubeVersion" $)) }}
   unhealthyPodEvictionPolicy: AlwaysAllow
   {{- end }}
