@@ -130,7 +130,7 @@ impl fmt::Display for NotRewritten {
             Self::NotAccepted => f.write_str("NotAccepted: it matches none of accepted_images"),
             Self::Unreadable(reason) => write!(f, "Unreadable: {reason}"),
             Self::RegistryOnNode(host) => write!(f, "RegistryOnNode: {host} is a registry on the node itself"),
-            Self::NoProxyThere(nodes) => write!(f, "NoProxyThere: no proxy runs on {nodes}"),
+            Self::NoProxyThere(platform) => write!(f, "NoProxyThere: no proxy runs on {platform}"),
             Self::NodeService => f.write_str(
                 "NodeService: the network of its node may depend on it, so the proxy may not work before it runs",
             ),

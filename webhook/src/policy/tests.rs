@@ -154,8 +154,8 @@ fn pods_on_platforms_without_proxies_are_excluded() {
             None,
         ),
     ];
-    for (pod, nodes) in table {
-        assert_eq!(exclusion(&pod), nodes.map(NotRewritten::NoProxyThere), "{pod:?}");
+    for (pod, platform) in table {
+        assert_eq!(exclusion(&pod), platform.map(NotRewritten::NoProxyThere), "{pod:?}");
     }
 }
 
