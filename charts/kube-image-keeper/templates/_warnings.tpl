@@ -4,7 +4,7 @@ Warnings for the notes after an install, one line each: values without effect, a
 
 {{/* Keys of kube-image-keeper v1 that have no effect any more, and why. README.md lists them too. */}}
 {{- define "kuik.obsoleteValues" -}}
-minio: no store is installed; the cache nodes replicate blobs among their own volumes. To use a store of your own, set registry.persistence.s3
+minio: no object store is installed; the cache nodes replicate blobs among their own volumes. To use your own object store, set registry.persistence.s3
 docker-registry-ui: there is no web UI; use kubectl get cachedimages
 psp: Kubernetes has removed PodSecurityPolicy; the pods comply with Pod Security's restricted profile, except the proxies
 proxy.kubeApiRateLimits: the proxies do not connect to the API server
@@ -57,7 +57,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- if has "ReadWriteMany" (ternary (list .Values.registry.persistence.accessModes) .Values.registry.persistence.accessModes (kindIs "string" .Values.registry.persistence.accessModes)) }}
 - registry.persistence.accessModes: ReadWriteMany is not needed: each cache node has its own volume
 {{- end -}}
-{{- /* No warning for the default, 3: it means at most one copy per cache node. */ -}}
+{{- /* No warning for the default, 3: it means at most one replica per cache node. */ -}}
 {{- if and (gt (int .Values.registry.copies) (int (include "kuik.replicas" .))) (ne (int .Values.registry.copies) 3) }}
 - registry.copies: {{ include "kuik.replicas" . }} copies are kept, because there are only {{ include "kuik.replicas" . }} cache nodes
 {{- end -}}

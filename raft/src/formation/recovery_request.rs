@@ -54,7 +54,9 @@ impl ClusterWatch {
     fn decide(&self, node: &Survivor<'_>, peers: &PeerStates, names: &Names, request: &pb::RecoverRequest) -> Verdict {
         let lost = match recovery::check(node, peers) {
             Ok(WayOut::Continue(lost)) => lost,
-            Ok(WayOut::Join(cluster)) => return Verdict::NotNeeded(format!("cluster {cluster} continues this one")),
+            Ok(WayOut::Join(cluster)) => {
+                return Verdict::NotNeeded(format!("this cluster was already recovered as cluster {cluster}"));
+            }
             Err(hold) => return refusal(&hold),
         };
         let found = names_of(&lost, node, names);
@@ -88,7 +90,7 @@ impl ClusterWatch {
         let joined = layout
             .slots
             .iter()
-            .filter_map(|(slot, id)| Some((members.get(id)?.address.clone(), slot.to_string())));
+            .filter_map(|(ordinal, id)| Some((members.get(id)?.address.clone(), ordinal.to_string())));
         let configured = self.joiner.config.peers.iter();
         let configured = configured.map(|peer| (peer.address.clone(), peer.ordinal.to_string()));
         joined.chain(configured).collect()

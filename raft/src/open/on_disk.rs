@@ -12,8 +12,8 @@ use crate::environment::fatal::OnFatal;
 use crate::environment::runtime::Tokio;
 use crate::error::OpenError;
 use crate::formation::Dependencies;
-use crate::formation::join_anew::{JoinAnewError, join_anew};
 use crate::formation::next_epoch::begin_planned_epoch;
+use crate::formation::rejoin::{RejoinError, rejoin};
 use crate::log::rocks::RocksLog;
 use crate::log::store::Driver;
 use crate::state::rocks::RocksState;
@@ -41,14 +41,14 @@ pub async fn open_or_rejoin(
         "this disk cannot be used as it is, joining the cluster again as a new node"
     );
     let directory = DataDir::open(&path).map_err(OpenError::DataDir)?;
-    match join_anew(&config, &dependencies, &directory, &defect).await {
+    match rejoin(&config, &dependencies, &directory, &defect).await {
         Ok(()) => {}
         // This disk is intact. The new epoch has no quorum, so this disk's epoch may be needed again.
-        Err(JoinAnewError::NoQuorum) if directory.has_successor().map_err(OpenError::Identity)? => {
+        Err(RejoinError::NoQuorum) if directory.has_successor().map_err(OpenError::Identity)? => {
             directory.keep_identity().map_err(OpenError::Identity)?;
         }
         Err(refused) => {
-            tracing::error!(reason = %refused, "not joined as a new node, trying again at the next start");
+            tracing::error!(reason = %refused, "cannot rejoin as a new node, retrying at the next start");
             return Err(error);
         }
     }
@@ -102,7 +102,7 @@ impl OnFatal for MarkLost {
 
     fn lost_disk(&self, reason: &str, successor: Option<ClusterId>) {
         if let Err(error) = self.directory.mark_lost(reason, successor) {
-            tracing::error!(%error, "loss of the disk not recorded on it");
+            tracing::error!(%error, "cannot mark the disk as lost");
         }
         self.on_fatal.lost_disk(reason, successor);
     }

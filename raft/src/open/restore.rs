@@ -5,7 +5,7 @@
 //! Only blobs in the object store count as stored afterwards, since a backup cannot know which blobs are still on
 //! disks. The nodes then record the blobs that they have again.
 
-mod surroundings;
+mod carry_over;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -64,7 +64,7 @@ pub enum RestoreError {
         level: FeatureLevel,
     },
     /// Nodes of the previous version would not follow.
-    #[error("the last upgrade can still be rolled back: end that with kuik finalize-upgrade, then restore the backup")]
+    #[error("the last upgrade can still be rolled back: run kuik finalize-upgrade, then restore the backup")]
     NotSettled,
     /// Without a quorum, the backup can only replace the state, and it is unknown how much the cluster would lose.
     #[error(
@@ -77,7 +77,7 @@ pub enum RestoreError {
     WouldForget(Missing),
     /// The node's current state cannot be read, so it is unknown which cluster the backup would recover.
     #[error(
-        "read the present state in {}: try again, or restore the backup on another node or an empty disk",
+        "read the current state in {}: try again, or restore the backup on another node or an empty disk",
         path.display()
     )]
     Current {
@@ -168,7 +168,7 @@ impl Unpacked {
         {
             return Err(RestoreError::NotSettled);
         }
-        surroundings::keep(&state, present.as_ref())?;
+        carry_over::keep(&state, present.as_ref())?;
         prepare(config, &scratch.directory, &state)?;
         drop(state);
         let restored = path.join(RESTORED);
@@ -197,20 +197,20 @@ fn prepare(config: &Config, directory: &DataDir, state: &RocksState) -> Result<(
     let cluster = view::cluster(&state.latest()).map_err(other)?;
     let cluster = cluster.ok_or(RestoreError::Empty)?;
     forget_copies(state, cluster.logical_now_ms)?;
-    let founder = Member {
+    let bootstrap_node = Member {
         cluster: ClusterId::new(System.draw()),
         node: cluster.next_node_id,
-        founding: Some(System.now_ms().max(cluster.epoch + 1)),
+        bootstrapping: Some(System.now_ms().max(cluster.epoch + 1)),
     };
     let info = NodeInfo {
         address: config.addresses.grpc.clone(),
         zone: config.zone.clone(),
     };
-    begin_log(state, directory, founder.node.get(), info)?;
+    begin_log(state, directory, bootstrap_node.node.get(), info)?;
     let identity = Identity {
         nonce: JoinNonce::new(System.draw()),
         boot_count: 0,
-        member: Some(founder),
+        member: Some(bootstrap_node),
     };
     Ok(directory.store(&identity)?)
 }
