@@ -16,18 +16,26 @@ annotations:
   artifacthub.io/category: storage
   artifacthub.io/license: Apache-2.0
   artifacthub.io/prerelease: "true"
-  artifacthub.io/containsSecurityUpdates: "false"
+  artifacthub.io/containsSecurityUpdates: "true"
   artifacthub.io/changes: |
     - kind: added
       description: The number of cache nodes can be changed at any time, and a lost disk is replaced without help
     - kind: added
       description: Upgrades replace cache nodes one after the other, with and without volumes
     - kind: added
-      description: Backups on a schedule, and commands that restore one or continue a cache whose quorum is lost
+      description: Backups on a schedule, and commands that restore one or recover a cluster whose quorum is lost
     - kind: added
-      description: Cache nodes that are told to stop together stop in turn, so that no image is lost
+      description: Cache nodes that are told to stop together restart in order, so that no image is lost
     - kind: added
       description: Alerts, events and a condition on the cache nodes' pods say whether another cache node may fail
+    - kind: added
+      description: Blobs can be kept in S3, Google Cloud Storage or Azure Blob Storage
+    - kind: added
+      description: Garbage collection removes unused images and reclaims their space
+    - kind: added
+      description: Cache nodes scrub their disks, and replace corrupt replicas
+    - kind: security
+      description: A layer of a private image is no longer served through another repository that only names it
   artifacthub.io/crds: |
     - kind: CachedImage
       version: v1alpha1
