@@ -12,10 +12,10 @@ mod view;
 use std::sync::Arc;
 
 use daemon::task::TaskSet;
+use node_client::NodeClient;
 use raft::MetaHandle;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
-use upstream::NodeClient;
 
 pub(crate) use address::{AddressPattern, PeerAddress};
 pub(crate) use node_list::{node_list, nodes_with_blobs};

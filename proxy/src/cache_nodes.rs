@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 
 use meta::placement;
+use node_client::NodeUrl;
 use proto::node_list::{KnownNodes, ListedNode, NodeList};
-use upstream::NodeUrl;
 
 use crate::config::NodeAddress;
 use crate::supplier::Ordinal;

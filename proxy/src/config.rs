@@ -11,8 +11,9 @@ use daemon::config_file::{self, ConfigFileError};
 use daemon::descriptors;
 use daemon::tls::TlsFiles;
 use http::HeaderValue;
+use node_client::NodeUrl;
 use serde::Deserialize;
-use upstream::{NodeUrl, RawUpstreamConfig, UpstreamConfig};
+use upstream::{RawUpstreamConfig, UpstreamConfig};
 
 /// Environment variable with the name of this Kubernetes node.
 pub const NODE_NAME_ENV: &str = "KUIK_NODE_NAME";

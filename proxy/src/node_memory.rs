@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use node_client::NodeClient;
 use proto::node_list::NodeList;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use upstream::{KnownAddresses, NodeClient};
+use upstream::KnownAddresses;
 
 use crate::cache_nodes::CacheNodes;
 
@@ -98,8 +99,8 @@ fn write(file: &Path, content: &Content) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use node_client::NodeTransport;
     use proto::node_list::ListedNode;
-    use upstream::NodeTransport;
 
     use super::*;
 

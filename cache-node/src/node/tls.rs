@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use daemon::task::TaskSet;
 use daemon::tls::{Protocol, Tls, TlsError};
+use node_client::NodeTransport;
 use raft::{BadAddress, Connect, endpoint};
 use rustls::ServerConfig;
 use tonic::transport::{Channel, Endpoint};
-use upstream::{Connector, NodeTransport, Patience};
+use upstream::{Connector, Patience};
 
 use super::grpc;
 use crate::config::TlsFiles;

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use daemon::task::TaskSet;
+use node_client::NodeClient;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
-use upstream::NodeClient;
 
 use super::view::{Ordinal, Peer, PeerView};
 

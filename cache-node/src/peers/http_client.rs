@@ -2,9 +2,10 @@
 
 use daemon::runtime::one_line;
 use http::Method;
+use node_client::{NodeBlob, NodeCall};
 use oci::{Digest, ManifestReference, RawManifest, Repository};
 use proto::node_http::{NodeFailure, Notes};
-use upstream::{NodeBlob, NodeCall, UpstreamError};
+use upstream::UpstreamError;
 
 use super::{Ordinal, Peers};
 use crate::error::PullError;

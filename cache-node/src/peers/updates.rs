@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
+use node_client::NodeClient;
 use proto::node_list::{KnownNodes, ListedNode, NodeList};
 use raft::MetaHandle;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
-use upstream::NodeClient;
 
 use super::node_list::{leaving_nodes, node_list};
 use super::view::{Ordinal, Peer, PeerView};

@@ -5,10 +5,10 @@ use std::num::NonZeroU8;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use node_client::{NodeUrl, NodeUrlError};
 use proto::v1::peer_client::PeerClient;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
-use upstream::{NodeUrl, NodeUrlError};
 
 use super::health::PeerHealth;
 use super::{PeerAddress, grpc_client};

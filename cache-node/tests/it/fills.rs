@@ -7,10 +7,10 @@ use crate::support::{Node, SOON};
 use futures::TryStreamExt;
 use http::Method;
 use meta::placement;
+use node_client::NodeCall;
 use oci::Repository;
 use proto::node_http::{Hops, Source};
 use testkit::{FakeRegistry, Fault, On, Stage, eventually, image};
-use upstream::NodeCall;
 
 /// Longer than the interval at which a node starts background fetches.
 const ROUND: Duration = Duration::from_millis(1100);

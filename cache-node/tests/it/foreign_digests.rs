@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use http::Method;
+use node_client::{NodeCall, NodeClient};
 use oci::{Digest, ManifestReference, Repository};
 use proto::access::{FACTS_PATH, Role, TierFacts};
 use proto::node_http::{Hops, Source};
@@ -14,7 +15,7 @@ use proto::v1::GrantOutcome;
 use proto::v1::control_client::ControlClient;
 use testkit::{FakeRegistry, Fault, FaultHandle, Image, ImageBuilder, On, Stage, eventually, image};
 use tonic::transport::Channel;
-use upstream::{BlobPart, NodeCall, NodeClient, UpstreamError};
+use upstream::{BlobPart, UpstreamError};
 
 use crate::support::private::{Cluster, REPOSITORY, grant, place, private_source};
 use crate::support::{SOON, get};

@@ -10,6 +10,7 @@ use crate::support::{SOON, get};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
+use node_client::{NodeCall, NodeClient};
 use oci::ManifestReference;
 use proto::access::Role;
 use proto::node_http::Hops;
@@ -18,7 +19,6 @@ use proto::v1::control_client::ControlClient;
 use proto::v1::{Admission, GrantOutcome, ImagePhase};
 use testkit::{FakeRegistry, Fault, On, Stage, eventually};
 use tonic::transport::Channel;
-use upstream::{NodeCall, NodeClient};
 
 fn secret(tag: &str) -> String {
     format!("{REPOSITORY}:{tag}")

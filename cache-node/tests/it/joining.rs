@@ -4,6 +4,7 @@ use crate::support::SOON;
 use crate::support::private::Cluster;
 use futures::StreamExt;
 use meta::placement;
+use node_client::NodeCall;
 use oci::{Digest, Repository};
 use proto::access::{FACTS_PATH, Role, TierFacts};
 use proto::node_http::Hops;
@@ -11,7 +12,6 @@ use proto::node_list::NodeList;
 use proto::v1::ListNodesRequest;
 use testkit::{FakeRegistry, Image, eventually, image};
 use tokio::time::Instant;
-use upstream::NodeCall;
 
 /// Returns images whose blob belongs to the node with ordinal 3, if there are four.
 fn images_of_node_3() -> impl Iterator<Item = (Image, Digest)> {

@@ -6,13 +6,13 @@ use crate::support::Node;
 use crate::support::private::{Cluster, watch_until};
 use http::Method;
 use meta::placement;
+use node_client::NodeCall;
 use oci::{ManifestReference, Repository};
 use proto::access::Role;
 use proto::node_http::Hops;
 use proto::v1 as pb;
 use proto::v1::ImagePhase;
 use testkit::{FakeRegistry, Fault, Image, On, image};
-use upstream::NodeCall;
 
 fn hello() -> Image {
     image("team/hello").tag("1").random_layer(300_000, 1).build()

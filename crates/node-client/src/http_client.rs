@@ -1,4 +1,4 @@
-//! The client for cache nodes, used by proxies and by other cache nodes.
+//! The HTTP client of the cache nodes, used by proxies and by other cache nodes.
 //!
 //! It speaks the same protocol as towards registries, without tokens, redirects, proxies and address rules, and with
 //! the headers that only kuik's own components exchange. Every request names the registry in `?ns=<host>`, since a path
@@ -21,23 +21,19 @@ use oci::{Digest, Endpoint, MANIFEST_SIZE_BYTES_MAX, ManifestReference, MediaTyp
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
+use upstream::liveness::{self, Silence, SilencePolicy};
+use upstream::low_level::{
+    Outgoing, Transport, Troubles, USER_AGENT_DEFAULT, body, content_length, found, range_headers, retry_after,
+};
+use upstream::{BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Patience, Shown, Target, UpstreamError};
 
-use crate::client::{BlobPart, BlobStream, content_length, found, range_headers};
-use crate::config::{Patience, USER_AGENT_DEFAULT};
-use crate::connector::{Connector, KnownAddresses};
-use crate::error::{Shown, Target, UpstreamError};
-use crate::health::failures::Troubles;
-use crate::liveness::{self, Silence, SilencePolicy};
-use crate::transport::body::{self, BodyStream};
-use crate::transport::retry_after::retry_after;
-use crate::transport::{Outgoing, Transport};
 use notes::text;
 
 pub use node_url::{NodeUrl, NodeUrlError};
 pub use notes::{NodeCall, node_failure, node_notes};
 
 /// Timeout for connections to cache nodes. A live node accepts in a millisecond, and there are other nodes to try.
-pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of idle connections per node: as many as clients are likely to use at once, so that requests can
 /// reuse them.
 const IDLE_CONNECTIONS_MAX: usize = 32;
@@ -91,18 +87,18 @@ pub struct NodeClient {
     silence: SilencePolicy,
     manifest_deadline: Duration,
     headers: HeaderMap,
-    troubles: Arc<Troubles>,
+    failures: Arc<Troubles>,
 }
 
 impl NodeTransport {
     /// Returns the settings for cache nodes without TLS that use these timeouts for sources, with `n_nodes` on the way
     /// to a source.
-    pub fn behind(patience: &Patience, n_nodes: u32) -> Self {
+    pub fn behind(timeouts: &Patience, n_nodes: u32) -> Self {
         Self {
             tls: None,
-            connect_timeout: NODE_CONNECT_TIMEOUT,
-            silence: SilencePolicy::until(patience.blob_behind(n_nodes)),
-            manifest_deadline: patience.manifest_behind(n_nodes),
+            connect_timeout: CONNECT_TIMEOUT,
+            silence: SilencePolicy::until(timeouts.blob_behind(n_nodes)),
+            manifest_deadline: timeouts.manifest_behind(n_nodes),
             headers: HeaderMap::new(),
         }
     }
@@ -119,14 +115,14 @@ impl NodeClient {
     pub fn new(transport: NodeTransport) -> Self {
         let connector = Connector::between_parts(transport.tls, transport.connect_timeout);
         // A node that is too busy for a quick TLS handshake is still alive.
-        let patient = connector.with_timeout(transport.silence.ping_deadline);
+        let ping_connector = connector.with_timeout(transport.silence.ping_deadline);
         Self {
             transport: Transport::new(connector, IDLE_CONNECTIONS_MAX, USER_AGENT_DEFAULT),
-            pings: Transport::new(patient, IDLE_PINGS_MAX, USER_AGENT_DEFAULT),
+            pings: Transport::new(ping_connector, IDLE_PINGS_MAX, USER_AGENT_DEFAULT),
             silence: transport.silence,
             manifest_deadline: transport.manifest_deadline,
             headers: transport.headers,
-            troubles: Arc::default(),
+            failures: Arc::default(),
         }
     }
 
@@ -135,17 +131,17 @@ impl NodeClient {
         self.transport.connector().known_addresses()
     }
 
-    /// Remembers the addresses that an earlier process knew. Nodes that prove their name by a certificate are thus found
-    /// while DNS fails.
+    /// Remembers the addresses that an earlier process knew, so that nodes with a valid certificate are reachable while
+    /// DNS fails.
     pub fn remember_addresses(&self, known: KnownAddresses) {
         self.transport.connector().remember_addresses(known);
     }
 
-    /// Returns the client for requests with a lower priority at sources. Older nodes treat such requests like those of
-    /// clients. Their failures do not concern pulls, so the client does not remember them.
+    /// Returns the client for requests with a lower priority at sources. Older nodes ignore the priority. Failures
+    /// of these requests do not affect pulls, so [`NodeClient::failure_cause`] does not report them.
     pub fn with_urgency(&self, urgency: Urgency) -> Self {
         let mut client = self.clone();
-        client.troubles = Arc::default();
+        client.failures = Arc::default();
         let urgency = HeaderValue::from_static(urgency.as_str());
         client.headers.insert(URGENCY_HEADER, urgency);
         client
@@ -161,8 +157,8 @@ impl NodeClient {
     }
 
     /// Returns the nodes' reason why `repository` is unavailable, if their last response had one.
-    pub fn trouble(&self, repository: &Repository) -> Option<Arc<str>> {
-        self.troubles.of(repository)
+    pub fn failure_cause(&self, repository: &Repository) -> Option<Arc<str>> {
+        self.failures.of(repository)
     }
 
     /// Fetches a part of a blob. The bytes are not verified here.
@@ -187,12 +183,12 @@ impl NodeClient {
         let wanted = part.into();
         let headers = range_headers(wanted);
         let response = self
-            .ask(node, Method::GET, (repository, &endpoint), headers, call, &target)
+            .request(node, Method::GET, (repository, &endpoint), headers, call, &target)
             .await?;
         let notes = node_notes(response.headers());
         match found(&response, wanted, &target)? {
             Some(found) => {
-                let body = self.guarded(node.clone(), response.into_body(), target);
+                let body = self.body_with_pings(node.clone(), response.into_body(), target);
                 Ok(NodeBlob {
                     blob: found.stream(body),
                     notes,
@@ -205,7 +201,7 @@ impl NodeClient {
     /// Returns a blob's length without its bytes.
     ///
     /// # Errors
-    /// Those of [`NodeClient::get_blob`].
+    /// The same as [`NodeClient::get_blob`].
     pub async fn head_blob(
         &self,
         node: &NodeUrl,
@@ -219,7 +215,7 @@ impl NodeClient {
         };
         let target = node.target(format!("blob {digest} of {repository}"));
         let response = self
-            .ask(
+            .request(
                 node,
                 Method::HEAD,
                 (repository, &endpoint),
@@ -237,7 +233,7 @@ impl NodeClient {
     /// Fetches a manifest (`GET`), or only its digest, type and length (`HEAD`).
     ///
     /// # Errors
-    /// Those of [`NodeClient::get_blob`].
+    /// The same as [`NodeClient::get_blob`].
     pub async fn manifest(
         &self,
         node: &NodeUrl,
@@ -252,7 +248,7 @@ impl NodeClient {
         };
         let target = node.target(format!("manifest {reference} of {repository}"));
         let response = self
-            .ask(node, method, (repository, &endpoint), HeaderMap::new(), call, &target)
+            .request(node, method, (repository, &endpoint), HeaderMap::new(), call, &target)
             .await?;
         if !response.status().is_success() {
             return Err(failure(response, &target).await);
@@ -282,7 +278,7 @@ impl NodeClient {
     /// Forwards any other read request (tags, referrers), and returns headers and body unchanged.
     ///
     /// # Errors
-    /// Those of [`NodeClient::get_blob`], but a response with any status is a success.
+    /// The same as [`NodeClient::get_blob`], but a response with any status is a success.
     pub async fn forward(
         &self,
         node: &NodeUrl,
@@ -293,19 +289,19 @@ impl NodeClient {
     ) -> Result<Response<BodyStream>, UpstreamError> {
         let target = node.target(format!("{} of {repository}", endpoint.path()));
         let response = self
-            .ask(node, method, (repository, endpoint), HeaderMap::new(), call, &target)
+            .request(node, method, (repository, endpoint), HeaderMap::new(), call, &target)
             .await?;
         let (parts, incoming) = response.into_parts();
         Ok(Response::from_parts(
             parts,
-            self.guarded(node.clone(), incoming, target),
+            self.body_with_pings(node.clone(), incoming, target),
         ))
     }
 
     /// Fetches a small document outside the registry protocol. `deadline` is the timeout for the complete document.
     ///
     /// # Errors
-    /// Those of [`NodeClient::get_blob`], and [`UpstreamError::Protocol`] if it is longer than `bytes_max`.
+    /// The same as [`NodeClient::get_blob`], and [`UpstreamError::Protocol`] if it is longer than `bytes_max`.
     pub async fn get_document(
         &self,
         node: &NodeUrl,
@@ -327,8 +323,8 @@ impl NodeClient {
             }
             body::read_whole(response.into_body(), bytes_max, &target, deadline).await
         };
-        let asked = tokio::time::timeout(deadline, fetching).await;
-        asked.unwrap_or_else(|_elapsed| Err(body::silent(Silence::Stalled { quiet_for: deadline }, &target)))
+        let result = tokio::time::timeout(deadline, fetching).await;
+        result.unwrap_or_else(|_elapsed| Err(body::silent(Silence::Stalled { quiet_for: deadline }, &target)))
     }
 
     /// Returns true if a node is alive: if it sends any response to `GET /v2/` before the ping timeout.
@@ -338,11 +334,11 @@ impl NodeClient {
         };
         let target = node.target("API".to_owned());
         let deadline = self.silence.ping_deadline;
-        let asked = self
+        let result = self
             .pings
             .send(&Outgoing::new(Method::GET, uri), &target, deadline)
             .await;
-        match asked {
+        match result {
             Ok(response) => {
                 body::discard(response.into_body()).await;
                 true
@@ -351,7 +347,7 @@ impl NodeClient {
         }
     }
 
-    async fn ask(
+    async fn request(
         &self,
         node: &NodeUrl,
         method: Method,
@@ -365,21 +361,21 @@ impl NodeClient {
         outgoing.headers = headers;
         outgoing.headers.extend(self.headers.clone());
         call.write(&mut outgoing.headers);
-        let silence = self.silence_before(endpoint);
+        let silence = self.header_timeouts(endpoint);
         let sending = self.transport.send(&outgoing, target, silence.progress_deadline);
         let waited = liveness::answer(sending, silence, || self.ping(node)).await;
-        let answered = waited.unwrap_or_else(|silence| Err(body::silent(silence, target)));
-        if let Ok(response) = &answered {
+        let result = waited.unwrap_or_else(|silence| Err(body::silent(silence, target)));
+        if let Ok(response) = &result {
             match text(response.headers(), CAUSE_HEADER) {
-                Some(cause) => self.troubles.heard(repository, cause),
-                None => self.troubles.answered(repository),
+                Some(cause) => self.failures.heard(repository, cause),
+                None => self.failures.answered(repository),
             }
         }
-        answered
+        result
     }
 
     /// Returns the timeouts until the response headers arrive.
-    fn silence_before(&self, endpoint: &Endpoint) -> SilencePolicy {
+    fn header_timeouts(&self, endpoint: &Endpoint) -> SilencePolicy {
         match endpoint {
             Endpoint::Manifest { .. } => SilencePolicy {
                 progress_deadline: self.manifest_deadline,
@@ -389,7 +385,7 @@ impl NodeClient {
         }
     }
 
-    fn guarded(&self, node: NodeUrl, incoming: Incoming, target: Target) -> BodyStream {
+    fn body_with_pings(&self, node: NodeUrl, incoming: Incoming, target: Target) -> BodyStream {
         let client = self.clone();
         let ping = move || {
             let (client, node) = (client.clone(), node.clone());
@@ -405,12 +401,12 @@ impl NodeClient {
         response: Response<Incoming>,
         target: &Target,
     ) -> Result<Bytes, UpstreamError> {
-        let body = self.guarded(node.clone(), response.into_body(), target.clone());
+        let body = self.body_with_pings(node.clone(), response.into_body(), target.clone());
         body::collect(body, MANIFEST_SIZE_BYTES_MAX, target).await
     }
 }
 
-/// The error in a response of a node.
+/// Converts an error response of a node.
 async fn failure(response: Response<Incoming>, target: &Target) -> UpstreamError {
     let (status, headers) = (response.status().as_u16(), response.headers());
     let after = retry_after(headers, SystemTime::now());

@@ -1,5 +1,7 @@
 //! Certificates for the servers of a test.
 
+#![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
+
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -10,18 +12,19 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio_rustls::TlsAcceptor;
 
 /// A CA for one test.
-pub(crate) struct Authority(pub CertifiedIssuer<'static, KeyPair>);
+pub struct Authority(pub CertifiedIssuer<'static, KeyPair>);
 
-pub(crate) type Leaf = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub type Leaf = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 impl Authority {
-    pub(crate) fn new() -> Self {
+    #[expect(clippy::new_without_default, reason = "each call generates another key")]
+    pub fn new() -> Self {
         let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    pub(crate) fn leaf(&self, name: &str) -> Leaf {
+    pub fn leaf(&self, name: &str) -> Leaf {
         let key = KeyPair::generate().unwrap();
         let leaf = CertificateParams::new(vec![name.to_owned()])
             .unwrap()
@@ -33,11 +36,11 @@ impl Authority {
         )
     }
 
-    pub(crate) fn root(&self) -> CertificateDer<'static> {
+    pub fn root(&self) -> CertificateDer<'static> {
         self.0.der().clone()
     }
 
-    pub(crate) fn roots(&self) -> RootCertStore {
+    pub fn roots(&self) -> RootCertStore {
         let mut roots = RootCertStore::empty();
         roots.add(self.root()).unwrap();
         roots
@@ -45,7 +48,7 @@ impl Authority {
 
     /// Creates the TLS settings of a server for `name`, with a certificate of this CA. It requires a client certificate
     /// if `mutual`.
-    pub(crate) fn server(&self, name: &str, mutual: bool) -> TlsAcceptor {
+    pub fn server(&self, name: &str, mutual: bool) -> TlsAcceptor {
         let provider = Arc::new(default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions();
         let builder = if mutual {

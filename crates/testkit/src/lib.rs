@@ -4,6 +4,7 @@
 //!
 //! Never part of a release: crates list it only under `dev-dependencies`. It panics where a test would.
 
+mod authority;
 mod fake_registry;
 mod image;
 mod installed;
@@ -12,10 +13,12 @@ mod port;
 mod program;
 pub mod pull;
 pub mod reference;
+pub mod scripted;
 pub mod secrets;
 mod volume;
 mod wait;
 
+pub use authority::{Authority, Leaf};
 pub use fake_registry::{Auth, Builder, ConnectHang, FakeRegistry, Fault, FaultHandle, On, Route, Seen, Stage, serve};
 pub use image::{Image, ImageBuilder, image, random_bytes};
 pub use installed::installed;

@@ -40,7 +40,7 @@ use listing::{Cursors, NextTags, PageAddress};
 
 pub use authorization::Authorized;
 pub use blob::{BlobHead, BlobPart, BlobStream};
-pub(crate) use blob::{content_length, found, range_headers};
+pub use blob::{content_length, found, range_headers};
 use hedging::with_second_request;
 pub use identity::{GrantedCredentials, Identity};
 pub use listing::{ReferrersPage, TagsPage};

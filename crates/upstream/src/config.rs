@@ -31,11 +31,11 @@ pub(crate) use proxies::{Login, Protocol, Proxy};
 pub use proxies::{ProxyError, ProxyRules};
 pub use raw::{RawHostRule, RawUpstreamConfig, UpstreamSection};
 pub use retry_policy::RetryPolicy;
-pub(crate) use shown::without_secrets;
+pub use shown::without_secrets;
 pub use timeouts::{CONNECT_TIMEOUT, HEADER_TIMEOUT, NO_PROGRESS_TIMEOUT, Patience};
 
 /// The default user agent.
-pub(crate) const USER_AGENT_DEFAULT: &str = concat!("kube-image-keeper/", env!("CARGO_PKG_VERSION"));
+pub const USER_AGENT_DEFAULT: &str = concat!("kube-image-keeper/", env!("CARGO_PKG_VERSION"));
 
 /// Everything the client needs to know about source registries.
 #[derive(Clone, Debug)]

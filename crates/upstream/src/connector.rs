@@ -157,7 +157,7 @@ impl Connector {
 
     /// Creates a connector for kuik's own servers, if any of them can respond: any address, no proxy, these TLS
     /// settings. `timeout` is for DNS, TCP and TLS together.
-    pub(crate) fn between_parts(tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Self {
+    pub fn between_parts(tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Self {
         Self::to_parts(tls, timeout, Some(DNS_PATIENCE_INTERNAL))
     }
 
@@ -182,17 +182,17 @@ impl Connector {
     }
 
     /// Returns the last known addresses of all hosts.
-    pub(crate) fn known_addresses(&self) -> KnownAddresses {
+    pub fn known_addresses(&self) -> KnownAddresses {
         self.shared().resolver.known()
     }
 
     /// Remembers addresses from an earlier process. They are tried while DNS fails.
-    pub(crate) fn remember_addresses(&self, known: KnownAddresses) {
+    pub fn remember_addresses(&self, known: KnownAddresses) {
         self.shared().resolver.remember(known);
     }
 
     /// Returns the same connector with another timeout.
-    pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
             timeout,
             ..self.clone()

@@ -158,7 +158,7 @@ pub enum UpstreamError {
 pub struct FailureStatus(pub u16);
 
 impl Target {
-    pub(crate) fn new(host: impl Into<Arc<str>>, thing: impl Into<Arc<str>>) -> Self {
+    pub fn new(host: impl Into<Arc<str>>, thing: impl Into<Arc<str>>) -> Self {
         Self(Arc::new(TargetFields {
             host: host.into(),
             thing: thing.into(),
@@ -253,7 +253,7 @@ impl UpstreamError {
         }
     }
 
-    pub(crate) fn protocol(target: &Target, detail: impl Into<String>) -> Self {
+    pub fn protocol(target: &Target, detail: impl Into<String>) -> Self {
         Self::Protocol {
             target: target.clone(),
             detail: detail.into(),

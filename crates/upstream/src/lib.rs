@@ -1,15 +1,14 @@
 //! The client side of the OCI distribution protocol.
 //!
 //! [`RegistryClient`] sends requests to source registries. It handles tokens, redirects, ranges, retries, rate limits
-//! and proxies, and refuses to connect to internal addresses that are not configured. [`NodeClient`] sends requests to
-//! cache nodes, with the headers that kuik's own components exchange, and checks whether a node that sends nothing is
-//! still alive ([`liveness`]). Neither caches content nor decides policy: errors are named for how the caller can react.
+//! and proxies, and refuses to connect to internal addresses that are not configured. It neither caches content nor
+//! decides policy: errors are named for how the caller can react.
 //!
 //! A module imports only from the rows below its own.
 //!
 //! | module | job |
 //! |---|---|
-//! | [`client`], [`node_client`] | requests for manifests, blobs and lists, with their retries |
+//! | [`client`] | requests for manifests, blobs and lists, with their retries |
 //! | [`auth`] | challenges and tokens |
 //! | [`health`] | the current failures and rate limits of registries |
 //! | [`transport`] | HTTP: connection pools, redirects, response bodies |
@@ -27,7 +26,6 @@ mod connector;
 mod error;
 mod health;
 pub mod liveness;
-mod node_client;
 mod timestamp;
 mod tls;
 mod transport;
@@ -49,10 +47,16 @@ pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};
 pub use health::failures::Met;
 pub use health::rate_limits::Budget;
 pub use liveness::{Silence, SilencePolicy};
-pub use node_client::{
-    NODE_CONNECT_TIMEOUT, NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError,
-    node_failure, node_notes,
-};
 pub use tls::ClientIdentity;
 pub use transport::ACCEPT_ANY;
 pub use transport::body::BodyStream;
+
+/// The parts of [`RegistryClient`] from which the crate `node-client` builds the HTTP client of the cache nodes.
+pub mod low_level {
+    pub use crate::address::origin::Origin;
+    pub use crate::client::{content_length, found, range_headers};
+    pub use crate::config::{USER_AGENT_DEFAULT, without_secrets};
+    pub use crate::health::failures::Troubles;
+    pub use crate::transport::retry_after::retry_after;
+    pub use crate::transport::{Outgoing, Transport, body};
+}

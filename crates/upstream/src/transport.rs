@@ -2,7 +2,7 @@
 //!
 //! HTTP/1.1 only. Every request has `Accept-Encoding: identity`, and this module decompresses nothing.
 
-pub(crate) mod body;
+pub mod body;
 pub(crate) mod encoding;
 pub(crate) mod json;
 pub(crate) mod redirect;
@@ -46,7 +46,7 @@ type Pool = Client<Connector, Full<Bytes>>;
 
 /// A client with its pool of connections. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Transport {
+pub struct Transport {
     client: Pool,
     connector: Connector,
     /// The pools of hosts that need separate connections, which is rare.
@@ -57,10 +57,10 @@ pub(crate) struct Transport {
 
 /// A request that can be sent more than once.
 #[derive(Clone, Debug)]
-pub(crate) struct Outgoing {
+pub struct Outgoing {
     pub(crate) method: Method,
     pub(crate) uri: Uri,
-    pub(crate) headers: HeaderMap,
+    pub headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Answer {
 }
 
 impl Outgoing {
-    pub(crate) fn new(method: Method, uri: Uri) -> Self {
+    pub fn new(method: Method, uri: Uri) -> Self {
         Self {
             method,
             uri,
@@ -92,7 +92,7 @@ impl Outgoing {
 impl Transport {
     /// Creates a client with up to `idle_max` idle connections per host. Every request has the header `user_agent`:
     /// some registries, token servers and filters in front of them reject requests without one.
-    pub(crate) fn new(connector: Connector, idle_max: usize, user_agent: &str) -> Self {
+    pub fn new(connector: Connector, idle_max: usize, user_agent: &str) -> Self {
         Self {
             client: pool(connector.clone(), idle_max),
             connector,
@@ -102,7 +102,7 @@ impl Transport {
         }
     }
 
-    pub(crate) fn connector(&self) -> &Connector {
+    pub fn connector(&self) -> &Connector {
         &self.connector
     }
 
@@ -136,7 +136,7 @@ impl Transport {
     }
 
     /// Sends a request and waits up to `headers_within` for the response's headers. Does not follow redirects.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         outgoing: &Outgoing,
         target: &Target,

@@ -6,12 +6,13 @@ mod upstream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::upstream::{BlobPart, DelegatedAuthorizations, NodeClient, NodeTransport, RegistryClient};
+use ::upstream::{BlobPart, DelegatedAuthorizations, RegistryClient};
 use daemon::tls::{Protocol, Tls};
 use distribution::{ManifestAnswer, ReferrersAnswer, TagList, Urgency};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
+use node_client::{NodeClient, NodeTransport};
 use oci::{ManifestReference, Repository};
 use proto::access::{NODE_HEADER, SourceAuthorization, TierFacts};
 
@@ -176,7 +177,7 @@ impl Supply for NetworkSupply {
 
     fn failure_reasons(&self, repository: &Repository) -> FailureReasons {
         FailureReasons {
-            nodes: self.client.trouble(repository),
+            nodes: self.client.failure_cause(repository),
             upstream: self.registries.trouble(repository),
         }
     }

@@ -17,19 +17,20 @@ const LAYERS: &[(&str, u8)] = &[
     ("raft", 2),
     ("upstream", 2),
     ("distribution", 2),
-    ("cache-node", 3),
-    ("proxy", 3),
-    ("webhook", 3),
-    ("controller", 3),
-    ("testkit", 3),
-    ("kuik", 4),
-    ("e2e", 4),
-    ("sim", 4),
-    ("kubernetes-e2e", 4),
-    ("xtask", 4),
-    ("suite", 5),
+    ("node-client", 3),
+    ("cache-node", 4),
+    ("proxy", 4),
+    ("webhook", 4),
+    ("controller", 4),
+    ("testkit", 4),
+    ("kuik", 5),
+    ("e2e", 5),
+    ("sim", 5),
+    ("kubernetes-e2e", 5),
+    ("xtask", 5),
+    ("suite", 6),
     // Measures the clusters that e2e starts.
-    ("bench", 5),
+    ("bench", 6),
 ];
 
 /// A crate that all tests may use, but no shipped program.
@@ -90,7 +91,7 @@ fn direct(graph: &Graph) -> Vec<String> {
 /// Returns why this dependency is forbidden, if it is.
 fn judge(from: &str, layer: u8, kind: Kind, target: &str) -> Option<String> {
     if target == TEST_ONLY {
-        let in_tests = kind == Kind::Dev || (layer >= 4 && !SHIPPED.contains(&from));
+        let in_tests = kind == Kind::Dev || (layer >= 5 && !SHIPPED.contains(&from));
         return (!in_tests).then(|| format!("{from} -> {target}: {target} is for tests only"));
     }
     let target_layer = layer_of(target)?;
@@ -124,17 +125,17 @@ mod tests {
 
     #[test]
     fn only_dependencies_on_lower_layers_are_allowed() {
-        assert_eq!(judge("proxy", 3, Kind::Normal, "oci"), None);
+        assert_eq!(judge("proxy", 4, Kind::Normal, "oci"), None);
         assert!(judge("oci", 0, Kind::Normal, "meta").is_some());
-        assert!(judge("proxy", 3, Kind::Normal, "cache-node").is_some());
+        assert!(judge("proxy", 4, Kind::Normal, "cache-node").is_some());
         assert!(judge("meta", 1, Kind::Build, "proto").is_some());
     }
 
     #[test]
     fn testkit_is_allowed_in_tests_and_not_in_shipped_programs() {
         assert_eq!(judge("upstream", 2, Kind::Dev, "testkit"), None);
-        assert_eq!(judge("e2e", 4, Kind::Normal, "testkit"), None);
-        assert!(judge("kuik", 4, Kind::Normal, "testkit").is_some());
-        assert!(judge("proxy", 3, Kind::Normal, "testkit").is_some());
+        assert_eq!(judge("e2e", 5, Kind::Normal, "testkit"), None);
+        assert!(judge("kuik", 5, Kind::Normal, "testkit").is_some());
+        assert!(judge("proxy", 4, Kind::Normal, "testkit").is_some());
     }
 }

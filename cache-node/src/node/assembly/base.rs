@@ -6,9 +6,10 @@ use std::time::Duration;
 use daemon::config_file;
 use daemon::shutdown::{Phase, Shutdown};
 use daemon::task::TaskSet;
+use node_client::NodeClient;
 use raft::MetaHandle;
 use tonic::transport::Endpoint;
-use upstream::{NodeClient, RegistryClient, UpstreamSection};
+use upstream::{RegistryClient, UpstreamSection};
 
 use super::Disk;
 use crate::access;

@@ -12,6 +12,7 @@ use daemon::shutdown::Shutdown;
 use daemon::telemetry::Metrics;
 use daemon::tls::{Protocol, Tls, TlsFiles};
 use http::{HeaderMap, HeaderValue, Method};
+use node_client::{NodeCall, NodeClient, NodeTransport, NodeUrl};
 use oci::{ManifestReference, Repository};
 use proto::access::{NODE_HEADER, Role};
 use proto::node_http::Hops;
@@ -22,7 +23,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 use testkit::{Auth, FakeRegistry, Image, eventually, free_port, image};
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use upstream::{NodeCall, NodeClient, NodeTransport, NodeUrl, SilencePolicy, UpstreamError};
+use upstream::{SilencePolicy, UpstreamError};
 
 use super::SOON;
 

@@ -4,10 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use http::Uri;
-
-use crate::address::origin::Origin;
-use crate::config::without_secrets;
-use crate::error::Target;
+use upstream::Target;
+use upstream::low_level::{Origin, without_secrets};
 
 /// The base URL of a cache node: scheme, host, port and nothing else.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -64,7 +62,7 @@ mod tests {
         ] {
             assert!(url.parse::<NodeUrl>().is_err(), "{url}");
         }
-        let told = "http://user:secret@h:1".parse::<NodeUrl>().unwrap_err().to_string();
-        assert!(!told.contains("secret"), "{told}");
+        let message = "http://user:secret@h:1".parse::<NodeUrl>().unwrap_err().to_string();
+        assert!(!message.contains("secret"), "{message}");
     }
 }

@@ -10,7 +10,7 @@ use proto::node_http::{
 /// The headers of a request to a cache node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeCall {
-    /// The way of the request, the sender included. It is never [`Hops::Client`]: a proxy has no next host.
+    /// The hops of the request, including the sender. It is never [`Hops::Client`]: a proxy has no next host.
     pub hop: Hops,
     /// The highest cache index that the client has received.
     pub cache_index: Option<CacheIndex>,

@@ -1,25 +1,31 @@
-//! Tests the client for cache nodes: its headers, and the distinction between a slow node and one that is down.
+//! Tests the HTTP client: its headers, mutual TLS, and the distinction between a slow node and one that is down.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::{INDEX, MANIFEST, Reply, Server, hang, manifest, reply, tag};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 use http::Method;
-use oci::{Digest, Repository};
+use node_client::{NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl};
+use oci::{Digest, ManifestReference, Repository};
 use proto::node_http::{CacheIndex, Hops, NodeFailure, Notes, Source, Warning};
+use rustls::ClientConfig;
+use rustls::crypto::ring::default_provider;
+use testkit::Authority;
+use testkit::scripted::{INDEX, MANIFEST, Reply, Server, hang, manifest, reply};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use upstream::{NodeCall, NodeClient, NodeTransport, NodeUrl, SilencePolicy, UpstreamError};
+use upstream::{Phase, SilencePolicy, UpstreamError};
 
 const BLOB: &[u8] = b"0123456789";
 const QUIET: Duration = Duration::from_millis(50);
 /// Long enough for a busy machine to respond, and short compared to a test.
 const PING: Duration = Duration::from_millis(800);
-/// Ping timeout for nodes that respond to each ping, however busy the machine is.
-const PATIENT_PING: Duration = Duration::from_secs(20);
+/// Timeout for nodes that always respond, however busy the machine is.
+const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn client() -> NodeClient {
     client_that_waits(PING)
@@ -44,6 +50,10 @@ fn url(server: &Server) -> NodeUrl {
 
 fn repository() -> Repository {
     Repository::new("registry.corp:5000".parse().unwrap(), "team/app".parse().unwrap())
+}
+
+fn tag(tag: &str) -> ManifestReference {
+    ManifestReference::Tag(tag.parse().unwrap())
 }
 
 fn call() -> NodeCall {
@@ -137,7 +147,7 @@ async fn a_blob_is_resumed_on_another_node() {
 
 #[tokio::test]
 async fn the_client_waits_for_a_slow_node_that_responds_to_pings() {
-    let client = client_that_waits(PATIENT_PING);
+    let client = client_that_waits(LONG_TIMEOUT);
     let slow_headers = node_pinged_twice(|pinged| reply(200).body(BLOB).hold(pinged)).await;
     assert_eq!(fetch_with(&client, &slow_headers, 0).await.unwrap(), BLOB);
     let slow_body = node_pinged_twice(|pinged| reply(200).body(&BLOB[..5]).then_hold(pinged).body(&BLOB[5..])).await;
@@ -204,4 +214,71 @@ async fn a_nodes_failure_arrives_as_itself() {
     // Older nodes say it by status alone.
     assert_eq!(fails(504, None).await, NodeFailure::SourceTimedOut);
     assert_eq!(fails(503, None).await, NodeFailure::Unavailable);
+}
+
+/// Returns a client with a certificate of the CA, and a node that requires one.
+async fn client_and_node(ca: &Authority, connect_timeout: Duration) -> (NodeClient, Server) {
+    let node = Server::start_tls(ca.server("127.0.0.1", true), |_| manifest()).await;
+    let (chain, key) = ca.leaf("proxy");
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(ca.roots());
+    let tls = Some(Arc::new(builder.with_client_auth_cert(chain, key).unwrap()));
+    let silence = SilencePolicy {
+        ping_deadline: LONG_TIMEOUT,
+        ..SilencePolicy::default()
+    };
+    let transport = NodeTransport {
+        tls,
+        connect_timeout,
+        silence,
+        ..NodeTransport::default()
+    };
+    (NodeClient::new(transport), node)
+}
+
+async fn manifest_of(client: &NodeClient, node: &NodeUrl) -> Result<NodeManifest, UpstreamError> {
+    let (repository, tag, call) = (repository(), tag("v1"), NodeCall::default());
+    client.manifest(node, Method::GET, &repository, &tag, &call).await
+}
+
+#[tokio::test]
+async fn cache_nodes_authenticate_with_client_certificates() {
+    let (client, node) = client_and_node(&Authority::new(), LONG_TIMEOUT).await;
+    let url = node.url().parse().unwrap();
+    assert!(client.ping(&url).await);
+    assert_eq!(manifest_of(&client, &url).await.unwrap().bytes, MANIFEST);
+}
+
+#[tokio::test]
+async fn a_node_too_busy_for_a_quick_handshake_still_responds_to_pings() {
+    let connect_timeout = Duration::from_millis(100);
+    let (client, node) = client_and_node(&Authority::new(), connect_timeout).await;
+    let busy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", busy.local_addr().unwrap()).parse().unwrap();
+    tokio::spawn(async move {
+        loop {
+            let (mut client, _) = busy.accept().await.unwrap();
+            let address = node.address;
+            tokio::spawn(async move {
+                tokio::time::sleep(5 * connect_timeout).await;
+                let mut node = TcpStream::connect(address).await.unwrap();
+                copy_bidirectional(&mut client, &mut node).await.ok();
+            });
+        }
+    });
+    let error = manifest_of(&client, &url).await.unwrap_err();
+    assert!(
+        matches!(
+            error,
+            UpstreamError::Timeout {
+                phase: Phase::Handshake,
+                ..
+            }
+        ),
+        "{error}"
+    );
+    assert!(client.ping(&url).await);
 }

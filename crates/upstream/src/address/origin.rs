@@ -7,7 +7,7 @@ use http::uri::Scheme;
 
 /// An origin as in RFC 6454. The host is in lower case, an IPv6 literal without its brackets, no final dot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Origin {
+pub struct Origin {
     https: bool,
     host: Box<str>,
     port: u16,
@@ -15,7 +15,7 @@ pub(crate) struct Origin {
 
 impl Origin {
     /// Returns the origin of an absolute `http` or `https` URI; `None` if its port is invalid.
-    pub(crate) fn of(uri: &Uri) -> Option<Self> {
+    pub fn of(uri: &Uri) -> Option<Self> {
         let scheme = uri.scheme()?;
         let https = *scheme == Scheme::HTTPS;
         if !https && *scheme != Scheme::HTTP {
@@ -62,7 +62,7 @@ impl Origin {
     }
 
     /// Returns `host:port`, with an IPv6 literal in brackets.
-    pub(crate) fn authority(&self) -> String {
+    pub fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
         } else {

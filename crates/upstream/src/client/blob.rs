@@ -138,7 +138,7 @@ fn request<'a>(repository: &'a Repository, digest: &Digest, method: Method, part
 }
 
 /// Returns the `Range` header for a part; none for the complete blob.
-pub(crate) fn range_headers(BlobPart { start, end }: BlobPart) -> HeaderMap {
+pub fn range_headers(BlobPart { start, end }: BlobPart) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if start > 0 || end.is_some() {
         let last = end.map(|end| end.saturating_sub(1).to_string()).unwrap_or_default();
@@ -149,7 +149,7 @@ pub(crate) fn range_headers(BlobPart { start, end }: BlobPart) -> HeaderMap {
 }
 
 /// The requested bytes within a response.
-pub(crate) struct PartInResponse {
+pub struct PartInResponse {
     total_bytes: Option<u64>,
     requested: BlobPart,
     skip_bytes: u64,
@@ -158,7 +158,7 @@ pub(crate) struct PartInResponse {
 
 /// Finds the requested part in a response, from its status, length and `Content-Range`. Returns `None` for a failure
 /// status.
-pub(crate) fn found<B>(
+pub fn found<B>(
     response: &Response<B>,
     requested: BlobPart,
     target: &Target,
@@ -225,7 +225,7 @@ impl PartInResponse {
     }
 
     /// Returns a stream of exactly the requested bytes.
-    pub(crate) fn stream(self, body: BodyStream) -> BlobStream {
+    pub fn stream(self, body: BodyStream) -> BlobStream {
         let BlobPart { start, end } = self.requested;
         let stream = match (self.empty, self.skip_bytes) {
             (true, _) => BodyStream::new(stream::empty()),
@@ -275,6 +275,6 @@ fn limit(body: BodyStream, n_bytes: u64) -> impl Stream<Item = Result<Bytes, Ups
     })
 }
 
-pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
+pub fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }

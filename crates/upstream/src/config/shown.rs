@@ -3,7 +3,7 @@
 /// Returns `text` without the secret parts of a URL: user and password, and the query, which may be a signature.
 ///
 /// `…` replaces the removed parts. Also works on text that is not a URL, since error messages quote that too.
-pub(crate) fn without_secrets(text: &str) -> String {
+pub fn without_secrets(text: &str) -> String {
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme, rest)) => (format!("{scheme}://"), rest),
         None => (String::new(), text),

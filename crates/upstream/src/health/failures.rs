@@ -30,7 +30,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
 /// The problems that one client has seen. Its clones share them.
 #[derive(Debug, Default)]
-pub(crate) struct Troubles {
+pub struct Troubles {
     known: Mutex<HashMap<Subject, Trouble>>,
     /// Identifies the credentials that were in use at the last request.
     credential_states: Mutex<Option<Arc<CredentialStates>>>,
@@ -119,12 +119,12 @@ impl Troubles {
     }
 
     /// Records a cache node's reason why `repository` is unavailable.
-    pub(crate) fn heard(&self, repository: &Repository, cause: &str) {
+    pub fn heard(&self, repository: &Repository, cause: &str) {
         self.remember(Subject::repository(repository), cause, None, Instant::now());
     }
 
     /// Records that the registry responded to a request for `repository`.
-    pub(crate) fn answered(&self, repository: &Repository) {
+    pub fn answered(&self, repository: &Repository) {
         self.answers.note(repository, Instant::now());
         let mut known = self.lock();
         if known.is_empty() {
@@ -162,7 +162,7 @@ impl Troubles {
     }
 
     /// Returns why `repository` is unavailable now, from the last failure.
-    pub(crate) fn of(&self, repository: &Repository) -> Option<Arc<str>> {
+    pub fn of(&self, repository: &Repository) -> Option<Arc<str>> {
         let (known, now) = (self.lock(), Instant::now());
         let subjects = [Subject::registry(repository), Subject::repository(repository)];
         let troubles = subjects.iter().filter_map(|subject| known.get(subject));

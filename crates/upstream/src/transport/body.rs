@@ -26,13 +26,13 @@ pub struct BodyStream(Fuse<BoxStream<'static, Result<Bytes, UpstreamError>>>);
 
 /// A failure while reading a body, without the name of the requested object.
 #[derive(Debug)]
-pub(crate) enum BodyError {
+pub enum BodyError {
     Connection(hyper::Error),
     Silent(Silence),
 }
 
 impl BodyStream {
-    pub(crate) fn new(stream: impl Stream<Item = Result<Bytes, UpstreamError>> + Send + 'static) -> Self {
+    pub fn new(stream: impl Stream<Item = Result<Bytes, UpstreamError>> + Send + 'static) -> Self {
         Self(stream.boxed().fuse())
     }
 
@@ -45,7 +45,7 @@ impl BodyStream {
 }
 
 impl BodyError {
-    pub(crate) fn named(self, target: &Target) -> UpstreamError {
+    pub fn named(self, target: &Target) -> UpstreamError {
         match self {
             Self::Connection(error) => UpstreamError::unavailable(target, error),
             Self::Silent(silence) => silent(silence, target),
@@ -54,7 +54,7 @@ impl BodyError {
 }
 
 /// Converts a missing response or missing progress to the error for the caller.
-pub(crate) fn silent(silence: Silence, target: &Target) -> UpstreamError {
+pub fn silent(silence: Silence, target: &Target) -> UpstreamError {
     match silence {
         Silence::Stalled { quiet_for } => UpstreamError::Timeout {
             target: target.clone(),
@@ -70,7 +70,7 @@ pub(crate) fn silent(silence: Silence, target: &Target) -> UpstreamError {
 }
 
 /// Streams the data frames of a body, without its trailers.
-pub(crate) fn frames(incoming: Incoming) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {
+pub fn frames(incoming: Incoming) -> impl Stream<Item = Result<Bytes, BodyError>> + Send {
     incoming
         .into_data_stream()
         .map(|item| item.map_err(BodyError::Connection))
@@ -80,7 +80,7 @@ pub(crate) fn frames(incoming: Incoming) -> impl Stream<Item = Result<Bytes, Bod
 ///
 /// # Errors
 /// [`UpstreamError::Protocol`] if it is longer than `bytes_max`; otherwise the errors of the stream.
-pub(crate) async fn read_whole(
+pub async fn read_whole(
     incoming: Incoming,
     bytes_max: usize,
     target: &Target,
@@ -98,7 +98,7 @@ pub(crate) async fn read_whole(
 }
 
 /// Reads a complete stream of up to `bytes_max`.
-pub(crate) async fn collect(mut stream: BodyStream, bytes_max: usize, target: &Target) -> Result<Bytes, UpstreamError> {
+pub async fn collect(mut stream: BodyStream, bytes_max: usize, target: &Target) -> Result<Bytes, UpstreamError> {
     let mut content = BytesMut::new();
     while let Some(bytes) = stream.next().await {
         let bytes = bytes?;
@@ -115,7 +115,7 @@ fn too_large(bytes_max: usize, target: &Target) -> UpstreamError {
 }
 
 /// Reads and discards a short body, so that its connection can be reused. Gives up early on a long or slow one.
-pub(crate) async fn discard(incoming: Incoming) {
+pub async fn discard(incoming: Incoming) {
     peek(incoming, 0).await;
 }
 

@@ -16,7 +16,7 @@ pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 const TIMESTAMP_MIN: u64 = 1_000_000_000;
 
 /// Returns the wait that a response requires, at most [`RETRY_AFTER_MAX`].
-pub(crate) fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
+pub fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).map(str::trim);
     let standard = text(RETRY_AFTER.as_str()).and_then(|value| wait(value, now));
     standard

@@ -1,4 +1,4 @@
-//! Tests of the clients for source registries and cache nodes, against real sockets.
+//! Tests of the client for source registries, against real sockets.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 #![allow(clippy::disallowed_methods, reason = "tests spawn tasks and read the clock")]
@@ -10,7 +10,6 @@ mod explanations;
 mod granted;
 mod lists;
 mod manifests;
-mod node_client;
 mod proxies;
 mod redirects;
 mod reload;

@@ -1,27 +1,19 @@
 //! Tests the verification of server certificates, and client certificates.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::support::{Authority, Leaf, MANIFEST, Server, config, manifest, reply, repository, tag};
-use http::Method;
+use crate::support::{Authority, Leaf, Server, config, manifest, reply, repository, tag};
 use oci::Repository;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
+use rustls::ServerConfig;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ServerConfig};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use upstream::{
-    ClientIdentity, HostRule, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, Phase, RawUpstreamConfig,
-    RegistryClient, RetryPolicy, SilencePolicy, UpstreamConfig, UpstreamError,
+    ClientIdentity, HostRule, RawUpstreamConfig, RegistryClient, RetryPolicy, UpstreamConfig, UpstreamError,
 };
-
-/// A timeout that is long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 fn rule(config: &mut UpstreamConfig) -> &mut HostRule {
     config.patience.retry = RetryPolicy::NEVER;
@@ -307,71 +299,4 @@ async fn a_host_with_a_missing_ca_does_not_use_that_of_another_host() {
         assert!(format!("{error:?}").contains("/etc/corp.pem"), "{error:?}");
     }
     client.head_manifest(&repository(), &tag("v1")).await.unwrap();
-}
-
-/// Returns a client with a certificate of the CA, and a node that requires one.
-async fn client_and_node(ca: &Authority, connect_timeout: Duration) -> (NodeClient, Server) {
-    let node = Server::start_tls(ca.server("127.0.0.1", true), |_| manifest()).await;
-    let (chain, key) = ca.leaf("proxy");
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let builder = builder
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(ca.roots());
-    let tls = Some(Arc::new(builder.with_client_auth_cert(chain, key).unwrap()));
-    let silence = SilencePolicy {
-        ping_deadline: PATIENCE,
-        ..SilencePolicy::default()
-    };
-    let transport = NodeTransport {
-        tls,
-        connect_timeout,
-        silence,
-        ..NodeTransport::default()
-    };
-    (NodeClient::new(transport), node)
-}
-
-async fn manifest_of(client: &NodeClient, node: &NodeUrl) -> Result<NodeManifest, UpstreamError> {
-    let (repository, tag, call) = (repository(), tag("v1"), NodeCall::default());
-    client.manifest(node, Method::GET, &repository, &tag, &call).await
-}
-
-#[tokio::test]
-async fn cache_nodes_authenticate_with_client_certificates() {
-    let (client, node) = client_and_node(&Authority::new(), PATIENCE).await;
-    let url = node.url().parse().unwrap();
-    assert!(client.ping(&url).await);
-    assert_eq!(manifest_of(&client, &url).await.unwrap().bytes, MANIFEST);
-}
-
-#[tokio::test]
-async fn a_node_too_busy_for_a_quick_handshake_still_responds_to_pings() {
-    let connect_timeout = Duration::from_millis(100);
-    let (client, node) = client_and_node(&Authority::new(), connect_timeout).await;
-    let busy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("https://{}", busy.local_addr().unwrap()).parse().unwrap();
-    tokio::spawn(async move {
-        loop {
-            let (mut client, _) = busy.accept().await.unwrap();
-            let address = node.address;
-            tokio::spawn(async move {
-                tokio::time::sleep(5 * connect_timeout).await;
-                let mut node = TcpStream::connect(address).await.unwrap();
-                copy_bidirectional(&mut client, &mut node).await.ok();
-            });
-        }
-    });
-    let error = manifest_of(&client, &url).await.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            UpstreamError::Timeout {
-                phase: Phase::Handshake,
-                ..
-            }
-        ),
-        "{error}"
-    );
-    assert!(client.ping(&url).await);
 }

@@ -7,13 +7,14 @@ use distribution::{Hops, ManifestAnswer, ReferrersAnswer, Source, TagList, Urgen
 use futures::{StreamExt, stream};
 use http::header::LINK;
 use http::{HeaderValue, Method, Response, StatusCode};
+use node_client::{NodeCall, NodeClient, NodeManifest, NodeUrl, node_failure, node_notes};
 use oci::{Digest, Endpoint, ErrorCode, ErrorDocument, ManifestReference, RawManifest, Repository, Tag};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{AUTHORIZATION_PATH, FACTS_PATH, SourceAuthorization, TierFacts};
 use proto::node_http::NodeFailure;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use upstream::{BodyStream, NodeCall, NodeClient, NodeManifest, NodeUrl, UpstreamError, node_failure, node_notes};
+use upstream::{BodyStream, UpstreamError};
 
 use crate::failure::Failure;
 use crate::supply::{BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, TagsRequest};
