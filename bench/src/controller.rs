@@ -16,15 +16,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use e2e::{Process, cpu_seconds, resident_bytes};
-use proto::v1::control_server::ControlServer;
 use serde::Serialize;
 use testkit::free_port;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
-use tonic::transport::Server;
 
 use self::api_server::ApiServer;
-use self::cache_node::FakeCacheNode;
+use self::cache_node::CacheNode;
 use self::churn::Churn;
 use self::objects::Deployment;
 use crate::report::{Target, at_most};
@@ -111,16 +109,12 @@ pub(crate) fn run(size: Size) -> Result<Figures> {
 
 async fn measure(size: Size) -> Result<Figures> {
     let server = ApiServer::default();
-    let node = FakeCacheNode::new(churn::grants(size));
+    let node = CacheNode::start(churn::grants(size)).await;
     eprintln!("creating a cluster of {} nodes and {} pods", size.nodes, size.pods);
     let churn = Churn::fill(size, &server, node.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.context("listen")?;
     let api_address = listener.local_addr().context("listen")?;
-    let node_address = format!("127.0.0.1:{}", free_port());
-    let address = node_address.parse().context("an address")?;
-    let cache_node = Server::builder()
-        .add_service(ControlServer::new(node.clone()))
-        .serve(address);
+    let node_address = node.fake.address().to_string();
     let directory = tempfile::tempdir().context("create a directory")?;
     let mut controller = start(directory.path(), &api_address.to_string(), &node_address)?;
     let measuring = async {
@@ -153,7 +147,6 @@ async fn measure(size: Size) -> Result<Figures> {
     tokio::select! {
         figures = measuring => figures,
         ended = server.clone().serve(listener) => bail!("the API server ended: {ended:?}"),
-        ended = cache_node => bail!("the cache node ended: {ended:?}"),
     }
 }
 
@@ -186,7 +179,7 @@ fn start(directory: &Path, api_address: &str, node_address: &str) -> Result<Proc
 struct Meter<'a> {
     controller: &'a mut Process,
     server: &'a ApiServer,
-    node: &'a FakeCacheNode,
+    node: &'a CacheNode,
 }
 
 impl Meter<'_> {
@@ -202,7 +195,7 @@ impl Meter<'_> {
                 (writes, quiet_since) = (self.server.writes(), Instant::now());
             }
             // All pods also have the same sidecar, which is one more image.
-            let is_done = images.len() > size.images as usize && self.node.knows_all_places();
+            let is_done = images.len() > size.images as usize && self.node.knows_all_node_access();
             if is_done && quiet_since.elapsed() >= QUIET {
                 return self.end(sampling, quiet_since);
             }
@@ -212,7 +205,7 @@ impl Meter<'_> {
                 images.len(),
                 size.images + 1,
                 self.node.n_images(),
-                self.node.knows_all_places(),
+                self.node.knows_all_node_access(),
                 self.controller.log_tail()
             );
         }

@@ -1,29 +1,26 @@
-//! Client for the cache nodes: calls one node after the other until one responds.
+//! The controller's requests to the cache nodes. A request goes to one node after the other until a node responds,
+//! starting with the node that responded last.
 
 pub(crate) mod bootstrap;
-mod channels;
 pub(crate) mod connections;
-#[cfg(test)]
-pub(crate) mod fake;
 pub(crate) mod heartbeat;
 mod image_watch;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use node_client::{ControlNode, ControlNodes, Failover};
 use proto::v1::control_client::ControlClient;
 use proto::v1::{
     Admission, AdmitRequest, ChangeDesiredRequest, GrantReply, GrantRequest, ListGrantsRequest, PlaceReply,
-    PlaceRequest, RefreshRequest, RevokeRequest,
+    PlaceRequest, RefreshRequest, RevokeRequest, SetSizeReply, SetSizeRequest,
 };
-use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::state::GrantList;
 
-pub(crate) use channels::Channels;
 pub(crate) use image_watch::follow_images;
 
 /// Timeout of a call. Covers a leader election, after which a commit takes a second or two.
@@ -41,6 +38,8 @@ const GRANT_PAGES_MAX: usize = 100;
 const CALL_ALL_DEADLINE: Duration = Duration::from_secs(5);
 /// Timeout of a grant request. The node tries several credentials in sequence, at a source registry that may be slow.
 const GRANT_DEADLINE: Duration = Duration::from_secs(30);
+/// Maximum time between sending the size to one node and to the next node. A healthy node responds sooner.
+const SIZE_HEDGE_DELAY: Duration = Duration::from_millis(300);
 
 /// Why a call to the cache nodes failed.
 #[derive(Debug, thiserror::Error)]
@@ -57,20 +56,37 @@ pub(crate) enum CacheNodesError {
     },
 }
 
+impl CacheNodesError {
+    fn call(ordinal: u32, status: &Status) -> Self {
+        let message = status.message().to_owned();
+        Self::Call { ordinal, message }
+    }
+}
+
 /// Calls the cache nodes. Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct CacheNodes {
-    pub(crate) channels: watch::Receiver<Arc<Channels>>,
+    pub(crate) nodes: ControlNodes,
+    /// The ordinal of the node that responded last.
+    preferred: Arc<AtomicU32>,
     /// Whether the nodes kept something in memory only, because there was no quorum.
     has_unrecorded: Arc<AtomicBool>,
 }
 
 impl CacheNodes {
-    pub(crate) fn new(channels: watch::Receiver<Arc<Channels>>) -> Self {
+    pub(crate) fn new(nodes: ControlNodes) -> Self {
         Self {
-            channels,
+            nodes,
+            preferred: Arc::default(),
             has_unrecorded: Arc::default(),
         }
+    }
+
+    /// Returns a client that calls these fake nodes in this order, without a network.
+    #[cfg(test)]
+    pub(crate) fn of_fakes(fakes: &[&testkit::fake_cache_node::FakeCacheNode]) -> Self {
+        let channels = fakes.iter().map(|fake| fake.channel());
+        Self::new(ControlNodes::with_channels(channels, connections::TIMEOUTS))
     }
 
     /// Sends the images that the cache should keep. All parts of a long list go to the same node.
@@ -185,12 +201,33 @@ impl CacheNodes {
     where
         F: Future<Output = Result<PlaceReply, Status>>,
     {
-        let channels = Arc::clone(&self.channels.borrow());
-        let all = channels.in_turn();
-        let replies =
-            all.map(|(_, channel)| tokio::time::timeout(CALL_ALL_DEADLINE, send(ControlClient::new(channel))));
+        let nodes = self.nodes.current().into_iter();
+        let replies = nodes.map(|node| tokio::time::timeout(CALL_ALL_DEADLINE, send(node.client)));
         let replies = futures::future::join_all(replies).await;
         replies.into_iter().flatten().flatten().any(|reply| !reply.in_memory)
+    }
+
+    /// Sends the size to every node, including nodes that have not joined the cluster. A slow node delays the call to
+    /// the next node only by the hedge delay. Returns the replies of all nodes that accepted the size, and fails if
+    /// none did.
+    pub(crate) async fn set_size(&self, request: &SetSizeRequest) -> Result<Vec<SetSizeReply>, CacheNodesError> {
+        let send = |mut node: ControlNode| async move {
+            (node.ordinal, node.client.set_size(with_deadline(request.clone())).await)
+        };
+        let mut calls = Failover::new(self.in_order().into_iter().map(send), Some(SIZE_HEDGE_DELAY));
+        let (mut replies, mut last) = (Vec::new(), CacheNodesError::NotConnected);
+        while let Some((ordinal, result)) = calls.next().await {
+            match result {
+                Ok(reply) => {
+                    if replies.is_empty() {
+                        self.preferred.store(ordinal, Ordering::Relaxed);
+                    }
+                    replies.push(reply.into_inner());
+                }
+                Err(status) => last = CacheNodesError::call(ordinal, &status),
+            }
+        }
+        if replies.is_empty() { Err(last) } else { Ok(replies) }
     }
 
     fn note_recorded(&self, is_recorded: bool) {
@@ -220,28 +257,34 @@ impl CacheNodes {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let channels = Arc::clone(&self.channels.borrow());
+        let send = &send;
+        let call = |node: ControlNode| async move { (node.ordinal, send(node.client).await) };
+        let mut calls = Failover::new(self.in_order().into_iter().map(call), None);
         let mut last = CacheNodesError::NotConnected;
-        for (ordinal, channel) in channels.in_turn() {
-            match send(ControlClient::new(channel)).await {
-                Ok(answer) => {
-                    channels.prefer(ordinal);
-                    return Ok(answer);
+        while let Some((ordinal, result)) = calls.next().await {
+            match result {
+                Ok(reply) => {
+                    self.preferred.store(ordinal, Ordering::Relaxed);
+                    return Ok(reply);
                 }
-                Err(status) => {
-                    let message = status.message().to_owned();
-                    last = CacheNodesError::Call { ordinal, message };
-                    if is_final(&status) {
-                        break;
-                    }
-                }
+                Err(status) if is_final(&status) => return Err(CacheNodesError::call(ordinal, &status)),
+                Err(status) => last = CacheNodesError::call(ordinal, &status),
             }
         }
         Err(last)
     }
+
+    /// Returns every node once, starting with the node that responded last.
+    fn in_order(&self) -> Vec<ControlNode> {
+        let mut nodes = self.nodes.current();
+        let preferred = self.preferred.load(Ordering::Relaxed);
+        let first = nodes.iter().position(|node| node.ordinal == preferred);
+        nodes.rotate_left(first.unwrap_or(0));
+        nodes
+    }
 }
 
-pub(crate) fn with_deadline<T>(message: T) -> Request<T> {
+fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CALL_DEADLINE);
     request
@@ -255,8 +298,8 @@ fn has_timed_out(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use proto::v1::Placement;
+    use testkit::fake_cache_node::FakeCacheNode;
 
-    use super::fake::FakeNode;
     use super::*;
 
     fn images(count: usize) -> Vec<String> {
@@ -265,8 +308,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_repository_is_refreshed_in_several_calls() {
-        let node = FakeNode::answering_after(Duration::from_secs(29));
-        let cache_nodes = FakeNode::client(&[&node]);
+        let node = FakeCacheNode::answering_after(Duration::from_secs(29));
+        let cache_nodes = CacheNodes::of_fakes(&[&node]);
         cache_nodes.refresh(&images(1001)).await.unwrap();
         let parts = node.refreshed();
         assert!(parts.iter().all(|part| part.len() <= 100), "{}", parts.len());
@@ -275,8 +318,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn refresh_that_timed_out_is_not_repeated_at_another_node() {
-        let (hangs, other) = (FakeNode::answering_after(Duration::MAX), FakeNode::default());
-        let cache_nodes = FakeNode::client(&[&hangs, &other]);
+        let (hangs, other) = (FakeCacheNode::answering_after(Duration::MAX), FakeCacheNode::default());
+        let cache_nodes = CacheNodes::of_fakes(&[&hangs, &other]);
         let began = tokio::time::Instant::now();
         let error = cache_nodes.refresh(&images(1)).await.unwrap_err();
         assert!(matches!(error, CacheNodesError::Call { ordinal: 0, .. }), "{error}");
@@ -287,30 +330,50 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn node_access_is_sent_to_every_node_without_a_quorum() {
         let nodes = [
-            FakeNode::unreachable(),
-            FakeNode::without_quorum(),
-            FakeNode::without_quorum(),
+            FakeCacheNode::unreachable(),
+            FakeCacheNode::without_quorum(),
+            FakeCacheNode::without_quorum(),
         ];
-        let cache_nodes = FakeNode::client(&[&nodes[0], &nodes[1], &nodes[2]]);
+        let cache_nodes = CacheNodes::of_fakes(&[&nodes[0], &nodes[1], &nodes[2]]);
         let request = PlaceRequest {
             placements: vec![Placement::default()],
             ..PlaceRequest::default()
         };
         assert!(!cache_nodes.set_node_access(request).await.unwrap());
-        assert!(nodes[1..].iter().all(|node| node.n_node_access_requests() > 0));
+        assert!(
+            nodes[1..]
+                .iter()
+                .all(|node| node.received(|received| received.n_in_memory > 0))
+        );
         assert!(cache_nodes.take_unrecorded() && !cache_nodes.take_unrecorded());
         // One node is still connected to the rest of the cluster, and has only lost its connection to the first node.
-        let (alone, with_others) = (FakeNode::without_quorum(), FakeNode::default());
-        let cache_nodes = FakeNode::client(&[&alone, &with_others]);
+        let (alone, with_others) = (FakeCacheNode::without_quorum(), FakeCacheNode::default());
+        let cache_nodes = CacheNodes::of_fakes(&[&alone, &with_others]);
         assert!(cache_nodes.set_node_access(PlaceRequest::default()).await.unwrap());
         assert!(!cache_nodes.take_unrecorded());
     }
 
     #[tokio::test(start_paused = true)]
     async fn unreachable_node_is_skipped() {
-        let (unreachable, other) = (FakeNode::unreachable(), FakeNode::default());
-        let cache_nodes = FakeNode::client(&[&unreachable, &other]);
+        let (unreachable, other) = (FakeCacheNode::unreachable(), FakeCacheNode::default());
+        let cache_nodes = CacheNodes::of_fakes(&[&unreachable, &other]);
         cache_nodes.refresh(&images(1)).await.unwrap();
         assert_eq!(other.refreshed(), [images(1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_that_responded_last_is_called_first() {
+        let nodes = [
+            FakeCacheNode::unreachable(),
+            FakeCacheNode::default(),
+            FakeCacheNode::default(),
+        ];
+        let cache_nodes = CacheNodes::of_fakes(&[&nodes[0], &nodes[1], &nodes[2]]);
+        let order = || Vec::from_iter(cache_nodes.in_order().iter().map(|node| node.ordinal));
+        assert_eq!(order(), [0, 1, 2]);
+        cache_nodes.refresh(&images(1)).await.unwrap();
+        assert_eq!(order(), [1, 2, 0]);
+        let error = CacheNodes::of_fakes(&[]).refresh(&images(1)).await.unwrap_err();
+        assert!(matches!(error, CacheNodesError::NotConnected), "{error}");
     }
 }

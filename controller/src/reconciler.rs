@@ -330,14 +330,15 @@ mod tests {
     use axum::routing::patch;
     use axum::{Json, Router};
     use serde_json::json;
+    use testkit::fake_cache_node::FakeCacheNode;
 
     use super::*;
-    use crate::cache_nodes::fake::FakeNode;
+    use crate::cache_nodes::CacheNodes;
     use crate::config::Architectures;
 
     #[tokio::test(start_paused = true)]
     async fn large_repository_with_a_slow_source_is_checked_completely() {
-        let node = FakeNode::answering_after(Duration::from_secs(29));
+        let node = FakeCacheNode::answering_after(Duration::from_secs(29));
         let written = async || {
             Json(
                 json!({"apiVersion": "kuik.enix.io/v1alpha1", "kind": "Repository", "metadata": {"name": "r"},
@@ -345,7 +346,7 @@ mod tests {
             )
         };
         let routes = Router::new().route("/apis/kuik.enix.io/v1alpha1/repositories/r/status", patch(written));
-        let executor = Executor::new(kube::Client::new(routes, "n"), FakeNode::client(&[&node]));
+        let executor = Executor::new(kube::Client::new(routes, "n"), CacheNodes::of_fakes(&[&node]));
         let policy = Policy {
             expiry_delay: Duration::ZERO,
             ignored_namespaces: BTreeSet::new(),

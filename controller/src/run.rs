@@ -1,7 +1,6 @@
 //! Starts and stops the controller: waits for leadership, works while leading, stops when leadership is lost.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::readiness::Readiness;
@@ -12,9 +11,8 @@ use kube::Client;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::cache_nodes::connections::maintain;
 use crate::cache_nodes::heartbeat::{Liveness, send_heartbeats};
-use crate::cache_nodes::{CacheNodes, Channels, bootstrap, follow_images};
+use crate::cache_nodes::{CacheNodes, bootstrap, connections, follow_images};
 use crate::config::{Certificates, Config};
 use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
@@ -67,12 +65,11 @@ pub fn start(config: Config, client: Client, identity: &str, shutdown: &Shutdown
 }
 
 fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: &TaskSet) {
-    let channels = start_identity(&config, &client, tasks);
+    let cache_nodes = start_identity(&config, &client, tasks);
     let (changes_tx, changes) = mpsc::channel(CHANGES_MAX);
     let last_pod_response = watches::start(&client, config.watch_lasts, Proxies::of(&config), &changes_tx, tasks);
-    let watching_images = follow_images(channels.clone(), changes_tx.clone());
+    let watching_images = follow_images(cache_nodes.clone(), changes_tx.clone());
     spawn(tasks, "watch-image-states", watching_images);
-    let cache_nodes = CacheNodes::new(channels);
     let (found, images_with_bad_objects) = watch::channel(BTreeSet::new());
     let needs_room = start_stateful_set(&config, &client, &cache_nodes, found, tasks);
     let policy = Policy {
@@ -148,8 +145,7 @@ fn start_stateful_set(
 }
 
 /// Starts the certificates, and the connections to the cache nodes that use them.
-fn start_identity(config: &Config, client: &Client, tasks: &TaskSet) -> watch::Receiver<Arc<Channels>> {
-    let (channels_tx, channels) = watch::channel(Arc::new(Channels::default()));
+fn start_identity(config: &Config, client: &Client, tasks: &TaskSet) -> CacheNodes {
     let (identities_tx, identities) = watch::channel(None);
     let keeper = Keeper::new(client.clone(), config.install.clone());
     match &config.certificates {
@@ -160,10 +156,13 @@ fn start_identity(config: &Config, client: &Client, tasks: &TaskSet) -> watch::R
             spawn(tasks, "sealing-key", keeper.run_for_sealing_key());
         }
     }
-    let (nodes, seeds) = (config.nodes.clone(), config.seeds.clone());
-    let connecting = async move { maintain(&nodes, &seeds, identities, channels_tx).await };
-    spawn(tasks, "cache-node-connections", connecting);
-    channels
+    let nodes = connections::configured(&config.nodes, &config.seeds);
+    spawn(
+        tasks,
+        "cache-node-connections",
+        connections::maintain(nodes.clone(), identities),
+    );
+    CacheNodes::new(nodes)
 }
 
 /// Runs `work` in a critical task until the tasks are stopped.

@@ -8,7 +8,7 @@ use kube::Client;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::cache_nodes::{CacheNodes, ClientIdentity};
+use crate::cache_nodes::CacheNodes;
 use crate::config::Config;
 use crate::image_policies::ImagePolicies;
 use crate::loops::Loops;
@@ -35,9 +35,7 @@ pub fn start(
     let policy = policy_file::start(&config.policy_file, readiness.gate("policy"), metrics.clone(), work);
     let serving = ServingCertificate::new(config.serving.clone());
     serving.start_reload(readiness.gate("certificate"), work);
-    let identity = config.tls.clone().map(|files| ClientIdentity::start(files, work));
-    let cache_nodes = CacheNodes::new(config, identity, metrics.clone());
-    let cache_nodes = Arc::new(cache_nodes);
+    let cache_nodes = Arc::new(CacheNodes::start(config, metrics.clone(), work));
     cache_nodes.start_probes(readiness.gate("tier"), work);
     let reviewer = Reviewer {
         policy,

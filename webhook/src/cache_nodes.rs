@@ -5,52 +5,51 @@
 //! queried if a node is not ready or cannot reach a source registry, because another node may do better. The same image
 //! goes to the same node first, so that many pods of one rollout cost one request to the source registry.
 
-mod connect;
-mod node_set;
+mod certificate;
 mod probe;
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use proto::v1::control_client::ControlClient;
+use daemon::task::TaskSet;
+use node_client::{ControlNode, ControlNodes, Failover, Timeouts};
+use proto::node_list::KnownNodes;
 use proto::v1::{Admission, AdmitReply, AdmitRequest};
-use tokio::time::{Instant, sleep_until};
-use tonic::transport::{Channel, Uri};
+use tokio::time::{Instant, timeout_at};
 
 use crate::config::Config;
 use crate::image_admission::ImageAdmission;
 use crate::metrics::{Metrics, QueryOutcome};
-pub(crate) use connect::ClientIdentity;
-use node_set::NodeSet;
 
 /// Timeout of a query to all nodes; after it nothing is rewritten. Two thirds of the shortest timeout that API servers
 /// give a webhook.
-pub(crate) const ANSWER_DEADLINE: Duration = Duration::from_millis(1200);
-/// Hedge delay: after this time without an answer, the next node is queried as well. Most answers take a few
+const ANSWER_DEADLINE: Duration = Duration::from_millis(1200);
+/// After this time without an answer, the next node is queried as well. Most answers take a few
 /// milliseconds.
-const HEDGE_AFTER: Duration = Duration::from_millis(300);
+const HEDGE_DELAY: Duration = Duration::from_millis(300);
 /// The timeout that is sent to a node is shorter by this, so that its answer arrives in time.
 const ANSWER_MARGIN: Duration = Duration::from_millis(50);
 /// For this long after a failure, a node is queried last.
 const RETRY_LAST_FOR: Duration = Duration::from_secs(5);
 /// Maximum size of an answer, which has two bytes per image, and a sentence for each that is not admitted.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// A healthy node accepts a connection immediately and lists the nodes in a millisecond. A longer wait would only leave
+/// less time for the next node.
+const TIMEOUTS: Timeouts = Timeouts {
+    tcp: Duration::from_millis(500),
+    connect: Duration::from_millis(500),
+    keep_alive: Duration::from_secs(2),
+    list: Duration::from_secs(1),
+};
 
 /// Client of all cache nodes.
 pub(crate) struct CacheNodes {
-    nodes: NodeSet,
+    nodes: ControlNodes,
+    /// When each node last failed, by ordinal, unless it has answered since.
+    failed_at: Mutex<BTreeMap<u32, Instant>>,
     metrics: Metrics,
-}
-
-struct Node {
-    ordinal: u32,
-    address: Uri,
-    client: ControlClient<Channel>,
-    failed_at: Mutex<Option<Instant>>,
 }
 
 /// Combines the admissions with their reasons. Nodes of an earlier release send no reasons.
@@ -90,10 +89,17 @@ fn n_admitted(answers: &[ImageAdmission]) -> usize {
 }
 
 impl CacheNodes {
-    /// Creates the client of the configured nodes, which connects at the first query. The probes find the other nodes.
-    pub(crate) fn new(config: &Config, identity: Option<ClientIdentity>, metrics: Metrics) -> Self {
+    /// Creates the client of the configured nodes, and starts to load its certificate. The probes find the other nodes.
+    pub(crate) fn start(config: &Config, metrics: Metrics, tasks: &TaskSet) -> Self {
+        let configured = config.nodes.iter().map(|node| (node.ordinal, node.grpc.clone()));
+        let known = KnownNodes::new(configured, config.seeds.clone());
+        let nodes = ControlNodes::new(known, config.tls.is_some(), TIMEOUTS);
+        if let Some(files) = config.tls.clone() {
+            certificate::start(files, nodes.clone(), tasks);
+        }
         Self {
-            nodes: NodeSet::new(&config.nodes, &config.seeds, identity),
+            nodes,
+            failed_at: Mutex::default(),
             metrics,
         }
     }
@@ -128,102 +134,84 @@ impl CacheNodes {
 
     /// Returns the first answer that no other node can improve, or else the answer that admits the most images.
     async fn query_nodes(&self, request: &AdmitRequest, deadline: Instant) -> Option<Vec<ImageAdmission>> {
-        let mut nodes = self.ranked(request).into_iter();
-        let mut queries = FuturesUnordered::new();
+        let nodes = self.ranked(request).into_iter();
+        let mut queries = Failover::new(nodes.map(|node| self.query(node, request, deadline)), Some(HEDGE_DELAY));
         let mut best: Option<Vec<ImageAdmission>> = None;
-        loop {
-            if let Some(node) = nodes.next() {
-                queries.push(async move { node.query(request, deadline).await });
-            }
-            let hedge = sleep_until(deadline.min(Instant::now() + HEDGE_AFTER));
-            tokio::select! {
-                answer = queries.next() => match answer {
-                    Some(NodeAnswer::Usable(answers)) => return Some(answers),
-                    Some(NodeAnswer::Provisional(answers)) => {
-                        if best.as_deref().is_none_or(|best| n_admitted(&answers) > n_admitted(best)) {
-                            best = Some(answers);
-                        }
+        while let Ok(Some(answer)) = timeout_at(deadline, queries.next()).await {
+            match answer {
+                NodeAnswer::Usable(answers) => return Some(answers),
+                NodeAnswer::Provisional(answers) => {
+                    if best
+                        .as_deref()
+                        .is_none_or(|best| n_admitted(&answers) > n_admitted(best))
+                    {
+                        best = Some(answers);
                     }
-                    Some(NodeAnswer::Failed) => {}
-                    None => return best,
-                },
-                () = hedge => if Instant::now() >= deadline { return best },
+                }
+                NodeAnswer::Failed => {}
             }
         }
+        best
     }
 
     /// Returns the nodes in rendezvous hashing order for the request. Nodes that failed recently come last.
-    fn ranked(&self, request: &AdmitRequest) -> Vec<Arc<Node>> {
-        let now = Instant::now();
+    fn ranked(&self, request: &AdmitRequest) -> Vec<ControlNode> {
         let mut nodes = self.nodes.current();
+        let mut failed_at = self.failed_at();
+        failed_at.retain(|_, at| at.elapsed() < RETRY_LAST_FOR);
         nodes.sort_by_cached_key(|node| {
             let mut hasher = DefaultHasher::new();
             (request.references.first(), node.ordinal).hash(&mut hasher);
-            (node.failed_recently(now), hasher.finish())
+            (failed_at.contains_key(&node.ordinal), hasher.finish())
         });
         nodes
     }
-}
 
-impl Node {
-    fn new(ordinal: u32, address: &Uri, identity: &ClientIdentity) -> Self {
-        let client = ControlClient::new(connect::channel(address, identity));
-        Self {
-            ordinal,
-            address: address.clone(),
-            client: client.max_decoding_message_size(ANSWER_BYTES_MAX),
-            failed_at: Mutex::new(None),
-        }
-    }
-
-    async fn query(&self, request: &AdmitRequest, deadline: Instant) -> NodeAnswer {
+    async fn query(&self, node: ControlNode, request: &AdmitRequest, deadline: Instant) -> NodeAnswer {
         let n_references = request.references.len();
         let left = deadline.saturating_duration_since(Instant::now());
         let mut request = tonic::Request::new(request.clone());
         request.set_timeout(left.saturating_sub(ANSWER_MARGIN));
-        let guard = FailureGuard { node: self };
-        let mut client = self.client.clone();
+        let ordinal = node.ordinal;
+        let guard = FailureGuard { nodes: self, ordinal };
+        let mut client = node.client.max_decoding_message_size(ANSWER_BYTES_MAX);
         match client.admit(request).await {
             Ok(reply) if reply.get_ref().admissions.len() == n_references => {
                 guard.disarm();
                 answers(reply.get_ref()).into()
             }
             Ok(_other_length) => {
-                tracing::warn!(node = self.ordinal, "wrong number of answers from cache node");
+                tracing::warn!(node = ordinal, "wrong number of answers from cache node");
                 NodeAnswer::Failed
             }
             Err(status) => {
-                tracing::debug!(node = self.ordinal, error = %status, "query to cache node failed");
+                tracing::debug!(node = ordinal, error = %status, "query to cache node failed");
                 NodeAnswer::Failed
             }
         }
     }
 
-    fn failed_recently(&self, now: Instant) -> bool {
-        let failed_at = self.failed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        failed_at.is_some_and(|at| now.saturating_duration_since(at) < RETRY_LAST_FOR)
-    }
-
-    fn set_failed_at(&self, at: Option<Instant>) {
-        *self.failed_at.lock().unwrap_or_else(PoisonError::into_inner) = at;
+    fn failed_at(&self) -> MutexGuard<'_, BTreeMap<u32, Instant>> {
+        self.failed_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Marks the node as failed if the guard is dropped before an answer arrives, either because the node failed or because
+/// Marks a node as failed if the guard is dropped before an answer arrives, either because the node failed or because
 /// another node was faster.
-struct FailureGuard<'node> {
-    node: &'node Node,
+struct FailureGuard<'nodes> {
+    nodes: &'nodes CacheNodes,
+    ordinal: u32,
 }
 
 impl FailureGuard<'_> {
     fn disarm(self) {
-        self.node.set_failed_at(None);
+        self.nodes.failed_at().remove(&self.ordinal);
         std::mem::forget(self);
     }
 }
 
 impl Drop for FailureGuard<'_> {
     fn drop(&mut self) {
-        self.node.set_failed_at(Some(Instant::now()));
+        self.nodes.failed_at().insert(self.ordinal, Instant::now());
     }
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Size;
 use super::api_server::ApiServer;
-use super::cache_node::FakeCacheNode;
+use super::cache_node::CacheNode;
 use super::objects::{Deployment, MESH, Node, Pod, Stage};
 use super::store::Collection;
 
@@ -32,7 +32,7 @@ pub(crate) struct Churn {
     pods: Arc<Collection>,
     nodes: Arc<Collection>,
     deployments: Arc<Collection>,
-    cache_node: FakeCacheNode,
+    cache_node: CacheNode,
     /// Pods that are ready; the next one to end is chosen from them.
     ready: Vec<Pod>,
     /// The numbers of pods in all other stages, with the time at which each reaches the next stage.
@@ -46,7 +46,7 @@ pub(crate) struct Churn {
 
 impl Churn {
     /// Creates all objects of the cluster.
-    pub(crate) fn fill(size: Size, server: &ApiServer, cache_node: FakeCacheNode) -> Self {
+    pub(crate) fn fill(size: Size, server: &ApiServer, cache_node: CacheNode) -> Self {
         let mut churn = Self {
             size,
             pods: server.collection("pods"),

@@ -1,37 +1,36 @@
 //! Watches the states of images in the cache, and fails over from node to node.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use proto::v1::WatchImagesRequest;
 use proto::v1::control_client::ControlClient;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::Channels;
+use super::CacheNodes;
 use crate::state::Change;
 
 /// Pause after a node failed, before the next one is tried.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Pause after all nodes failed, one after the other.
 const LONG_PAUSE: Duration = Duration::from_secs(3);
-/// Timeout for a node's first response, so that a hanging one is skipped.
-const BEGIN_DEADLINE: Duration = Duration::from_secs(5);
+/// Timeout for a node's first response, so that a hanging node is skipped.
+const FIRST_RESPONSE_DEADLINE: Duration = Duration::from_secs(5);
 /// Largest message: a thousand images with their history.
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 /// Sends the states of images to `changes` forever. If a node fails, the next one continues where it stopped.
-pub(crate) async fn follow_images(mut channels: watch::Receiver<Arc<Channels>>, changes: mpsc::Sender<Change>) {
+pub(crate) async fn follow_images(cache_nodes: CacheNodes, changes: mpsc::Sender<Change>) {
     let mut resume = Bytes::new();
     loop {
-        let current = Arc::clone(&channels.borrow_and_update());
-        for (ordinal, channel) in current.in_turn() {
-            match follow(channel, &mut resume, &changes).await {
+        let changed = cache_nodes.nodes.changed();
+        for node in cache_nodes.in_order() {
+            match follow(node.client, &mut resume, &changes).await {
                 Ok(()) => return,
                 Err(status) => tracing::info!(
-                    ordinal,
+                    ordinal = node.ordinal,
                     error = status.message(),
                     "image watch failed, trying the next cache node"
                 ),
@@ -42,15 +41,19 @@ pub(crate) async fn follow_images(mut channels: watch::Receiver<Arc<Channels>>, 
             tokio::time::sleep(PAUSE).await;
         }
         // If the connections change, for example with a new certificate, the nodes are tried again immediately.
-        let _either = tokio::time::timeout(LONG_PAUSE, channels.changed()).await;
+        let _either = tokio::time::timeout(LONG_PAUSE, changed).await;
     }
 }
 
 /// Watches one node until it fails. Returns `Ok` if nobody receives the changes any more.
-async fn follow(channel: Channel, resume: &mut Bytes, changes: &mpsc::Sender<Change>) -> Result<(), Status> {
-    let mut client = ControlClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+async fn follow(
+    client: ControlClient<Channel>,
+    resume: &mut Bytes,
+    changes: &mpsc::Sender<Change>,
+) -> Result<(), Status> {
+    let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let request = Request::new(WatchImagesRequest { resume: resume.clone() });
-    let response = tokio::time::timeout(BEGIN_DEADLINE, client.watch_images(request)).await;
+    let response = tokio::time::timeout(FIRST_RESPONSE_DEADLINE, client.watch_images(request)).await;
     let response = response.map_err(|_elapsed| Status::deadline_exceeded("no response in time"))??;
     let mut stream = response.into_inner();
     while let Some(message) = stream.message().await? {

@@ -2,7 +2,10 @@
 //!
 //! An event's name is a hash of its content. While the event exists (an hour, unless the API server is configured
 //! otherwise), the same content increases its count. That also works for a new leader, which does not know the events
-//! of the previous one.
+//! of the previous leader.
+//!
+//! kube's `Recorder` is not used, because it counts events with the same reason as one and keeps the first message: a
+//! new digest or a new error would not be shown.
 
 use std::time::Duration;
 
@@ -83,7 +86,7 @@ impl Events {
             Err(kube::Error::Api(status)) if status.is_already_exists() => {
                 count(&events, event.metadata.name.as_deref().unwrap_or_default()).await
             }
-            made => made.map(drop),
+            created => created.map(drop),
         }
     }
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use futures::future::join_all;
 use kube::Client;
 use proto::shortage::Shortage;
 use proto::v1::{BadCopies, ListNodesReply, MissingCopies, ScrubProgress};
@@ -21,7 +20,6 @@ use super::problem::{Problem, Report};
 use super::replica_progress::{self, CopyProgress};
 use super::scrub_progress::ScrubReports;
 use crate::cache_nodes::CacheNodes;
-use crate::cache_nodes::connections::list_nodes;
 use crate::kubernetes::events::{Events, Notice};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -79,9 +77,7 @@ pub(super) struct Health {
 impl CacheNodes {
     /// Queries all nodes.
     pub(super) async fn health(&self) -> Health {
-        let channels = self.channels.borrow().clone();
-        let list = |(ordinal, channel)| async move { (ordinal, list_nodes(channel).await) };
-        let replies = join_all(channels.in_turn().map(list)).await;
+        let replies = self.nodes.list_nodes().await;
         let bad_copies = replies.iter().filter_map(|(ordinal, reply)| {
             let bad_copies = reply.as_ref()?.bad_copies?;
             Some((*ordinal, bad_copies))
@@ -225,9 +221,9 @@ mod tests {
     use k8s_openapi::api::core::v1::ObjectReference;
     use kube::core::Selector;
     use serde_json::Value;
+    use testkit::fake_cache_node::FakeCacheNode;
 
     use super::*;
-    use crate::cache_nodes::fake::FakeNode;
     use crate::statefulset::scale::Size;
 
     fn reply(has_quorum: impl Into<Option<bool>>, failure_tolerance: impl Into<Option<u32>>) -> ListNodesReply {
@@ -300,7 +296,7 @@ mod tests {
     };
 
     /// Returns the events of the first minutes of a cache of this size, of which one node responds.
-    async fn events(node: &FakeNode, size: Option<Size>) -> Vec<Value> {
+    async fn events(node: &FakeCacheNode, size: Option<Size>) -> Vec<Value> {
         let events = Arc::new(Mutex::new(Vec::new()));
         let written = Arc::clone(&events);
         let write = async move |Json(event): Json<Value>| {
@@ -319,9 +315,16 @@ mod tests {
             size,
         };
         let (_sets, receiver) = watch::channel(Some(set));
-        let client = Client::new(routes, "kuik-system");
+        let (client, cache_nodes) = (Client::new(routes, "kuik-system"), CacheNodes::of_fakes(&[node]));
+        let watching = watch(
+            client,
+            cache_nodes,
+            receiver,
+            watch::channel(None).1,
+            watch::Sender::default(),
+        );
         tokio::select! {
-            never = watch(client, FakeNode::client(&[node]), receiver, watch::channel(None).1, watch::Sender::default()) => match never {},
+            never = watching => match never {},
             () = sleep(NO_REDUNDANCY_AFTER * 2) => {}
         }
         events.lock().unwrap().clone()
@@ -329,7 +332,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lost_quorum_is_reported_on_the_stateful_set_unless_the_cache_is_paused() {
-        let node = FakeNode::default();
+        let node = FakeCacheNode::default();
         node.set_availability(false, 0);
         let events = events(&node, Some(THREE_NODES)).await;
         assert_eq!(events.len(), 1, "{events:?}");
@@ -343,7 +346,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn corrupt_blobs_are_reported_with_the_number_of_their_cache_node() {
-        let node = FakeNode::default();
+        let node = FakeCacheNode::default();
         node.set_bad_copies(3);
         let events = events(&node, Some(THREE_NODES)).await;
         assert_eq!(events.len(), 1, "{events:?}");

@@ -9,20 +9,15 @@ use std::future::pending;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use k8s_openapi::api::apps::v1::StatefulSet;
-use proto::v1::control_client::ControlClient;
-use proto::v1::{LostVolumes, SetSizeReply, SetSizeRequest};
+use proto::v1::{LostVolumes, SetSizeRequest};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::free_space::{self, Room};
 use super::observed::CacheNodeSet;
-use crate::cache_nodes::{CacheNodes, CacheNodesError, with_deadline};
+use crate::cache_nodes::CacheNodes;
 
-/// Hedge delay: the time between the call to one node and the call to the next. A healthy node responds sooner.
-const HEAD_START: Duration = Duration::from_millis(300);
 /// Pause after no node accepted the size. The first node waits for the size before it bootstraps a cluster. During an
 /// installation, that node looks for other nodes for longer than this pause anyway.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -142,53 +137,15 @@ fn is_worth_a_warning(refused_since: &mut Option<Instant>, now: Instant) -> bool
     is_due
 }
 
-impl CacheNodes {
-    /// Sends the size to every node, including nodes that have not joined the cluster. A slow node delays the call to
-    /// the next node only by the hedge delay. Returns the replies of all nodes that accepted the size, and fails if
-    /// none did.
-    async fn set_size(&self, request: &SetSizeRequest) -> Result<Vec<SetSizeReply>, CacheNodesError> {
-        let channels = self.channels.borrow().clone();
-        let calls = (0..)
-            .zip(channels.in_turn())
-            .map(|(turn, (ordinal, channel))| async move {
-                sleep(HEAD_START * turn).await;
-                let request = with_deadline(request.clone());
-                let reply = ControlClient::new(channel).set_size(request).await;
-                let failed = |status: tonic::Status| CacheNodesError::Call {
-                    ordinal,
-                    message: status.message().to_owned(),
-                };
-                reply.map(|reply| (ordinal, reply.into_inner())).map_err(failed)
-            });
-        let mut calls: FuturesUnordered<_> = calls.collect();
-        let (mut replies, mut failure) = (Vec::new(), CacheNodesError::NotConnected);
-        while let Some(reply) = calls.next().await {
-            match reply {
-                Ok((ordinal, reply)) => {
-                    if replies.is_empty() {
-                        channels.prefer(ordinal);
-                    }
-                    replies.push(reply);
-                }
-                Err(error) => failure = error,
-            }
-        }
-        match replies.is_empty() {
-            true => Err(failure),
-            false => Ok(replies),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::ObjectReference;
     use kube::core::Selector;
     use serde_json::{Value, json};
+    use testkit::fake_cache_node::FakeCacheNode;
     use tokio::time::timeout;
 
     use super::*;
-    use crate::cache_nodes::fake::FakeNode;
 
     const CREATED: &str = "2026-01-01T00:00:00Z";
 
@@ -239,18 +196,23 @@ mod tests {
     }
 
     /// Runs `story` while the sizes that it publishes are sent to these nodes.
-    async fn while_sending(nodes: &[&FakeNode], story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>)) {
+    async fn while_sending(nodes: &[&FakeCacheNode], story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>)) {
         while_watching_room(nodes, async |sets, _| story(sets).await).await;
     }
 
     /// Like `while_sending`, for a scenario that also observes whether the cache needs free space.
     async fn while_watching_room(
-        nodes: &[&FakeNode],
+        nodes: &[&FakeCacheNode],
         story: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<Room>>),
     ) {
         let (sets, receiver) = watch::channel(None);
         let (needs_room, room) = watch::channel(None);
-        let sending = keep_sending(FakeNode::client(nodes), receiver, watch::channel(None).1, needs_room);
+        let sending = keep_sending(
+            CacheNodes::of_fakes(nodes),
+            receiver,
+            watch::channel(None).1,
+            needs_room,
+        );
         tokio::select! {
             () = sending => panic!("it ended"),
             told = timeout(Duration::from_secs(600), story(sets, room)) => told.unwrap(),
@@ -265,7 +227,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn change_reaches_the_cluster_within_a_second_though_a_node_hangs() {
-        let (hangs, works) = (FakeNode::answering_after(Duration::MAX), FakeNode::default());
+        let (hangs, works) = (FakeCacheNode::answering_after(Duration::MAX), FakeCacheNode::default());
         while_sending(&[&hangs, &works], async |sets| {
             for replicas in [5, 3] {
                 let began = Instant::now();
@@ -280,7 +242,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn size_also_reaches_nodes_that_have_not_joined_the_cluster() {
-        let (member, empty) = (FakeNode::default(), FakeNode::default());
+        let (member, empty) = (FakeCacheNode::default(), FakeCacheNode::default());
         while_sending(&[&member, &empty], async |sets| {
             sets.send_replace(sized(3));
             until(|| empty.sizes() == [3]).await;
@@ -291,7 +253,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn size_is_repeated_until_the_nodes_are_upgraded_and_seldom_afterwards() {
-        let node = FakeNode::of_earlier_version();
+        let node = FakeCacheNode::of_earlier_version();
         while_sending(&[&node], async |sets| {
             sets.send_replace(sized(3));
             sleep(Duration::from_secs(60)).await;
@@ -307,7 +269,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn cache_needs_room_while_most_nodes_say_so() {
-        let (one, another, earlier) = (FakeNode::default(), FakeNode::default(), FakeNode::default());
+        let (one, another, earlier) = (
+            FakeCacheNode::default(),
+            FakeCacheNode::default(),
+            FakeCacheNode::default(),
+        );
         while_watching_room(&[&one, &another, &earlier], async |sets, room| {
             sets.send_replace(sized(3));
             let steps = [
@@ -332,7 +298,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nothing_is_sent_after_an_uninstall() {
-        let node = FakeNode::default();
+        let node = FakeCacheNode::default();
         while_sending(&[&node], async |sets| {
             sets.send_replace(sized(3));
             until(|| !node.sizes().is_empty()).await;

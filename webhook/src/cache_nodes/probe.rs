@@ -10,9 +10,9 @@ use daemon::readiness::Gate;
 use daemon::task::TaskSet;
 use futures::future::join_all;
 use proto::v1::AdmitRequest;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ANSWER_DEADLINE, CacheNodes, Node, NodeAnswer};
+use super::{ANSWER_DEADLINE, CacheNodes, NodeAnswer};
 
 /// Interval between probes. It is shorter than the time that a failed node is queried last, so that the next probe is
 /// under way before a pod's query reaches the node again.
@@ -23,13 +23,15 @@ impl CacheNodes {
     pub(crate) fn start_probes(self: &Arc<Self>, gate: Gate, tasks: &TaskSet) {
         let (cache_nodes, stop) = (Arc::clone(self), tasks.stop_token());
         gate.close("no cache node has answered yet");
-        tasks.spawn_critical("tier-probes", async move {
+        tasks.spawn_critical("cache-node-probes", async move {
             let probing = async {
                 loop {
+                    let changed = cache_nodes.nodes.changed();
                     if cache_nodes.probe().await {
                         gate.open();
                     }
-                    tokio::time::sleep(INTERVAL).await;
+                    // New nodes, and connections with the first certificate, are probed immediately.
+                    let _either = timeout(INTERVAL, changed).await;
                 }
             };
             stop.run_until_cancelled(probing).await;
@@ -39,25 +41,14 @@ impl CacheNodes {
     /// Probes all nodes once, and updates the list of cache nodes from their replies. Returns whether any node can
     /// answer.
     async fn probe(&self) -> bool {
-        let nodes = self.nodes.current();
-        let probes = join_all(nodes.iter().map(|node| node.probe()));
-        let lists = join_all(nodes.iter().map(|node| node.list()));
-        let (can_answer, lists) = tokio::join!(probes, lists);
-        let can_answer = can_answer.contains(&true);
-        if !can_answer && lists.iter().all(Option::is_none) {
+        let (request, deadline) = (AdmitRequest::default(), Instant::now() + ANSWER_DEADLINE);
+        let probe = |node| timeout_at(deadline, self.query(node, &request, deadline));
+        let probes = join_all(self.nodes.current().into_iter().map(probe));
+        let (answers, has_list) = tokio::join!(probes, self.nodes.discover());
+        let can_answer = answers.iter().any(|answer| matches!(answer, Ok(NodeAnswer::Usable(_))));
+        if !can_answer && !has_list {
             self.nodes.add_seeds();
         }
-        for list in lists.into_iter().flatten() {
-            self.nodes.learn(&list);
-        }
         can_answer
-    }
-}
-
-impl Node {
-    async fn probe(&self) -> bool {
-        let deadline = Instant::now() + ANSWER_DEADLINE;
-        let answer = timeout_at(deadline, self.query(&AdmitRequest::default(), deadline)).await;
-        matches!(answer, Ok(NodeAnswer::Usable(_)))
     }
 }

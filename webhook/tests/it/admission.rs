@@ -4,7 +4,6 @@ mod api_server;
 mod cache_nodes;
 mod certificates;
 mod control_plane;
-mod fake_control;
 mod harness;
 mod registration;
 mod relay;

@@ -8,11 +8,12 @@ use axum::{Json, Router};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::core::Selector;
 use serde_json::Value;
+use testkit::fake_cache_node::FakeCacheNode;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::*;
-use crate::cache_nodes::fake::FakeNode;
+use crate::cache_nodes::CacheNodes;
 use crate::statefulset::availability;
 use crate::statefulset::free_space::Room;
 use crate::statefulset::scale::Size;
@@ -65,12 +66,12 @@ fn new_pod() -> Vec<Value> {
 }
 
 /// Runs `story` on a cluster with three cache nodes while the cache is watched.
-async fn while_watching(story: impl AsyncFnOnce(&Cluster, &FakeNode)) {
+async fn while_watching(story: impl AsyncFnOnce(&Cluster, &FakeCacheNode)) {
     while_watching_room(async |cluster, node, _| story(cluster, node).await).await;
 }
 
 /// The same for a story that also sets whether the cache needs room.
-async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeNode, watch::Sender<Option<Room>>)) {
+async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeCacheNode, watch::Sender<Option<Room>>)) {
     let pods = ["r-0", "r-1", "r-2"].map(|name| (name.to_owned(), new_pod()));
     let cluster = Cluster::new(Mutex::new(Objects {
         pods: pods.into(),
@@ -95,11 +96,11 @@ async fn while_watching_room(story: impl AsyncFnOnce(&Cluster, &FakeNode, watch:
         }),
     };
     let (_sets, receiver) = watch::channel(Some(set));
-    let (node, (needs_room, room)) = (FakeNode::default(), watch::channel(None));
+    let (node, (needs_room, room)) = (FakeCacheNode::default(), watch::channel(None));
     let client = Client::new(routes, "default");
     let watching = availability::watch(
         client,
-        FakeNode::client(&[&node]),
+        CacheNodes::of_fakes(&[&node]),
         receiver,
         room,
         watch::Sender::default(),

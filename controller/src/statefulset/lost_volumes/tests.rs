@@ -6,9 +6,9 @@ use axum::{Json, Router};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::core::Selector;
 use serde_json::{Value, json};
+use testkit::fake_cache_node::FakeCacheNode;
 
 use super::*;
-use crate::cache_nodes::fake::FakeNode;
 use crate::statefulset::scale::Size;
 
 /// A fake API server with three cache nodes. The pods of the first ones wait for volumes on a machine `gone`; the others
@@ -101,7 +101,7 @@ async fn after(minutes: u64, objects: Objects, has_quorum: bool, replaces: bool)
         Router::new().fallback(answer).with_state(Arc::clone(&cluster)),
         "kuik-system",
     );
-    let node = FakeNode::default();
+    let node = FakeCacheNode::default();
     node.set_availability(has_quorum, 0);
     let set = CacheNodeSet {
         reference: ObjectReference::default(),
@@ -119,7 +119,7 @@ async fn after(minutes: u64, objects: Objects, has_quorum: bool, replaces: bool)
         proxy_namespace: "kuik-system-proxy".to_owned(),
         cluster_domain: "cluster.local".to_owned(),
     };
-    let watch = Watch::new(client, &install, FakeNode::client(&[&node]), replaces);
+    let watch = Watch::new(client, &install, CacheNodes::of_fakes(&[&node]), replaces);
     let found = watch.found();
     tokio::select! {
         () = watch.run(receiver) => panic!("it ended"),

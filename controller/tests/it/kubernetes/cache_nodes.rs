@@ -33,7 +33,7 @@ async fn cache_nodes_are_told_their_number_when_the_stateful_set_is_scaled() {
         let size = async || {
             cluster
                 .cache_node
-                .received(|received| received.size.clone())
+                .received(|received| received.sizes.last().cloned())
                 .filter(|size| size.replicas == replicas)
         };
         cluster.until("the number of cache nodes", size).await
@@ -65,11 +65,11 @@ async fn pods_of_the_cache_nodes_say_whether_the_cache_is_redundant() {
     cluster
         .pod_status("f-registry-0", json!({"phase": "Running", "conditions": [ready]}))
         .await;
-    cluster.cache_node.set_failure_tolerance(1);
+    cluster.cache_node.set_availability(true, 1);
     cluster.start("one");
     let pods = cluster.inside::<Pod>();
     for (failure_tolerance, expected) in [(1, "True"), (0, "False")] {
-        cluster.cache_node.set_failure_tolerance(failure_tolerance);
+        cluster.cache_node.set_availability(true, failure_tolerance);
         let has_condition = async || {
             let conditions = pods.get("f-registry-0").await.unwrap().status?.conditions?;
             let has = |kind: &str, status: &str| conditions.iter().any(|one| one.type_ == kind && one.status == status);
@@ -98,11 +98,11 @@ async fn unused_image_expires_early_while_the_disks_are_full() {
             .await
             .unwrap();
     }
-    cluster.cache_node.set_needs_room(true);
+    cluster.cache_node.set_needs_room(Some(true));
     cluster.start("one");
     let is_gone = async || images.get_opt("older").await.unwrap().is_none().then_some(());
     cluster.until("the image makes room", is_gone).await;
-    cluster.cache_node.set_needs_room(false);
+    cluster.cache_node.set_needs_room(Some(false));
     let is_dropped = async || {
         let desired = cluster.cache_node.received(|received| received.desired.clone());
         let has = |image: &str| desired.contains_key(&format!("docker.io/library/{image}:1"));

@@ -308,7 +308,7 @@ async fn force_update_is_requested_and_its_annotation_removed() {
     .await;
     assert!(consumed.annotations().contains_key("other"));
     assert_eq!(
-        cluster.cache_node.received(|received| received.refreshed.clone()),
+        cluster.cache_node.refreshed().concat(),
         ["docker.io/library/nginx:latest"]
     );
     assert!(

@@ -1,6 +1,6 @@
 //! Pods that cannot pull, pull secrets, leader election and cleanup, against a real API server.
 
-use crate::kubernetes::support::{Received, TestCluster};
+use crate::kubernetes::support::TestCluster;
 use controller::lease::Election;
 use daemon::shutdown::Shutdown;
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
@@ -11,6 +11,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use proto::pod::{ANNOTATION_RESTORED, ANNOTATION_REWRITE_IMAGES};
 use serde_json::{Value, json};
+use testkit::fake_cache_node::Received;
 
 fn rewritten(name: &str) -> Value {
     json!({
@@ -258,9 +259,10 @@ async fn secrets_of_service_accounts_are_tried_for_pods_and_templates_that_name_
     let origin = format!("{}/pull", cluster.namespace);
     for repository in ["reg.io:5000/app", "reg.io:5000/night"] {
         let grants_in_cache = cluster.until(repository, async || {
+            let key = (repository.to_owned(), cluster.namespace.clone());
             cluster
                 .cache_node
-                .received(|received| received.grants_in_cache.get(repository).cloned())
+                .received(|received| received.grants_in_cache.get(&key).cloned())
         });
         assert_eq!(grants_in_cache.await.origin, origin, "{repository}");
     }

@@ -1,7 +1,6 @@
 //! Shared setup of the tests against a real API server.
 
 mod api_server;
-mod cache_node;
 mod relay;
 mod rights;
 
@@ -18,8 +17,8 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
 
-pub(crate) use cache_node::{FakeCacheNode, Received};
 pub(crate) use relay::Relay;
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -47,7 +46,9 @@ impl TestCluster {
     pub(crate) async fn with_settings(name: &str, settings: &str) -> Self {
         let server = api_server::ApiServer::start();
         let client = server.client().await;
-        let (cache_node, address) = FakeCacheNode::start().await;
+        let cache_node = FakeCacheNode::start(Behaviour::AdmitsAll).await;
+        cache_node.set_needs_room(Some(false));
+        let address = cache_node.address();
         let namespace = format!("kuik-{name}");
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = format!(

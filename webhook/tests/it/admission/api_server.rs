@@ -11,9 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use testkit::eventually;
+use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
 
 use crate::admission::control_plane::ControlPlane;
-use crate::admission::fake_control::{Behaviour, FakeControl};
 use crate::admission::harness::{ATTEMPTS_MAX, STALL, Webhook, image, reason, watching};
 
 const DIGEST: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
@@ -114,7 +114,7 @@ async fn stored(pods: &Api<Pod>, name: &str) -> Value {
 async fn api_server_accepts_the_patches() {
     let mut control_plane = ControlPlane::start().await;
     let client = control_plane.client.clone();
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     create_proxies(&client).await;
     let webhook = watching(&client, &node).await;
     register(&client, &webhook).await;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use testkit::eventually;
+use testkit::fake_cache_node::{Behaviour, FakeCacheNode, WHY_NOT_READY};
 
 use crate::admission::certificates::CertificateAuthority;
-use crate::admission::fake_control::{Behaviour, FakeControl, WHY_NOT_READY};
 use crate::admission::harness::{Webhook, image, pod, reason, start, start_signed, webhook};
 use crate::admission::relay::Relay;
 
 /// Longest time a pod may wait for the webhook; API servers wait at least two seconds.
-const PATIENCE: Duration = Duration::from_millis(1700);
+const WAIT_MAX: Duration = Duration::from_millis(1700);
 
 /// Creates pods for an API server with this timeout, until one gets `TierSilent` within `limit`. That may take a few
 /// attempts: some answers have to wait for a CPU.
@@ -30,24 +30,24 @@ async fn times_out_within(limit: Duration, seconds: u64, webhook: &Webhook) {
 
 #[tokio::test]
 async fn hanging_cache_nodes_do_not_block_pods() {
-    let node = FakeControl::start(Behaviour::Hangs).await;
+    let node = FakeCacheNode::start(Behaviour::Hangs).await;
     let webhook = webhook(&[&node]).await;
-    times_out_within(PATIENCE, 5, &webhook).await;
+    times_out_within(WAIT_MAX, 5, &webhook).await;
 }
 
 #[tokio::test]
 async fn answer_arrives_within_the_timeout_of_the_api_server() {
-    let node = FakeControl::start(Behaviour::Hangs).await;
+    let node = FakeCacheNode::start(Behaviour::Hangs).await;
     let webhook = webhook(&[&node]).await;
     times_out_within(Duration::from_secs(1), 1, &webhook).await;
 }
 
 #[tokio::test]
 async fn failing_or_missing_cache_nodes_cost_no_time() {
-    let node = FakeControl::start(Behaviour::Refuses).await;
+    let node = FakeCacheNode::start(Behaviour::Refuses).await;
     let refused = webhook(&[&node]).await;
     times_out_within(Duration::from_secs(1), 5, &refused).await;
-    node.set(Behaviour::Miscounts);
+    node.set_behaviour(Behaviour::Miscounts);
     let mut two = pod("nginx");
     two["spec"]["initContainers"] = serde_json::json!([{"name": "setup", "image": "busybox"}]);
     let (created, _took) = refused.create("default", &two).await;
@@ -55,7 +55,7 @@ async fn failing_or_missing_cache_nodes_cost_no_time() {
 
     let absent = start("http://127.0.0.1:1").await;
     absent.serves().await;
-    times_out_within(PATIENCE, 5, &absent).await;
+    times_out_within(WAIT_MAX, 5, &absent).await;
 }
 
 #[tokio::test]
@@ -67,13 +67,13 @@ async fn one_healthy_cache_node_is_enough() {
         Behaviour::SourceUnreachable,
     ];
     for bad in unhealthy {
-        let broken = [FakeControl::start(bad).await, FakeControl::start(bad).await];
-        let good = FakeControl::start(Behaviour::Answers).await;
+        let broken = [FakeCacheNode::start(bad).await, FakeCacheNode::start(bad).await];
+        let good = FakeCacheNode::start(Behaviour::Answers).await;
         let webhook = webhook(&[&broken[0], &broken[1], &good]).await;
         for name in ["nginx", "redis", "postgres", "quay.io/a/b"] {
             let (created, took) = webhook.create("default", &pod(name)).await;
             assert_eq!(image(&created), format!("localhost:7439/{name}"));
-            assert!(took < PATIENCE, "{took:?}");
+            assert!(took < WAIT_MAX, "{took:?}");
         }
     }
 }
@@ -81,19 +81,23 @@ async fn one_healthy_cache_node_is_enough() {
 #[tokio::test]
 async fn hanging_cache_node_is_queried_last() {
     let (hangs, good) = (
-        FakeControl::start(Behaviour::Hangs).await,
-        FakeControl::start(Behaviour::Answers).await,
+        FakeCacheNode::start(Behaviour::Hangs).await,
+        FakeCacheNode::start(Behaviour::Answers).await,
     );
     let webhook = webhook(&[&hangs, &good]).await;
     for number in 0..10 {
         webhook.create("default", &pod(&format!("nginx:{number}"))).await;
     }
-    assert!(hangs.requests().len() <= 3, "{} requests", hangs.requests().len());
+    assert!(
+        hangs.admit_requests().len() <= 3,
+        "{} requests",
+        hangs.admit_requests().len()
+    );
 }
 
 #[tokio::test]
 async fn cache_nodes_that_join_later_are_used_without_a_restart() {
-    let first = FakeControl::start(Behaviour::Answers).await;
+    let first = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&first]).await;
     let admits = async |name: &'static str| {
         eventually(Duration::from_secs(20), name, async || {
@@ -104,15 +108,15 @@ async fn cache_nodes_that_join_later_are_used_without_a_restart() {
     };
     admits("an old node without a list").await;
 
-    let second = FakeControl::start(Behaviour::Answers).await;
+    let second = FakeCacheNode::start(Behaviour::Answers).await;
     first.set_list(5, &[&first, &second]);
-    let probed = async |node: &FakeControl| {
-        let enough = node.probes() + 2;
-        let probed = async || (node.probes() >= enough).then_some(());
+    let probed = async |node: &FakeCacheNode| {
+        let enough = node.received(|received| received.n_probes) + 2;
+        let probed = async || (node.received(|received| received.n_probes) >= enough).then_some(());
         eventually(Duration::from_secs(20), "probes of a node", probed).await;
     };
     probed(&second).await;
-    first.set(Behaviour::Refuses);
+    first.set_behaviour(Behaviour::Refuses);
     admits("the node that joined").await;
 
     // The first node lags behind, and the second has no list yet: neither changes anything.
@@ -124,7 +128,7 @@ async fn cache_nodes_that_join_later_are_used_without_a_restart() {
 
 #[tokio::test]
 async fn reason_of_a_cache_node_that_is_not_ready_is_annotated() {
-    let node = FakeControl::start(Behaviour::NotReady).await;
+    let node = FakeCacheNode::start(Behaviour::NotReady).await;
     let webhook = webhook(&[&node]).await;
     let (created, _took) = webhook.create("default", &pod("nginx")).await;
     assert_eq!(image(&created), "nginx");
@@ -134,11 +138,11 @@ async fn reason_of_a_cache_node_that_is_not_ready_is_annotated() {
 
 #[tokio::test]
 async fn webhook_is_ready_once_a_cache_node_has_answered() {
-    let node = FakeControl::start(Behaviour::NotReady).await;
+    let node = FakeCacheNode::start(Behaviour::NotReady).await;
     let webhook = webhook(&[&node]).await;
     let probes = async |more: usize| {
-        let enough = node.probes() + more;
-        let probed = async || (node.probes() >= enough).then_some(());
+        let enough = node.received(|received| received.n_probes) + more;
+        let probed = async || (node.received(|received| received.n_probes) >= enough).then_some(());
         eventually(Duration::from_secs(20), "probes", probed).await;
     };
     // After two probes, the first one has been evaluated.
@@ -147,11 +151,11 @@ async fn webhook_is_ready_once_a_cache_node_has_answered() {
         webhook.readiness.unready_reasons(),
         ["tier: no cache node has answered yet"]
     );
-    node.set(Behaviour::Answers);
+    node.set_behaviour(Behaviour::Answers);
     tokio::time::timeout(Duration::from_secs(10), webhook.readiness.ready())
         .await
         .unwrap();
-    node.set(Behaviour::NotReady);
+    node.set_behaviour(Behaviour::NotReady);
     probes(2).await;
     assert!(
         webhook.readiness.is_ready(),
@@ -161,8 +165,8 @@ async fn webhook_is_ready_once_a_cache_node_has_answered() {
 
 #[tokio::test]
 async fn dead_connection_is_replaced_before_a_pod_needs_it() {
-    let node = FakeControl::start(Behaviour::Answers).await;
-    let relay = Relay::to(node.address).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
+    let relay = Relay::to(node.address()).await;
     let webhook = start(&relay.url).await;
     webhook.serves().await;
     webhook.readiness.ready().await;
@@ -177,8 +181,9 @@ async fn dead_connection_is_replaced_before_a_pod_needs_it() {
 #[tokio::test]
 async fn cache_nodes_are_queried_with_mutual_tls_once_certificates_exist() {
     let ca = CertificateAuthority::new();
-    let node = FakeControl::start_tls(Behaviour::Answers, &ca).await;
-    let url = format!("https://localhost:{}", node.address.port());
+    let leaf = ca.issue("cache-node.kuik.internal");
+    let node = FakeCacheNode::start_tls(&ca.pem(), &leaf.cert, &leaf.key).await;
+    let url = format!("https://localhost:{}", node.address().port());
     let webhook = start_signed(std::slice::from_ref(&url), true, ca).await;
     webhook.serves().await;
     eventually(Duration::from_secs(10), "an admission", async || {
@@ -189,9 +194,9 @@ async fn cache_nodes_are_queried_with_mutual_tls_once_certificates_exist() {
 
     let stranger = start_signed(&[url], true, CertificateAuthority::new()).await;
     stranger.serves().await;
-    let n_requests = node.requests().len();
+    let n_requests = node.admit_requests().len();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let (created, _took) = stranger.create("default", &pod("nginx")).await;
     assert_eq!(reason(&created).as_deref(), Some("TierSilent"));
-    assert_eq!(node.requests().len(), n_requests);
+    assert_eq!(node.admit_requests().len(), n_requests);
 }

@@ -15,6 +15,7 @@ use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::eventually;
+use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -23,7 +24,6 @@ use tokio_rustls::client::TlsStream;
 use webhook::{Config, Metrics, ProxyCoverage, ProxyDaemonSet};
 
 use crate::admission::certificates::{CertificateAuthority, files_in};
-use crate::admission::fake_control::{Behaviour, FakeControl};
 
 /// If a review takes longer than this, the machine may have stalled and healthy nodes timed out.
 pub const STALL: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ pub struct Webhook {
     pub proxies: watch::Sender<ProxyCoverage>,
     pub ca: CertificateAuthority,
     /// The cache nodes whose behaviour is known.
-    nodes: Vec<FakeControl>,
+    nodes: Vec<FakeCacheNode>,
     dir: TempDir,
 }
 
@@ -47,17 +47,17 @@ pub struct Answer {
 }
 
 /// Starts a webhook with certificate and policy, in front of these nodes.
-pub async fn webhook(nodes: &[&FakeControl]) -> Webhook {
-    let urls: Vec<_> = nodes.iter().map(|node| format!("http://{}", node.address)).collect();
+pub async fn webhook(nodes: &[&FakeCacheNode]) -> Webhook {
+    let urls: Vec<_> = nodes.iter().map(|node| node.url()).collect();
     let webhook = start_signed(&urls, false, CertificateAuthority::new()).await;
     webhook.serves().await;
     webhook.with_nodes(nodes)
 }
 
 /// The same in front of one node, with additional lines in its configuration.
-pub async fn configured(settings: &str, node: &FakeControl) -> Webhook {
+pub async fn configured(settings: &str, node: &FakeCacheNode) -> Webhook {
     let (proxies, known) = watch::channel(ProxyCoverage::Everywhere);
-    let url = format!("http://{}", node.address);
+    let url = node.url();
     let webhook = start_with(
         settings,
         None,
@@ -85,8 +85,8 @@ pub async fn start_signed(nodes: &[String], tls: bool, ca: CertificateAuthority)
 }
 
 /// Starts a webhook that watches the proxies through this client, in front of this node.
-pub async fn watching(client: &kube::Client, node: &FakeControl) -> Webhook {
-    let url = format!("http://{}", node.address);
+pub async fn watching(client: &kube::Client, node: &FakeCacheNode) -> Webhook {
+    let url = node.url();
     let proxies = |shutdown: &Shutdown, readiness: &Readiness| {
         let (gate, tasks) = (readiness.gate("proxies"), shutdown.tasks(Phase::Work));
         webhook::proxies::start(client.clone(), &proxy_daemonset(), gate, Metrics::new(), tasks)
@@ -162,7 +162,7 @@ async fn start_with(
 }
 
 impl Webhook {
-    fn with_nodes(self, nodes: &[&FakeControl]) -> Self {
+    fn with_nodes(self, nodes: &[&FakeCacheNode]) -> Self {
         let nodes = nodes.iter().map(|node| (*node).clone()).collect();
         Self { nodes, ..self }
     }

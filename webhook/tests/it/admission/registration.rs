@@ -9,10 +9,10 @@ use kube::Client;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 use testkit::eventually;
+use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
 
 use crate::admission::api_server::create;
 use crate::admission::control_plane::ControlPlane;
-use crate::admission::fake_control::{Behaviour, FakeControl};
 use crate::admission::harness::{Webhook, image, reason, webhook};
 
 const PRIVATE: &str = "localhost:7439/quay.io/private:1";
@@ -76,7 +76,7 @@ async fn opted_out_pods_get_no_private_image_and_stay_unchanged() {
     let registration = rendered();
     let control_plane = ControlPlane::start().await;
     let client = control_plane.client.clone();
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     for name in ["batch", "kuik"] {
         create(

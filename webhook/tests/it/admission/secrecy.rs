@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use testkit::Log;
+use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
 
-use crate::admission::fake_control::{Behaviour, FakeControl};
 use crate::admission::harness::{image, pod, webhook};
 
 const SECRET: &str = "canary-of-the-pod";
@@ -11,7 +11,7 @@ const SECRET: &str = "canary-of-the-pod";
 #[tokio::test]
 async fn no_log_line_shows_secrets_of_a_pod() {
     let log = Log::start();
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     let mut secretive = pod("nginx");
     secretive["metadata"]["annotations"] = json!({"note": SECRET});
@@ -22,7 +22,7 @@ async fn no_log_line_shows_secrets_of_a_pod() {
         (Behaviour::Refuses, "nginx"),
         (Behaviour::Hangs, "nginx"),
     ] {
-        node.set(behaviour);
+        node.set_behaviour(behaviour);
         let (created, _took) = webhook.create("default", &secretive).await;
         assert_eq!(image(&created), expected);
     }

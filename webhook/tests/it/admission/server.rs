@@ -5,14 +5,14 @@ use std::time::Duration;
 use daemon::shutdown::{Cause, GRACE_DEFAULT};
 use serde_json::json;
 use testkit::eventually;
+use testkit::fake_cache_node::{Behaviour, FakeCacheNode};
 use webhook::ProxyCoverage;
 
-use crate::admission::fake_control::{Behaviour, FakeControl};
 use crate::admission::harness::{Webhook, configured, image, pod, reason, start, webhook};
 
 #[tokio::test]
 async fn pod_is_rewritten_and_otherwise_unchanged() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     let (created, _took) = webhook.create("default", &pod("reg.io:5000/a:1")).await;
     let mut expected = pod("localhost:7439/reg.io-5000/a:1");
@@ -22,14 +22,14 @@ async fn pod_is_rewritten_and_otherwise_unchanged() {
         "original-image-app": "reg.io:5000/a:1",
     });
     assert_eq!(created, expected);
-    let request = &node.requests()[0];
+    let request = &node.admit_requests()[0];
     assert_eq!(request.namespace, "default");
     assert_eq!(request.references, ["reg.io:5000/a:1"]);
 }
 
 #[tokio::test]
 async fn private_image_without_a_grant_is_not_rewritten() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     let (created, _took) = webhook.create("default", &pod("quay.io/private/a")).await;
     assert_eq!(image(&created), "quay.io/private/a");
@@ -42,14 +42,14 @@ async fn private_image_without_a_grant_is_not_rewritten() {
 /// The label excludes a pod from rewriting; it does not open the cache to it.
 #[tokio::test]
 async fn pod_that_opts_out_gets_no_private_image_from_the_cache() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     let mut stranger = pod("localhost:7439/quay.io/private/a");
     stranger["metadata"]["labels"]["kube-image-keeper.enix.io/image-caching-policy"] = json!("ignore");
     let (created, _took) = webhook.create("stranger", &stranger).await;
     assert_eq!(image(&created), "quay.io/private/a");
     assert_eq!(reason(&created).as_deref(), Some("NoGrant"));
-    assert_eq!(node.requests()[0].namespace, "stranger");
+    assert_eq!(node.admit_requests()[0].namespace, "stranger");
     let mut own = stranger.clone();
     own["spec"]["containers"][0]["image"] = json!("quay.io/private/a");
     let (created, _took) = webhook.create("stranger", &own).await;
@@ -58,7 +58,7 @@ async fn pod_that_opts_out_gets_no_private_image_from_the_cache() {
 
 #[tokio::test]
 async fn pods_that_are_not_rewritten_have_a_path_of_their_own() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     let at = "/behind-proxy-core-v1-pod?timeout=5s";
     for untouched in ["nginx", "localhost:7439/quay.io/a:1"] {
@@ -72,7 +72,7 @@ async fn pods_that_are_not_rewritten_have_a_path_of_their_own() {
 
 #[tokio::test]
 async fn dry_run_tells_which_pods_may_fall_back_to_the_cache() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     let mut network = pod("nginx");
     network["spec"]["hostNetwork"] = json!(true);
@@ -95,7 +95,7 @@ async fn dry_run_tells_which_pods_may_fall_back_to_the_cache() {
 
 #[tokio::test]
 async fn without_proxies_nothing_is_rewritten_or_queried() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     for absent in [ProxyCoverage::None, ProxyCoverage::Unknown] {
         webhook.proxies.send(absent).unwrap();
@@ -103,7 +103,7 @@ async fn without_proxies_nothing_is_rewritten_or_queried() {
         assert_eq!(image(&created), "nginx");
         assert_eq!(reason(&created).as_deref(), Some("NoProxy"));
     }
-    assert!(node.requests().is_empty());
+    assert!(node.admit_requests().is_empty());
     webhook.proxies.send(ProxyCoverage::Everywhere).unwrap();
     let (created, _took) = webhook.create("default", &pod("nginx")).await;
     assert_eq!(image(&created), "localhost:7439/nginx");
@@ -111,7 +111,7 @@ async fn without_proxies_nothing_is_rewritten_or_queried() {
 
 #[tokio::test]
 async fn pods_of_kuik_are_not_changed() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     for namespace in ["kuik", "kuik-proxy", "kube-system"] {
         let (created, _took) = webhook.create(namespace, &pod("nginx")).await;
@@ -121,7 +121,7 @@ async fn pods_of_kuik_are_not_changed() {
 
 #[tokio::test]
 async fn invalid_reviews_are_refused_with_a_reason() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     let table: [(&str, &[u8], u16); 6] = [
         ("POST /mutate-core-v1-pod", b"", 400),
@@ -142,7 +142,7 @@ async fn invalid_reviews_are_refused_with_a_reason() {
 
 #[tokio::test]
 async fn policy_is_reloaded_unless_it_is_invalid() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     std::fs::write(webhook.policy_file(), "ignored_images = [\"^nginx\"]").unwrap();
     eventually(Duration::from_secs(10), "the new policy", async || {
@@ -159,8 +159,8 @@ async fn policy_is_reloaded_unless_it_is_invalid() {
 
 #[tokio::test]
 async fn not_ready_without_a_certificate() {
-    let node = FakeControl::start(Behaviour::Answers).await;
-    let webhook = start(&format!("http://{}", node.address)).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
+    let webhook = start(&node.url()).await;
     let reasons = webhook.readiness.unready_reasons();
     assert!(reasons[0].starts_with("certificate: "), "{reasons:?}");
     assert!(webhook.connect().await.is_err());
@@ -193,21 +193,21 @@ async fn creations_until_excluded(webhook: &Webhook) -> Option<usize> {
 
 #[tokio::test]
 async fn repeatedly_recreated_pod_is_not_rewritten() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     assert_eq!(creations_until_excluded(&webhook).await, Some(6));
 }
 
 #[tokio::test]
 async fn replicas_lowers_the_threshold_for_loops() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = configured("replicas = 2", &node).await;
     assert_eq!(creations_until_excluded(&webhook).await, Some(3));
 }
 
 #[tokio::test]
 async fn proxy_port_is_the_port_in_rewritten_images() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = configured("proxy_port = 7440", &node).await;
     let (created, _took) = webhook.create("default", &pod("nginx")).await;
     assert_eq!(image(&created), "localhost:7440/nginx");
@@ -215,7 +215,7 @@ async fn proxy_port_is_the_port_in_rewritten_images() {
 
 #[tokio::test]
 async fn webhook_answers_for_a_while_after_sigterm() {
-    let node = FakeControl::start(Behaviour::Answers).await;
+    let node = FakeCacheNode::start(Behaviour::Answers).await;
     let webhook = webhook(&[&node]).await;
     webhook.shutdown.begin(Cause::Signal("SIGTERM"));
     assert!(!webhook.readiness.is_ready());

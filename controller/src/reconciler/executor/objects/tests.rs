@@ -8,9 +8,10 @@ use axum::extract::State as Stored;
 use axum::routing::patch;
 use axum::{Json, Router};
 use kube::Client;
+use testkit::fake_cache_node::FakeCacheNode;
 
 use super::*;
-use crate::cache_nodes::fake::FakeNode;
+use crate::cache_nodes::CacheNodes;
 use crate::config::Architectures;
 use crate::plan::action::Action;
 use crate::plan::{Policy, plan};
@@ -57,7 +58,7 @@ async fn status_planned_before_a_check_does_not_reset_its_time() {
     let check = of(|action| matches!(action, Action::Update { .. }));
     let status = of(|action| matches!(action, Action::RepositoryStatus { .. }));
     let object = Arc::new(Mutex::new(repository));
-    let executor = Executor::new(api_server(&object), FakeNode::client(&[&FakeNode::default()]));
+    let executor = Executor::new(api_server(&object), CacheNodes::of_fakes(&[&FakeCacheNode::default()]));
     for action in [check, status] {
         executor.execute(action).await.unwrap();
     }
