@@ -12,10 +12,10 @@ mod view;
 
 use std::sync::Arc;
 
+use node_client::NodeClient;
 use raft::MetaHandle;
 use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
-use upstream::NodeClient;
 
 use crate::worker::Workers;
 pub(crate) use address::{AddressPattern, PeerAddress};

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use daemon::task::TaskSet;
 use meta::ReadError;
+use node_client::NodeClient;
 use proto::node_list::{KnownNodes, ListedNode, NodeList};
 use raft::MetaHandle;
 use tokio::sync::watch;
-use upstream::NodeClient;
 
 use super::node_list::{leaving_nodes, node_list};
 use super::view::{Ordinal, Peer, PeerView};
