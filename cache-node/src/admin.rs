@@ -1,28 +1,47 @@
 //! The commands of `kuik-cache-node` for administrators. `kuik` runs them where a cache node runs, so that they have
-//! its certificate. Each command has a module with its arguments and its output; the leader's part is in
-//! [`crate::api`].
+//! its certificate. [`admin_commands`] defines the arguments that both binaries share. Each command or family has a
+//! module here with its request and its output; the leader's part is in [`crate::api`].
 
-pub(crate) mod backup;
+mod backup;
+mod blobs;
 pub(crate) mod finalize_upgrade;
-pub(crate) mod fsck;
+mod fsck;
 pub(crate) mod leader_request;
-pub(crate) mod object_store;
-pub(crate) mod pin_and_remove;
-pub(crate) mod recover;
+mod pin_and_remove;
+mod recover;
 
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use admin_commands::{AdminCommand, CheckStore, MoveBlobs, Restore, TakeOverStore};
+use clap::{Args, Subcommand};
 use daemon::runtime::{self, Failure};
 use daemon::shutdown::{Cause, Ended};
 
 use crate::config::Config;
+use pin_and_remove::Change;
 
-/// A command for administrators, as a subcommand of `kuik-cache-node`.
+/// A subcommand of `kuik-cache-node`.
 #[derive(Subcommand)]
-pub enum AdminCommand {
+pub enum NodeCommand {
+    /// The commands that `kuik` offers under the same names.
+    #[command(flatten)]
+    Shared(AdminCommand<ConfigFile>),
+    // These variants have no doc comments, so that their help texts are those of `admin_commands`.
+    CheckStore(CheckStore<blobs::OptionalConfigFile>),
+    MoveBlobs(MoveBlobs<ConfigFile>),
+    TakeOverStore(TakeOverStore<ConfigFile>),
+    /// Write the replicated state of this node to standard output; the node may be running
+    ///
+    /// A backup has manifests, tags, desired images, grants and encrypted credentials, but no blobs. Exits with 0 if it
+    /// is complete.
+    Backup(backup::BackupArguments),
+    /// Add the images of a backup, which is read from standard input, to the cluster
+    ///
+    /// The cluster needs a quorum for that. With --force, this node restarts with the backup instead, and the other
+    /// nodes follow it.
+    Restore(Restore<backup::RestoreArguments>),
     /// Check the replicated state of a stopped node for corruption
     ///
     /// Recomputes all derived data from the records and prints what differs. Changes nothing. Exits with 0 if the state
@@ -32,87 +51,137 @@ pub enum AdminCommand {
         #[arg(long, value_name = "DIR")]
         data: PathBuf,
     },
-    #[command(flatten)]
-    Backup(backup::Command),
-    #[command(flatten)]
-    Images(pin_and_remove::Command),
-    #[command(flatten)]
-    ObjectStore(object_store::Command),
-    /// Show why the cluster has no quorum, and recover it without the lost disks
-    ///
-    /// Prints the state of each node. Changes nothing without --apply, and nothing if the cluster has a leader. Connects to
-    /// the running nodes as the node of this configuration.
-    Recover {
-        /// Configuration file (TOML)
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-        /// Recover the cluster now, from the best remaining node
-        #[arg(long, requires = "lost")]
-        apply: bool,
-        /// The nodes whose disks are permanently lost, such as 1,2: exactly the nodes that this command names without --apply
-        #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "apply")]
-        lost: Vec<String>,
-    },
-    /// Finalize an upgrade: end its rollback window of 15 minutes, and use the features of the new version now
-    ///
-    /// Without this command, the cluster does so 15 minutes after its last node was upgraded. The previous version then
-    /// no longer starts on this data. Connects to the running cluster as the node of this configuration.
-    #[command(alias = "settle")]
-    FinalizeUpgrade {
-        /// Configuration file (TOML)
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-    },
 }
 
-impl AdminCommand {
+/// Selects the node as which a command connects to the cluster.
+#[derive(Debug, Args)]
+pub struct ConfigFile {
+    /// Configuration file (TOML) of the node as which the command connects to the cluster
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+}
+
+impl ConfigFile {
+    fn load(&self) -> Result<Config, Failure> {
+        Config::load(&self.config).map_err(Failure::bad_start)
+    }
+}
+
+impl NodeCommand {
     /// Runs the command, prints its result, and returns the exit code.
     pub fn run(self) -> ExitCode {
         match self {
+            Self::Shared(command) => print(run_shared(command)),
+            Self::CheckStore(arguments) => print(blobs::check_store(arguments)),
+            Self::MoveBlobs(arguments) => print(blobs::move_blobs(arguments)),
+            Self::TakeOverStore(arguments) => print(blobs::take_over_store(arguments)),
+            Self::Backup(arguments) => backup::backup(&arguments),
+            Self::Restore(arguments) => backup::restore(&arguments),
             Self::Fsck { data } => fsck::run(&data),
-            Self::Backup(command) => backup::run(&command),
-            Self::Images(command) => runtime::run(pin_and_remove::run(command)),
-            Self::ObjectStore(command) => runtime::run(object_store::run(command)),
-            Self::Recover { config, apply, lost } => runtime::run(recover(config, apply.then_some(lost))),
-            Self::FinalizeUpgrade { config } => runtime::run(finalize_upgrade(config)),
         }
     }
 }
 
-async fn recover(config: PathBuf, lost: Option<Vec<String>>) -> Result<Ended, Failure> {
-    let config = Config::load(&config).map_err(Failure::bad_start)?;
-    let recovery = recover::recover(&config, lost.as_deref()).await;
-    let recovery = recovery.map_err(Failure::failed)?;
-    write!(std::io::stdout(), "{recovery}").map_err(Failure::failed)?;
-    Ok(done())
-}
-
-async fn finalize_upgrade(config: PathBuf) -> Result<Ended, Failure> {
-    let config = Config::load(&config).map_err(Failure::bad_start)?;
-    let level = finalize_upgrade::settle(&config).await.map_err(Failure::failed)?;
-    writeln!(
-        std::io::stdout(),
-        "all nodes of the cluster now use feature level {level}"
-    )
-    .map_err(Failure::failed)?;
-    Ok(done())
-}
-
-fn done() -> Ended {
-    Ended {
-        cause: Cause::Requested("done"),
-        still_running: Vec::new(),
+async fn run_shared(command: AdminCommand<ConfigFile>) -> Result<String, Failure> {
+    let config = &command.target().load()?;
+    match command {
+        AdminCommand::Pin(pin) => pin_and_remove::change(config, Change::Pin, &pin.images).await,
+        AdminCommand::Unpin(unpin) => pin_and_remove::change(config, Change::Unpin, &unpin.images).await,
+        AdminCommand::Remove(remove) => pin_and_remove::change(config, Change::Remove, &remove.images).await,
+        AdminCommand::Gc(_) => pin_and_remove::gc(config).await,
+        AdminCommand::Recover(arguments) => {
+            let recovery = recover::recover(config, arguments.apply.then_some(&arguments.lost[..])).await;
+            Ok(recovery.map_err(Failure::failed)?.to_string())
+        }
+        AdminCommand::FinalizeUpgrade(_) => {
+            let level = finalize_upgrade::finalize_upgrade(config)
+                .await
+                .map_err(Failure::failed)?;
+            Ok(format!("all nodes of the cluster now use feature level {level}"))
+        }
     }
+}
+
+/// Runs a command, and prints the lines that it returns.
+fn print(command: impl Future<Output = Result<String, Failure>>) -> ExitCode {
+    runtime::run(async {
+        let text = command.await?;
+        writeln!(std::io::stdout(), "{}", text.trim_end()).map_err(Failure::failed)?;
+        Ok(Ended {
+            cause: Cause::Requested("done"),
+            still_running: Vec::new(),
+        })
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::FromArgMatches;
+
     use super::*;
+
+    /// Each command with and without its flags, as the binaries of all releases accept it.
+    const COMMAND_LINES: [&str; 16] = [
+        "pin docker.io/library/nginx:1 quay.io/a/b:2",
+        "unpin docker.io/library/nginx:1",
+        "remove docker.io/library/nginx:1",
+        "gc",
+        "recover",
+        "recover --apply --lost=1,2",
+        "settle",
+        "check-store",
+        "check-store s3://images/kuik",
+        "move-blobs --to=store",
+        "move-blobs --to=nodes --force",
+        "take-over-store",
+        "take-over-store --force",
+        "backup",
+        "restore",
+        "restore --force",
+    ];
+
+    fn binary() -> clap::Command {
+        NodeCommand::augment_subcommands(clap::Command::new("kuik-cache-node"))
+    }
+
+    #[test]
+    fn command_lines_that_kuik_sends_round_trip() {
+        let mut tested = BTreeSet::from(["fsck".to_owned()]);
+        for line in COMMAND_LINES {
+            let words = format!("kuik-cache-node {line} --config node.toml");
+            let matches = binary().try_get_matches_from(words.split(' ')).unwrap();
+            tested.extend(matches.subcommand_name().map(str::to_owned));
+            let command_line = match NodeCommand::from_arg_matches(&matches).unwrap() {
+                NodeCommand::Shared(command) => command.command_line(),
+                NodeCommand::CheckStore(arguments) => arguments.command_line(),
+                NodeCommand::MoveBlobs(arguments) => arguments.command_line(),
+                NodeCommand::TakeOverStore(arguments) => arguments.command_line(),
+                NodeCommand::Backup(_) => admin_commands::backup_command_line(),
+                NodeCommand::Restore(arguments) => arguments.command_line(),
+                NodeCommand::Fsck { .. } => panic!("kuik does not run fsck"),
+            };
+            assert_eq!(command_line.join(" "), line);
+        }
+        let all = binary()
+            .get_subcommands()
+            .map(|command| command.get_name().to_owned())
+            .collect();
+        assert_eq!(tested, all, "add the new command to COMMAND_LINES");
+    }
+
+    #[test]
+    fn only_the_check_of_a_given_url_needs_no_configuration() {
+        for line in COMMAND_LINES {
+            let parsed = binary().try_get_matches_from(format!("kuik-cache-node {line}").split(' '));
+            assert_eq!(parsed.is_ok(), line == "check-store s3://images/kuik", "{line}");
+        }
+    }
 
     #[test]
     fn reference_page_is_current() {
-        let program = AdminCommand::augment_subcommands(clap::Command::new("kuik-cache-node"));
-        let text = testkit::reference::commands(program, &["config"]);
+        let text = testkit::reference::commands(binary(), &["config"]);
         testkit::reference::assert_current("docs/reference/cli-cache-node.md", &text);
     }
 }

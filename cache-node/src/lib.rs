@@ -37,14 +37,9 @@ mod request;
 mod retries;
 mod sources;
 
-pub use admin::AdminCommand;
-pub use admin::backup::job::{BackupJobError, Restored, SavedBackup, restore_backup, save_backup};
-pub use admin::backup::restore::{restore_on_disk, restore_on_node};
-pub use admin::finalize_upgrade::settle;
+pub use admin::NodeCommand;
+pub use admin::finalize_upgrade::finalize_upgrade;
 pub use admin::leader_request::LeaderRequestError;
-pub use admin::object_store::request::{move_blobs, take_over_store};
-pub use admin::pin_and_remove::request::{ImageChange, UnchangedImages, change_images, collect_garbage};
-pub use admin::recover::{RecoverError, Recovery, recover};
 pub use config::Config;
 pub use node::{StartError, start};
 pub use object_store_client::{BucketError, try_store};

@@ -1,12 +1,157 @@
-//! The subcommands, one module each. To add one, define its arguments in [`crate::args`], and call it from [`crate::main`].
+//! The subcommands of `kuik`. Each command or family has a module with its arguments.
+//!
+//! To add a command that runs on this machine, add a module, a variant of [`Command`], and a line in [`Command::run`].
+//! A command that a cache node must run belongs in [`admin_commands`] instead, and needs no change here.
 
-pub(crate) mod backup;
-pub(crate) mod blobs;
-pub(crate) mod explain;
-pub(crate) mod finalize_upgrade;
-pub(crate) mod images;
-pub(crate) mod pin_and_remove;
-pub(crate) mod recover;
+mod backup;
+mod blobs;
+mod explain;
+mod images;
+mod pin_and_remove;
+mod recover;
 pub(crate) mod status;
-pub(crate) mod up;
-pub(crate) mod warm;
+mod up;
+mod warm;
+
+use admin_commands::{AdminCommand, Restore};
+use clap::{Parser, Subcommand};
+use daemon::runtime::Failure;
+use daemon::shutdown::Ended;
+
+use crate::args::{ClusterArguments, QueryArguments};
+use crate::local::demo;
+use crate::target::node_command;
+use pin_and_remove::Change;
+
+/// A container image cache that keeps serving images when registries, nodes or disks fail.
+#[derive(Debug, Parser)]
+#[command(name = "kuik", version, propagate_version = true)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a cluster of cache nodes and a proxy on this machine
+    Up(up::args::UpArguments),
+    /// Show the nodes, the leader, missing replicas and current downloads of a running cluster
+    Status(QueryArguments),
+    /// List the cached images of a running cluster
+    Images(QueryArguments),
+    /// Show whether an image is cached, on which nodes, where each blob came from, and why
+    Explain(explain::ExplainArguments),
+    /// Fetch images now, and wait until they are cached; they then stay like any image that was pulled
+    Warm(warm::WarmArguments),
+    #[command(flatten)]
+    Admin(AdminCommand<ClusterArguments>),
+    /// Check an object store, or move the blobs to or from it
+    #[command(subcommand)]
+    Blobs(blobs::BlobsCommand),
+    /// Back up the metadata of a running cluster: manifests, tags, pins, grants and encrypted credentials
+    Backup(backup::BackupArguments),
+    /// Add the images of a backup to a running cluster
+    Restore(Restore<backup::BackupArguments>),
+    /// Serve the sample images of `kuik up --demo`
+    #[command(hide = true)]
+    DemoSource(up::args::DemoSourceArguments),
+}
+
+impl Command {
+    pub(crate) async fn run(self) -> Result<Ended, Failure> {
+        match self {
+            Self::Up(arguments) => up::run(arguments).await,
+            Self::Status(arguments) => status::run(arguments).await,
+            Self::Images(arguments) => images::run(arguments).await,
+            Self::Explain(arguments) => explain::run(arguments).await,
+            Self::Warm(arguments) => warm::run(arguments).await,
+            Self::Admin(AdminCommand::Pin(images)) => pin_and_remove::run(Change::Pin, images).await,
+            Self::Admin(AdminCommand::Unpin(images)) => pin_and_remove::run(Change::Unpin, images).await,
+            Self::Admin(AdminCommand::Remove(images)) => pin_and_remove::run(Change::Remove, images).await,
+            Self::Admin(AdminCommand::Recover(arguments)) => recover::run(arguments).await,
+            // `gc` and `finalize-upgrade` need no preparation on this machine.
+            Self::Admin(command) => node_command::run_on_any_node(command.target(), &command.command_line()).await,
+            Self::Blobs(command) => blobs::run(command).await,
+            Self::Backup(arguments) => backup::backup(arguments).await,
+            Self::Restore(arguments) => backup::restore(arguments).await,
+            Self::DemoSource(arguments) => demo::serve(arguments.listen, arguments.exit_with_stdin).await,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    fn error_of(arguments: &[&str]) -> String {
+        let parsed = Arguments::try_parse_from([&["kuik"], arguments].concat());
+        parsed.unwrap_err().to_string()
+    }
+
+    #[test]
+    fn arguments_are_consistent() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn errors_name_the_wrong_argument() {
+        assert!(error_of(&["up", "--nodes", "0"]).contains("0 is not in 1..=9"));
+        assert!(error_of(&["up", "--upstream", "quay.io"]).contains("HOST=URL"));
+        for rule in [
+            "quay.io=http://alice:s3cret@a.test",
+            "http://alice:s3cret@a.test=http://a.test",
+        ] {
+            let error = error_of(&["up", "--upstream", rule]);
+            assert!(!error.contains("s3cret"), "{error}");
+        }
+        let error = error_of(&["up", "--blobs", "s3://key:s3cret@images"]);
+        assert!(error.contains("environment") && !error.contains("s3cret"), "{error}");
+        assert!(error_of(&["blobs", "move", "--to", "s3"]).contains("store, nodes or both"));
+        for ports in ["20000", "20000-100", "0-10", "1-70000", "a-b"] {
+            assert!(error_of(&["up", "--ports", ports]).contains("such as 20000-31999"));
+        }
+        assert!(error_of(&["up", "--listen", "7439"]).contains("such as 127.0.0.1:7439"));
+        assert!(error_of(&["up", "--listen", "localhost:port"]).contains("such as 127.0.0.1:7439"));
+        assert!(error_of(&["up", "--replicas", "3"]).contains("--replicas"));
+        assert!(error_of(&["explain", "No Image"]).contains("<IMAGE>"));
+        assert!(error_of(&["explain", "NGINX"]).contains("lower-case"));
+        assert!(error_of(&["status", "--output", "yaml"]).contains("possible values: text, json"));
+    }
+
+    #[test]
+    fn upstream_can_be_repeated() {
+        let up = [
+            "kuik",
+            "up",
+            "--upstream",
+            "a.example=http://127.0.0.1:1",
+            "--upstream",
+            "b.example=https://b",
+        ];
+        let Command::Up(up) = Arguments::try_parse_from(up).unwrap().command else {
+            panic!("not up")
+        };
+        assert_eq!(up.upstream.len(), 2);
+        assert_eq!(up.listen, "127.0.0.1:7439".parse().unwrap());
+    }
+
+    #[test]
+    fn reference_page_is_current() {
+        let common = ["data", "namespace", "context", "kubeconfig"];
+        let text = testkit::reference::commands(Arguments::command(), &common);
+        testkit::reference::assert_current("docs/reference/cli.md", &text);
+    }
+
+    #[test]
+    fn renamed_command_keeps_its_old_name() {
+        for name in ["finalize-upgrade", "settle"] {
+            let arguments = Arguments::try_parse_from(["kuik", name]).unwrap();
+            assert!(matches!(
+                arguments.command,
+                Command::Admin(AdminCommand::FinalizeUpgrade(_))
+            ));
+        }
+    }
+}

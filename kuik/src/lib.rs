@@ -15,10 +15,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches};
 use daemon::runtime;
 
-use args::{Arguments, Command};
-use commands::pin_and_remove::{self, Change};
-use commands::{backup, blobs, explain, finalize_upgrade, images, recover, status, up, warm};
-use local::demo;
+use commands::Arguments;
 
 /// Parses the arguments of the process. If they are wrong, it prints the usage under the name that the binary was
 /// called by, and exits.
@@ -38,22 +35,6 @@ pub fn main() -> ExitCode {
         if std::env::var_os(daemon::telemetry::LOG_ENV).is_some() {
             daemon::telemetry::init().map_err(runtime::Failure::bad_start)?;
         }
-        match arguments.command {
-            Command::Up(arguments) => up::run(arguments).await,
-            Command::Status(arguments) => status::run(arguments).await,
-            Command::Images(arguments) => images::run(arguments).await,
-            Command::Explain(arguments) => explain::run(arguments).await,
-            Command::FinalizeUpgrade(arguments) => finalize_upgrade::run(arguments).await,
-            Command::Pin(arguments) => pin_and_remove::change(Change::Pin, arguments).await,
-            Command::Unpin(arguments) => pin_and_remove::change(Change::Unpin, arguments).await,
-            Command::Remove(arguments) => pin_and_remove::change(Change::Remove, arguments).await,
-            Command::Warm(arguments) => warm::run(arguments).await,
-            Command::Gc(arguments) => pin_and_remove::collect(arguments).await,
-            Command::Blobs(command) => blobs::run(command).await,
-            Command::Recover(arguments) => recover::run(arguments).await,
-            Command::Backup(arguments) => backup::backup(arguments).await,
-            Command::Restore { backup, force } => backup::restore(backup, force).await,
-            Command::DemoSource(arguments) => demo::serve(arguments.listen, arguments.exit_with_stdin).await,
-        }
+        arguments.command.run().await
     })
 }

@@ -1,7 +1,6 @@
 //! The commands `backup` and `restore`, on the machine of a node.
 
-pub(crate) mod job;
-pub(crate) mod restore;
+mod job;
 
 use std::error::Error;
 use std::io::{self, BufReader, BufWriter};
@@ -9,62 +8,59 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use admin_commands::Restore;
+use clap::Args;
 use daemon::runtime::one_line;
-use raft::{DataDir, DataDirError};
+use raft::{DataDir, DataDirError, Unpacked};
 
+use super::ConfigFile;
 use crate::config::Config;
+use crate::node::consensus;
 use job::Restored;
 
 const FAILED: u8 = 1;
 
-#[derive(Subcommand)]
-pub enum Command {
-    /// Write the replicated state of this node to standard output; the node may run
-    ///
-    /// A backup has manifests, tags, desired images, grants and encrypted credentials, but no blobs. Exits with 0 if it is
-    /// complete.
-    Backup {
-        /// Configuration file (TOML)
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-        /// Save the state of the running cluster in this directory instead, as a file with the present time in its name
-        #[arg(long, value_name = "DIR")]
-        to: Option<PathBuf>,
-        /// Number of backups to keep in that directory; older ones are deleted
-        #[arg(long, value_name = "N", requires = "to", default_value = "7")]
-        keep: NonZeroUsize,
-    },
-    /// Add the images of a backup, which is read from standard input, to the cluster
-    ///
-    /// The cluster needs a quorum for that. With --force, this node restarts with the backup instead, and the other nodes follow it.
-    Restore {
-        /// Configuration file (TOML)
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-        /// Send this backup, or the newest one in this directory, to the running cluster instead
-        ///
-        /// The present state is saved beside it first.
-        #[arg(long, value_name = "PATH")]
-        from: Option<PathBuf>,
-        /// Replace the state with the backup, and forget the images that the backup lacks
-        #[arg(long)]
-        force: bool,
-    },
+#[derive(Debug, Args)]
+pub struct BackupArguments {
+    #[command(flatten)]
+    node: ConfigFile,
+    /// Save the state of the running cluster in this directory instead, as a file with the current time in its name
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+    /// Number of backups to keep in that directory; older backups are deleted
+    #[arg(long, value_name = "N", requires = "to", default_value = "7")]
+    keep: NonZeroUsize,
 }
 
-/// Runs the command, and prints its result to standard error.
-pub(crate) fn run(command: &Command) -> ExitCode {
-    let result = match command {
-        Command::Backup { config, to, keep } => match to {
-            Some(directory) => save(config, directory, *keep),
-            None => backup(config),
-        },
-        Command::Restore { config, from, force } => match from {
-            Some(path) => send(config, path, *force),
-            None => restore(config, *force),
-        },
-    };
+#[derive(Debug, Args)]
+pub struct RestoreArguments {
+    #[command(flatten)]
+    node: ConfigFile,
+    /// Send this backup, or the newest backup in this directory, to the running cluster instead
+    ///
+    /// The current state is saved beside it first.
+    #[arg(long, value_name = "PATH")]
+    from: Option<PathBuf>,
+}
+
+pub(super) fn backup(arguments: &BackupArguments) -> ExitCode {
+    let BackupArguments { node, to, keep } = arguments;
+    print(match to {
+        Some(directory) => save(&node.config, directory, *keep),
+        None => write_to_output(&node.config),
+    })
+}
+
+pub(super) fn restore(arguments: &Restore<RestoreArguments>) -> ExitCode {
+    let RestoreArguments { node, from } = &arguments.target;
+    print(match from {
+        Some(path) => send(&node.config, path, arguments.force),
+        None => restore_from_input(&node.config, arguments.force),
+    })
+}
+
+/// Prints the result to standard error, since standard output may carry a backup.
+fn print(result: Result<String, Box<dyn Error>>) -> ExitCode {
     match result {
         Ok(message) => {
             eprintln!("{message}");
@@ -77,7 +73,7 @@ pub(crate) fn run(command: &Command) -> ExitCode {
     }
 }
 
-fn backup(config: &Path) -> Result<String, Box<dyn Error>> {
+fn write_to_output(config: &Path) -> Result<String, Box<dyn Error>> {
     let data = Config::load(config)?.data_dir;
     let index = raft::backup(&data, &mut BufWriter::new(io::stdout().lock()))?;
     Ok(format!("saved the present state, up to log entry {index}"))
@@ -112,12 +108,14 @@ fn runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-fn restore(config: &Path, force: bool) -> Result<String, Box<dyn Error>> {
+/// Sends the backup to the node if it is running. Otherwise replaces the state on its disk, which requires `force`.
+fn restore_from_input(config: &Path, force: bool) -> Result<String, Box<dyn Error>> {
     let config = Config::load(config)?;
     if matches!(DataDir::open(&config.data_dir), Err(DataDirError::InUse { .. })) {
-        let restoring = restore::restore_on_node(&config, tokio::io::stdin(), force);
+        let restoring = job::send(&config, config.own_address().grpc_address(), tokio::io::stdin(), force);
         return Ok(result(runtime()?.block_on(restoring)?));
     }
-    restore::restore_on_disk(&config, &mut BufReader::new(io::stdin().lock()), force)?;
+    let backup = Unpacked::read(&config.data_dir, &mut BufReader::new(io::stdin().lock()))?;
+    backup.replace_state(&consensus::settings(&config), force)?;
     Ok("the cluster continues with the backup if this node starts within two minutes".to_owned())
 }

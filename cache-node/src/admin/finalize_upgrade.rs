@@ -10,10 +10,10 @@ use crate::config::Config;
 ///
 /// # Errors
 /// [`LeaderRequestError`] if a node runs an older version, or no leader responds.
-pub async fn settle(config: &Config) -> Result<u32, LeaderRequestError> {
-    let settled = ask_leader(
+pub async fn finalize_upgrade(config: &Config) -> Result<u32, LeaderRequestError> {
+    let reply = ask_leader(
         config,
         |mut leader| async move { leader.settle(SettleRequest {}).await },
     );
-    Ok(settled.await?.feature_level)
+    Ok(reply.await?.feature_level)
 }

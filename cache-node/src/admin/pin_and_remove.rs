@@ -1,96 +1,80 @@
-//! The commands that change which images stay in the cache, on the machine of a node.
+//! The commands `pin`, `unpin`, `remove` and `gc`: change which images stay in the cache.
 
-pub(crate) mod request;
+use std::time::Duration;
 
-use std::io::Write;
-use std::path::PathBuf;
-
-use clap::{Args, Subcommand};
 use daemon::runtime::Failure;
-use daemon::shutdown::Ended;
 use oci::ImageReference;
+use proto::v1::{ChangeImagesReply, ChangeImagesRequest};
 
+use super::leader_request::ask_leader;
 use crate::config::Config;
-use request::{ImageChange, UnchangedImages, change_images, collect_garbage};
 
-#[derive(Subcommand)]
-pub enum Command {
-    /// Fetch images and keep them, whether or not they are used
-    Pin(Images),
-    /// Unpin images, so that they can expire
-    Unpin(Images),
-    /// Remove images that are not needed any more
-    ///
-    /// They are still served for `storage.unused_grace_seconds`, an hour by default, and stay if they are pulled until then.
-    Remove(Images),
-    /// Reclaim the space of removed images now
-    Gc {
-        /// Configuration file (TOML)
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-    },
+/// Pause before a requested GC run. By then the controllers have reported CachedImages that were just deleted, and the
+/// nodes have processed their latest pulls, which would otherwise make them store a removed image again.
+const GC_DELAY: Duration = Duration::from_secs(3);
+
+/// A change of how long images stay.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Change {
+    Pin,
+    Unpin,
+    Remove,
 }
 
-#[derive(Args)]
-pub struct Images {
-    /// Configuration file (TOML)
-    #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// Images as in a pod's spec, such as nginx:1.27
-    #[arg(required = true, value_name = "IMAGE", value_parser = image)]
-    images: Vec<ImageReference>,
-}
-
-fn image(text: &str) -> Result<ImageReference, String> {
-    let parsed = ImageReference::bare(text).parse::<ImageReference>();
-    parsed.map_err(|error| daemon::runtime::one_line(&error))
-}
-
-/// Runs the command, and prints what it did.
-pub(crate) async fn run(command: Command) -> Result<Ended, Failure> {
-    let text = match command {
-        Command::Pin(images) => change(images, ImageChange::Pin).await?,
-        Command::Unpin(images) => change(images, ImageChange::Unpin).await?,
-        Command::Remove(images) => change(images, ImageChange::Remove).await?,
-        Command::Gc { config } => {
-            let config = Config::load(&config).map_err(Failure::bad_start)?;
-            collected(collect_garbage(&config).await.map_err(Failure::failed)?)
-        }
+/// Changes which images stay, and returns a line for each image.
+pub(super) async fn change(config: &Config, change: Change, images: &[ImageReference]) -> Result<String, Failure> {
+    let mut request = ChangeImagesRequest::default();
+    let names = match change {
+        Change::Pin => &mut request.pin,
+        Change::Unpin => &mut request.unpin,
+        Change::Remove => &mut request.remove,
     };
-    write!(std::io::stdout(), "{text}").map_err(Failure::failed)?;
-    Ok(super::done())
+    names.extend(images.iter().map(ImageReference::canonical));
+    Ok(report(change, images, &send(config, &request).await?))
 }
 
-fn collected(figures: Option<(u64, u64)>) -> String {
-    let blobs = match figures {
-        Some((0, _)) => return "no removed or expired image is left\n".to_owned(),
-        Some((1, bytes)) => format!("1 image ({})", proto::units::size(bytes)),
-        Some((n_images, bytes)) => format!("{n_images} images ({})", proto::units::size(bytes)),
+/// Reclaims the space of all removed images immediately.
+pub(super) async fn gc(config: &Config) -> Result<String, Failure> {
+    tokio::time::sleep(GC_DELAY).await;
+    let request = ChangeImagesRequest {
+        collect: true,
+        ..ChangeImagesRequest::default()
+    };
+    let reply = send(config, &request).await?;
+    let size = proto::units::size(reply.collected_bytes);
+    let images = match reply.n_collected {
+        Some(0) => return Ok("no removed or expired image is left".to_owned()),
+        Some(1) => format!("1 image ({size})"),
+        Some(n_images) => format!("{n_images} images ({size})"),
+        // The leader's scan takes too long to wait for its figures.
         None => "removed images".to_owned(),
     };
-    format!("the cache nodes delete the blobs of {blobs} within half a minute\n")
+    Ok(format!(
+        "the cache nodes delete the blobs of {images} within half a minute"
+    ))
 }
 
-async fn change(images: Images, change: ImageChange) -> Result<String, Failure> {
-    let config = Config::load(&images.config).map_err(Failure::bad_start)?;
-    let unchanged = change_images(&config, change, &images.images).await;
-    Ok(report(change, &images.images, &unchanged.map_err(Failure::failed)?))
+async fn send(config: &Config, request: &ChangeImagesRequest) -> Result<ChangeImagesReply, Failure> {
+    let reply = ask_leader(config, |mut leader| async move {
+        leader.change_images(request.clone()).await
+    });
+    reply.await.map_err(Failure::failed)
 }
 
-fn report(change: ImageChange, images: &[ImageReference], unchanged: &UnchangedImages) -> String {
+fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) -> String {
     let line = |image: &ImageReference| {
         let name = image.canonical();
-        let (is_kept, is_unknown) = (unchanged.kept.contains(&name), unchanged.unknown.contains(&name));
+        let (is_kept, is_unknown) = (reply.kept.contains(&name), reply.unknown.contains(&name));
         let result = match change {
             _ if is_kept && image.digest.is_some() => {
                 "stays, since a tag has it, perhaps as an earlier version, or it is pinned: remove the tag, or unpin it"
             }
             _ if is_kept => "stays, since it is pinned or used by the cluster; kuik unpin ends a pin",
-            ImageChange::Unpin if is_unknown => "was not pinned; kuik images shows pinned tags as desired",
+            Change::Unpin if is_unknown => "was not pinned; kuik images shows pinned tags as desired",
             _ if is_unknown => "is not cached",
-            ImageChange::Pin => "is pinned, and fetched in the background if it exists; kuik warm waits for that",
-            ImageChange::Unpin => "is not pinned any more",
-            ImageChange::Remove => {
+            Change::Pin => "is pinned, and fetched in the background if it exists; kuik warm waits for that",
+            Change::Unpin => "is not pinned any more",
+            Change::Remove => {
                 "is removed after the grace (an hour by default), unless this name is pulled before; kuik gc removes it now"
             }
         };
@@ -106,13 +90,14 @@ mod tests {
     #[test]
     fn each_image_gets_its_own_line() {
         let images: Vec<ImageReference> = ["nginx", "quay.io/a/b:1", "c:2"]
-            .map(|text| image(text).unwrap())
+            .map(|text| text.parse().unwrap())
             .into();
-        let unchanged = UnchangedImages {
+        let reply = ChangeImagesReply {
             kept: vec!["quay.io/a/b:1".to_owned()],
             unknown: vec!["docker.io/library/c:2".to_owned()],
+            ..ChangeImagesReply::default()
         };
-        let lines = report(ImageChange::Remove, &images, &unchanged);
+        let lines = report(Change::Remove, &images, &reply);
         let lines: Vec<&str> = lines.lines().collect();
         assert_eq!(lines.len(), 3);
         assert!(lines[0].starts_with("docker.io/library/nginx:latest is removed"));

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::support::{SOON, end};
-use cache_node::{Config, LeaderRequestError, settle, start};
+use cache_node::{Config, LeaderRequestError, finalize_upgrade, start};
 use daemon::readiness::Readiness;
 use daemon::shutdown::Shutdown;
 use daemon::telemetry::Metrics;
@@ -91,7 +91,7 @@ async fn level_rises_after_the_last_node_is_upgraded_even_with_a_replaced_disk()
     nodes[1].replace(NEW).await;
     let config = Config::load(&nodes[2].config).unwrap();
     let refused = eventually(SOON, "the leader names the node that is too old", || async {
-        match settle(&config).await {
+        match finalize_upgrade(&config).await {
             Err(LeaderRequestError::Refused(reason)) => Some(reason),
             Err(LeaderRequestError::NoLeader(_)) => None,
             other => panic!("{other:?}"),
@@ -102,7 +102,7 @@ async fn level_rises_after_the_last_node_is_upgraded_even_with_a_replaced_disk()
 
     nodes[0].replace(NEW).await;
     eventually(SOON, "the level rises", || async {
-        (settle(&config).await.ok()? == NEW.get()).then_some(())
+        (finalize_upgrade(&config).await.ok()? == NEW.get()).then_some(())
     })
     .await;
     let running: Vec<&Shutdown> = nodes.iter().filter_map(|node| node.running.as_ref()).collect();

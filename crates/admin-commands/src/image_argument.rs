@@ -1,4 +1,4 @@
-//! The argument of `kuik explain`: an image name, a digest, or the URL of a manifest.
+//! An image on the command line: an image name, a digest, or the URL of a manifest.
 
 use std::str::FromStr;
 
@@ -9,9 +9,9 @@ const DIGEST_LETTERS_MIN: usize = 6;
 /// Length of a complete digest, without its algorithm.
 const DIGEST_LETTERS: usize = 64;
 
-/// The image or content to explain.
+/// An image, or the digest of a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Argument {
+pub enum ImageArgument {
     /// An image by its name, written as such or as the URL of its manifest.
     Image(ImageReference),
     /// A digest alone.
@@ -22,7 +22,7 @@ pub(crate) enum Argument {
 
 /// Why an argument names no image.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ArgumentError {
+enum ArgumentError {
     #[error(transparent)]
     Image(#[from] ReferenceError),
     #[error("invalid registry URL")]
@@ -31,39 +31,54 @@ pub(crate) enum ArgumentError {
     NoManifest,
 }
 
-impl FromStr for Argument {
-    type Err = ArgumentError;
+impl FromStr for ImageArgument {
+    /// The message with its causes, which clap would not print.
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, ArgumentError> {
-        let text = ImageReference::bare(text);
-        if let Some(digest) = digest(text.trim_start_matches('@')) {
-            return Ok(digest);
-        }
-        let url = text.split_once("/v2/").filter(|(host, _)| !host.contains('/'));
-        match url.map(|(host, path)| of_url(host, path)) {
-            // `v2` may also be part of a repository's name.
-            None | Some(Err(ArgumentError::Url(EndpointError::Unknown(_)))) => Ok(Self::Image(text.parse()?)),
-            Some(argument) => argument,
+    fn from_str(text: &str) -> Result<Self, String> {
+        parse(text).map_err(|error| daemon::runtime::one_line(&error))
+    }
+}
+
+/// Parses an image that must have a name.
+pub(crate) fn parse_name(text: &str) -> Result<ImageReference, String> {
+    match text.parse()? {
+        ImageArgument::Image(image) => Ok(image),
+        ImageArgument::Digest(_) | ImageArgument::ShortDigest(_) => {
+            Err("a digest alone is not enough: write NAME:TAG or NAME@DIGEST".to_owned())
         }
     }
 }
 
+fn parse(text: &str) -> Result<ImageArgument, ArgumentError> {
+    let text = ImageReference::bare(text);
+    if let Some(digest) = digest(text.trim_start_matches('@')) {
+        return Ok(digest);
+    }
+    let url = text.split_once("/v2/").filter(|(host, _)| !host.contains('/'));
+    match url.map(|(host, path)| of_url(host, path)) {
+        // `v2` may also be part of a repository's name.
+        None | Some(Err(ArgumentError::Url(EndpointError::Unknown(_)))) => Ok(ImageArgument::Image(text.parse()?)),
+        Some(argument) => argument,
+    }
+}
+
 /// Parses a digest, with its algorithm or without.
-fn digest(text: &str) -> Option<Argument> {
+fn digest(text: &str) -> Option<ImageArgument> {
     let letters = text.strip_prefix("sha256:");
     let is_hex = |text: &str| text.bytes().all(|letter| letter.is_ascii_hexdigit());
     let encoded = letters.unwrap_or(text).to_ascii_lowercase();
     match (letters, encoded.len()) {
-        (_, DIGEST_LETTERS) if is_hex(&encoded) => format!("sha256:{encoded}").parse().ok().map(Argument::Digest),
+        (_, DIGEST_LETTERS) if is_hex(&encoded) => format!("sha256:{encoded}").parse().ok().map(ImageArgument::Digest),
         (Some(_), DIGEST_LETTERS_MIN..DIGEST_LETTERS) if is_hex(&encoded) => {
-            Some(Argument::ShortDigest(format!("sha256:{encoded}")))
+            Some(ImageArgument::ShortDigest(format!("sha256:{encoded}")))
         }
         _ => None,
     }
 }
 
 /// Returns the image whose manifest is at `https://HOST/v2/PATH`.
-fn of_url(host: &str, path: &str) -> Result<Argument, ArgumentError> {
+fn of_url(host: &str, path: &str) -> Result<ImageArgument, ArgumentError> {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let (endpoint, ns) = Endpoint::parse(&format!("/v2/{path}"), Some(query))?;
     let Endpoint::Manifest { name, reference } = endpoint else {
@@ -73,7 +88,7 @@ fn of_url(host: &str, path: &str) -> Result<Argument, ArgumentError> {
         Some(ns) => Repository::from_mirror_path(&name, &ns),
         None => Repository::new(host.parse().map_err(EndpointError::Name)?, name),
     };
-    Ok(Argument::Image(ImageReference {
+    Ok(ImageArgument::Image(ImageReference {
         repository,
         tag: reference.tag().cloned(),
         digest: reference.digest().cloned(),
@@ -111,7 +126,7 @@ mod tests {
             ("quay.io/v2/app:1", "quay.io/v2/app:1"),
             ("quay.io/v2/team/app:1", "quay.io/v2/team/app:1"),
         ] {
-            let Argument::Image(image) = written.parse().unwrap() else {
+            let ImageArgument::Image(image) = written.parse().unwrap() else {
                 panic!("{written} is no image")
             };
             assert_eq!(image.canonical(), meant, "{written}");
@@ -122,14 +137,17 @@ mod tests {
     fn complete_and_short_digests_are_parsed() {
         let digest = Digest::sha256(b"x");
         for written in [digest.to_string(), digest.encoded().to_owned(), format!("@{digest}")] {
-            assert_eq!(written.parse::<Argument>().unwrap(), Argument::Digest(digest.clone()));
+            assert_eq!(
+                written.parse::<ImageArgument>().unwrap(),
+                ImageArgument::Digest(digest.clone())
+            );
         }
         let short = &digest.as_str()[..19];
         assert_eq!(
-            short.parse::<Argument>().unwrap(),
-            Argument::ShortDigest(short.to_owned())
+            short.parse::<ImageArgument>().unwrap(),
+            ImageArgument::ShortDigest(short.to_owned())
         );
-        assert!(matches!("cafe".parse::<Argument>(), Ok(Argument::Image(_))));
+        assert!(matches!("cafe".parse::<ImageArgument>(), Ok(ImageArgument::Image(_))));
     }
 
     #[test]
@@ -139,7 +157,7 @@ mod tests {
             format!("https://quay.io/v2/a/b/blobs/{digest}"),
             "https://quay.io/v2/a/b/tags/list".to_owned(),
         ] {
-            let error = url.parse::<Argument>().unwrap_err().to_string();
+            let error = url.parse::<ImageArgument>().unwrap_err();
             assert!(error.contains("/manifests/"), "{error}");
         }
     }

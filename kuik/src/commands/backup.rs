@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use admin_commands::{Restore, backup_command_line};
+use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use meta::snapshot::{self, SnapshotError, Summary};
 use proto::report::NodeStatus;
 
-use crate::args::{BackupArguments, ClusterArguments};
+use crate::args::ClusterArguments;
 use crate::output::console;
 use crate::target::node_command;
 use crate::target::query::{self, Answer, RunningCluster};
@@ -23,6 +25,14 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Only the owner may read a backup, because it names private images and the namespaces that may use them.
 const FILE_MODE: u32 = 0o600;
+
+#[derive(Debug, Args)]
+pub(crate) struct BackupArguments {
+    /// The backup file
+    file: PathBuf,
+    #[command(flatten)]
+    cluster: ClusterArguments,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
@@ -58,7 +68,7 @@ pub(crate) async fn backup(arguments: BackupArguments) -> Result<Ended, Failure>
 async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64, Failure> {
     let unfinished = with_suffix(file, ".tmp");
     let output = create(&unfinished).map_err(Failure::failed)?;
-    let written = node_command::run(cluster, node, ("backup", &[]), (Stdio::null(), output.into())).await;
+    let written = node_command::run(cluster, node, &backup_command_line(), (Stdio::null(), output.into())).await;
     let verified = written.and_then(|()| verify(&unfinished).map_err(Failure::failed));
     let published = verified.and_then(|summary| {
         keep_if_of_another_cluster(file, &summary)?;
@@ -86,8 +96,9 @@ fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure>
 }
 
 /// Restores a backup through one node. First saves the present state, in case this is the wrong backup or the wrong cluster.
-pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<Ended, Failure> {
-    let BackupArguments { file, cluster } = arguments;
+pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended, Failure> {
+    let command_line = arguments.command_line();
+    let BackupArguments { file, cluster } = arguments.target;
     verify(&file).map_err(Failure::failed)?;
     let input = File::open(&file).map_err(|source| Failure::failed(failed("read", &file, source)))?;
     let (epoch, node) = latest_node(&cluster).await?;
@@ -99,9 +110,8 @@ pub(crate) async fn restore(arguments: BackupArguments, force: bool) -> Result<E
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;
-    let command = ("restore", node_command::forced(force));
-    node_command::run(&cluster, &node, command, (input.into(), Stdio::inherit())).await?;
-    if force {
+    node_command::run(&cluster, &node, &command_line, (input.into(), Stdio::inherit())).await?;
+    if arguments.force {
         wait_for_epoch_after(&cluster, epoch).await?;
     }
     Ok(query::done())

@@ -2,41 +2,43 @@
 
 use std::process::Stdio;
 
+use admin_commands::{CheckStore, MoveBlobs, TakeOverStore};
+use clap::Subcommand;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use tokio::process::Command;
 
-use crate::args::BlobsCommand;
+use crate::args::ClusterArguments;
 use crate::local::binaries::Programs;
 use crate::target::{node_command, query};
 
+#[derive(Debug, Subcommand)]
+pub(crate) enum BlobsCommand {
+    Check(CheckStore<ClusterArguments>),
+    Move(MoveBlobs<ClusterArguments>),
+    TakeOver(TakeOverStore<ClusterArguments>),
+}
+
 pub(crate) async fn run(command: BlobsCommand) -> Result<Ended, Failure> {
-    match command {
-        BlobsCommand::Check {
-            url: Some(url),
-            cluster,
-        } if !cluster.is_on_kubernetes() && cluster.data.is_none() => check_here(&url.to_string()).await?,
-        BlobsCommand::Check { url, cluster } => {
-            if !cluster.is_on_kubernetes() {
-                eprintln!("note: this uses the variables of your shell, and the nodes use those of kuik up");
-            }
-            let url = url.map(|url| url.to_string());
-            node_command::run_on_any_node(&cluster, "check-store", url.as_deref().as_slice()).await?;
+    let (command_line, cluster) = match command {
+        BlobsCommand::Check(check) if check.target.is_on_kubernetes() => (check.command_line(), check.target),
+        BlobsCommand::Check(check) if check.url.is_some() && check.target.data.is_none() => {
+            return check_here(&check.command_line()).await;
         }
-        BlobsCommand::Move { to, force, cluster } => {
-            let options = [&["--to", to.name()], node_command::forced(force)].concat();
-            node_command::run_on_any_node(&cluster, "move-blobs", &options).await?;
+        BlobsCommand::Check(check) => {
+            eprintln!("note: this uses the variables of your shell, and the nodes use those of kuik up");
+            (check.command_line(), check.target)
         }
-        BlobsCommand::TakeOver { force, cluster } => {
-            node_command::run_on_any_node(&cluster, "take-over-store", node_command::forced(force)).await?;
-        }
-    }
-    Ok(query::done())
+        BlobsCommand::Move(arguments) => (arguments.command_line(), arguments.target),
+        BlobsCommand::TakeOver(arguments) => (arguments.command_line(), arguments.target),
+    };
+    node_command::run_on_any_node(&cluster, &command_line).await
 }
 
 /// Checks an object store without a cluster, with the environment of this process.
-async fn check_here(url: &str) -> Result<(), Failure> {
-    let mut program = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
-    program.args(["check-store", url]).stdin(Stdio::null());
-    node_command::wait_for(program, "this machine").await
+async fn check_here(command_line: &[String]) -> Result<Ended, Failure> {
+    let mut command = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
+    command.args(command_line).stdin(Stdio::null());
+    node_command::wait_for(command, "this machine").await?;
+    Ok(query::done())
 }

@@ -7,8 +7,11 @@
 mod digest;
 mod merge;
 mod near;
+pub(crate) mod platform;
 mod view;
 
+use admin_commands::ImageArgument;
+use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::{ImageReference, ManifestReference};
@@ -16,15 +19,25 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::report::{MissingReport, Removal};
 use serde::Serialize;
 
-use crate::args::explain::Argument;
-use crate::args::platform::PlatformFilter;
-use crate::args::{ClusterArguments, ExplainArguments};
+use crate::args::{ClusterArguments, QueryArguments};
 use crate::commands::images;
 use crate::output::text::Environment;
 use crate::target::cached_images::{CachedImage, CachedImages};
 use crate::target::kubectl;
 use crate::target::proxy_name;
 use crate::target::query::{self, QueryError, RunningCluster};
+use platform::PlatformFilter;
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArguments {
+    /// Image as in a pod's spec, or as it is pulled through the proxy; also a digest, or the URL of a manifest
+    image: ImageArgument,
+    /// Platform to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this machine]
+    #[arg(long)]
+    platform: Option<String>,
+    #[command(flatten)]
+    query: QueryArguments,
+}
 
 /// The cached parts of an image. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -111,25 +124,25 @@ pub(crate) struct BlobOnNode {
 pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
     let platform = match &arguments.platform {
         Some(text) => text.parse().map_err(Failure::bad_start)?,
-        None => platform_of_clients(&arguments.ask.cluster).await,
+        None => platform_of_clients(&arguments.query.cluster).await,
     };
-    let cluster = RunningCluster::find(&arguments.ask.cluster)
+    let cluster = RunningCluster::find(&arguments.query.cluster)
         .await
         .map_err(Failure::failed)?;
-    let objects = CachedImages::if_readable(&arguments.ask.cluster).await;
+    let objects = CachedImages::if_readable(&arguments.query.cluster).await;
     let objects = objects.as_ref();
     let mut explained = match arguments.image {
-        Argument::Image(image) => {
+        ImageArgument::Image(image) => {
             let image = proxy_name::without_proxy(image, cluster.proxy());
             explain(&cluster, objects, image, &platform)
                 .await
                 .map_err(Failure::failed)?
         }
-        Argument::Digest(digest) => {
+        ImageArgument::Digest(digest) => {
             let explained = digest::explain(&cluster, objects, &digest, &platform).await;
             explained.map_err(Failure::failed)?
         }
-        Argument::ShortDigest(prefix) => {
+        ImageArgument::ShortDigest(prefix) => {
             let image = digest::find(&cluster, objects, &prefix)
                 .await
                 .map_err(Failure::failed)?;
@@ -142,7 +155,7 @@ pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
     if !explained.is_known() && cluster.installation().is_some() && objects.is_none() {
         explained.reason += ", or it is private: that shows only with permission to list CachedImages";
     }
-    query::print(&explained, arguments.ask.output)
+    query::print(&explained, arguments.query.output)
 }
 
 /// Returns the platform of the machines that pull through the cache.

@@ -1,14 +1,15 @@
-//! `kuik pin`, `unpin`, `remove` and `gc`: change which images stay in the cache.
+//! `kuik pin`, `unpin` and `remove`: change which images stay in the cache.
 //!
 //! The cluster accepts these requests only from a cache node. So each command runs the cache node's subcommand of the
 //! same name where a node runs. On Kubernetes, the controllers decide from CachedImages which images stay, so the
 //! commands change the CachedImages.
 
+use admin_commands::{AdminCommand, Images};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::ImageReference;
 
-use crate::args::{ClusterArguments, ImagesArguments};
+use crate::args::ClusterArguments;
 use crate::output::console;
 use crate::target::cached_images::{CachedImage, CachedImages};
 use crate::target::kubectl::KubectlError;
@@ -23,22 +24,23 @@ pub(crate) enum Change {
     Remove,
 }
 
-pub(crate) async fn change(change: Change, arguments: ImagesArguments) -> Result<Ended, Failure> {
-    let ImagesArguments { mut images, cluster } = arguments;
-    if cluster.is_on_kubernetes() {
-        images = change_objects(&cluster, change, images).await?;
+pub(crate) async fn run(change: Change, arguments: Images<ClusterArguments>) -> Result<Ended, Failure> {
+    let Images { mut images, target } = arguments;
+    if target.is_on_kubernetes() {
+        images = change_objects(&target, change, images).await?;
     }
-    match change {
-        _ if images.is_empty() => Ok(query::done()),
-        Change::Pin => run(&cluster, "pin", images).await,
-        Change::Unpin => run(&cluster, "unpin", images).await,
-        Change::Remove => run(&cluster, "remove", images).await,
+    if images.is_empty() {
+        return Ok(query::done());
     }
-}
-
-/// Reclaims the space of removed images.
-pub(crate) async fn collect(cluster: ClusterArguments) -> Result<Ended, Failure> {
-    run(&cluster, "gc", Vec::new()).await
+    let running = RunningCluster::find(&target).await.map_err(Failure::failed)?;
+    let without_proxy = |image| proxy_name::without_proxy(image, running.proxy());
+    let images = images.into_iter().map(without_proxy).collect();
+    let command = match change {
+        Change::Pin => AdminCommand::Pin(Images { images, target }),
+        Change::Unpin => AdminCommand::Unpin(Images { images, target }),
+        Change::Remove => AdminCommand::Remove(Images { images, target }),
+    };
+    node_command::run_on_any_node(command.target(), &command.command_line()).await
 }
 
 /// Changes the CachedImages. Returns the images that have no CachedImage to change: the cache nodes may still have such
@@ -103,15 +105,4 @@ async fn remove(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<Strin
         "is removed after the grace (an hour by default), unless this name is pulled before; kubectl kuik gc removes it now"
             .to_owned(),
     )
-}
-
-async fn run(cluster: &ClusterArguments, command: &str, images: Vec<ImageReference>) -> Result<Ended, Failure> {
-    let running = RunningCluster::find(cluster).await.map_err(Failure::failed)?;
-    let images = images
-        .into_iter()
-        .map(|image| proxy_name::without_proxy(image, running.proxy()).canonical());
-    let images: Vec<String> = images.collect();
-    let images: Vec<&str> = images.iter().map(String::as_str).collect();
-    node_command::run_on_any_node(cluster, command, &images).await?;
-    Ok(query::done())
 }

@@ -5,34 +5,31 @@
 
 use std::process::Stdio;
 
+use admin_commands::{AdminCommand, Recover};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use proto::report::{NO_QUORUM, NodeStatus};
 
-use crate::args::{ClusterArguments, RecoverArguments};
+use crate::args::ClusterArguments;
 use crate::target::node_command;
 use crate::target::query::{self, Answer, RunningCluster};
 
-pub(crate) async fn run(arguments: RecoverArguments) -> Result<Ended, Failure> {
-    let RecoverArguments { apply, lost, cluster } = arguments;
-    let node = running_node(&cluster).await?;
-    let lost = ordinals(&lost);
-    let options: &[&str] = match apply {
-        true => &["--apply", "--lost", &lost],
-        false => &[],
-    };
+pub(crate) async fn run(mut arguments: Recover<ClusterArguments>) -> Result<Ended, Failure> {
+    let node = running_node(&arguments.target).await?;
+    arguments.lost = ordinals(&arguments.lost);
+    let command = AdminCommand::Recover(arguments);
     let streams = (Stdio::null(), Stdio::inherit());
-    node_command::run(&cluster, &node, ("recover", options), streams).await?;
+    node_command::run(command.target(), &node, &command.command_line(), streams).await?;
     Ok(query::done())
 }
 
 /// Returns the value for the cache node's `--lost`. Users may give ordinals, or the names that `kuik status` shows.
-fn ordinals(nodes: &[String]) -> String {
+fn ordinals(nodes: &[String]) -> Vec<String> {
     let ordinals = nodes.iter().map(|node| {
         let ordinal = node.rsplit_once('-').map(|(_, ordinal)| ordinal);
         ordinal.filter(|ordinal| ordinal.parse::<u32>().is_ok()).unwrap_or(node)
     });
-    ordinals.collect::<Vec<_>>().join(",")
+    ordinals.map(str::to_owned).collect()
 }
 
 /// Returns a node that responds, whether or not it has joined the cluster.
@@ -62,7 +59,7 @@ mod tests {
     #[test]
     fn lost_nodes_may_be_given_by_name() {
         let nodes = ["0", "node-1", "kuik-registry-12", "cache-3:7443"].map(str::to_owned);
-        assert_eq!(ordinals(&nodes), "0,1,12,cache-3:7443");
+        assert_eq!(ordinals(&nodes), ["0", "1", "12", "cache-3:7443"]);
     }
 
     #[test]

@@ -4,13 +4,15 @@
 //! start them, remove nodes that are not wanted any more, wait until pulls work, print the banner, and on a signal stop
 //! the children in order.
 
+pub(crate) mod args;
+
 use std::path::Path;
 use std::time::Duration;
 
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::{Cause, Ended, Phase, Shutdown};
 
-use crate::args::{NODES_DEFAULT, Output, UpArguments};
+use crate::args::Output;
 use crate::local::banner;
 use crate::local::binaries::{ProgramError, Programs};
 use crate::local::child_config::NodeOptions;
@@ -27,6 +29,7 @@ use crate::local::settings::{Settings, SettingsError};
 use crate::local::size::Size;
 use crate::local::supervisor::{self, ChildProgram, Restart, Supervised};
 use crate::output::console::{self, Console};
+use args::{NODES_DEFAULT, UpArguments};
 
 /// Timeout of the shutdown: the children stop in two phases, each with the supervisor's own timeout.
 const STOP_GRACE: Duration = Duration::from_secs(60);

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use admin_commands::Images;
+use clap::Args;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::Ended;
 use futures::{StreamExt, stream};
@@ -15,8 +17,8 @@ use proto::shortage::NO_SPACE;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin_client::{self, RequestError};
-use crate::args::platform::PlatformFilter;
-use crate::args::{ImagesArguments, WarmArguments};
+use crate::commands::explain::platform::PlatformFilter;
+use crate::args::ClusterArguments;
 use crate::commands::explain::explain_copies;
 use crate::output::console;
 use crate::target::cached_images::{CachedImage, CachedImages};
@@ -34,6 +36,19 @@ const STATUS_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of images that are waited for concurrently. The cache fetches only a few at a time anyway.
 const CONCURRENT_MAX: usize = 8;
 
+#[derive(Debug, Args)]
+pub(crate) struct WarmArguments {
+    /// How long to wait, such as 90s or 1h, but at least ten seconds; the cache keeps fetching afterwards
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    images: Images<ClusterArguments>,
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    proto::units::parse_duration(text).ok_or("write whole numbers with units, such as 90s, 10m or 1h30m")
+}
+
 /// Why an image is not cached.
 #[derive(Debug, thiserror::Error)]
 enum WarmError {
@@ -50,7 +65,7 @@ enum WarmError {
 }
 
 pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
-    let ImagesArguments { images, cluster } = arguments.images;
+    let Images { images, target: cluster } = arguments.images;
     if !cluster.is_on_kubernetes() {
         let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
         // If the cluster is not running, the error of this request says how to start it.

@@ -170,21 +170,10 @@ impl Installation {
         }
     }
 
-    /// Runs a program in the first cache node's pod with this process's input and output. Returns whether it succeeded.
-    pub(crate) async fn execute(&self, arguments: &ClusterArguments, program: &[&str]) -> Result<bool, KubectlError> {
-        let pod = self.pods.first().cloned().unwrap_or_default();
-        let mut command = self.program_in(arguments, &pod, program);
-        let status = command.stdin(Stdio::null()).status().await;
-        let status = status.map_err(KubectlError::Start)?;
-        Ok(status.success())
-    }
-
-    /// Returns the command that runs a program in a pod, with the command's own input and output.
-    pub(crate) fn program_in(&self, arguments: &ClusterArguments, pod: &str, program: &[&str]) -> Command {
+    /// Returns the command that runs `binary` in a pod, with the command's own input and output.
+    pub(crate) fn exec(&self, arguments: &ClusterArguments, pod: &str, binary: &str) -> Command {
         let mut command = kubectl(arguments);
-        command
-            .args(["exec", "--stdin", "--namespace", &self.namespace, pod, "--"])
-            .args(program);
+        command.args(["exec", "--stdin", "--namespace", &self.namespace, pod, "--", binary]);
         command
     }
 }

@@ -5,6 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use daemon::runtime::Failure;
+use daemon::shutdown::Ended;
 use proto::report::NodeStatus;
 use tokio::process::Command;
 
@@ -12,10 +13,12 @@ use crate::args::ClusterArguments;
 use crate::local::binaries::Programs;
 use crate::local::data_dir::DataDir;
 use crate::target::kubectl;
-use crate::target::query::RunningCluster;
+use crate::target::query::{self, RunningCluster};
 
 /// Long enough for gigabytes through a slow API server.
 const TIMEOUT: Duration = Duration::from_secs(3600);
+/// Path of a cache node's configuration in the chart's pods.
+const CONFIG_IN_POD: &str = "/etc/kuik/config/cache-node.toml";
 
 #[derive(Debug, thiserror::Error)]
 enum ProgramError {
@@ -27,52 +30,45 @@ enum ProgramError {
     Failed { node: String },
 }
 
-/// Returns the options for `--force`. Without it there are none, as cache nodes of earlier versions expect.
-pub(crate) fn forced(force: bool) -> &'static [&'static str] {
-    if force { &["--force"] } else { &[] }
-}
-
-/// Runs `command` with these options, as `node` of the cluster.
+/// Runs a command line of [`admin_commands`] as `node` of the cluster.
 ///
 /// # Errors
 /// If it cannot be started or fails. It has then printed the reason.
 pub(crate) async fn run(
     arguments: &ClusterArguments,
     node: &str,
-    (command, options): (&str, &[&str]),
+    command_line: &[String],
     (input, output): (Stdio, Stdio),
 ) -> Result<(), Failure> {
     let mut program = match arguments.is_on_kubernetes() {
         true => {
             let installation = kubectl::Installation::find(arguments).await.map_err(Failure::failed)?;
-            let program = ["kuik-cache-node", command, "--config", CONFIG_IN_POD];
-            installation.program_in(arguments, node, &program)
+            let mut program = installation.exec(arguments, node, "kuik-cache-node");
+            program.args(command_line).args(["--config", CONFIG_IN_POD]);
+            program
         }
         false => {
             let data = DataDir::find(arguments.data.clone()).map_err(Failure::failed)?;
             let mut program = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
-            program.arg(command).arg("--config").arg(data.config_file(node));
+            program.args(command_line).arg("--config").arg(data.config_file(node));
             program
         }
     };
-    program.args(options).stdin(input).stdout(output);
+    program.stdin(input).stdout(output);
     wait_for(program, node).await
 }
 
-/// Runs `command` with these options on a node that responds, and shows its output.
+/// Runs a command line on a node that responds, and shows its output.
 ///
 /// # Errors
 /// If no node responds, or as [`run`].
-pub(crate) async fn run_on_any_node(
-    arguments: &ClusterArguments,
-    command: &str,
-    options: &[&str],
-) -> Result<(), Failure> {
+pub(crate) async fn run_on_any_node(arguments: &ClusterArguments, command_line: &[String]) -> Result<Ended, Failure> {
     let running = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
     let answers = running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
     let node = answers.iter().find(|answer| answer.is_reachable());
     let node = &node.expect("an error if no node responds").node;
-    run(arguments, node, (command, options), (Stdio::null(), Stdio::inherit())).await
+    run(arguments, node, command_line, (Stdio::null(), Stdio::inherit())).await?;
+    Ok(query::done())
 }
 
 /// Runs `program` to its end. `node` says where it runs.
@@ -90,6 +86,3 @@ pub(crate) async fn wait_for(mut program: Command, node: &str) -> Result<(), Fai
     let failed = || Failure::failed(ProgramError::Failed { node });
     status.success().then_some(()).ok_or_else(failed)
 }
-
-/// Path of a cache node's configuration in the chart's pods.
-pub(crate) const CONFIG_IN_POD: &str = "/etc/kuik/config/cache-node.toml";

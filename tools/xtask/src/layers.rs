@@ -14,6 +14,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("proto", 1),
     ("daemon", 1),
     ("docker-config", 1),
+    ("admin-commands", 2),
     ("raft", 2),
     ("upstream", 2),
     ("distribution", 2),

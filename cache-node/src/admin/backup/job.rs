@@ -49,7 +49,7 @@ const PART_BYTES: usize = 256 << 10;
 
 /// Why a backup could not be made or restored.
 #[derive(Debug, thiserror::Error)]
-pub enum BackupJobError {
+pub(super) enum BackupJobError {
     /// The certificates are invalid.
     #[error("certificates of this node")]
     Tls(#[from] TlsError),
@@ -97,20 +97,20 @@ pub enum BackupJobError {
 
 /// A backup in a file.
 #[derive(Debug)]
-pub struct SavedBackup {
+pub(super) struct SavedBackup {
     /// Path of the file.
-    pub path: PathBuf,
+    pub(super) path: PathBuf,
     /// Number of records in it.
-    pub n_records: u64,
+    pub(super) n_records: u64,
     /// gRPC address of the node that sent it.
-    pub node: String,
+    pub(super) node: String,
     /// Beginning of the cluster's storage id.
     cluster: String,
 }
 
 /// How a backup was restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restored {
+pub(super) enum Restored {
     /// The running cluster has added the backup's images. Contains the number of images that were new to the cluster.
     Added(u64),
     /// The backup replaces the state: a node restarts with it, and the other nodes follow.
@@ -122,7 +122,11 @@ pub enum Restored {
 ///
 /// # Errors
 /// [`BackupJobError`]. No earlier backup is deleted then.
-pub async fn save_backup(config: &Config, directory: &Path, keep: NonZeroUsize) -> Result<SavedBackup, BackupJobError> {
+pub(super) async fn save_backup(
+    config: &Config,
+    directory: &Path,
+    keep: NonZeroUsize,
+) -> Result<SavedBackup, BackupJobError> {
     let saved = save(config, directory, PREFIX).await?;
     let backups = list(directory, PREFIX, SUFFIX).await?.into_iter();
     let same_cluster = backups.filter(|path| cluster_of(path) == saved.cluster);
@@ -136,7 +140,7 @@ pub async fn save_backup(config: &Config, directory: &Path, keep: NonZeroUsize) 
 ///
 /// # Errors
 /// [`BackupJobError`]. Nothing has changed then, except after [`BackupJobError::Unconfirmed`].
-pub async fn restore_backup(
+pub(super) async fn restore_backup(
     config: &Config,
     from: &Path,
     force: bool,

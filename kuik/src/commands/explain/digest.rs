@@ -3,8 +3,8 @@
 use oci::{Digest, ImageReference, Repository};
 use proto::report::Image;
 
+use super::platform::PlatformFilter;
 use super::{Explanation, explain_copies};
-use crate::args::platform::PlatformFilter;
 use crate::commands::images;
 use crate::target::cached_images::CachedImages;
 use crate::target::query::{QueryError, RunningCluster};

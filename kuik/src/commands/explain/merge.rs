@@ -6,7 +6,7 @@ use oci::Repository;
 use proto::report::{ExplainReport, ManifestHeld, NodeStatus, SourceTrouble};
 
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
-use crate::args::platform::PlatformFilter;
+use super::platform::PlatformFilter;
 use crate::commands::status;
 use crate::output::text::Environment;
 use crate::target::query::Answer;

@@ -1,0 +1,135 @@
+//! The admin commands that both `kuik` and `kuik-cache-node` offer: their arguments, their help, and their command
+//! lines.
+//!
+//! The cluster accepts these commands only from a cache node. So `kuik` parses a command, and runs its command line
+//! with `kuik-cache-node` where a node runs. The parameter `Target` stands for the flags that select the cluster:
+//! `--data` or `--namespace` in `kuik`, and `--config` in `kuik-cache-node`.
+//!
+//! The two binaries may be of different releases. A command line therefore uses the oldest name of its command, and has
+//! no flag that is at its default.
+//!
+//! To add a command, add a variant to [`AdminCommand`], and run it in `cache-node/src/admin.rs`. `kuik` needs no change.
+
+mod blobs;
+mod image_argument;
+
+use clap::{Args, Subcommand};
+use oci::ImageReference;
+
+pub use blobs::{CheckStore, MoveBlobs, StoreUrlParser, TakeOverStore};
+pub use image_argument::ImageArgument;
+
+/// A command that has the same name and the same arguments in both binaries.
+#[derive(Debug, Subcommand)]
+pub enum AdminCommand<Target: Args> {
+    /// Fetch images and keep them, whether or not they are used
+    Pin(Images<Target>),
+    /// Unpin images, so that they can expire
+    Unpin(Images<Target>),
+    /// Remove images; they are deleted after a grace period without a pull, or immediately with `gc`
+    ///
+    /// The grace period is `storage.unused_grace_seconds`, an hour by default.
+    Remove(Images<Target>),
+    /// Reclaim the space of removed images immediately
+    Gc(Target),
+    /// Show why the cluster has no quorum, and recover it without the lost disks
+    ///
+    /// Prints the state of each node. Changes nothing without --apply, and nothing if the cluster has a leader.
+    Recover(Recover<Target>),
+    /// Finalize an upgrade: end its rollback window, and use the features of the new version immediately
+    ///
+    /// The cluster does so automatically 15 minutes after its last node was upgraded. The previous version then no
+    /// longer starts on this data.
+    #[command(alias = "settle")]
+    FinalizeUpgrade(Target),
+}
+
+impl<Target: Args> AdminCommand<Target> {
+    /// Returns the flags that select the cluster.
+    pub fn target(&self) -> &Target {
+        match self {
+            Self::Pin(images) | Self::Unpin(images) | Self::Remove(images) => &images.target,
+            Self::Recover(recover) => &recover.target,
+            Self::Gc(target) | Self::FinalizeUpgrade(target) => target,
+        }
+    }
+
+    /// Returns the arguments with which `kuik-cache-node` runs this command, except `--config`.
+    pub fn command_line(&self) -> Vec<String> {
+        match self {
+            Self::Pin(images) => command_line("pin", images.canonical()),
+            Self::Unpin(images) => command_line("unpin", images.canonical()),
+            Self::Remove(images) => command_line("remove", images.canonical()),
+            Self::Gc(_) => command_line("gc", []),
+            Self::Recover(recover) => {
+                let lost = recover.apply.then(|| format!("--lost={}", recover.lost.join(",")));
+                command_line("recover", flag("--apply", recover.apply).into_iter().chain(lost))
+            }
+            Self::FinalizeUpgrade(_) => command_line("settle", []),
+        }
+    }
+}
+
+/// The arguments of a command about images.
+#[derive(Debug, Args)]
+pub struct Images<Target: Args> {
+    /// Images as in a pod's spec, such as nginx:1.27
+    #[arg(required = true, value_name = "IMAGE", value_parser = image_argument::parse_name)]
+    pub images: Vec<ImageReference>,
+    /// Selects the cluster.
+    #[command(flatten)]
+    pub target: Target,
+}
+
+impl<Target: Args> Images<Target> {
+    /// Returns the canonical names of the images.
+    pub fn canonical(&self) -> Vec<String> {
+        self.images.iter().map(ImageReference::canonical).collect()
+    }
+}
+
+/// The arguments of `recover`.
+#[derive(Debug, Args)]
+pub struct Recover<Target: Args> {
+    /// Recover the cluster now, from the best remaining node
+    #[arg(long, requires = "lost")]
+    pub apply: bool,
+    /// The nodes whose disks are permanently lost, such as 1,2: exactly the nodes that this command names without
+    /// --apply
+    #[arg(long, value_name = "NODES", value_delimiter = ',', requires = "apply")]
+    pub lost: Vec<String>,
+    /// Selects the cluster.
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// The arguments of `restore`. Each binary adds to `Target` where the backup comes from.
+#[derive(Debug, Args)]
+pub struct Restore<Target: Args> {
+    /// Selects the cluster and the backup.
+    #[command(flatten)]
+    pub target: Target,
+    /// Replace the cluster's metadata with the backup, and forget the images that the backup lacks
+    #[arg(long)]
+    pub force: bool,
+}
+
+impl<Target: Args> Restore<Target> {
+    /// As [`AdminCommand::command_line`]. The backup is read from standard input.
+    pub fn command_line(&self) -> Vec<String> {
+        command_line("restore", flag("--force", self.force))
+    }
+}
+
+/// Returns the command line that writes a backup to standard output. The two binaries share no argument of `backup`.
+pub fn backup_command_line() -> Vec<String> {
+    command_line("backup", [])
+}
+
+fn command_line(name: &str, arguments: impl IntoIterator<Item = String>) -> Vec<String> {
+    std::iter::once(name.to_owned()).chain(arguments).collect()
+}
+
+fn flag(name: &str, is_set: bool) -> Option<String> {
+    is_set.then(|| name.to_owned())
+}
