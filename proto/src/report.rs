@@ -101,6 +101,13 @@ pub struct NodeStatus {
     pub object_store: Option<ObjectStoreStatus>,
 }
 
+impl NodeStatus {
+    /// Whether the node sees a leader with a quorum.
+    pub fn has_quorum(&self) -> bool {
+        !self.degraded.iter().any(|reason| reason == NO_QUORUM)
+    }
+}
+
 /// The status of the scrub, the periodic check of all blobs on a node's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScrubStatus {
@@ -131,7 +138,8 @@ pub struct LostVolume {
     pub replacement: String,
 }
 
-/// The reason in [`NodeStatus::degraded`] of a node that sees no leader with a quorum.
+/// The reason in [`NodeStatus::degraded`] of a node that sees no leader with a quorum. Other releases compare this
+/// text, so it must not change.
 pub const NO_QUORUM: &str = "no quorum: cached images are served, but no new ones are recorded";
 
 /// The start of the reason why a node with a new disk is not ready: it waits to become a voter, or replicates blobs.
@@ -159,6 +167,9 @@ pub struct SourceTrouble {
     pub repository: Option<String>,
     /// The cause in one line for people. It names the registry.
     pub cause: String,
+    /// The kind of the cause, if a setting can fix it. `None` in reports of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<FailureKind>,
     /// The repository of the last failed request. The registry may respond for others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_for: Option<String>,
@@ -167,6 +178,24 @@ pub struct SourceTrouble {
     #[serde(default)]
     pub failed_ms_ago: Option<u64>,
 }
+
+/// A kind of failure of a source registry for which `kuik` has advice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureKind {
+    /// The host needs other settings: a URL, a CA, a client certificate, or an entry that allows its address.
+    HostSettings,
+    /// The registry denied access, and the cache has no credentials for it.
+    MissingCredentials,
+    /// A kind of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Part of the cause of a [`FailureKind::MissingCredentials`], for CachedImages, whose status has no kind.
+pub const NO_CREDENTIALS: &str = "no credentials for it were sent";
+/// Replaces [`NO_CREDENTIALS`] if the credentials file has an entry that cannot be used.
+pub const NO_USABLE_CREDENTIALS: &str = "the credentials file has no usable entry for it";
 
 /// A repository for which the source registry responded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -409,6 +438,19 @@ mod tests {
         assert_eq!(status.fills[0].bytes_total, None);
         assert_eq!(status.sources, []);
         assert!(status.warnings.is_empty() && status.answered.is_empty() && status.lost_volumes.is_empty());
+    }
+
+    #[test]
+    fn failure_may_have_no_kind_or_one_of_a_later_release() {
+        for (field, kind) in [
+            ("", None),
+            (r#", "kind": null"#, None),
+            (r#", "kind": "host_settings""#, Some(FailureKind::HostSettings)),
+            (r#", "kind": "of_a_later_release""#, Some(FailureKind::Unknown)),
+        ] {
+            let text = format!(r#"{{"registry": "reg.test", "cause": "reg.test fails"{field}}}"#);
+            assert_eq!(serde_json::from_str::<SourceTrouble>(&text).unwrap().kind, kind);
+        }
     }
 
     #[test]

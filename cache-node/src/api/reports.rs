@@ -257,10 +257,11 @@ impl Reports {
 
     fn source_troubles(&self) -> Vec<SourceTrouble> {
         let client = self.parts.sources.client();
-        let slow = client.slow().into_iter().map(|(host, cause)| SourceTrouble {
+        let slow = client.slow().into_iter().map(|(host, diagnosis)| SourceTrouble {
             registry: host.to_string(),
             repository: None,
-            cause,
+            cause: diagnosis.text,
+            kind: diagnosis.kind,
             asked_for: None,
             failed_ms_ago: None,
         });
@@ -268,6 +269,7 @@ impl Reports {
             registry: trouble.host.to_string(),
             repository: trouble.name.map(|name| format!("{}/{name}", trouble.host)),
             cause: trouble.cause.to_string(),
+            kind: trouble.kind,
             asked_for: trouble.asked_for.map(|repository| repository.to_string()),
             failed_ms_ago: Some(milliseconds(trouble.ago)),
         });

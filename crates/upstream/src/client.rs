@@ -32,6 +32,7 @@ use crate::client::retry::Verdict;
 use crate::config::credential_state::Access;
 use crate::config::{BaseUrl, ConfigError, Patience, UpstreamConfig};
 use crate::connector::Connector;
+use crate::error::explanation::Diagnosis;
 use crate::error::{Phase, Shown, Target, UpstreamError};
 use crate::health::failures::{Met, Troubles};
 use crate::health::rate_limits::{Budget, Budgets};
@@ -215,7 +216,7 @@ impl RegistryClient {
     }
 
     /// Returns the registries that respond slowly, each with a description of the wait.
-    pub fn slow(&self) -> BTreeMap<SourceHost, String> {
+    pub fn slow(&self) -> BTreeMap<SourceHost, Diagnosis> {
         self.shared.troubles.slow()
     }
 
@@ -311,7 +312,7 @@ impl RegistryClient {
                         ?pause,
                         "retrying registry request"
                     );
-                    wait.failed(failure.explanation());
+                    wait.failed(failure.diagnosis());
                     tokio::time::sleep(pause).await;
                 }
             }

@@ -3,7 +3,7 @@
 //! Every variant names the host and the requested object; the cause is in `source`, never in the text too. Errors are
 //! `Clone`, because one response (a token, a coalesced fetch) may fail several waiters.
 
-mod explanation;
+pub(crate) mod explanation;
 
 use std::error::Error;
 use std::fmt;
@@ -149,6 +149,8 @@ pub enum UpstreamError {
         target: Target,
         /// The violation.
         detail: String,
+        /// Whether the server may require TLS, which the request did not use.
+        may_require_tls: bool,
     },
 }
 
@@ -257,6 +259,7 @@ impl UpstreamError {
         Self::Protocol {
             target: target.clone(),
             detail: detail.into(),
+            may_require_tls: false,
         }
     }
 
@@ -266,12 +269,20 @@ impl UpstreamError {
             true => "; if it requires TLS, set an https:// url",
             false => "",
         };
-        Self::protocol(target, format!("the response is not HTTP ({error:?}){advice}"))
+        Self::Protocol {
+            target: target.clone(),
+            detail: format!("the response is not HTTP ({error:?}){advice}"),
+            may_require_tls: target.is_plain_http(),
+        }
     }
 
     /// Returns the error for a server that rejects plain HTTP because it requires TLS.
     pub(crate) fn wants_tls(target: &Target) -> Self {
-        Self::protocol(target, "it requires TLS; set an https:// url")
+        Self::Protocol {
+            target: target.clone(),
+            detail: "it requires TLS; set an https:// url".to_owned(),
+            may_require_tls: true,
+        }
     }
 
     pub(crate) fn manifest(target: &Target, error: ManifestError) -> Self {

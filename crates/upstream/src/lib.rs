@@ -45,6 +45,7 @@ pub use config::{
     UpstreamConfig, UpstreamSection,
 };
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses};
+pub use error::explanation::Diagnosis;
 pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};
 pub use health::failures::Met;
 pub use health::rate_limits::Budget;

@@ -16,7 +16,7 @@ use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::{ImageReference, ManifestReference};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use proto::report::{MissingReport, Removal};
+use proto::report::{FailureKind, MissingReport, Removal};
 use serde::Serialize;
 
 use crate::args::{ClusterArguments, QueryArguments};
@@ -71,6 +71,9 @@ pub(crate) struct Explanation {
     pub(crate) manifests: Vec<ManifestExplained>,
     /// Why the last request to its source registry failed.
     pub(crate) source_trouble: Option<String>,
+    /// Selects the advice for that failure.
+    #[serde(skip)]
+    pub(crate) source_failure_kind: Option<FailureKind>,
     /// How long ago that was, in milliseconds.
     pub(crate) source_failed_ms_ago: Option<u64>,
     /// Cached images with similar names, if this one is unknown and may be misspelt.
@@ -205,6 +208,7 @@ async fn explain(
         let mut meant = as_pulled.iter().chain([&image]);
         if let Some(trouble) = meant.find_map(|image| merge::trouble(&image.repository, &statuses)) {
             explained.source_trouble = Some(trouble.cause);
+            explained.source_failure_kind = trouble.kind;
             explained.source_failed_ms_ago = trouble.failed_ms_ago;
         }
     }
@@ -261,6 +265,7 @@ impl Explanation {
     fn describe_by(&mut self, object: &CachedImage) {
         self.desired = true;
         self.source_trouble = object.error().map(str::to_owned);
+        self.source_failure_kind = object.lacks_credentials().then_some(FailureKind::MissingCredentials);
         let Some(image) = object.as_private() else { return };
         let state = match (image.complete, object.copies()) {
             (true, Some(copies)) => format!("complete, with {copies} copies"),

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use admin_commands::{AdminCommand, Recover};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
-use proto::report::{NO_QUORUM, NodeStatus};
+use proto::report::NodeStatus;
 
 use crate::args::ClusterArguments;
 use crate::target::node_command;
@@ -41,10 +41,7 @@ async fn running_node(arguments: &ClusterArguments) -> Result<String, Failure> {
 
 /// Prefers a node that has a quorum. A node without one may only be partitioned, and would recover a working cluster.
 fn choose(answers: &[Answer<NodeStatus>]) -> Option<&str> {
-    let has_quorum = |answer: &&Answer<NodeStatus>| {
-        let status = answer.result.as_ref();
-        status.is_ok_and(|status| !status.degraded.iter().any(|reason| reason == NO_QUORUM))
-    };
+    let has_quorum = |answer: &&Answer<NodeStatus>| answer.result.as_ref().is_ok_and(NodeStatus::has_quorum);
     let with_quorum = answers.iter().find(has_quorum);
     let running = with_quorum.or_else(|| answers.iter().find(|answer| answer.is_reachable()));
     running.map(|answer| answer.node.as_str())
@@ -52,6 +49,8 @@ fn choose(answers: &[Answer<NodeStatus>]) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use proto::report::NO_QUORUM;
+
     use super::*;
     use crate::admin_client::RequestError;
     use crate::commands::status::tests::node_status;

@@ -13,13 +13,12 @@ use futures::{StreamExt, stream};
 use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::report::NodeStatus;
-use proto::shortage::NO_SPACE;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin_client::{self, RequestError};
-use crate::commands::explain::platform::PlatformFilter;
 use crate::args::ClusterArguments;
 use crate::commands::explain::explain_copies;
+use crate::commands::explain::platform::PlatformFilter;
 use crate::output::console;
 use crate::target::cached_images::{CachedImage, CachedImages};
 use crate::target::kubectl::KubectlError;
@@ -65,7 +64,10 @@ enum WarmError {
 }
 
 pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
-    let Images { images, target: cluster } = arguments.images;
+    let Images {
+        images,
+        target: cluster,
+    } = arguments.images;
     if !cluster.is_on_kubernetes() {
         let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
         // If the cluster is not running, the error of this request says how to start it.
@@ -130,7 +132,7 @@ async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<
     }
     while !object.is_current() {
         // A lack of space is not final: the cache may still evict unused images.
-        if let Some(error) = object.error().filter(|error| !error.contains(NO_SPACE)) {
+        if let Some(error) = object.error().filter(|_| !object.lacks_space()) {
             let name = object.name();
             return Err(WarmError::Failed(format!(
                 "{error}; it is retried while CachedImage {name} exists"

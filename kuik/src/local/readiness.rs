@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::report::{NEW_DISK, NO_QUORUM, NodeStatus};
+use proto::report::{NEW_DISK, NodeStatus};
 use tokio::time::Instant;
 
 use crate::admin_client::{RequestError, ask, readiness};
@@ -243,7 +243,7 @@ impl Observation {
     fn has_quorum(&self) -> bool {
         let mut ready = self.nodes.iter().flatten();
         self.n_ready() >= majority(self.nodes.len())
-            || ready.any(|status| status.node_id.is_some() && !status.degraded.iter().any(|reason| reason == NO_QUORUM))
+            || ready.any(|status| status.node_id.is_some() && status.has_quorum())
     }
 
     fn lacking(&self) -> Lacking {
@@ -279,6 +279,8 @@ impl Observation {
 
 #[cfg(test)]
 mod tests {
+    use proto::report::NO_QUORUM;
+
     use super::*;
     use crate::commands::status::tests::node_status;
     use crate::local::cluster::tests::cluster_of;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::object_store::Home;
-use proto::report::{NO_QUORUM, NodeStatus};
+use proto::report::NodeStatus;
 use tokio::time::Instant;
 
 use crate::admin_client::{RequestError, ask};
@@ -127,8 +127,7 @@ impl Removal<'_> {
         let running = self.surplus().iter().zip(&self.children.nodes[self.n_staying..]);
         let running = running.filter(|(_, child)| child.pid().is_some());
         let statuses = join_all(running.map(|(node, _)| ask::<NodeStatus>(node.listen.admin, "/status"))).await;
-        let lacks_quorum = |status: &NodeStatus| status.degraded.iter().any(|reason| reason == NO_QUORUM);
-        statuses.iter().flatten().all(|status| !lacks_quorum(status))
+        statuses.iter().flatten().all(NodeStatus::has_quorum)
     }
 
     /// Returns the names of the nodes that are removed.

@@ -3,6 +3,7 @@
 use std::fmt::{self, Write};
 use std::time::Duration;
 
+use proto::report::FailureKind;
 pub(crate) use proto::units::size;
 
 /// The width of a terminal that output should fit.
@@ -130,19 +131,8 @@ pub(crate) fn age(age: Duration) -> String {
     }
 }
 
-/// Parts of error messages that a setting for the registry's host can fix.
-const HOST_CAUSES: [&str; 4] = ["ca_files", "client_certificate", " url", "`hosts`"];
-/// Parts of error messages that credentials can fix.
-const CREDENTIALS_CAUSES: [&str; 3] = [
-    "no credentials for it",
-    "the credentials file has no usable entry",
-    // Cache nodes of earlier releases write this.
-    "the credentials file has none",
-];
-
-/// Returns advice on where to change the settings that the error messages in `causes` name, one line per kind of
-/// setting.
-pub(crate) fn advice(causes: &[&str], environment: Environment) -> Vec<&'static str> {
+/// Returns advice on where to change the settings that fix failures of these kinds, one line per kind.
+pub(crate) fn advice(kinds: &[FailureKind], environment: Environment) -> Vec<&'static str> {
     let [hosts, credentials] = match environment {
         Environment::Machine => [
             "(change settings below [upstream.hosts.\"HOST\"] in the file of kuik up --config; they apply without a restart)",
@@ -153,9 +143,11 @@ pub(crate) fn advice(causes: &[&str], environment: Environment) -> Vec<&'static 
             "(to add credentials, name a Secret in the chart's value upstream.credentialsSecret, or give the pod a pull secret)",
         ],
     };
-    let is_named = |words: &[&str]| words.iter().any(|word| causes.iter().any(|cause| cause.contains(word)));
-    let advice = [(&HOST_CAUSES[..], hosts), (&CREDENTIALS_CAUSES[..], credentials)];
-    let advice = advice.into_iter().filter(|(words, _)| is_named(words));
+    let advice = [
+        (FailureKind::HostSettings, hosts),
+        (FailureKind::MissingCredentials, credentials),
+    ];
+    let advice = advice.into_iter().filter(|(kind, _)| kinds.contains(kind));
     advice.map(|(_, advice)| advice).collect()
 }
 

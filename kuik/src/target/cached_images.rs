@@ -2,7 +2,8 @@
 
 use oci::ImageReference;
 use proto::object_names::{ANNOTATION_FORCE_UPDATE, object_name};
-use proto::report::Image;
+use proto::report::{Image, NO_CREDENTIALS, NO_USABLE_CREDENTIALS};
+use proto::shortage::NO_SPACE;
 use serde_json::{Value, json};
 
 use crate::args::ClusterArguments;
@@ -175,6 +176,18 @@ impl CachedImage {
         ready["message"]
             .as_str()
             .filter(|_| self.0["status"]["phase"] == "ErrImagePull")
+    }
+
+    /// Whether the error is a lack of free space. The status has only a message, which the nodes build from the same
+    /// constant.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.error().is_some_and(|error| error.contains(NO_SPACE))
+    }
+
+    /// Whether the error is a lack of credentials. Nodes on Kubernetes do not report that in their status.
+    pub(crate) fn lacks_credentials(&self) -> bool {
+        let error = self.error().unwrap_or_default();
+        error.contains(NO_CREDENTIALS) || error.contains(NO_USABLE_CREDENTIALS)
     }
 }
 

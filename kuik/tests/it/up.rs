@@ -94,14 +94,19 @@ impl Running {
 
     /// Runs a `kuik` command on this cluster and returns its JSON output.
     fn ask(&self, arguments: &[&str]) -> Value {
+        serde_json::from_str(&self.text(&[arguments, &["--output", "json"]].concat())).unwrap()
+    }
+
+    /// Runs a `kuik` command on this cluster and returns its output.
+    fn text(&self, arguments: &[&str]) -> String {
         let output = Command::new(env!("CARGO_BIN_EXE_kuik"))
             .args(arguments)
-            .args(["--output", "json", "--data"])
+            .arg("--data")
             .arg(self.path("data"))
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
-        serde_json::from_slice(&output.stdout).unwrap()
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// Pulls the image for amd64 through the proxy as a runtime does, checking every digest.
@@ -206,7 +211,7 @@ fn image_is_served_without_its_source_and_one_node() {
 }
 
 #[test]
-fn changed_configuration_file_applies_without_a_restart() {
+fn wrong_url_gets_advice_and_its_correction_applies_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("kuik.toml");
     let set_url = |url: &str| {
@@ -221,6 +226,14 @@ fn changed_configuration_file_applies_without_a_restart() {
     let proxy = running.ready["proxy"]["url"].as_str().unwrap();
     let manifest = format!("{proxy}/v2/late.test/demo/hello/manifests/1");
     assert!(!exchange(&manifest).0.starts_with("http/1.1 200"));
+    for command in [&["status"][..], &["explain", "late.test/demo/hello:1"]] {
+        wait_for("advice on where to change the URL", || {
+            running
+                .text(command)
+                .contains("[upstream.hosts.\"HOST\"]")
+                .then_some(())
+        });
+    }
     let banner = std::fs::read_to_string(running.path("out")).unwrap();
     let (_, source) = banner.split_once("a small registry at ").unwrap();
     set_url(source.split_once(".\n").unwrap().0);

@@ -148,6 +148,7 @@ mod tests {
             host: "b.test".parse().unwrap(),
             name: name.map(|name| name.parse().unwrap()),
             cause: cause.into(),
+            kind: None,
             asked_for: None,
             ago: Duration::from_secs(ago),
         }

@@ -9,6 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use oci::SourceHost;
+use proto::report::{FailureKind, NO_CREDENTIALS, NO_USABLE_CREDENTIALS};
 use rustls::{AlertDescription, CertificateError, OtherError};
 
 use super::{FailureStatus, Phase, Shown, Target, UpstreamError};
@@ -22,23 +23,58 @@ const NAMES_MAX: usize = 3;
 /// Advice for a registry whose certificate is for another name.
 const OTHER_NAME_ADVICE: &str = "set its url to a name in the certificate, or renew the certificate for this name";
 
+/// A failure as status reports show it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Diagnosis {
+    /// The problem and its solution in one short line.
+    pub text: String,
+    /// The kind of the failure, if a setting can fix it.
+    pub kind: Option<FailureKind>,
+}
+
+impl Diagnosis {
+    /// Describes a failure that no setting fixes.
+    pub(crate) fn plain(text: impl Into<String>) -> Self {
+        let text = text.into();
+        Self { text, kind: None }
+    }
+
+    /// Describes a failure that the settings of the registry's host can fix.
+    fn host_settings(text: impl Into<String>) -> Self {
+        let (text, kind) = (text.into(), Some(FailureKind::HostSettings));
+        Self { text, kind }
+    }
+
+    fn missing_credentials(text: impl Into<String>) -> Self {
+        let (text, kind) = (text.into(), Some(FailureKind::MissingCredentials));
+        Self { text, kind }
+    }
+
+    fn prefixed(self, prefix: &str) -> Self {
+        let text = format!("{prefix}: {}", self.text);
+        Self { text, ..self }
+    }
+}
+
 impl UpstreamError {
     /// Returns the problem and its solution in one short line: `registry.corp:5000 cannot be reached: its certificate
     /// is signed by an unknown CA; add it to ca_files`.
     pub fn explanation(&self) -> String {
+        self.diagnosis().text
+    }
+
+    /// Returns [`UpstreamError::explanation`] with the kind of the failure.
+    pub fn diagnosis(&self) -> Diagnosis {
         let target = self.target();
         let (host, address) = (target.host(), unusual_address(target));
-        match self {
+        let text = match self {
             Self::NotFound { .. } => format!("{host} does not have it"),
             Self::Denied {
                 relayed: Some(words), ..
             } => words.to_string(),
             Self::Denied { shown, reason, .. } => {
-                let detail = reason
-                    .as_deref()
-                    .map(|reason| format!(" ({reason})"))
-                    .unwrap_or_default();
-                format!("{host} refuses access{detail}: {}", denial_cause(shown))
+                let detail = reason.as_deref().map(|reason| format!(" ({reason})"));
+                return denial_cause(shown).prefixed(&format!("{host} refuses access{}", detail.unwrap_or_default()));
             }
             Self::RateLimited { .. }
             | Self::Timeout {
@@ -51,10 +87,10 @@ impl UpstreamError {
             Self::Node { status, .. } => format!("{host} failed with HTTP status {status}"),
             Self::Unavailable { source, .. } => match find_cause::<FailureStatus>(&**source) {
                 Some(FailureStatus(status)) => format!("{host} failed with HTTP status {status}"),
-                None => format!(
-                    "{host} cannot be reached{address}: {}",
-                    connection_failure(&**source, target)
-                ),
+                None => {
+                    return connection_failure(&**source, target)
+                        .prefixed(&format!("{host} cannot be reached{address}"));
+                }
             },
             Self::Timeout {
                 phase: Phase::Connect,
@@ -74,16 +110,25 @@ impl UpstreamError {
                     &source.host
                 };
                 let (kind, ip) = (source.kind, &source.address);
-                format!(
-                    "{host} is blocked: {subject} is at a {kind} address ({ip}), which is allowed only for hosts configured under \
-                     `hosts`"
-                )
+                return Diagnosis::host_settings(format!(
+                    "{host} is blocked: {subject} is at a {kind} address ({ip}), which is allowed only for hosts \
+                     configured under `hosts`"
+                ));
             }
             Self::Corrupt { .. } => {
                 format!("{host} sent corrupt content: digest mismatch")
             }
-            Self::Protocol { detail, .. } => format!("{host} cannot be used{address}: {detail}"),
-        }
+            Self::Protocol {
+                detail,
+                may_require_tls,
+                ..
+            } => {
+                let text = format!("{host} cannot be used{address}: {detail}");
+                let kind = may_require_tls.then_some(FailureKind::HostSettings);
+                return Diagnosis { text, kind };
+            }
+        };
+        Diagnosis::plain(text)
     }
 }
 
@@ -99,20 +144,22 @@ fn unusual_address(target: &Target) -> String {
     }
 }
 
-fn denial_cause(shown: &Shown) -> String {
+fn denial_cause(shown: &Shown) -> Diagnosis {
     match shown {
-        Shown::Nothing => "no credentials for it were sent".to_owned(),
-        Shown::Unusable(problem) => format!("the credentials file has no usable entry for it: {problem}"),
-        Shown::Credentials(Some(entry)) => format!("it rejected the entry {entry} of the credentials file"),
-        Shown::Credentials(None) => "it rejected its credentials".to_owned(),
-        Shown::Delegated => "it rejected the token delegated by the cache nodes".to_owned(),
+        Shown::Nothing => Diagnosis::missing_credentials(NO_CREDENTIALS),
+        Shown::Unusable(problem) => Diagnosis::missing_credentials(problem.as_ref()).prefixed(NO_USABLE_CREDENTIALS),
+        Shown::Credentials(Some(entry)) => {
+            Diagnosis::plain(format!("it rejected the entry {entry} of the credentials file"))
+        }
+        Shown::Credentials(None) => Diagnosis::plain("it rejected its credentials"),
+        Shown::Delegated => Diagnosis::plain("it rejected the token delegated by the cache nodes"),
     }
 }
 
 const ADD_CA: &str = "; add it to ca_files";
 
 /// Explains why there is no connection, or why it broke before a response.
-fn connection_failure(error: &(dyn Error + 'static), target: &Target) -> String {
+fn connection_failure(error: &(dyn Error + 'static), target: &Target) -> Diagnosis {
     if let Some(ConnectError::Tunnel { proxy, source }) = find_cause(error) {
         let advice = match find_cause(source) {
             Some(rustls::Error::InvalidCertificate(
@@ -120,48 +167,45 @@ fn connection_failure(error: &(dyn Error + 'static), target: &Target) -> String 
             )) => "; its CA must be in the system's trust store",
             _ => "",
         };
-        return format!(
-            "connecting through the proxy {proxy} failed ({}){advice}",
-            innermost(source)
-        );
+        let cause = innermost(source);
+        return Diagnosis::plain(format!("connecting through the proxy {proxy} failed ({cause}){advice}"));
     }
-    if let Some(explanation) = find_cause::<rustls::Error>(error).and_then(explain_tls) {
-        return match find_cause::<ConnectError>(error) {
-            Some(ConnectError::HandshakeWithout { missing, .. }) => match explanation.strip_suffix(ADD_CA) {
-                Some(problem) => format!("{problem}; {missing}"),
-                None => explanation,
-            },
-            _ => explanation,
-        };
+    if let Some(mut diagnosis) = find_cause::<rustls::Error>(error).and_then(explain_tls) {
+        if let Some(ConnectError::HandshakeWithout { missing, .. }) = find_cause(error)
+            && let Some(problem) = diagnosis.text.strip_suffix(ADD_CA)
+        {
+            diagnosis.text = format!("{problem}; {missing}");
+        }
+        return diagnosis;
     }
     let io_kind = find_cause::<io::Error>(error).map(io::Error::kind);
     match (find_cause::<ConnectError>(error), io_kind) {
-        (Some(ConnectError::Name(cause)), _) => format!("DNS lookup failed ({cause})"),
+        (Some(ConnectError::Name(cause)), _) => Diagnosis::plain(format!("DNS lookup failed ({cause})")),
         (Some(ConnectError::Settings(cause)), _) => {
-            format!("its TLS settings are invalid ({})", innermost(&**cause))
+            Diagnosis::host_settings(format!("its TLS settings are invalid ({})", innermost(&**cause)))
         }
-        (_, Some(io::ErrorKind::ConnectionRefused)) => "connection refused; nothing listens on that port".to_owned(),
+        (_, Some(io::ErrorKind::ConnectionRefused)) => {
+            Diagnosis::plain("connection refused; nothing listens on that port")
+        }
         (_, Some(io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)) => {
-            "no route to its network".to_owned()
+            Diagnosis::plain("no route to its network")
         }
-        (Some(ConnectError::Handshake(cause)), _) => {
-            format!("TLS handshake failed ({cause}); if it speaks plain HTTP, set an http:// url")
-        }
-        (None, _) if target.is_plain_http() => {
-            format!(
-                "it closed the connection without a response ({}); if it requires TLS, set an https:// url",
-                innermost(error)
-            )
-        }
-        _ => innermost(error),
+        (Some(ConnectError::Handshake(cause)), _) => Diagnosis::host_settings(format!(
+            "TLS handshake failed ({cause}); if it speaks plain HTTP, set an http:// url"
+        )),
+        (None, _) if target.is_plain_http() => Diagnosis::host_settings(format!(
+            "it closed the connection without a response ({}); if it requires TLS, set an https:// url",
+            innermost(error)
+        )),
+        _ => Diagnosis::plain(innermost(error)),
     }
 }
 
-fn explain_tls(error: &rustls::Error) -> Option<String> {
-    let explanation = match error {
-        rustls::Error::InvalidCertificate(error) => return Some(explain_certificate(error)),
+fn explain_tls(error: &rustls::Error) -> Option<Diagnosis> {
+    Some(match error {
+        rustls::Error::InvalidCertificate(error) => explain_certificate(error),
         rustls::Error::InvalidMessage(_) => {
-            "it does not speak TLS on that port; if it speaks plain HTTP, set an http:// url"
+            Diagnosis::host_settings("it does not speak TLS on that port; if it speaks plain HTTP, set an http:// url")
         }
         rustls::Error::AlertReceived(
             AlertDescription::CertificateRequired
@@ -170,33 +214,38 @@ fn explain_tls(error: &rustls::Error) -> Option<String> {
             | AlertDescription::UnknownCA
             | AlertDescription::CertificateUnknown
             | AlertDescription::AccessDenied,
-        ) => "it requires a client certificate that it trusts; set client_certificate and client_key",
+        ) => Diagnosis::host_settings(
+            "it requires a client certificate that it trusts; set client_certificate and client_key",
+        ),
         rustls::Error::PeerIncompatible(_)
         | rustls::Error::AlertReceived(AlertDescription::ProtocolVersion | AlertDescription::HandshakeFailure) => {
-            "it supports no secure TLS version or cipher; TLS 1.2 or 1.3 with AES-GCM or ChaCha20 is required"
+            Diagnosis::plain(
+                "it supports no secure TLS version or cipher; TLS 1.2 or 1.3 with AES-GCM or ChaCha20 is required",
+            )
         }
         _ => return None,
-    };
-    Some(explanation.to_owned())
+    })
 }
 
 #[allow(
     deprecated,
     reason = "rustls still returns some deprecated variants for server certificates"
 )]
-fn explain_certificate(error: &CertificateError) -> String {
+fn explain_certificate(error: &CertificateError) -> Diagnosis {
     match error {
         // A CA that was recreated under its old name causes a bad signature, not an unknown issuer.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            format!("its certificate is signed by an unknown CA{ADD_CA}")
+            Diagnosis::host_settings(format!("its certificate is signed by an unknown CA{ADD_CA}"))
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "its certificate has expired, or this node's clock is wrong".to_owned()
+            Diagnosis::plain("its certificate has expired, or this node's clock is wrong")
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "its certificate is not valid yet, or this node's clock is wrong".to_owned()
+            Diagnosis::plain("its certificate is not valid yet, or this node's clock is wrong")
         }
-        CertificateError::NotValidForName => format!("its certificate is for another name; {OTHER_NAME_ADVICE}"),
+        CertificateError::NotValidForName => {
+            Diagnosis::host_settings(format!("its certificate is for another name; {OTHER_NAME_ADVICE}"))
+        }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let expected = expected.to_str();
             let names: Vec<&str> = presented.iter().filter_map(|name| strip_name_type(name)).collect();
@@ -206,7 +255,7 @@ fn explain_certificate(error: &CertificateError) -> String {
             } else {
                 String::new()
             };
-            match &names[..names.len() - n_more] {
+            Diagnosis::host_settings(match &names[..names.len() - n_more] {
                 [] => format!(
                     "its certificate has no valid subjectAltName; renew it for {expected}, or set insecure = true"
                 ),
@@ -214,15 +263,15 @@ fn explain_certificate(error: &CertificateError) -> String {
                     "its certificate is for {}{more}, not for {expected}; {OTHER_NAME_ADVICE}",
                     names.join(", ")
                 ),
-            }
+            })
         }
         CertificateError::Other(other) if is_ca_as_server(other) => {
-            format!("its certificate is self-signed{ADD_CA}")
+            Diagnosis::host_settings(format!("its certificate is self-signed{ADD_CA}"))
         }
         CertificateError::Other(OtherError(cause)) if cause.is::<ShortKey>() => {
-            format!("its certificate is rejected: {cause}")
+            Diagnosis::plain(format!("its certificate is rejected: {cause}"))
         }
-        other => format!("its certificate is rejected ({other})"),
+        other => Diagnosis::plain(format!("its certificate is rejected ({other})")),
     }
 }
 

@@ -12,10 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use oci::{Repository, RepositoryName, SourceHost};
+use proto::report::FailureKind;
 use tokio::time::Instant;
 
 use crate::config::Credentials;
 use crate::config::credential_state::CredentialStates;
+use crate::error::explanation::Diagnosis;
 use crate::error::{Shown, UpstreamError};
 use answers::Answers;
 pub(crate) use waits::RunningRequest;
@@ -46,6 +48,8 @@ pub struct Met {
     pub name: Option<RepositoryName>,
     /// The explanation for operators.
     pub cause: Arc<str>,
+    /// The kind of the failure, if a setting can fix it.
+    pub kind: Option<FailureKind>,
     /// The repository of the last failed response. The registry may be healthy for others.
     pub asked_for: Option<Repository>,
     /// Time since the last failure.
@@ -62,6 +66,7 @@ struct Subject {
 #[derive(Debug)]
 struct Trouble {
     cause: Arc<str>,
+    kind: Option<FailureKind>,
     /// The repository of the failed response. `None` if the registry did not respond.
     asked_for: Option<Repository>,
     /// All causes logged during this outage.
@@ -76,7 +81,7 @@ impl Troubles {
     /// If the request carried no credential, the log says why `credentials` had none.
     pub(crate) fn failed(&self, repository: &Repository, error: &UpstreamError, credentials: &Credentials) {
         self.follow(credentials);
-        let cause = error.explanation();
+        let diagnosis = error.diagnosis();
         let (subject, is_expected) = match error {
             UpstreamError::NotFound { .. } => return self.answered(repository),
             // The first request for a private repository carries no credentials.
@@ -90,10 +95,10 @@ impl Troubles {
             _ => (Subject::registry(repository), false),
         };
         let asked_for = is_answer(error).then_some(repository);
-        if !self.remember(subject, &cause, asked_for, Instant::now()) {
+        if !self.remember(subject, &diagnosis, asked_for, Instant::now()) {
             return;
         }
-        let (upstream, error) = (&repository.host, error as &dyn Error);
+        let (upstream, cause, error) = (&repository.host, diagnosis.text, error as &dyn Error);
         if is_expected {
             let credentials = credentials.why_none(repository);
             tracing::info!(%upstream, cause, credentials, error, "registry denied access");
@@ -120,7 +125,12 @@ impl Troubles {
 
     /// Records a cache node's reason why `repository` is unavailable.
     pub(crate) fn heard(&self, repository: &Repository, cause: &str) {
-        self.remember(Subject::repository(repository), cause, None, Instant::now());
+        self.remember(
+            Subject::repository(repository),
+            &Diagnosis::plain(cause),
+            None,
+            Instant::now(),
+        );
     }
 
     /// Records that the registry responded to a request for `repository`.
@@ -157,7 +167,7 @@ impl Troubles {
     }
 
     /// Returns the registries that are slow to respond now, each with a description of the wait.
-    pub(crate) fn slow(&self) -> BTreeMap<SourceHost, String> {
+    pub(crate) fn slow(&self) -> BTreeMap<SourceHost, Diagnosis> {
         self.waits.slow(Instant::now())
     }
 
@@ -180,6 +190,7 @@ impl Troubles {
             host: subject.host.clone(),
             name: subject.name.clone(),
             cause: Arc::clone(&trouble.cause),
+            kind: trouble.kind,
             asked_for: trouble.asked_for.clone().filter(|_| subject.name.is_none()),
             ago: now.saturating_duration_since(trouble.last_failure),
         });
@@ -194,7 +205,8 @@ impl Troubles {
     }
 
     /// Remembers a cause. Returns true if it is new and needs a log line.
-    fn remember(&self, subject: Subject, cause: &str, asked_for: Option<&Repository>, now: Instant) -> bool {
+    fn remember(&self, subject: Subject, diagnosis: &Diagnosis, asked_for: Option<&Repository>, now: Instant) -> bool {
+        let cause = diagnosis.text.as_str();
         let mut known = self.lock();
         if known.len() >= REMEMBERED_MAX && !known.contains_key(&subject) {
             known.retain(|_, trouble| trouble.is_remembered(now));
@@ -208,6 +220,7 @@ impl Troubles {
         }
         trouble.last_failure = now;
         trouble.is_over = false;
+        trouble.kind = diagnosis.kind;
         trouble.asked_for = asked_for.cloned();
         if *trouble.cause != *cause {
             trouble.cause = cause.into();
@@ -244,6 +257,7 @@ impl Trouble {
     fn new(cause: &str, now: Instant) -> Self {
         Self {
             cause: cause.into(),
+            kind: None,
             asked_for: None,
             logged: Vec::new(),
             last_failure: now,
@@ -280,7 +294,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_cause_is_logged_once_per_outage() {
         let (troubles, app) = (Troubles::default(), repository("reg.test/app"));
-        let note = |cause| troubles.remember(Subject::registry(&app), cause, None, Instant::now());
+        let note = |cause| troubles.remember(Subject::registry(&app), &Diagnosis::plain(cause), None, Instant::now());
         assert!(note("refused"));
         assert!(!note("refused"));
         assert!(note("expired"), "another cause");
@@ -299,7 +313,7 @@ mod tests {
             repository("reg.test/app"),
             repository("reg.test/other"),
         );
-        troubles.remember(Subject::registry(&app), "down", None, Instant::now());
+        troubles.remember(Subject::registry(&app), &Diagnosis::plain("down"), None, Instant::now());
         assert_eq!(troubles.of(&other).as_deref(), Some("down"));
         let met = |troubles: &Troubles| {
             troubles

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::support::{Server, config, hang, manifest, reply, repository, tag};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use proto::report::FailureKind;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, date_time_ymd};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -93,6 +94,15 @@ fn assert_explains(error: &UpstreamError, parts: &[&str]) {
     for part in parts {
         assert!(explanation.contains(part), "{explanation:?} lacks {part:?}: {error:?}");
     }
+    // `kuik` says where a setting is if the kind calls for it, so an explanation that names a setting needs a kind.
+    let settings = ["ca_files", "client_certificate", " url", "insecure", "`hosts`"];
+    let kind = match settings.iter().any(|setting| explanation.contains(setting)) {
+        true => Some(FailureKind::HostSettings),
+        false => explanation
+            .contains("no credentials")
+            .then_some(FailureKind::MissingCredentials),
+    };
+    assert_eq!(error.diagnosis().kind, kind, "{explanation}");
 }
 
 #[tokio::test]

@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use oci::Repository;
 use proto::report::{ExplainReport, ManifestHeld, NodeStatus, SourceTrouble};
 
-use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
 use super::platform::PlatformFilter;
+use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
 use crate::commands::status;
 use crate::output::text::Environment;
 use crate::target::query::Answer;
@@ -49,6 +49,7 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
         private: newest.is_some_and(|newest| newest.private),
         manifests,
         source_trouble: None,
+        source_failure_kind: None,
         source_failed_ms_ago: None,
         did_you_mean: Vec::new(),
         unreachable: unreachable.map(|answer| answer.node.clone()).collect(),

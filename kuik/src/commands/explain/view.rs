@@ -35,7 +35,7 @@ impl Explanation {
         }
         if let Some(trouble) = &self.source_trouble {
             writeln!(f, "source   {}", failure(trouble, self.source_failed_ms_ago))?;
-            for advice in advice(&[trouble], self.environment) {
+            for advice in advice(self.source_failure_kind.as_slice(), self.environment) {
                 writeln!(f, "         {advice}")?;
             }
         }

@@ -69,32 +69,27 @@ fn healthy(ordinals: std::ops::Range<u32>) -> Vec<Answer<NodeStatus>> {
 }
 
 #[test]
-fn advice_for_a_failing_registry_is_printed_once() {
-    for (cause, expected) in [
-        (
-            "reg.test cannot be reached: its certificate is signed by an unknown CA; add it to ca_files",
-            "[upstream.hosts.\"HOST\"]",
-        ),
-        (
-            "reg.test refuses access: no credentials for it were sent",
-            "credentials_file = ",
-        ),
+fn advice_for_a_failing_registry_depends_on_the_kind_and_is_printed_once() {
+    for (kind, expected) in [
+        (Some("host_settings"), Some("[upstream.hosts.\"HOST\"]")),
+        (Some("missing_credentials"), Some("credentials_file = ")),
+        (Some("of_a_later_release"), None),
+        (None, None),
     ] {
-        let trouble = SourceTrouble {
-            registry: "reg.test".to_owned(),
-            repository: None,
-            cause: cause.to_owned(),
-            asked_for: None,
-            failed_ms_ago: None,
+        let node = |ordinal| {
+            let cause = format!("reg.test fails for node-{ordinal}; add it to ca_files");
+            let sources = serde_json::json!([{"registry": "reg.test", "cause": cause, "kind": kind}]);
+            answer(NodeStatus {
+                sources: serde_json::from_value(sources).unwrap(),
+                ..node_status(ordinal)
+            })
         };
-        let status = merge(vec![answer(NodeStatus {
-            sources: vec![trouble],
-            ..node_status(0)
-        })]);
-        let status = status.to_string();
-        assert!(
-            status.contains(expected) && status.matches("kuik up --config").count() == 1,
-            "{status}"
+        let text = merge((0..3).map(node).collect()).to_string();
+        assert!(text.contains(expected.unwrap_or("reg.test fails")), "{text}");
+        assert_eq!(
+            text.matches("kuik up --config").count(),
+            usize::from(expected.is_some()),
+            "{text}"
         );
     }
 }
@@ -105,6 +100,7 @@ fn failure_is_dropped_if_another_node_has_reached_the_registry_since() {
         registry: "reg.test".to_owned(),
         repository: repository.map(str::to_owned),
         cause: "reg.test fails".to_owned(),
+        kind: None,
         asked_for: None,
         failed_ms_ago,
     };
@@ -138,6 +134,7 @@ fn failure_is_limited_to_one_repository_if_others_are_served() {
         registry: "reg.test".to_owned(),
         repository: repository.map(str::to_owned),
         cause: "reg.test fails: it answered with status 500".to_owned(),
+        kind: None,
         asked_for: Some("reg.test/broken".to_owned()),
         failed_ms_ago: Some(3000),
     };
@@ -176,6 +173,7 @@ fn node_is_not_degraded_by_a_registry_that_is_down() {
                 registry: (*registry).to_owned(),
                 repository: None,
                 cause: "it fails".to_owned(),
+                kind: None,
                 asked_for: None,
                 failed_ms_ago: Some(10),
             })

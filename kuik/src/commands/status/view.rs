@@ -71,8 +71,8 @@ impl fmt::Display for ClusterStatus {
                 failure(&source.cause, source.failed_ms_ago)
             )?;
         }
-        let causes: Vec<_> = self.sources.iter().map(|source| source.cause.as_str()).collect();
-        for advice in advice(&causes, self.environment) {
+        let kinds: Vec<_> = self.sources.iter().filter_map(|source| source.kind).collect();
+        for advice in advice(&kinds, self.environment) {
             writeln!(f, "{advice}")?;
         }
         if !self.warnings.is_empty() {

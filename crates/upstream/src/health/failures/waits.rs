@@ -8,6 +8,8 @@ use std::time::Duration;
 use oci::{Repository, SourceHost};
 use tokio::time::Instant;
 
+use crate::error::explanation::Diagnosis;
+
 /// Time after which a waiting request is reported.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 
@@ -28,7 +30,7 @@ struct Wait {
     host: SourceHost,
     since: Instant,
     /// The last failure, if the request is being retried.
-    failure: Option<String>,
+    failure: Option<Diagnosis>,
 }
 
 /// A request in progress. Dropping it ends the wait.
@@ -53,7 +55,7 @@ impl Waits {
     }
 
     /// Returns the registries that respond slowly, each with a description of the longest wait.
-    pub(super) fn slow(&self, now: Instant) -> BTreeMap<SourceHost, String> {
+    pub(super) fn slow(&self, now: Instant) -> BTreeMap<SourceHost, Diagnosis> {
         let mut slow = BTreeMap::new();
         for wait in self.lock().waits.values() {
             let waited = now.saturating_duration_since(wait.since);
@@ -70,18 +72,21 @@ impl Waits {
 }
 
 impl Wait {
-    fn describe(&self, waited: Duration) -> String {
+    fn describe(&self, waited: Duration) -> Diagnosis {
         let seconds = waited.as_secs();
         match &self.failure {
-            None => format!("{} has not responded for {seconds} s", self.host),
-            Some(failure) => format!("{failure}; retrying for {seconds} s"),
+            None => Diagnosis::plain(format!("{} has not responded for {seconds} s", self.host)),
+            Some(failure) => Diagnosis {
+                text: format!("{}; retrying for {seconds} s", failure.text),
+                kind: failure.kind,
+            },
         }
     }
 }
 
 impl RunningRequest<'_> {
     /// Records the failure after which the request is retried.
-    pub(crate) fn failed(&self, failure: String) {
+    pub(crate) fn failed(&self, failure: Diagnosis) {
         if let Some(wait) = self.waits.lock().waits.get_mut(&self.number) {
             wait.failure = Some(failure);
         }
@@ -101,14 +106,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_longest_wait_of_each_registry_is_reported_until_it_ends() {
         let waits = Waits::default();
-        let reports = || waits.slow(Instant::now()).into_values().collect::<Vec<_>>();
+        let reports = || {
+            waits
+                .slow(Instant::now())
+                .into_values()
+                .map(|slow| slow.text)
+                .collect::<Vec<_>>()
+        };
         let app = "reg.test/app".parse().unwrap();
         let first = waits.begin(&app);
         tokio::time::advance(SLOW_AFTER).await;
         let second = waits.begin(&app);
         assert_eq!(reports(), ["reg.test has not responded for 10 s"]);
         tokio::time::advance(SLOW_AFTER).await;
-        first.failed("reg.test cannot be reached".to_owned());
+        first.failed(Diagnosis::plain("reg.test cannot be reached"));
         assert_eq!(reports(), ["reg.test cannot be reached; retrying for 20 s"]);
         drop(first);
         assert_eq!(reports(), ["reg.test has not responded for 10 s"]);

@@ -221,6 +221,7 @@ fn problem_of_the_repository_comes_before_that_of_its_registry() {
         registry: registry.to_owned(),
         repository: repository.map(str::to_owned),
         cause: cause.to_owned(),
+        kind: None,
         failed_ms_ago: Some(failed_ms_ago),
     };
     let answer = |node: &str, sources| Answer {
