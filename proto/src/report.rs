@@ -414,7 +414,7 @@ pub struct BlobHeld {
     pub source: Option<String>,
     /// When this node downloaded the blob, in milliseconds since 1970.
     pub fetched_at_ms: Option<u64>,
-    /// The reason why the blob is on this node or not: "copy 2 of 3", "placed on node-0 and node-2", "fill in
+    /// The reason why the blob is on this node or not: "replica 2 of 3", "placed on node-0 and node-2", "fill in
     /// progress".
     pub reason: Option<String>,
 }

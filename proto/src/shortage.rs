@@ -41,7 +41,7 @@ impl fmt::Display for Shortage {
         };
         write!(f, "about {} missing on a disk", size(self.missing_bytes))?;
         if !self.waiting.is_empty() {
-            write!(f, "; no room for {}", list(&self.waiting))?;
+            write!(f, "; no free space for {}", list(&self.waiting))?;
         }
         if let n_more @ 1.. = self.waiting_count.saturating_sub(self.waiting.len() as u64) {
             write!(f, " and {n_more} more")?;

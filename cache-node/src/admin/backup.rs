@@ -76,7 +76,7 @@ fn print(result: Result<String, Box<dyn Error>>) -> ExitCode {
 fn write_to_output(config: &Path) -> Result<String, Box<dyn Error>> {
     let data = Config::load(config)?.data_dir;
     let index = raft::backup(&data, &mut BufWriter::new(io::stdout().lock()))?;
-    Ok(format!("saved the present state, up to log entry {index}"))
+    Ok(format!("saved the current state, up to log entry {index}"))
 }
 
 fn save(config: &Path, directory: &Path, keep: NonZeroUsize) -> Result<String, Box<dyn Error>> {
@@ -100,7 +100,9 @@ fn send(config: &Path, from: &Path, force: bool) -> Result<String, Box<dyn Error
 fn result(restored: Restored) -> String {
     match restored {
         Restored::Added(n_images) => format!("restored; images that were new to the cache: {n_images}"),
-        Restored::Replacing => "restored; a node restarts with it, and the others follow within a minute".to_owned(),
+        Restored::Replacing => {
+            "restored; a node restarts with it, and the other nodes follow within a minute".to_owned()
+        }
     }
 }
 
@@ -117,5 +119,5 @@ fn restore_from_input(config: &Path, force: bool) -> Result<String, Box<dyn Erro
     }
     let backup = Unpacked::read(&config.data_dir, &mut BufReader::new(io::stdin().lock()))?;
     backup.replace_state(&consensus::settings(&config), force)?;
-    Ok("the cluster continues with the backup if this node starts within two minutes".to_owned())
+    Ok("the cluster is restored from the backup if this node starts within two minutes".to_owned())
 }

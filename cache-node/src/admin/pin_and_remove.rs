@@ -75,7 +75,8 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
             Change::Pin => "is pinned, and fetched in the background if it exists; kuik warm waits for that",
             Change::Unpin => "is not pinned any more",
             Change::Remove => {
-                "is removed after the grace (an hour by default), unless this name is pulled before; kuik gc removes it now"
+                "is removed after the grace period (an hour by default), unless this name is pulled before then; \
+                 kuik gc deletes it immediately"
             }
         };
         format!("{name} {result}\n")

@@ -31,13 +31,13 @@ pub(super) enum RecoverError {
     #[error("configuration key peers")]
     Address(#[from] BadAddress),
     /// No node can recover the cluster now.
-    #[error("no cache node can continue the cluster: {}", .0.join("; "))]
+    #[error("no cache node can recover the cluster: {}", .0.join("; "))]
     NoSurvivor(Vec<String>),
     /// The first node would recover the cluster without the second node, although the second node is running.
     #[error("node {0} does not reach node {1}, which runs: try again, or repair the network between them")]
     Partition(String, String),
     /// The node did not confirm the recovery, but may still run it. Contains the node's name and the cause.
-    #[error("node {0} did not confirm that it continues the cluster, but it may do so: check with kuik status ({1})")]
+    #[error("node {0} did not confirm the recovery, but may still run it: check with kuik status ({1})")]
     Unconfirmed(String, String),
     /// The disks that were declared lost differ from the disks that are lost now.
     #[error("the lost disks are now those of {}, not of {}: check them again", nodes(.found), nodes(.declared))]
@@ -219,7 +219,7 @@ impl fmt::Display for Recovery {
             Self::Possible(plan) => plan.fmt(f),
             Self::Begun(plan) => writeln!(
                 f,
-                "node {} restarts and continues the cluster; the others join it within a minute",
+                "node {} restarts and recovers the cluster; the other nodes join it within a minute",
                 plan.survivor()
             ),
         }
@@ -243,7 +243,7 @@ impl fmt::Display for Plan {
         let (survivor, lost) = (self.survivor(), nodes(&self.lost));
         writeln!(
             f,
-            "\nThe cluster has no quorum. Node {survivor} can continue it without the disks of {lost}."
+            "\nThe cluster has no quorum. Node {survivor} can recover it without the disks of {lost}."
         )?;
         writeln!(
             f,
@@ -253,7 +253,7 @@ impl fmt::Display for Plan {
         match silent.is_empty() {
             true => writeln!(
                 f,
-                "It does so by itself after five minutes, in which a lost disk may return."
+                "It does so automatically after five minutes, in which a lost disk may return."
             )?,
             false => writeln!(
                 f,
@@ -263,7 +263,7 @@ impl fmt::Display for Plan {
         }
         writeln!(
             f,
-            "To continue the cluster now, run this command with: --apply --lost {}",
+            "To recover the cluster now, run this command with: --apply --lost {}",
             self.lost.join(",")
         )
     }
@@ -331,7 +331,7 @@ mod tests {
             "node 1  voter, lost its disk",
             "node 2  voter, does not respond",
             "node 3  voter, has an empty disk",
-            "Node 0 can continue it without the disks of nodes 1 and 2",
+            "Node 0 can recover it without the disks of nodes 1 and 2",
             "If a disk of node 2 still exists, start its node or repair its network instead",
             "--apply --lost 1,2",
         ] {
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn error_says_why_no_node_can_continue() {
+    fn error_says_why_no_node_can_recover() {
         let refused = answer(Verdict::Refused("the disk is full".to_owned()));
         let error = choose([("n0", refused), ("n1", joining())]).unwrap_err().to_string();
         assert!(error.ends_with("n0: the disk is full; n1: not a member"), "{error}");
@@ -368,7 +368,7 @@ mod tests {
         assert!(error.starts_with("node 0 did not confirm"), "{error}");
         assert!(error.contains("check with kuik status"), "{error}");
         let error = order(Status::resource_exhausted("busy"));
-        assert_eq!(error, "no cache node can continue the cluster: n0: busy");
+        assert_eq!(error, "no cache node can recover the cluster: n0: busy");
     }
 
     #[test]

@@ -105,13 +105,14 @@ async fn check_room(objects: Option<&Objects>, object_bytes: u64) -> Result<(), 
     }
     if objects.may_lack_uploads() {
         return Err(Status::failed_precondition(
-            "blobs wait for their upload, or the store has a problem, so it is unknown whether all images fit on the disks. Try \
-             again when kuik status shows neither; or add --force, and the least recently used images may be removed",
+            "blobs wait for their upload, or the object store has a problem, so it is unknown whether all images fit \
+             on the disks. Try again when kuik status shows neither; or add --force, and the least recently used \
+             images may be removed",
         ));
     }
     Err(Status::failed_precondition(format!(
-        "the blobs need {} MiB on each disk, and there is room for {} MiB. The least recently used images would be removed, \
-         also from the store. Enlarge the disks or remove images first; or add --force",
+        "the blobs need {} MiB on each disk, but only {} MiB are available. The least recently used images would be \
+         removed, also from the object store. Enlarge the disks or remove images first; or add --force",
         needed.div_ceil(1 << 20),
         room >> 20
     )))

@@ -197,7 +197,7 @@ mod tests {
         let notice = times
             .find_map(|now| fullness.observe(Some(false), Some(&shortage), now))
             .unwrap();
-        let end = "about 12.0 GiB missing on a disk; no room for registry.test/model:1 (30.0 GiB)";
+        let end = "about 12.0 GiB missing on a disk; no free space for registry.test/model:1 (30.0 GiB)";
         assert!(notice.text.ends_with(end), "{}", notice.text);
     }
 }

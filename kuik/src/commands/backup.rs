@@ -46,7 +46,7 @@ enum BackupError {
     Incomplete(#[from] SnapshotError),
     #[error("no cache node has joined the cluster: check them with kuik status")]
     NoNode,
-    #[error("nothing restored, because the present state cannot be saved first")]
+    #[error("nothing restored, because the current state cannot be saved first")]
     NotSaved(#[source] Failure),
     #[error(
         "the node with the backup has not started within {RESTART_TIMEOUT:?}, so the restore has expired: check with kuik status"
@@ -95,7 +95,7 @@ fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure>
     console::print(&text).map_err(Failure::failed)
 }
 
-/// Restores a backup through one node. First saves the present state, in case this is the wrong backup or the wrong cluster.
+/// Restores a backup through one node. First saves the current state, in case this is the wrong backup or the wrong cluster.
 pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended, Failure> {
     let command_line = arguments.command_line();
     let BackupArguments { file, cluster } = arguments.target;

@@ -9,7 +9,7 @@ use daemon::shutdown::Ended;
 use tokio::process::Command;
 
 use crate::args::ClusterArguments;
-use crate::local::binaries::Programs;
+use crate::local::binaries::Binaries;
 use crate::target::{node_command, query};
 
 #[derive(Debug, Subcommand)]
@@ -37,7 +37,7 @@ pub(crate) async fn run(command: BlobsCommand) -> Result<Ended, Failure> {
 
 /// Checks an object store without a cluster, with the environment of this process.
 async fn check_here(command_line: &[String]) -> Result<Ended, Failure> {
-    let mut command = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
+    let mut command = Command::new(Binaries::find().map_err(Failure::failed)?.cache_node);
     command.args(command_line).stdin(Stdio::null());
     node_command::wait_for(command, "this machine").await?;
     Ok(query::done())

@@ -32,7 +32,8 @@ use platform::PlatformFilter;
 pub(crate) struct ExplainArguments {
     /// Image as in a pod's spec, or as it is pulled through the proxy; also a digest, or the URL of a manifest
     image: ImageArgument,
-    /// Platform to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this machine]
+    /// Platform to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this
+    /// machine]
     #[arg(long)]
     platform: Option<String>,
     #[command(flatten)]
@@ -70,7 +71,8 @@ pub(crate) struct Explanation {
     /// All known manifests, including manifests for other platforms. An index comes first.
     pub(crate) manifests: Vec<ManifestExplained>,
     /// Why the last request to its source registry failed.
-    pub(crate) source_trouble: Option<String>,
+    #[serde(rename = "source_trouble")]
+    pub(crate) source_failure: Option<String>,
     /// Selects the advice for that failure.
     #[serde(skip)]
     pub(crate) source_failure_kind: Option<FailureKind>,
@@ -178,12 +180,12 @@ async fn explain(
     image: ImageReference,
     platform: &PlatformFilter,
 ) -> Result<Explanation, QueryError> {
-    let mut explained = explain_copies(cluster, &image, platform).await?;
+    let mut explained = explain_replicas(cluster, &image, platform).await?;
     let as_pulled = proxy_name::from_proxy_path(&image);
     if !explained.is_known()
         && let Some(image) = &as_pulled
     {
-        let other = explain_copies(cluster, image, platform).await?;
+        let other = explain_replicas(cluster, image, platform).await?;
         explained = if other.is_known() { other } else { explained };
     }
     if !explained.is_known()
@@ -206,10 +208,10 @@ async fn explain(
     if !explained.cached || explained.stale {
         let statuses = cluster.ask("/status").await?;
         let mut meant = as_pulled.iter().chain([&image]);
-        if let Some(trouble) = meant.find_map(|image| merge::trouble(&image.repository, &statuses)) {
-            explained.source_trouble = Some(trouble.cause);
-            explained.source_failure_kind = trouble.kind;
-            explained.source_failed_ms_ago = trouble.failed_ms_ago;
+        if let Some(failure) = meant.find_map(|image| merge::failure(&image.repository, &statuses)) {
+            explained.source_failure = Some(failure.cause);
+            explained.source_failure_kind = failure.kind;
+            explained.source_failed_ms_ago = failure.failed_ms_ago;
         }
     }
     if !explained.is_known() && !has_reason {
@@ -217,7 +219,7 @@ async fn explain(
         let near = near::near(&image, &images);
         let is_cached_meanwhile = near.contains(&with_tag(&image));
         if is_cached_meanwhile {
-            return explain_copies(cluster, &image, platform).await;
+            return explain_replicas(cluster, &image, platform).await;
         }
         // A new tag of a known repository is no typo, unless the registry reports that the tag does not exist.
         let repository = image.repository.to_string();
@@ -230,7 +232,7 @@ async fn explain(
 }
 
 /// Asks all nodes which parts of `image` they have.
-pub(crate) async fn explain_copies(
+pub(crate) async fn explain_replicas(
     cluster: &RunningCluster,
     image: &ImageReference,
     platform: &PlatformFilter,
@@ -264,11 +266,11 @@ impl Explanation {
     /// Describes an image from its CachedImage, because no node reports the image.
     fn describe_by(&mut self, object: &CachedImage) {
         self.desired = true;
-        self.source_trouble = object.error().map(str::to_owned);
+        self.source_failure = object.error().map(str::to_owned);
         self.source_failure_kind = object.lacks_credentials().then_some(FailureKind::MissingCredentials);
         let Some(image) = object.as_private() else { return };
-        let state = match (image.complete, object.copies()) {
-            (true, Some(copies)) => format!("complete, with {copies} copies"),
+        let state = match (image.complete, object.replicas()) {
+            (true, Some(replicas)) => format!("complete, with {replicas} replicas"),
             (true, None) => "complete".to_owned(),
             (false, _) => "incomplete".to_owned(),
         };

@@ -102,7 +102,8 @@ async fn remove(all: &CachedImages<'_>, objects: &[CachedImage]) -> Result<Strin
         all.delete(object).await?;
     }
     Ok(
-        "is removed after the grace (an hour by default), unless this name is pulled before; kubectl kuik gc removes it now"
+        "is removed after the grace period (an hour by default), unless this name is pulled before then; \
+         kubectl kuik gc deletes it immediately"
             .to_owned(),
     )
 }

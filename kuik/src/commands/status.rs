@@ -31,7 +31,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) quorum: bool,
     pub(crate) voters: Vec<u64>,
     pub(crate) learners: Vec<u64>,
-    pub(crate) copies: CopiesStatus,
+    #[serde(rename = "copies")]
+    pub(crate) replicas: ReplicaStatus,
     /// The object store, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) object_store: Option<ObjectStoreStatus>,
@@ -55,7 +56,7 @@ pub(crate) struct ClusterStatus {
 
 /// Sums of the replicas on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct CopiesStatus {
+pub(crate) struct ReplicaStatus {
     pub(crate) expected: u64,
     pub(crate) missing: u64,
     /// Total size of the missing replicas.
@@ -165,7 +166,7 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
     let leader = newest.and_then(|status| status.leader);
     let voters = newest.map_or_else(Vec::new, |status| status.voters.clone());
     let last_log_index = statuses.iter().map(|status| status.last_log_index).max().unwrap_or(0);
-    let sources = troubles(&answers);
+    let sources = source_failures(&answers);
     let lost_volumes: Vec<LostVolume> = statuses.iter().flat_map(|status| status.lost_volumes.clone()).collect();
     ClusterStatus {
         cluster_id: statuses.iter().find_map(|status| status.cluster_id.clone()),
@@ -174,7 +175,7 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
         quorum: has_quorum(&statuses, leader, &voters),
         learners: newest.map_or_else(Vec::new, |status| status.learners.clone()),
         voters,
-        copies: copies(&statuses, answers.len()),
+        replicas: replicas(&statuses, answers.len()),
         object_store: object_store::merge(&statuses),
         desired_images: newest.map_or(0, |status| status.desired_images),
         failure_tolerance: newest.and_then(|status| failure_tolerance(status, &statuses, answers.len())),
@@ -207,27 +208,27 @@ fn has_quorum(statuses: &[&NodeStatus], leader: Option<u64>, voters: &[u64]) -> 
 /// do not respond lack the same image.
 fn failure_tolerance(newest: &NodeStatus, statuses: &[&NodeStatus], n_nodes: usize) -> Option<u32> {
     let reported = newest.failure_tolerance?;
-    let Some(copies) = newest.copies_per_blob.filter(|_| newest.desired_images == 0) else {
+    let Some(replicas) = newest.copies_per_blob.filter(|_| newest.desired_images == 0) else {
         return Some(reported);
     };
-    let n_complete = statuses.iter().filter(|status| has_all_copies(status)).count();
+    let n_complete = statuses.iter().filter(|status| has_all_replicas(status)).count();
     let n_lacking = u32::try_from(n_nodes.saturating_sub(n_complete)).unwrap_or(u32::MAX);
-    let fewest_copies = copies.saturating_sub(n_lacking);
-    Some(reported.min(fewest_copies.saturating_sub(1)))
+    let fewest_replicas = replicas.saturating_sub(n_lacking);
+    Some(reported.min(fewest_replicas.saturating_sub(1)))
 }
 
-fn has_all_copies(status: &NodeStatus) -> bool {
+fn has_all_replicas(status: &NodeStatus) -> bool {
     status.copies.missing == 0 && !status.is_counting
 }
 
-fn copies(statuses: &[&NodeStatus], n_nodes: usize) -> CopiesStatus {
+fn replicas(statuses: &[&NodeStatus], n_nodes: usize) -> ReplicaStatus {
     let sum = |of: fn(&CopyCount) -> u64| statuses.iter().map(|status| of(&status.copies)).sum();
-    let missing = sum(|copies| copies.missing);
-    CopiesStatus {
-        expected: sum(|copies| copies.expected),
+    let missing = sum(|count| count.missing);
+    ReplicaStatus {
+        expected: sum(|count| count.expected),
         missing,
-        missing_bytes: sum(|copies| copies.missing_bytes),
-        complete: statuses.iter().all(|status| has_all_copies(status)) && statuses.len() == n_nodes,
+        missing_bytes: sum(|count| count.missing_bytes),
+        complete: statuses.iter().all(|status| has_all_replicas(status)) && statuses.len() == n_nodes,
     }
 }
 
@@ -245,18 +246,18 @@ fn fills(answers: &[Answer<NodeStatus>]) -> Vec<FillStatus> {
 
 /// Returns the current problems with source registries. Each is listed once, with the time of its last failure, even if
 /// several nodes report it.
-pub(crate) fn troubles(answers: &[Answer<NodeStatus>]) -> Vec<SourceTrouble> {
+pub(crate) fn source_failures(answers: &[Answer<NodeStatus>]) -> Vec<SourceTrouble> {
     let statuses = || answers.iter().filter_map(|answer| answer.result.as_ref().ok());
     let answered: Vec<&SourceAnswer> = statuses().flat_map(|status| &status.answered).collect();
     let reported = statuses().flat_map(|status| &status.sources);
-    let mut all: Vec<SourceTrouble> = reported.filter_map(|trouble| current(trouble, &answered)).collect();
+    let mut all: Vec<SourceTrouble> = reported.filter_map(|failure| current(failure, &answered)).collect();
     // Puts entries that differ only in time next to each other, the latest first.
     all.sort_by(|one, other| {
-        let key = |trouble: &SourceTrouble| {
+        let key = |failure: &SourceTrouble| {
             (
-                trouble.registry.clone(),
-                trouble.repository.clone(),
-                trouble.cause.clone(),
+                failure.registry.clone(),
+                failure.repository.clone(),
+                failure.cause.clone(),
             )
         };
         (key(one), one.failed_ms_ago).cmp(&(key(other), other.failed_ms_ago))
@@ -269,20 +270,20 @@ pub(crate) fn troubles(answers: &[Answer<NodeStatus>]) -> Vec<SourceTrouble> {
 
 /// Returns the problem as it stands after the registry has `answered` other nodes. If it answered for other
 /// repositories since the failure, the problem is limited to the repository of the failed request.
-fn current(trouble: &SourceTrouble, answered: &[&SourceAnswer]) -> Option<SourceTrouble> {
+fn current(failure: &SourceTrouble, answered: &[&SourceAnswer]) -> Option<SourceTrouble> {
     let is_later = |answer: &&&SourceAnswer| {
-        answer.registry == trouble.registry && Some(answer.answered_ms_ago) < trouble.failed_ms_ago
+        answer.registry == failure.registry && Some(answer.answered_ms_ago) < failure.failed_ms_ago
     };
     let mut later = answered.iter().filter(is_later).peekable();
-    let concerned = trouble.repository.as_ref().or(trouble.asked_for.as_ref());
+    let concerned = failure.repository.as_ref().or(failure.asked_for.as_ref());
     match concerned {
-        None => later.peek().is_none().then(|| trouble.clone()),
-        Some(_) if later.peek().is_none() => Some(trouble.clone()),
+        None => later.peek().is_none().then(|| failure.clone()),
+        Some(_) if later.peek().is_none() => Some(failure.clone()),
         Some(repository) => later
             .all(|answer| answer.repository != *repository)
             .then(|| SourceTrouble {
                 repository: Some(repository.clone()),
-                ..trouble.clone()
+                ..failure.clone()
             }),
     }
 }

@@ -1,7 +1,7 @@
 //! `kuik up`: a cluster of cache nodes and a proxy on this machine, each a process of its own.
 //!
 //! Steps: lock the data directory, check arguments and settings, choose addresses, write the children's configuration,
-//! start them, remove nodes that are not wanted any more, wait until pulls work, print the banner, and on a signal stop
+//! start them, decommission surplus nodes, wait until pulls work, print the banner, and on a signal stop
 //! the children in order.
 
 pub(crate) mod args;
@@ -14,7 +14,7 @@ use daemon::shutdown::{Cause, Ended, Phase, Shutdown};
 
 use crate::args::Output;
 use crate::local::banner;
-use crate::local::binaries::{ProgramError, Programs};
+use crate::local::binaries::{Binaries, BinaryError};
 use crate::local::child_config::NodeOptions;
 use crate::local::cluster::{Cluster, ClusterError, NodeAddresses};
 use crate::local::config_files::{ConfigurationError, Configurations, PROXY_NAME};
@@ -24,17 +24,17 @@ use crate::local::demo::{Demo, DemoError};
 use crate::local::ports::{self, PortError};
 use crate::local::readiness::{self, Children, FormedCluster};
 use crate::local::ready_file::Ready;
-use crate::local::scale_down::Removal;
+use crate::local::scale_down::Decommission;
 use crate::local::settings::{Settings, SettingsError};
 use crate::local::size::Size;
-use crate::local::supervisor::{self, ChildProgram, Restart, Supervised};
+use crate::local::supervisor::{self, ChildCommand, Restart, Supervised};
 use crate::output::console::{self, Console};
 use args::{NODES_DEFAULT, UpArguments};
 
 /// Timeout of the shutdown: the children stop in two phases, each with the supervisor's own timeout.
 const STOP_GRACE: Duration = Duration::from_secs(60);
 /// Default number of replicas of each blob: any two nodes may fail.
-const COPIES_DEFAULT: u8 = 3;
+const REPLICAS_DEFAULT: u8 = 3;
 /// Children of a killed `kuik up` exit automatically once they have finished their responses.
 const ORPHANS_TIMEOUT: Duration = Duration::from_secs(10);
 const ORPHANS_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,12 +44,12 @@ const READY_FILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A mistake in the arguments or settings, or a problem of this machine, found before anything starts.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpError {
-    #[error("--copies {copies} needs at least {copies} nodes, but there are {nodes}")]
-    Copies { copies: u8, nodes: u8 },
+    #[error("--copies {replicas} needs at least {replicas} nodes, but there are {nodes}")]
+    TooManyReplicas { replicas: u8, nodes: u8 },
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    Programs(#[from] ProgramError),
+    Binaries(#[from] BinaryError),
     #[error(transparent)]
     Settings(#[from] SettingsError),
     #[error(transparent)]
@@ -65,7 +65,7 @@ pub(crate) enum UpError {
 /// Everything that is checked and chosen before the first process starts.
 struct Prepared {
     data: DataDir,
-    programs: Programs,
+    binaries: Binaries,
     /// All nodes that start.
     cluster: Cluster,
     /// Number of nodes that stay, counted from the first. The remaining nodes are decommissioned.
@@ -86,7 +86,7 @@ pub(crate) async fn run(arguments: UpArguments) -> Result<Ended, Failure> {
     let mut children = start(&prepared, &arguments, &shutdown, &console);
     let forming = form(&mut prepared, &mut children, arguments.force, &shutdown, &console);
     let formed = shutdown.begun_token().run_until_cancelled_owned(forming).await;
-    console.settled();
+    console.clear_spinner();
     let served = match formed {
         Some(Ok(formed)) => serve(prepared, &arguments, formed, children, &shutdown, &console).await,
         Some(Err(failure)) => Err(failure),
@@ -108,7 +108,7 @@ async fn form(
     console: &Console,
 ) -> Result<FormedCluster, Failure> {
     if prepared.n_staying < prepared.cluster.nodes.len() {
-        remove_surplus(prepared, children, force, console).await?;
+        decommission_surplus(prepared, children, force, console).await?;
     } else if prepared.cluster.cluster_id.is_some() {
         // An earlier run may have recorded a different number of nodes.
         prepared
@@ -123,16 +123,16 @@ async fn form(
     formed.map_err(Failure::failed)
 }
 
-async fn remove_surplus(
+async fn decommission_surplus(
     prepared: &mut Prepared,
     children: &mut Children,
     force: bool,
     console: &Console,
 ) -> Result<(), Failure> {
     let (data, n_nodes) = (&prepared.data, prepared.cluster.nodes.len());
-    let formed = readiness::wait_for_removal(&prepared.cluster, data, children, console).await;
+    let formed = readiness::wait_before_decommission(&prepared.cluster, data, children, console).await;
     let formed = formed.map_err(Failure::failed)?;
-    let removal = Removal {
+    let decommission = Decommission {
         cluster: &prepared.cluster,
         children,
         n_staying: prepared.n_staying,
@@ -140,20 +140,22 @@ async fn remove_surplus(
         console,
     };
     let size = prepared.size().map_err(Failure::failed)?;
-    removal.run(&formed, &size).await.map_err(Failure::failed)?;
-    let (names, missing) = (removal.names(), removal.missing_copies().await);
+    decommission.run(&formed, &size).await.map_err(Failure::failed)?;
+    let (names, missing) = (decommission.names(), decommission.missing_replicas().await);
     children.nodes.truncate(prepared.n_staying);
     prepared
         .keep_staying(formed.members.cluster_id)
         .map_err(Failure::failed)?;
     let root = prepared.data.root().display();
     let advice = match missing {
-        0 => "Delete those subdirectories if you need the space".to_owned(),
-        _ => format!("Keep them: {missing} copies are missing, and only they may have those blobs"),
+        0 => "Delete these subdirectories if you need the space".to_owned(),
+        _ => {
+            format!("Keep these subdirectories: {missing} replicas are missing, and their blobs may exist nowhere else")
+        }
     };
     console.note(&format!(
-        "removed {names}. Their data stays in subdirectories of these names in {root}, and kuik up --nodes {n_nodes} uses it \
-         again. {advice}"
+        "decommissioned {names}. Their data stays in subdirectories of these names in {root}, and kuik up --nodes \
+         {n_nodes} uses it again. {advice}"
     ));
     Ok(())
 }
@@ -183,7 +185,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
         remove_if_there(stale)?;
     }
     remove_if_there(&data.refused_file())?;
-    let programs = Programs::find()?;
+    let binaries = Binaries::find()?;
     let mut settings = Settings::load(arguments.config.as_deref(), &arguments.upstream)?;
     for warning in &settings.warnings {
         eprintln!("warning: {warning}");
@@ -194,10 +196,10 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     }
     let previous = before.as_ref().and_then(|before| u8::try_from(before.nodes.len()).ok());
     let nodes = arguments.nodes.or(previous).unwrap_or(NODES_DEFAULT);
-    let copies = copies(arguments.copies, nodes, &data)?;
+    let replicas = replicas(arguments.copies, nodes, &data)?;
     // Nodes can only be decommissioned from a running cluster, so they are started first.
-    let leaving_from = previous.filter(|_| before.as_ref().is_some_and(|before| before.has_data(&data)));
-    let n_started = nodes.max(leaving_from.unwrap_or(0));
+    let previous_with_data = previous.filter(|_| before.as_ref().is_some_and(|before| before.has_data(&data)));
+    let n_started = nodes.max(previous_with_data.unwrap_or(0));
     let mut cluster = ports::plan(
         arguments.listen,
         arguments.ports.clone(),
@@ -217,9 +219,9 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     }
     cluster.save(&data)?;
     let options = NodeOptions {
-        copies,
+        replicas,
         n_staying: nodes.into(),
-        settings: &settings.with_store(arguments.blobs.as_ref())?,
+        settings: &settings.with_object_store(arguments.blobs.as_ref())?,
     };
     let configurations = Configurations::new(&cluster, &data, &options)?;
     configurations.write(&data)?;
@@ -237,7 +239,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     });
     Ok(Prepared {
         data,
-        programs,
+        binaries,
         cluster,
         n_staying: nodes.into(),
         configurations,
@@ -247,17 +249,17 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
 }
 
 /// Returns the number of replicas. It is remembered, since a forgotten flag would fill the disks with more replicas.
-fn copies(requested: Option<u8>, nodes: u8, data: &DataDir) -> Result<u8, UpError> {
-    let Some(copies) = requested else {
-        let remembered = std::fs::read_to_string(data.copies_file()).ok();
+fn replicas(requested: Option<u8>, nodes: u8, data: &DataDir) -> Result<u8, UpError> {
+    let Some(replicas) = requested else {
+        let remembered = std::fs::read_to_string(data.replicas_file()).ok();
         let remembered = remembered.and_then(|text| text.trim().parse().ok());
-        return Ok(remembered.unwrap_or(COPIES_DEFAULT).clamp(1, nodes));
+        return Ok(remembered.unwrap_or(REPLICAS_DEFAULT).clamp(1, nodes));
     };
-    if copies > nodes {
-        return Err(UpError::Copies { copies, nodes });
+    if replicas > nodes {
+        return Err(UpError::TooManyReplicas { replicas, nodes });
     }
-    write_whole(&data.copies_file(), &format!("{copies}\n"))?;
-    Ok(copies)
+    write_whole(&data.replicas_file(), &format!("{replicas}\n"))?;
+    Ok(replicas)
 }
 
 async fn wait_for_orphans(before: &Cluster) {
@@ -277,7 +279,7 @@ fn start(prepared: &Prepared, arguments: &UpArguments, shutdown: &Shutdown, cons
     } else {
         Restart::Always
     };
-    let program = |name: &str, path: &Path| ChildProgram {
+    let command = |name: &str, path: &Path| ChildCommand {
         name: name.to_owned(),
         path: path.to_owned(),
         arguments: vec![
@@ -288,11 +290,11 @@ fn start(prepared: &Prepared, arguments: &UpArguments, shutdown: &Shutdown, cons
         log: prepared.data.log_file(name),
     };
     let node = |node: &NodeAddresses| {
-        let program = program(&node.name(), &prepared.programs.cache_node);
-        supervisor::start(program, restart, shutdown.tasks(Phase::Work), console)
+        let command = command(&node.name(), &prepared.binaries.cache_node);
+        supervisor::start(command, restart, shutdown.tasks(Phase::Work), console)
     };
     let nodes = prepared.cluster.nodes.iter().map(node).collect();
-    let proxy = program(PROXY_NAME, &prepared.programs.proxy);
+    let proxy = command(PROXY_NAME, &prepared.binaries.proxy);
     let proxy = supervisor::start(proxy, restart, shutdown.tasks(Phase::Serve), console);
     Children { nodes, proxy }
 }
@@ -310,7 +312,7 @@ async fn serve(
     prepared.cluster.save(&prepared.data).map_err(Failure::failed)?;
     let demo = match &prepared.demo {
         Some(demo) => Some(
-            demo.run(&prepared.programs, &prepared.data, shutdown, console)
+            demo.run(&prepared.binaries, &prepared.data, shutdown, console)
                 .await
                 .map_err(Failure::failed)?,
         ),
@@ -332,7 +334,7 @@ async fn serve(
         }
     };
     console::print(&text).map_err(Failure::failed)?;
-    if formed.lacks_store {
+    if formed.lacks_object_store {
         console.note("warning: this cluster keeps blobs in an object store, and cannot serve them without --blobs URL");
     }
     if let Some(url) = arguments.blobs.as_ref().filter(|_| arguments.output == Output::Text) {
@@ -405,13 +407,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_fit_the_nodes_and_are_remembered() {
+    fn replicas_fit_the_nodes_and_are_remembered() {
         let directory = tempfile::tempdir().unwrap();
         let data = DataDir::find(Some(directory.path().to_owned())).unwrap();
-        let without_flag = || [1, 3, 5].map(|nodes| copies(None, nodes, &data).unwrap());
+        let without_flag = || [1, 3, 5].map(|nodes| replicas(None, nodes, &data).unwrap());
         assert_eq!(without_flag(), [1, 3, 3]);
-        assert_eq!(copies(Some(2), 3, &data).unwrap(), 2);
-        let error = copies(Some(4), 3, &data).unwrap_err();
+        assert_eq!(replicas(Some(2), 3, &data).unwrap(), 2);
+        let error = replicas(Some(4), 3, &data).unwrap_err();
         assert_eq!(without_flag(), [1, 2, 2]);
         assert_eq!(error.to_string(), "--copies 4 needs at least 4 nodes, but there are 3");
     }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin_client::{self, RequestError};
 use crate::args::ClusterArguments;
-use crate::commands::explain::explain_copies;
+use crate::commands::explain::explain_replicas;
 use crate::commands::explain::platform::PlatformFilter;
 use crate::output::console;
 use crate::target::cached_images::{CachedImage, CachedImages};
@@ -155,8 +155,8 @@ async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), War
         digest: image.digest.clone().or(Some(received)),
     };
     loop {
-        let explained = explain_copies(cluster, &exact, &platform).await?;
-        if explained.cached && explain_copies(cluster, &image, &platform).await?.cached {
+        let explained = explain_replicas(cluster, &exact, &platform).await?;
+        if explained.cached && explain_replicas(cluster, &image, &platform).await?.cached {
             return Ok(());
         }
         let needed = || explained.manifests.iter().filter(|manifest| manifest.asked);

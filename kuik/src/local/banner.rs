@@ -13,14 +13,14 @@ const IMAGE_EXAMPLE: &str = "docker.io/library/alpine:latest";
 
 /// Returns the banner, with a line feed at the end.
 ///
-/// `sources` are the registries of `--upstream`. `program` is the name that this binary was called by, so that the
+/// `sources` are the registries of `--upstream`. `binary` is the name that this binary was called by, so that the
 /// commands also work if it is not in the PATH.
 pub(crate) fn text(
     ready: &Ready,
     data: &DataDir,
     demo: Option<&RunningDemo>,
     sources: &[SourceHost],
-    program: &str,
+    binary: &str,
 ) -> String {
     let proxy = ready.proxy.url.trim_start_matches("http://");
     let image = demo.map_or(IMAGE_EXAMPLE.to_owned(), |_| {
@@ -50,7 +50,7 @@ pub(crate) fn text(
     }
     let _infallible = write!(
         text,
-        "\nInspect it:\n  {program} status {of}\n  {program} images {of}\n  {program} explain {of} {image}\n\n\
+        "\nInspect it:\n  {binary} status {of}\n  {binary} images {of}\n  {binary} explain {of} {image}\n\n\
          Ctrl-C stops it; its data stays in {dir}. Logs, also of failed pulls: {logs}\n",
         dir = data.root().display(),
         logs = data.log_dir().display(),

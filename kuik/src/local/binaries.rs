@@ -13,7 +13,7 @@ const PROXY: &str = "kuik-proxy";
 
 /// Paths of the binaries that `kuik up` starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Programs {
+pub(crate) struct Binaries {
     pub(crate) cache_node: PathBuf,
     pub(crate) proxy: PathBuf,
     /// This binary, which also runs the demo's source registry.
@@ -22,20 +22,20 @@ pub(crate) struct Programs {
 
 /// Why a binary cannot be started.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProgramError {
+pub(crate) enum BinaryError {
     #[error("cannot find the path of kuik itself")]
     Own(#[source] io::Error),
-    #[error("program {name} not found in {}: build it, or set {BIN_DIR_ENV} to its directory", dir.display())]
+    #[error("binary {name} not found in {}: build it, or set {BIN_DIR_ENV} to its directory", dir.display())]
     Missing { name: &'static str, dir: PathBuf },
 }
 
-impl Programs {
+impl Binaries {
     /// Finds all binaries.
     ///
     /// # Errors
-    /// [`ProgramError::Missing`] for the first binary that is missing or not executable.
-    pub(crate) fn find() -> Result<Self, ProgramError> {
-        let kuik = std::env::current_exe().map_err(ProgramError::Own)?;
+    /// [`BinaryError::Missing`] for the first binary that is missing or not executable.
+    pub(crate) fn find() -> Result<Self, BinaryError> {
+        let kuik = std::env::current_exe().map_err(BinaryError::Own)?;
         let configured = std::env::var_os(BIN_DIR_ENV)
             .filter(|dir| !dir.is_empty())
             .map(PathBuf::from);
@@ -43,11 +43,11 @@ impl Programs {
         Self::find_in(&configured.unwrap_or(default), kuik)
     }
 
-    fn find_in(dir: &Path, kuik: PathBuf) -> Result<Self, ProgramError> {
+    fn find_in(dir: &Path, kuik: PathBuf) -> Result<Self, BinaryError> {
         let find = |name: &'static str| {
             let path = dir.join(name);
             let runs = path.is_file() && access(&path, Access::EXEC_OK).is_ok();
-            runs.then_some(path).ok_or_else(|| ProgramError::Missing {
+            runs.then_some(path).ok_or_else(|| BinaryError::Missing {
                 name,
                 dir: dir.to_owned(),
             })
@@ -71,14 +71,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let node = dir.path().join(CACHE_NODE);
         std::fs::write(&node, "").unwrap();
-        let error = Programs::find_in(dir.path(), PathBuf::new()).unwrap_err();
+        let error = Binaries::find_in(dir.path(), PathBuf::new()).unwrap_err();
         assert!(
-            error.to_string().starts_with("program kuik-cache-node not found in "),
+            error.to_string().starts_with("binary kuik-cache-node not found in "),
             "not executable yet"
         );
         std::fs::set_permissions(&node, PermissionsExt::from_mode(0o755)).unwrap();
-        let error = Programs::find_in(dir.path(), PathBuf::new()).unwrap_err().to_string();
-        assert!(error.starts_with("program kuik-proxy not found in "), "{error}");
+        let error = Binaries::find_in(dir.path(), PathBuf::new()).unwrap_err().to_string();
+        assert!(error.starts_with("binary kuik-proxy not found in "), "{error}");
         assert!(error.contains("KUIK_BIN_DIR"), "{error}");
     }
 }

@@ -109,7 +109,7 @@ pub(crate) fn cache_node_config(
         node_name: node.name(),
         ordinal: node.ordinal,
         data_dir: data.node_data(&node.name()),
-        copies: options.copies,
+        copies: options.replicas,
         allow_genesis: cluster.cluster_id.is_none(),
         leave_seconds: (node.ordinal >= options.n_staying).then_some(LEAVE_SECONDS),
         listen: node.listen,
@@ -127,7 +127,7 @@ pub(crate) fn cache_node_config(
 
 /// Settings that all nodes of a cluster share.
 pub(crate) struct NodeOptions<'settings> {
-    pub(crate) copies: u8,
+    pub(crate) replicas: u8,
     /// Nodes from this ordinal on are to be removed.
     pub(crate) n_staying: u32,
     pub(crate) settings: &'settings Settings,
@@ -202,7 +202,7 @@ mod tests {
         let data = DataDir::find(Some("/d".into())).unwrap();
         let settings = settings();
         let options = NodeOptions {
-            copies: 2,
+            replicas: 2,
             n_staying: 2,
             settings: &settings,
         };

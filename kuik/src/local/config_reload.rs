@@ -235,7 +235,7 @@ mod tests {
         let data = DataDir::find(Some(dir.path().join("data"))).unwrap();
         let _lock = data.open().unwrap();
         let options = NodeOptions {
-            copies: 1,
+            replicas: 1,
             n_staying: 2,
             settings: &settings,
         };

@@ -106,7 +106,7 @@ impl DataDir {
         self.root.join(name)
     }
 
-    pub(crate) fn copies_file(&self) -> PathBuf {
+    pub(crate) fn replicas_file(&self) -> PathBuf {
         self.root.join("copies")
     }
 

@@ -18,12 +18,12 @@ use distribution::Server;
 use oci::SourceHost;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::local::binaries::Programs;
+use crate::local::binaries::Binaries;
 use crate::local::cluster::Cluster;
 use crate::local::data_dir::DataDir;
 use crate::local::ports::{self, PortError};
 use crate::local::settings::{Settings, UpstreamRule};
-use crate::local::supervisor::{self, ChildProgram, Restart};
+use crate::local::supervisor::{self, ChildCommand, Restart};
 use crate::output::console::Console;
 use registry::DemoRegistry;
 
@@ -85,14 +85,14 @@ impl Demo {
     /// Starts the source and waits until it serves.
     pub(crate) async fn run(
         &self,
-        programs: &Programs,
+        binaries: &Binaries,
         data: &DataDir,
         shutdown: &Shutdown,
         console: &Console,
     ) -> Result<RunningDemo, DemoError> {
-        let program = ChildProgram {
+        let command = ChildCommand {
             name: NAME.to_owned(),
-            path: programs.kuik.clone(),
+            path: binaries.kuik.clone(),
             arguments: vec![
                 NAME.into(),
                 "--listen".into(),
@@ -101,7 +101,7 @@ impl Demo {
             ],
             log: data.log_file(NAME),
         };
-        let child = supervisor::start(program, Restart::Never, shutdown.tasks(Phase::Flush), console);
+        let child = supervisor::start(command, Restart::Never, shutdown.tasks(Phase::Flush), console);
         let serving = async {
             loop {
                 if let (Some(pid), Ok(_)) = (child.pid(), TcpStream::connect(self.address).await) {

@@ -24,7 +24,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(480);
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for all nodes before some are decommissioned. After a crash, a node with much data takes minutes to
 /// start, and a recovery takes more than five minutes.
-const REMOVAL_NODES_TIMEOUT: Duration = Duration::from_secs(420);
+const DECOMMISSION_NODES_TIMEOUT: Duration = Duration::from_secs(420);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this a note says what is missing, also without a terminal.
 const HINT_AFTER: Duration = Duration::from_secs(15);
@@ -78,7 +78,7 @@ pub(crate) struct FormedCluster {
     /// Parts that are not ready, with the reason; pulls work without them.
     pub(crate) missing: Vec<String>,
     /// Whether the cluster has blobs in an object store that its nodes are not configured with.
-    pub(crate) lacks_store: bool,
+    pub(crate) lacks_object_store: bool,
 }
 
 /// Waits until the proxy and every node are ready, except nodes that ended and are not restarted. After half a minute
@@ -96,13 +96,13 @@ pub(crate) async fn wait(
 
 /// Does the same as [`wait`], but waits longer for all nodes, because the remaining nodes need the replicas of the
 /// nodes that are decommissioned.
-pub(crate) async fn wait_for_removal(
+pub(crate) async fn wait_before_decommission(
     cluster: &Cluster,
     data: &DataDir,
     children: &Children,
     console: &Console,
 ) -> Result<FormedCluster, FormationError> {
-    wait_for_all(REMOVAL_NODES_TIMEOUT, cluster, data, children, console).await
+    wait_for_all(DECOMMISSION_NODES_TIMEOUT, cluster, data, children, console).await
 }
 
 async fn wait_for_all(
@@ -212,7 +212,7 @@ impl Part<'_> {
         match self.child.state() {
             ChildState::Restarting { reason } | ChildState::Ended { reason } => Err(format!("{name}: {reason}")),
             ChildState::Starting => Err(format!("{name}: starting")),
-            ChildState::Left => Err(format!("{name}: stopped")),
+            ChildState::Decommissioned => Err(format!("{name}: stopped")),
             ChildState::Running { .. } => readiness(self.admin).await.map_err(|error| match error {
                 RequestError::Unreachable(_) => format!("{name}: starting"),
                 RequestError::Refused(_) | RequestError::NotFound => format!("{name}: {error}"),
@@ -270,7 +270,7 @@ impl Observation {
         let node_ids = self.nodes.iter().map(id).collect();
         let mut stores = self.nodes.iter().flatten().flat_map(|status| &status.object_store);
         Some(FormedCluster {
-            lacks_store: stores.any(|store| store.url.is_none()),
+            lacks_object_store: stores.any(|store| store.url.is_none()),
             members: Members { cluster_id, node_ids },
             missing: self.missing(),
         })

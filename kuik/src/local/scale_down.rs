@@ -1,4 +1,4 @@
-//! Removes nodes from a running cluster, for `kuik up --nodes N` with fewer nodes than before.
+//! Decommissions nodes of a running cluster, for `kuik up --nodes N` with fewer nodes than before.
 //!
 //! A node decommissions itself when it stops: it waits until the remaining nodes have replicas of its blobs, and gives
 //! up its vote. `cluster.toml` and the data directories do not change meanwhile. So after an interruption the next
@@ -20,8 +20,8 @@ use crate::local::supervisor::{ChildState, Supervised};
 use crate::output::console::Console;
 use crate::output::text;
 
-/// Replication runs at 50 MB/s, so this is enough for 180 GB. After a timeout, the next run resumes the removal.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Replication runs at 50 MB/s, so this is enough for 180 GB. After a timeout, the next run resumes the work.
+const DECOMMISSION_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A node that was down catches up within seconds, and a decommissioned node rejoins within half a minute.
 const CURRENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node evicts images when its free space for blobs is below its disk size divided by this number, or below
@@ -32,28 +32,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval of the notes about progress, which are also printed without a terminal.
 const NOTE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Why the nodes were not removed.
+/// Why the nodes were not decommissioned.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RemovalError {
-    #[error("nodes can be removed once the others are ready: {missing}; start kuik up without --nodes until they are")]
+pub(crate) enum DecommissionError {
+    #[error(
+        "nodes can be decommissioned once the remaining nodes are ready: {missing}; start kuik up without --nodes \
+         until they are"
+    )]
     NotReady { missing: String },
     #[error(
-        "the blobs need {} on each remaining node, and there is room for {}, so images would be removed. Start kuik up \
-         without --nodes, and remove images or raise the quota; or add --force",
+        "the blobs need {} on each remaining node, but only {} are available, so images would be evicted. Start kuik \
+         up without --nodes, and remove images or raise the quota; or add --force",
         text::size(*needed),
-        text::size(*room)
+        text::size(*available)
     )]
-    NoRoom { needed: u64, room: u64 },
+    NoSpace { needed: u64, available: u64 },
     #[error(transparent)]
     Size(#[from] SizeError),
     #[error(
-        "{name} ended before the other nodes had all its copies: {reason}; see its log {log}, then start kuik up again: \
-         no data is lost"
+        "{name} ended before the other nodes had replicas of its blobs: {reason}; see its log {log}, then start kuik \
+         up again: no data is lost"
     )]
     Ended { name: String, reason: String, log: String },
     #[error(
-        "{names} did not leave the cluster in {after:?}{progress}: start kuik up with --nodes {n_staying} again to \
-         continue, or without --nodes to keep all nodes; no data is lost"
+        "decommissioning {names} timed out after {after:?}{progress}: start kuik up with --nodes {n_staying} again to \
+         resume, or without --nodes to keep all nodes; no data is lost"
     )]
     Timeout {
         names: String,
@@ -64,7 +67,7 @@ pub(crate) enum RemovalError {
 }
 
 /// The nodes of a cluster, of which the first `n_staying` stay.
-pub(crate) struct Removal<'run> {
+pub(crate) struct Decommission<'run> {
     pub(crate) cluster: &'run Cluster,
     pub(crate) children: &'run Children,
     pub(crate) n_staying: usize,
@@ -73,29 +76,29 @@ pub(crate) struct Removal<'run> {
     pub(crate) console: &'run Console,
 }
 
-impl Removal<'_> {
+impl Decommission<'_> {
     /// Decommissions all nodes but the first `n_staying`. They have stopped when it returns. Cancel safe.
-    pub(crate) async fn run(&self, formed: &FormedCluster, size: &Size) -> Result<(), RemovalError> {
+    pub(crate) async fn run(&self, formed: &FormedCluster, size: &Size) -> Result<(), DecommissionError> {
         if formed.members.node_ids.iter().take(self.n_staying).any(Option::is_none) {
             let missing = formed.missing.join("; ");
-            return Err(RemovalError::NotReady { missing });
+            return Err(DecommissionError::NotReady { missing });
         }
         if !self.force {
-            check_room(&self.counted().await, self.n_staying)?;
+            check_free_space(&self.counted().await, self.n_staying)?;
         }
         let (names, n_staying) = (self.names(), self.n_staying);
         self.console.note(&format!(
-            "removing {names}: the other nodes copy their blobs first, for up to {}. After Ctrl-C, kuik up --nodes \
-             {n_staying} continues, and kuik up keeps all nodes",
-            text::age(REMOVAL_TIMEOUT)
+            "decommissioning {names}: the other nodes replicate their blobs first, for up to {}. After Ctrl-C, kuik up \
+             --nodes {n_staying} resumes, and kuik up keeps all nodes",
+            text::age(DECOMMISSION_TIMEOUT)
         ));
         size.record().await?;
         self.wait_until_current().await;
         // A node that does not run has nothing to hand over. The leader removes it after a minute.
         let surplus = &self.children.nodes[n_staying..];
-        let leaving: Vec<_> = surplus.iter().filter(|child| child.pid().is_some()).collect();
-        surplus.iter().for_each(Supervised::leave);
-        self.wait(&leaving).await
+        let running: Vec<_> = surplus.iter().filter(|child| child.pid().is_some()).collect();
+        surplus.iter().for_each(Supervised::decommission);
+        self.wait(&running).await
     }
 
     /// Returns the status of the nodes that respond, once they have counted their replicas.
@@ -130,14 +133,14 @@ impl Removal<'_> {
         statuses.iter().flatten().all(NodeStatus::has_quorum)
     }
 
-    /// Returns the names of the nodes that are removed.
+    /// Returns the names of the nodes that are decommissioned.
     pub(crate) fn names(&self) -> String {
         let names: Vec<_> = self.surplus().iter().map(NodeAddresses::name).collect();
         names.join(", ")
     }
 
     /// Returns how many replicas the remaining nodes lack, for example because a removed node had lost its disk.
-    pub(crate) async fn missing_copies(&self) -> u64 {
+    pub(crate) async fn missing_replicas(&self) -> u64 {
         self.counted().await.iter().map(|node| node.copies.missing).sum()
     }
 
@@ -145,10 +148,10 @@ impl Removal<'_> {
         &self.cluster.nodes[self.n_staying..]
     }
 
-    async fn wait(&self, leaving: &[&Supervised]) -> Result<(), RemovalError> {
+    async fn wait(&self, running: &[&Supervised]) -> Result<(), DecommissionError> {
         let (started, mut noted) = (Instant::now(), Instant::now());
         loop {
-            if let Some(error) = leaving.iter().find_map(|child| ended_early(child)) {
+            if let Some(error) = running.iter().find_map(|child| ended_early(child)) {
                 return Err(error);
             }
             let staying = self.staying().await;
@@ -160,15 +163,15 @@ impl Removal<'_> {
                 self.names(),
                 staying.map(|staying| progress(&staying)).unwrap_or_default(),
             );
-            if started.elapsed() >= REMOVAL_TIMEOUT {
-                return Err(RemovalError::Timeout {
+            if started.elapsed() >= DECOMMISSION_TIMEOUT {
+                return Err(DecommissionError::Timeout {
                     names,
-                    after: REMOVAL_TIMEOUT,
+                    after: DECOMMISSION_TIMEOUT,
                     progress,
                     n_staying: self.n_staying,
                 });
             }
-            let message = format!("removing {names}{progress}");
+            let message = format!("decommissioning {names}{progress}");
             if noted.elapsed() >= NOTE_INTERVAL {
                 noted = Instant::now();
                 self.console.note(&format!("still {message}"));
@@ -186,7 +189,7 @@ impl Removal<'_> {
 }
 
 /// Checks that the replicas of all `nodes` fit on the first `n_staying`, besides the space that a node keeps free.
-fn check_room(nodes: &[NodeStatus], n_staying: usize) -> Result<(), RemovalError> {
+fn check_free_space(nodes: &[NodeStatus], n_staying: usize) -> Result<(), DecommissionError> {
     let own_bytes = |node: &NodeStatus| {
         let is_only_a_cache = node
             .object_store
@@ -198,22 +201,22 @@ fn check_room(nodes: &[NodeStatus], n_staying: usize) -> Result<(), RemovalError
     let needed = nodes.iter().map(own_bytes).sum::<u64>() / n_staying as u64;
     let staying = nodes.iter().filter(|node| (node.ordinal as usize) < n_staying);
     let kept_free = |node: &NodeStatus| (node.disk.total_bytes / KEPT_FREE_SHARE).min(KEPT_FREE_BYTES_MAX);
-    let room = |node: &NodeStatus| {
+    let available = |node: &NodeStatus| {
         (node.blobs.bytes + node.disk.free_bytes)
             .saturating_sub(kept_free(node))
             .max(own_bytes(node))
     };
-    match staying.map(room).min() {
-        Some(room) if room < needed => Err(RemovalError::NoRoom { needed, room }),
+    match staying.map(available).min() {
+        Some(available) if available < needed => Err(DecommissionError::NoSpace { needed, available }),
         _ => Ok(()),
     }
 }
 
-fn ended_early(child: &Supervised) -> Option<RemovalError> {
+fn ended_early(child: &Supervised) -> Option<DecommissionError> {
     let ChildState::Ended { reason } = child.state() else {
         return None;
     };
-    Some(RemovalError::Ended {
+    Some(DecommissionError::Ended {
         name: child.name.clone(),
         reason,
         log: child.log.display().to_string(),
@@ -232,7 +235,7 @@ fn progress(staying: &[NodeStatus]) -> String {
     let bytes = staying.iter().map(|node| node.copies.missing_bytes).sum();
     match missing {
         0 => String::new(),
-        _ => format!(", {missing} copies ({}) are still to be made", text::size(bytes)),
+        _ => format!(", {missing} replicas ({}) are still to be made", text::size(bytes)),
     }
 }
 
@@ -261,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_not_removed_if_their_copies_do_not_fit_on_the_others() {
+    fn nodes_are_not_removed_if_their_replicas_do_not_fit_on_the_others() {
         let node = |ordinal| {
             let mut node = node_status(ordinal);
             (
@@ -274,20 +277,26 @@ mod tests {
             node
         };
         let nodes = [0, 1, 2].map(node);
-        assert!(check_room(&nodes, 2).is_ok());
-        let refused = check_room(&nodes, 1);
+        assert!(check_free_space(&nodes, 2).is_ok());
+        let refused = check_free_space(&nodes, 1);
         assert!(
-            matches!(refused, Err(RemovalError::NoRoom { needed: 240, room: 170 })),
+            matches!(
+                refused,
+                Err(DecommissionError::NoSpace {
+                    needed: 240,
+                    available: 170
+                })
+            ),
             "{refused:?}"
         );
     }
 
     #[test]
-    fn progress_names_the_missing_copies() {
+    fn progress_names_the_missing_replicas() {
         let mut node = node_status(0);
         node.copies.missing = 0;
         assert_eq!(progress(std::slice::from_ref(&node)), "");
         (node.copies.missing, node.copies.missing_bytes) = (2, 1024 * 1024);
-        assert_eq!(progress(&[node]), ", 2 copies (1.0 MiB) are still to be made");
+        assert_eq!(progress(&[node]), ", 2 replicas (1.0 MiB) are still to be made");
     }
 }

@@ -114,7 +114,7 @@ impl Settings {
     }
 
     /// Returns the settings with the URL of `--blobs`, which replaces that of the file.
-    pub(crate) fn with_store(&self, url: Option<&StoreUrl>) -> Result<Self, SettingsError> {
+    pub(crate) fn with_object_store(&self, url: Option<&StoreUrl>) -> Result<Self, SettingsError> {
         let object_store = match (url.cloned(), self.object_store.clone()) {
             (Some(url), Some(section)) => Some(section.with_url(Some(url))),
             (Some(url), None) => Some(ObjectStoreSettings::from(url.clone()).with_url(Some(url))),

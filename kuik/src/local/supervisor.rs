@@ -34,7 +34,7 @@ const EXIT_BAD_START: i32 = 2;
 
 /// The binary of a child, and its name and log file.
 #[derive(Clone, Debug)]
-pub(crate) struct ChildProgram {
+pub(crate) struct ChildCommand {
     /// The name in notes, such as `node-0`.
     pub(crate) name: String,
     pub(crate) path: PathBuf,
@@ -65,8 +65,8 @@ pub(crate) enum ChildState {
     Ended {
         reason: String,
     },
-    /// It ended without an error after [`Supervised::leave`].
-    Left,
+    /// It ended without an error after [`Supervised::decommission`].
+    Decommissioned,
 }
 
 /// A handle to a supervised child.
@@ -75,7 +75,7 @@ pub(crate) struct Supervised {
     pub(crate) name: String,
     pub(crate) log: PathBuf,
     state: watch::Receiver<ChildState>,
-    leave: CancellationToken,
+    decommission: CancellationToken,
 }
 
 impl Supervised {
@@ -84,18 +84,18 @@ impl Supervised {
     pub(crate) fn in_state(name: String, state: ChildState) -> Self {
         let (_, state) = watch::channel(state);
         let log = PathBuf::from("log");
-        let leave = CancellationToken::new();
+        let decommission = CancellationToken::new();
         Self {
             name,
             log,
             state,
-            leave,
+            decommission,
         }
     }
 
     /// Stops this child alone, however long that takes. It is not restarted.
-    pub(crate) fn leave(&self) {
-        self.leave.cancel();
+    pub(crate) fn decommission(&self) {
+        self.decommission.cancel();
     }
 
     pub(crate) fn state(&self) -> ChildState {
@@ -104,14 +104,20 @@ impl Supervised {
 
     /// Whether it ended and will not be restarted.
     pub(crate) fn has_ended(&self) -> bool {
-        matches!(*self.state.borrow(), ChildState::Ended { .. } | ChildState::Left)
+        matches!(
+            *self.state.borrow(),
+            ChildState::Ended { .. } | ChildState::Decommissioned
+        )
     }
 
     /// Its process id while it runs.
     pub(crate) fn pid(&self) -> Option<u32> {
         match *self.state.borrow() {
             ChildState::Running { pid } => Some(pid),
-            ChildState::Starting | ChildState::Restarting { .. } | ChildState::Ended { .. } | ChildState::Left => None,
+            ChildState::Starting
+            | ChildState::Restarting { .. }
+            | ChildState::Ended { .. }
+            | ChildState::Decommissioned => None,
         }
     }
 
@@ -123,22 +129,22 @@ impl Supervised {
     }
 }
 
-/// Starts `program`, restarts it according to `restart`, and stops it when `tasks` stop.
-pub(crate) fn start(program: ChildProgram, restart: Restart, tasks: &TaskSet, console: &Console) -> Supervised {
+/// Starts `command`, restarts it according to `restart`, and stops it when `tasks` stop.
+pub(crate) fn start(command: ChildCommand, restart: Restart, tasks: &TaskSet, console: &Console) -> Supervised {
     let (state, watched) = watch::channel(ChildState::Starting);
-    let leave = CancellationToken::new();
+    let decommission = CancellationToken::new();
     let supervised = Supervised {
-        name: program.name.clone(),
-        log: program.log.clone(),
+        name: command.name.clone(),
+        log: command.log.clone(),
         state: watched,
-        leave: leave.clone(),
+        decommission: decommission.clone(),
     };
     let supervisor = Supervisor {
-        program,
+        command,
         restart,
         state,
         stop: tasks.stop_token(),
-        leave,
+        decommission,
         console: console.clone(),
     };
     tasks.spawn("supervisor", supervisor.run());
@@ -146,18 +152,18 @@ pub(crate) fn start(program: ChildProgram, restart: Restart, tasks: &TaskSet, co
 }
 
 struct Supervisor {
-    program: ChildProgram,
+    command: ChildCommand,
     restart: Restart,
     state: watch::Sender<ChildState>,
     stop: CancellationToken,
-    leave: CancellationToken,
+    decommission: CancellationToken,
     console: Console,
 }
 
 /// How one run of the child ended.
 enum RunResult {
     Stopped,
-    Left,
+    Decommissioned,
     Ended { reason: String, may_restart: bool },
 }
 
@@ -168,23 +174,23 @@ impl Supervisor {
             let started = Instant::now();
             let (reason, may_restart) = match self.run_once().await {
                 RunResult::Stopped => return,
-                RunResult::Left => return self.end(ChildState::Left).await,
+                RunResult::Decommissioned => return self.end(ChildState::Decommissioned).await,
                 RunResult::Ended { reason, may_restart } => (reason, may_restart),
             };
-            if !may_restart || self.leave.is_cancelled() {
-                self.console.note(&format!("{}: {reason}", self.program.name));
+            if !may_restart || self.decommission.is_cancelled() {
+                self.console.note(&format!("{}: {reason}", self.command.name));
                 return self.end(ChildState::Ended { reason }).await;
             }
             if started.elapsed() >= STABLE_AFTER {
                 backoff = BACKOFF.first;
             }
             self.console
-                .note(&format!("{}: {reason}; restarting in {backoff:?}", self.program.name));
+                .note(&format!("{}: {reason}; restarting in {backoff:?}", self.command.name));
             let restarting = ChildState::Restarting { reason: reason.clone() };
             self.state.send_replace(restarting);
-            let delay = self.leave.run_until_cancelled(tokio::time::sleep(backoff));
+            let delay = self.decommission.run_until_cancelled(tokio::time::sleep(backoff));
             self.stop.run_until_cancelled(delay).await;
-            if self.leave.is_cancelled() {
+            if self.decommission.is_cancelled() {
                 return self.end(ChildState::Ended { reason }).await;
             }
             backoff = BACKOFF.next(backoff);
@@ -202,7 +208,7 @@ impl Supervisor {
         let (mut child, pid) = match self.spawn() {
             Ok(spawned) => spawned,
             Err(error) => {
-                let reason = format!("cannot start {}: {error}", self.program.path.display());
+                let reason = format!("cannot start {}: {error}", self.command.path.display());
                 return self.ended(reason, true);
             }
         };
@@ -211,15 +217,15 @@ impl Supervisor {
         self.state.send_replace(ChildState::Running {
             pid: pid.as_raw_pid().unsigned_abs(),
         });
-        let leaving = async {
-            self.leave.cancelled().await;
+        let decommissioning = async {
+            self.decommission.cancelled().await;
             // Nothing has waited for the child yet, so its process id cannot have been reused.
             let _ended = kill_process(pid, Signal::TERM);
             std::future::pending::<Infallible>().await
         };
         let status = tokio::select! {
             status = child.wait() => status,
-            never = leaving => match never {},
+            never = decommissioning => match never {},
             () = self.stop.cancelled() => {
                 self.terminate(&mut child, pid).await;
                 return RunResult::Stopped;
@@ -227,7 +233,7 @@ impl Supervisor {
             () = self.limit_log() => return RunResult::Stopped,
         };
         match status {
-            Ok(status) if status.success() && self.leave.is_cancelled() => RunResult::Left,
+            Ok(status) if status.success() && self.decommission.is_cancelled() => RunResult::Decommissioned,
             Ok(status) => self.ended(self.describe(status, pid), status.code() != Some(EXIT_BAD_START)),
             Err(error) => self.ended(format!("cannot wait for the process: {error}"), true),
         }
@@ -238,7 +244,7 @@ impl Supervisor {
         let Some(code) = status.code() else {
             return format!("process {pid} killed by {status}");
         };
-        let cause = child_log::last_error(&self.program.log).filter(|_error| code != 0);
+        let cause = child_log::last_error(&self.command.log).filter(|_error| code != 0);
         let cause = cause.map(|error| format!(": {error}")).unwrap_or_default();
         format!("process {pid} exited with code {code}{cause}")
     }
@@ -249,9 +255,9 @@ impl Supervisor {
     }
 
     fn spawn(&self) -> io::Result<(Child, Pid)> {
-        let log = child_log::open(&self.program.log)?;
-        let child = Command::new(&self.program.path)
-            .args(&self.program.arguments)
+        let log = child_log::open(&self.command.log)?;
+        let child = Command::new(&self.command.path)
+            .args(&self.command.arguments)
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -270,7 +276,7 @@ impl Supervisor {
         if signalled.is_err() || ended.is_err() {
             self.console.note(&format!(
                 "{}: did not stop in {STOP_GRACE:?}, killed",
-                self.program.name
+                self.command.name
             ));
             // Fails only if the child has ended already.
             let _ended = child.kill().await;
@@ -282,9 +288,9 @@ impl Supervisor {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            if let Err(error) = child_log::rotate(&self.program.log) {
+            if let Err(error) = child_log::rotate(&self.command.log) {
                 self.console
-                    .note(&format!("{}: log rotation failed: {error}", self.program.name));
+                    .note(&format!("{}: log rotation failed: {error}", self.command.name));
             }
         }
     }

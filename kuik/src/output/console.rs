@@ -45,7 +45,7 @@ impl Console {
     }
 
     /// Removes the spinner.
-    pub(crate) fn settled(&self) {
+    pub(crate) fn clear_spinner(&self) {
         self.spinner.finish_and_clear();
     }
 }

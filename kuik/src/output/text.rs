@@ -166,6 +166,14 @@ pub(crate) fn short_digest(digest: &str) -> &str {
     digest.get(..start + SHOWN).unwrap_or(digest)
 }
 
+/// The name of the object store in reports and JSON, where it stands beside the names of nodes.
+pub(crate) const OBJECT_STORE: &str = "store";
+
+/// Returns the name of a blob's source for people.
+pub(crate) fn source_name(source: &str) -> &str {
+    if source == OBJECT_STORE { "object store" } else { source }
+}
+
 /// Joins the items with commas; returns `-` if there are none.
 pub(crate) fn list<T: AsRef<str>>(items: &[T]) -> String {
     if items.is_empty() {

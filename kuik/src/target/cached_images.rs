@@ -143,7 +143,7 @@ impl CachedImage {
     }
 
     /// Returns how many replicas there are and should be, such as `2/3`.
-    pub(crate) fn copies(&self) -> Option<&str> {
+    pub(crate) fn replicas(&self) -> Option<&str> {
         self.0["status"]["copies"].as_str()
     }
 

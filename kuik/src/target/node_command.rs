@@ -10,7 +10,7 @@ use proto::report::NodeStatus;
 use tokio::process::Command;
 
 use crate::args::ClusterArguments;
-use crate::local::binaries::Programs;
+use crate::local::binaries::Binaries;
 use crate::local::data_dir::DataDir;
 use crate::target::kubectl;
 use crate::target::query::{self, RunningCluster};
@@ -21,10 +21,10 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 const CONFIG_IN_POD: &str = "/etc/kuik/config/cache-node.toml";
 
 #[derive(Debug, thiserror::Error)]
-enum ProgramError {
-    #[error("cannot start {program}")]
-    Start { program: String, source: io::Error },
-    #[error("no end after {TIMEOUT:?}")]
+enum NodeCommandError {
+    #[error("cannot start {binary}")]
+    Start { binary: String, source: io::Error },
+    #[error("timed out after {TIMEOUT:?}")]
     Timeout,
     #[error("failed on {node}")]
     Failed { node: String },
@@ -40,22 +40,22 @@ pub(crate) async fn run(
     command_line: &[String],
     (input, output): (Stdio, Stdio),
 ) -> Result<(), Failure> {
-    let mut program = match arguments.is_on_kubernetes() {
+    let mut command = match arguments.is_on_kubernetes() {
         true => {
             let installation = kubectl::Installation::find(arguments).await.map_err(Failure::failed)?;
-            let mut program = installation.exec(arguments, node, "kuik-cache-node");
-            program.args(command_line).args(["--config", CONFIG_IN_POD]);
-            program
+            let mut command = installation.exec(arguments, node, "kuik-cache-node");
+            command.args(command_line).args(["--config", CONFIG_IN_POD]);
+            command
         }
         false => {
             let data = DataDir::find(arguments.data.clone()).map_err(Failure::failed)?;
-            let mut program = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
-            program.args(command_line).arg("--config").arg(data.config_file(node));
-            program
+            let mut command = Command::new(Binaries::find().map_err(Failure::failed)?.cache_node);
+            command.args(command_line).arg("--config").arg(data.config_file(node));
+            command
         }
     };
-    program.stdin(input).stdout(output);
-    wait_for(program, node).await
+    command.stdin(input).stdout(output);
+    wait_for(command, node).await
 }
 
 /// Runs a command line on a node that responds, and shows its output.
@@ -71,18 +71,18 @@ pub(crate) async fn run_on_any_node(arguments: &ClusterArguments, command_line: 
     Ok(query::done())
 }
 
-/// Runs `program` to its end. `node` says where it runs.
+/// Runs `command` to its end. `node` says where it runs.
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) async fn wait_for(mut program: Command, node: &str) -> Result<(), Failure> {
-    let name = program.as_std().get_program().display().to_string();
-    let status = program.kill_on_drop(true).status();
+pub(crate) async fn wait_for(mut command: Command, node: &str) -> Result<(), Failure> {
+    let name = command.as_std().get_program().display().to_string();
+    let status = command.kill_on_drop(true).status();
     let status = tokio::time::timeout(TIMEOUT, status).await;
-    let status = status.map_err(|_elapsed| Failure::failed(ProgramError::Timeout))?;
-    let status = status.map_err(|source| Failure::failed(ProgramError::Start { program: name, source }))?;
+    let status = status.map_err(|_elapsed| Failure::failed(NodeCommandError::Timeout))?;
+    let status = status.map_err(|source| Failure::failed(NodeCommandError::Start { binary: name, source }))?;
     let node = node.to_owned();
     // The binary has printed its error.
-    let failed = || Failure::failed(ProgramError::Failed { node });
+    let failed = || Failure::failed(NodeCommandError::Failed { node });
     status.success().then_some(()).ok_or_else(failed)
 }

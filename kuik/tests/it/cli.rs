@@ -55,7 +55,7 @@ fn up_refuses_missing_programs() {
     let fixture = Fixture::new();
     std::fs::remove_file(fixture.path("bin/kuik-proxy")).unwrap();
     let line = fixture.refused(&["up"]);
-    assert!(line.starts_with("error: program kuik-proxy not found in "), "{line}");
+    assert!(line.starts_with("error: binary kuik-proxy not found in "), "{line}");
     assert!(line.contains("KUIK_BIN_DIR"), "{line}");
 }
 

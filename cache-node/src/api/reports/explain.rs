@@ -169,12 +169,12 @@ impl Reports {
             .iter()
             .position(|holder| *holder == self.parts.peers.view().own());
         match (own, here) {
-            (Some(rank), true) => format!("copy {} of {}", rank + 1, holders.len()),
+            (Some(rank), true) => format!("replica {} of {}", rank + 1, holders.len()),
             (Some(rank), false) => {
                 let cause = too_small.map_or_else(String::new, |space| format!(": {}", lack_of_space_for_blob(space)));
-                format!("copy {} of {} is missing{cause}", rank + 1, holders.len())
+                format!("replica {} of {} is missing{cause}", rank + 1, holders.len())
             }
-            (None, true) => "extra copy, deleted when the disk is nearly full".to_owned(),
+            (None, true) => "extra replica, deleted when the disk is nearly full".to_owned(),
             (None, false) => {
                 let names: Vec<_> = holders.iter().map(|holder| format!("node-{holder}")).collect();
                 format!("placed on {}", names.join(" and "))

@@ -85,8 +85,7 @@ mod tests {
             image("new", 400, ImagePhase::Failed, NO_SPACE),
             image("denied", 900, ImagePhase::Failed, "access denied"),
         ];
-        let expected =
-            "about 290 B missing on a disk; no room for new (400 B); largest cached: large (500 B), small (100 B)";
+        let expected = "about 290 B missing on a disk; no free space for new (400 B); largest cached: large (500 B), small (100 B)";
         assert_eq!(report(&images, 10, 0).unwrap(), expected);
         assert_eq!(report(&images, 500, 0), None);
     }
@@ -98,7 +97,7 @@ mod tests {
         assert!(
             report(&images, 39, 40)
                 .unwrap()
-                .ends_with("no room for a (10 B), b (10 B), c (10 B) and 1 more")
+                .ends_with("no free space for a (10 B), b (10 B), c (10 B) and 1 more")
         );
     }
 }

@@ -121,7 +121,7 @@ mod tests {
     fn advice_is_followed_without_force() {
         let text = "use another prefix, or kuik blobs take-over --force if that cluster is gone for good";
         assert_eq!(store_advice(text), [["blobs", "take-over"]]);
-        let text = "To continue the cluster now, run this command with: --apply --lost 0,1 --force\n";
+        let text = "To recover the cluster now, run this command with: --apply --lost 0,1 --force\n";
         assert_eq!(recovery_advice(text), Some(["recover", "--apply", "--lost", "0,1"]));
         assert_eq!(recovery_advice("The cluster has a quorum."), None);
     }

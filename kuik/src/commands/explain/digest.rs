@@ -4,7 +4,7 @@ use oci::{Digest, ImageReference, Repository};
 use proto::report::Image;
 
 use super::platform::PlatformFilter;
-use super::{Explanation, explain_copies};
+use super::{Explanation, explain_replicas};
 use crate::commands::images;
 use crate::target::cached_images::CachedImages;
 use crate::target::query::{QueryError, RunningCluster};
@@ -42,7 +42,7 @@ pub(super) async fn explain(
         tag: None,
         digest: Some(digest.clone()),
     };
-    let mut explained = explain_copies(cluster, &image, platform).await?;
+    let mut explained = explain_replicas(cluster, &image, platform).await?;
     explained.image = digest.to_string();
     if !explained.is_known() {
         "no node that answers knows an image of this digest; the digest of a layer and the image ID that docker shows name \

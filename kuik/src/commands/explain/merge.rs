@@ -8,7 +8,7 @@ use proto::report::{ExplainReport, ManifestHeld, NodeStatus, SourceTrouble};
 use super::platform::PlatformFilter;
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
 use crate::commands::status;
-use crate::output::text::Environment;
+use crate::output::text::{Environment, OBJECT_STORE};
 use crate::target::query::Answer;
 
 /// A report and the name of the node it is from.
@@ -48,7 +48,7 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
         desired: newest.is_some_and(|newest| newest.desired),
         private: newest.is_some_and(|newest| newest.private),
         manifests,
-        source_trouble: None,
+        source_failure: None,
         source_failure_kind: None,
         source_failed_ms_ago: None,
         did_you_mean: Vec::new(),
@@ -66,9 +66,9 @@ fn last_checked<'answer>(reports: &[Report<'answer>]) -> Option<&'answer Explain
 }
 
 /// Returns why the last request for `repository` at its source registry failed, if it did.
-pub(super) fn trouble(repository: &Repository, answers: &[Answer<NodeStatus>]) -> Option<SourceTrouble> {
+pub(super) fn failure(repository: &Repository, answers: &[Answer<NodeStatus>]) -> Option<SourceTrouble> {
     let (host, name) = (repository.host.to_string(), repository.to_string());
-    let of_it = status::troubles(answers)
+    let of_it = status::source_failures(answers)
         .into_iter()
         .filter(|source| match &source.repository {
             Some(repository) => *repository == name,
@@ -142,9 +142,6 @@ fn explain_manifest(manifest: &ManifestHeld, asked: bool, reports: &[Report<'_>]
     }
 }
 
-/// The name of the object store in lists of node names.
-pub(super) const STORE: &str = "store";
-
 fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld)]) -> BlobExplained {
     let on_node = |(node, manifest): &(&str, &ManifestHeld)| {
         let blob = manifest.blobs.iter().find(|blob| blob.digest == digest)?;
@@ -164,12 +161,12 @@ fn explain_blob(digest: &str, size_bytes: u64, manifests: &[(&str, &ManifestHeld
             .filter(|blob| blob.digest == digest)
     };
     let is_stored = reported().any(|blob| blob.in_store) && !reported().any(|blob| blob.is_object_bad);
-    let store = is_stored.then_some(STORE);
-    let holders = nodes.iter().filter(|blob| blob.here).map(|blob| blob.node.as_str());
+    let object_store = is_stored.then_some(OBJECT_STORE);
+    let replica_nodes = nodes.iter().filter(|blob| blob.here).map(|blob| blob.node.as_str());
     BlobExplained {
         digest: digest.to_owned(),
         size_bytes,
-        held_by: names(holders.chain(store)),
+        held_by: names(replica_nodes.chain(object_store)),
         nodes,
     }
 }
@@ -203,11 +200,14 @@ fn verdict(manifests: &[ManifestExplained], platform: &PlatformFilter) -> (bool,
     if !requested.iter().all(|manifest| manifest.cached) {
         return (false, "no node that answers lists the blobs of a manifest".to_owned());
     }
-    let or_store = match blobs.clone().any(|blob| blob.held_by == [STORE]) {
+    let or_object_store = match blobs.clone().any(|blob| blob.held_by == [OBJECT_STORE]) {
         true => ", or by the object store",
         false => "",
     };
-    (true, format!("every blob is held by a node that answers{or_store}"))
+    (
+        true,
+        format!("every blob is held by a node that answers{or_object_store}"),
+    )
 }
 
 #[cfg(test)]

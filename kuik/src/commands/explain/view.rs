@@ -3,9 +3,8 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::merge::STORE;
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
-use crate::output::text::{Table, advice, age, failure, fold, list, short_digest, size};
+use crate::output::text::{OBJECT_STORE, Table, advice, age, failure, fold, list, short_digest, size, source_name};
 
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -28,13 +27,13 @@ impl Explanation {
             let why = match removal.reason.as_str() {
                 "expired" => "it expired, as nobody had used it",
                 "removed" => "it was removed by name, or its CachedImage was deleted",
-                "evicted" => "it was evicted to make room for other images",
+                "evicted" => "it was evicted to free space for other images",
                 other => other,
             };
             writeln!(f, "removed  {} ago: {why}", since(removal.at_ms))?;
         }
-        if let Some(trouble) = &self.source_trouble {
-            writeln!(f, "source   {}", failure(trouble, self.source_failed_ms_ago))?;
+        if let Some(failed) = &self.source_failure {
+            writeln!(f, "source   {}", failure(failed, self.source_failed_ms_ago))?;
             for advice in advice(self.source_failure_kind.as_slice(), self.environment) {
                 writeln!(f, "         {advice}")?;
             }
@@ -110,10 +109,10 @@ impl fmt::Display for ManifestExplained {
 impl BlobExplained {
     /// Adds a row for each node, and one for the object store if it has the blob.
     fn add_to(&self, table: &mut Table) {
-        let in_store = self.held_by.iter().any(|holder| holder == STORE);
-        let store = in_store.then(|| [STORE, "yes", "-", "-"].map(str::to_owned));
+        let is_uploaded = self.held_by.iter().any(|name| name == OBJECT_STORE);
+        let object_store = is_uploaded.then(|| ["object store", "yes", "-", "-"].map(str::to_owned));
         let mut blob = [format!("  {}", short_digest(&self.digest)), size(self.size_bytes)];
-        for [on, cached, from, why] in self.nodes.iter().map(BlobOnNode::cells).chain(store) {
+        for [on, cached, from, why] in self.nodes.iter().map(BlobOnNode::cells).chain(object_store) {
             let [digest, size] = std::mem::take(&mut blob);
             table.row([digest, size, on, cached, from, why]);
         }
@@ -133,7 +132,7 @@ impl BlobOnNode {
     }
 
     fn origin(&self) -> Option<String> {
-        let source = self.source.as_ref().filter(|_source| self.here)?;
+        let source = source_name(self.source.as_ref().filter(|_source| self.here)?);
         let fetched = self.fetched_at_ms.map(|at| format!(" {} ago", since(at)));
         Some(format!("{source}{}", fetched.unwrap_or_default()))
     }

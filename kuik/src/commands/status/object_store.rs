@@ -10,43 +10,43 @@ use crate::output::text::{age, size};
 /// Merges the reports of all nodes. Pure.
 pub(super) fn merge(statuses: &[&NodeStatus]) -> Option<ObjectStoreStatus> {
     let reports = || statuses.iter().filter_map(|status| status.object_store.as_ref());
-    let with_store = statuses.iter().filter(|status| status.object_store.is_some());
-    let newest = with_store.max_by_key(|status| (status.epoch, status.applied_index))?;
+    let with_object_store = statuses.iter().filter(|status| status.object_store.is_some());
+    let newest = with_object_store.max_by_key(|status| (status.epoch, status.applied_index))?;
     Some(ObjectStoreStatus {
-        url: reports().find_map(|store| store.url.clone()),
-        waiting: reports().map(|store| store.waiting).max().unwrap_or(0),
-        saved_ms_ago: reports().filter_map(|store| store.saved_ms_ago).min(),
-        problem: reports().find_map(|store| store.problem.clone()),
+        url: reports().find_map(|report| report.url.clone()),
+        waiting: reports().map(|report| report.waiting).max().unwrap_or(0),
+        saved_ms_ago: reports().filter_map(|report| report.saved_ms_ago).min(),
+        problem: reports().find_map(|report| report.problem.clone()),
         ..newest.object_store.clone()?
     })
 }
 
-pub(super) fn text(store: &ObjectStoreStatus) -> String {
-    let url = store.url.as_deref().unwrap_or("not configured");
-    let blobs = if store.objects.count == 1 { "blob" } else { "blobs" };
-    let stored = format!("{} {blobs}, {}", store.objects.count, size(store.objects.bytes));
-    let mut parts = vec![match store.home {
-        Home::Nodes if store.objects.count == 0 && store.has_loose_objects => {
+pub(super) fn text(report: &ObjectStoreStatus) -> String {
+    let url = report.url.as_deref().unwrap_or("not configured");
+    let blobs = if report.objects.count == 1 { "blob" } else { "blobs" };
+    let stored = format!("{} {blobs}, {}", report.objects.count, size(report.objects.bytes));
+    let mut parts = vec![match report.home {
+        Home::Nodes if report.objects.count == 0 && report.has_loose_objects => {
             "all blobs are back on the nodes; their objects are still to be deleted".to_owned()
         }
-        Home::Nodes if store.objects.count == 0 && store.problem.is_none() => {
+        Home::Nodes if report.objects.count == 0 && report.problem.is_none() => {
             return format!(
                 "{url}: has no blobs of this cluster, but may have another's; kuik blobs move --to store starts to use it"
             );
         }
-        Home::Nodes if store.objects.count == 0 => "has no blobs".to_owned(),
+        Home::Nodes if report.objects.count == 0 => "has no blobs".to_owned(),
         Home::Nodes => format!("{stored} left to move back to the nodes"),
-        Home::Store if store.bootstrap > 0 => {
-            format!("{stored}; {} stay on the nodes for a cold start", store.bootstrap)
+        Home::Store if report.bootstrap > 0 => {
+            format!("{stored}; {} stay on the nodes for a cold start", report.bootstrap)
         }
         Home::Store => stored,
         Home::Both => format!("{stored}, also on the nodes"),
     }];
-    parts.extend((store.waiting > 0).then(|| format!("{} to upload", store.waiting)));
-    let saved = store.saved_ms_ago.map(Duration::from_millis);
+    parts.extend((report.waiting > 0).then(|| format!("{} to upload", report.waiting)));
+    let saved = report.saved_ms_ago.map(Duration::from_millis);
     parts.extend(saved.map(|ago| format!("state saved {} ago", age(ago))));
     parts.extend(
-        store
+        report
             .problem
             .as_ref()
             .map(|problem| format!("{}, see below", problem.kind)),

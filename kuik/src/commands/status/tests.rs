@@ -96,7 +96,7 @@ fn advice_for_a_failing_registry_depends_on_the_kind_and_is_printed_once() {
 
 #[test]
 fn failure_is_dropped_if_another_node_has_reached_the_registry_since() {
-    let trouble = |repository: Option<&str>, failed_ms_ago| SourceTrouble {
+    let failure = |repository: Option<&str>, failed_ms_ago| SourceTrouble {
         registry: "reg.test".to_owned(),
         repository: repository.map(str::to_owned),
         cause: "reg.test fails".to_owned(),
@@ -105,11 +105,11 @@ fn failure_is_dropped_if_another_node_has_reached_the_registry_since() {
         failed_ms_ago,
     };
     let sources = vec![
-        trouble(None, Some(3000)),
-        trouble(None, Some(1000)),
-        trouble(None, None),
-        trouble(Some("reg.test/app"), Some(3000)),
-        trouble(Some("reg.test/other"), Some(3000)),
+        failure(None, Some(3000)),
+        failure(None, Some(1000)),
+        failure(None, None),
+        failure(Some("reg.test/app"), Some(3000)),
+        failure(Some("reg.test/other"), Some(3000)),
     ];
     let failing = NodeStatus {
         sources: sources.clone(),
@@ -123,9 +123,9 @@ fn failure_is_dropped_if_another_node_has_reached_the_registry_since() {
         }],
         ..node_status(1)
     };
-    let troubles_now = troubles(&[answer(failing.clone()), answer(reaching)]);
-    assert_eq!(troubles_now, [&sources[2], &sources[4]].map(Clone::clone));
-    assert_eq!(troubles(&[answer(failing)]).len(), 3, "the same cause once");
+    let source_failures_now = source_failures(&[answer(failing.clone()), answer(reaching)]);
+    assert_eq!(source_failures_now, [&sources[2], &sources[4]].map(Clone::clone));
+    assert_eq!(source_failures(&[answer(failing)]).len(), 3, "the same cause once");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn failure_is_limited_to_one_repository_if_others_are_served() {
             ..node_status(1)
         };
         assert_eq!(
-            troubles(&[answer(failing.clone()), answer(reaching)]),
+            source_failures(&[answer(failing.clone()), answer(reaching)]),
             left,
             "{repository}"
         );
@@ -222,16 +222,16 @@ fn warning_of_several_nodes_is_printed_once() {
 }
 
 #[test]
-fn healthy_cluster_has_leader_quorum_and_all_copies() {
+fn healthy_cluster_has_leader_quorum_and_all_replicas() {
     let status = merge(healthy(0..3));
     assert_eq!((status.leader, status.term, status.quorum), (Some(1), Some(4), true));
-    let all = CopiesStatus {
+    let all = ReplicaStatus {
         expected: 12,
         missing: 0,
         missing_bytes: 0,
         complete: true,
     };
-    assert_eq!(status.copies, all);
+    assert_eq!(status.replicas, all);
     assert!(
         status
             .nodes
@@ -241,7 +241,7 @@ fn healthy_cluster_has_leader_quorum_and_all_copies() {
 }
 
 #[test]
-fn unreachable_node_is_listed_and_its_copies_do_not_count() {
+fn unreachable_node_is_listed_and_its_replicas_do_not_count() {
     let mut answers = healthy(0..2);
     answers.push(unreachable(2));
     let status = merge(answers);
@@ -282,14 +282,14 @@ fn lost_volume_is_named_beside_the_node_that_is_down_because_of_it() {
 }
 
 #[test]
-fn missing_copies_are_listed_with_their_size() {
-    let mut copying = node_status(1);
-    (copying.copies.missing, copying.copies.missing_bytes) = (3, 5 << 20);
-    let status = merge(vec![answer(node_status(0)), answer(copying)]);
+fn missing_replicas_are_listed_with_their_size() {
+    let mut replicating = node_status(1);
+    (replicating.copies.missing, replicating.copies.missing_bytes) = (3, 5 << 20);
+    let status = merge(vec![answer(node_status(0)), answer(replicating)]);
     assert!(!status.copies.complete);
     let text = status.to_string();
     assert!(
-        text.contains("copies  5 of 8 made, 5.0 MiB missing, 7 images"),
+        text.contains("replicas      5 of 8 made, 5.0 MiB missing, 7 images"),
         "{text}"
     );
 }
@@ -388,13 +388,16 @@ fn number_of_nodes_that_can_be_lost_is_that_of_the_leader() {
     assert!(text.contains("; cannot lose another node now"), "{text}");
     answers[0].result.as_mut().unwrap().copies_per_blob = Some(1);
     let text = merge(answers).to_string();
-    assert!(text.contains("; cannot lose a node: each blob has one copy"), "{text}");
+    assert!(
+        text.contains("; cannot lose a node: each blob has one replica"),
+        "{text}"
+    );
     let alone = merge(healthy(0..1)).to_string();
     assert!(!alone.contains("lose"), "{alone}");
 }
 
 #[test]
-fn without_desired_images_missing_copies_of_any_image_count() {
+fn without_desired_images_missing_replicas_of_any_image_count() {
     let tolerance = |n_lacking: usize, desired_images: u64| {
         let nodes = (0..5).map(|ordinal| {
             let mut status = node_status(ordinal);
@@ -412,7 +415,7 @@ fn without_desired_images_missing_copies_of_any_image_count() {
     assert_eq!(
         tolerance(5, 1),
         Some(2),
-        "the nodes have counted the copies of that image"
+        "the nodes have counted the replicas of that image"
     );
 }
 
@@ -442,8 +445,7 @@ fn disks_are_mentioned_only_if_blobs_were_bad_or_are_not_checked_in_time() {
     answers[1].result.as_mut().unwrap().scrub = Some(scrub(12, false));
     answers[2].result.as_mut().unwrap().scrub = Some(scrub(0, true));
     let text = merge(answers).to_string();
-    let line =
-        "\ndisks   node-1: 12 blobs were corrupt or missing, found 3 min ago; node-2: only 40 % checked in 31 d\n";
+    let line = "\ndisks         node-1: 12 blobs were corrupt or missing, found 3 min ago; node-2: only 40 % checked in 31 d\n";
     assert!(text.contains(line), "{text}");
 }
 
@@ -453,11 +455,14 @@ fn removed_images_that_stay_for_a_day_are_mentioned() {
     assert!(!merge(answers.clone()).to_string().contains("removed images"));
     answers[1].result.as_mut().unwrap().kept_removed_images = Some(40);
     let text = merge(answers).to_string();
-    assert!(text.contains("\nspace   40 removed images stay for a day"), "{text}");
+    assert!(
+        text.contains("\nspace         40 removed images stay for a day"),
+        "{text}"
+    );
 }
 
 #[test]
-fn copies_are_not_called_complete_while_a_node_counts_them() {
+fn replicas_are_not_called_complete_while_a_node_counts_them() {
     let answers = (0..3).map(|ordinal| Answer {
         node: format!("node-{ordinal}"),
         result: Ok(NodeStatus {
@@ -470,6 +475,6 @@ fn copies_are_not_called_complete_while_a_node_counts_them() {
 
     let status = merge(answers.collect());
 
-    assert_eq!((status.copies.complete, status.failure_tolerance), (false, Some(0)));
-    assert!(status.to_string().contains("copies  being counted,"), "{status}");
+    assert_eq!((status.replicas.complete, status.failure_tolerance), (false, Some(0)));
+    assert!(status.to_string().contains("replicas      being counted,"), "{status}");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::report::{LostVolume, NO_QUORUM, NodeStatus, Role};
 
 use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, object_store};
-use crate::output::text::{Table, advice, age, failure, short_digest, size};
+use crate::output::text::{Table, advice, age, failure, short_digest, size, source_name};
 
 impl fmt::Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -21,26 +21,27 @@ impl fmt::Display for ClusterStatus {
         writeln!(f, "cluster {cluster}, leader {leader}{quorum}{}", self.losses_text())?;
         let desired = self.desired_images;
         let images = if desired == 1 { "image" } else { "images" };
-        writeln!(f, "copies  {}, {desired} {images} desired", self.copies_text())?;
-        if let Some(store) = &self.object_store {
-            writeln!(f, "store   {}", object_store::text(store))?;
+        writeln!(f, "replicas      {}, {desired} {images} desired", self.replicas_text())?;
+        if let Some(report) = &self.object_store {
+            writeln!(f, "object store  {}", object_store::text(report))?;
         }
         let disks: Vec<String> = self.nodes.iter().filter_map(disk_text).collect();
         if !disks.is_empty() {
-            writeln!(f, "disks   {}", disks.join("; "))?;
+            writeln!(f, "disks         {}", disks.join("; "))?;
         }
         let shortages = self
             .nodes
             .iter()
             .filter_map(|node| node.status.as_ref()?.shortage.as_ref());
         if let Some(shortage) = shortages.max_by_key(|shortage| shortage.missing_bytes) {
-            writeln!(f, "space   images in use do not fit: {shortage}")?;
+            writeln!(f, "space         images in use do not fit: {shortage}")?;
         }
         let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
         if let Some(n_images) = statuses.find_map(|status| status.kept_removed_images) {
             writeln!(
                 f,
-                "space   {n_images} removed images stay for a day, since they are the majority; kuik gc removes them now"
+                "space         {n_images} removed images stay for a day, since they are the majority; kuik gc \
+                 deletes them immediately"
             )?;
         }
         let mut nodes = Table::new([
@@ -52,7 +53,7 @@ impl fmt::Display for ClusterStatus {
             "LAG",
             "BLOBS",
             "SIZE",
-            "COPIES",
+            "REPLICAS",
             "DISK FREE",
             "SCRUB",
             "",
@@ -106,10 +107,10 @@ impl ClusterStatus {
             return format!("; cannot lose machine {}", shared.machine);
         }
         let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
-        let has_one_copy = statuses.any(|status| status.copies_per_blob == Some(1));
+        let has_one_replica = statuses.any(|status| status.copies_per_blob == Some(1));
         match self.failure_tolerance {
-            Some(0) if self.quorum && self.nodes.len() > 1 && has_one_copy => {
-                "; cannot lose a node: each blob has one copy".to_owned()
+            Some(0) if self.quorum && self.nodes.len() > 1 && has_one_replica => {
+                "; cannot lose a node: each blob has one replica".to_owned()
             }
             Some(0) if self.quorum && self.nodes.len() > 1 => "; cannot lose another node now".to_owned(),
             Some(1) if self.quorum => "; can lose 1 more node".to_owned(),
@@ -118,20 +119,25 @@ impl ClusterStatus {
         }
     }
 
-    fn copies_text(&self) -> String {
-        let copies = self.copies;
+    fn replicas_text(&self) -> String {
+        let replicas = self.replicas;
         let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
         if statuses.any(|status| status.is_counting) {
-            return match copies.missing_bytes {
+            return match replicas.missing_bytes {
                 0 => "being counted".to_owned(),
                 bytes => format!("being counted, at least {} missing", size(bytes)),
             };
         }
-        if copies.expected == 0 && self.object_store.as_ref().is_some_and(|store| store.objects.count > 0) {
-            return "none needed besides the store".to_owned();
+        if replicas.expected == 0
+            && self
+                .object_store
+                .as_ref()
+                .is_some_and(|report| report.objects.count > 0)
+        {
+            return "none needed besides the object store".to_owned();
         }
-        let made = copies.expected.saturating_sub(copies.missing);
-        let left = match copies.missing_bytes {
+        let made = replicas.expected.saturating_sub(replicas.missing);
+        let left = match replicas.missing_bytes {
             0 => String::new(),
             bytes => format!(", {} missing", size(bytes)),
         };
@@ -141,7 +147,7 @@ impl ClusterStatus {
         } else {
             format!(", not counting {n_missing} of the nodes")
         };
-        format!("{made} of {} made{left}{missing}", copies.expected)
+        format!("{made} of {} made{left}{missing}", replicas.expected)
     }
 }
 
@@ -166,10 +172,14 @@ impl MemberStatus {
             cell(&|status| status.blobs.count.to_string()),
             cell(&|status| size(status.blobs.bytes)),
             cell(&|status| {
-                let copies = status.copies;
+                let replicas = status.copies;
                 match status.is_counting {
                     true => "counting".to_owned(),
-                    false => format!("{}/{}", copies.expected.saturating_sub(copies.missing), copies.expected),
+                    false => format!(
+                        "{}/{}",
+                        replicas.expected.saturating_sub(replicas.missing),
+                        replicas.expected
+                    ),
                 }
             }),
             cell(&|status| size(status.disk.free_bytes)),
@@ -240,7 +250,7 @@ impl FillStatus {
             short_digest(&fill.digest).to_owned(),
             fill.repository.clone(),
             self.node.clone(),
-            fill.source.clone(),
+            source_name(&fill.source).to_owned(),
             progress,
             age(Duration::from_millis(fill.started_ms_ago)),
         ]);

@@ -25,7 +25,8 @@ const NODES_MAX: i64 = 9;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArguments {
-    /// Number of cache nodes; if it differs from the last run, nodes are added or removed [default: 3, or as many as before]
+    /// Number of cache nodes; if it differs from the last run, nodes are added or decommissioned [default: 3, or as
+    /// many as before]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     pub(crate) nodes: Option<u8>,
     /// Directory that stores the cluster between runs [default: kuik in the XDG data directory]
@@ -35,7 +36,8 @@ pub(crate) struct UpArguments {
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = address)]
     pub(crate) listen: SocketAddr,
     /// Range from which all other loopback ports are chosen; a cluster keeps the ports of its last run
-    #[arg(long, env = "KUIK_PORTS", value_name = "FIRST-LAST", default_value = PORTS_DEFAULT, value_parser = port_range)]
+    #[arg(long, env = "KUIK_PORTS", value_name = "FIRST-LAST")]
+    #[arg(default_value = PORTS_DEFAULT, value_parser = port_range)]
     pub(crate) ports: RangeInclusive<u16>,
     /// Number of replicas of each blob [default: 3, or as many as before, but at most the number of nodes]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
@@ -43,10 +45,12 @@ pub(crate) struct UpArguments {
     /// Fetch the images of registry HOST from URL, which may be on this machine (repeatable)
     #[arg(long, value_name = "HOST=URL", value_parser = UpstreamRules)]
     pub(crate) upstream: Vec<UpstreamRule>,
-    /// Keep blobs in an object store: s3://BUCKET/PREFIX?endpoint=URL, gs://... or az://..., with keys from the environment
+    /// Keep blobs in an object store: s3://BUCKET/PREFIX?endpoint=URL, gs://... or az://..., with keys from the
+    /// environment
     #[arg(long, value_name = "URL", value_parser = StoreUrlParser)]
     pub(crate) blobs: Option<StoreUrl>,
-    /// TOML file with the sections upstream, freshness, fill, storage and object_store; changes of upstream, except timeouts, apply within 30 s
+    /// TOML file with the sections upstream, freshness, fill, storage and object_store; changes of upstream, except
+    /// timeouts, apply within 30 s
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Write process ids and addresses to this file, as JSON, once pulls work
@@ -55,7 +59,7 @@ pub(crate) struct UpArguments {
     /// Add a small source registry with two sample images
     #[arg(long)]
     pub(crate) demo: bool,
-    /// Remove nodes although the remaining disks are too small, so that images will be evicted
+    /// Decommission nodes although the remaining disks are too small, so that images will be evicted
     #[arg(long)]
     pub(crate) force: bool,
     /// Do not restart processes that exit

@@ -25,13 +25,13 @@ impl Fixture {
     /// Runs `script` with the fixture's directory as `$0`.
     fn start(&self, script: &str, restart: Restart) -> Supervised {
         let arguments = ["-c".into(), script.into(), self.dir.path().into()];
-        let program = ChildProgram {
+        let command = ChildCommand {
             name: "node-0".to_owned(),
             path: "/bin/sh".into(),
             arguments: arguments.to_vec(),
             log: self.dir.path().join("node-0.log"),
         };
-        start(program, restart, self.shutdown.tasks(Phase::Work), &Console::new())
+        start(command, restart, self.shutdown.tasks(Phase::Work), &Console::new())
     }
 
     async fn stop(&self) {
@@ -138,7 +138,7 @@ async fn standard_input_stays_open_while_the_child_is_supervised() {
     };
     assert!(
         reason.contains("signal: 9"),
-        "it must not have ended by itself: {reason}"
+        "it must not have ended on its own: {reason}"
     );
     fixture.stop().await;
 }
@@ -146,14 +146,14 @@ async fn standard_input_stays_open_while_the_child_is_supervised() {
 #[tokio::test]
 async fn error_names_the_program_that_cannot_be_started() {
     let fixture = Fixture::new();
-    let program = ChildProgram {
+    let command = ChildCommand {
         name: "proxy".to_owned(),
         path: fixture.dir.path().join("kuik-proxy"),
         arguments: Vec::new(),
         log: fixture.dir.path().join("proxy.log"),
     };
     let tasks = fixture.shutdown.tasks(Phase::Work);
-    let mut child = start(program, Restart::Always, tasks, &Console::new());
+    let mut child = start(command, Restart::Always, tasks, &Console::new());
     let state = wait_for(&mut child, |state| matches!(state, ChildState::Restarting { .. })).await;
     let ChildState::Restarting { reason } = state else {
         panic!("{state:?}")

@@ -178,7 +178,7 @@ fn status_names_the_pinned_image_that_does_not_fit() {
     world.cluster.wait_complete(&name(&fits)).unwrap();
     world.change("pin", &[&too_much]);
     let expected = format!(
-        "MiB missing on a disk; no room for {} (70.0 MiB); largest cached: {} (110.0 MiB)",
+        "MiB missing on a disk; no free space for {} (70.0 MiB); largest cached: {} (110.0 MiB)",
         name(&too_much),
         name(&fits)
     );

@@ -138,7 +138,7 @@ fn cluster_continues_without_a_dead_machine_when_a_person_says_so() {
         Ok(plan.contains("--apply --lost 0,2").then_some(plan))
     });
     let plan = plan.unwrap();
-    assert!(plan.contains("Node 1 can continue it"), "{plan}");
+    assert!(plan.contains("Node 1 can recover it"), "{plan}");
     wait::until(COMMAND_DEADLINE, "the reason why node 0 cannot join", || {
         let status = cluster.kuik(&["status"])?;
         let error = status["nodes"][0]["error"].as_str().unwrap_or_default();

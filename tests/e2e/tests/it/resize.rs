@@ -126,7 +126,7 @@ fn interrupted_removal_is_undone_or_continued_by_the_next_start() {
     let mut cluster = cluster_with_images(3);
     for (after, next) in [(Duration::from_millis(600), 3), (Duration::from_millis(300), 1)] {
         cluster.stop().unwrap();
-        cluster.start_and_kill(1, "removing node-1", after).unwrap();
+        cluster.start_and_kill(1, "decommissioning node-1", after).unwrap();
         cluster.restart_with(next).unwrap();
         assert_served(&cluster);
         wait_whole(&cluster, next.into());

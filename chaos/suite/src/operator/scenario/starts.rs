@@ -115,7 +115,7 @@ fn start(install: &mut Install<'_>, journal: &Journal, setup: Setup) -> Result<O
     bail!("kuik up is not ready after {START_DEADLINE:?} with {setup:?}")
 }
 
-/// Continues a cluster without a quorum in the way that `kuik recover` recommends.
+/// Recovers a cluster without a quorum in the way that `kuik recover` recommends.
 pub(super) fn recover(install: &Install<'_>, journal: &Journal) -> Result<()> {
     if install.status()?.is_some_and(|status| status.quorum) {
         return Ok(());

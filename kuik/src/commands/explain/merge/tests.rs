@@ -216,7 +216,7 @@ fn desired_and_private_images_are_marked() {
 
 #[test]
 fn problem_of_the_repository_comes_before_that_of_its_registry() {
-    let trouble = |registry: &str, repository: Option<&str>, cause: &str, failed_ms_ago| SourceTrouble {
+    let failure = |registry: &str, repository: Option<&str>, cause: &str, failed_ms_ago| SourceTrouble {
         asked_for: None,
         registry: registry.to_owned(),
         repository: repository.map(str::to_owned),
@@ -235,19 +235,19 @@ fn problem_of_the_repository_comes_before_that_of_its_registry() {
         answer(
             "node-0",
             vec![
-                trouble("reg.test", None, "earlier", 900),
-                trouble("other.test", None, "other", 1),
+                failure("reg.test", None, "earlier", 900),
+                failure("other.test", None, "other", 1),
             ],
         ),
         answer(
             "node-1",
             vec![
-                trouble("reg.test", None, "later", 100),
-                trouble("reg.test", Some("reg.test/a"), "own", 999),
+                failure("reg.test", None, "later", 100),
+                failure("reg.test", Some("reg.test/a"), "own", 999),
             ],
         ),
     ];
-    let cause = |repository: &str| super::trouble(&repository.parse().unwrap(), &answers).map(|trouble| trouble.cause);
+    let cause = |repository: &str| super::failure(&repository.parse().unwrap(), &answers).map(|failure| failure.cause);
     let expected = [
         ("reg.test/a", Some("own")),
         ("reg.test/b", Some("later")),

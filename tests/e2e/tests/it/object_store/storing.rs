@@ -38,7 +38,10 @@ fn images_are_served_from_the_store_without_copies_and_without_the_source() {
 
     let status = world.kuik(&["status"]);
     assert!(
-        status.contains(&format!("store   {}: 7 blobs", world.store.server.location(PREFIX))),
+        status.contains(&format!(
+            "object store  {}: 7 blobs",
+            world.store.server.location(PREFIX)
+        )),
         "{status}"
     );
     assert_eq!(world.cluster.kuik(&["status"]).unwrap()["copies"]["missing"], 0);
