@@ -14,6 +14,7 @@ use crate::local::data_dir::DataDir;
 use crate::local::ready_file::Members;
 use crate::local::supervisor::{ChildState, Supervised};
 use crate::output::console::Console;
+use crate::output::text::RECOVER_ADVICE;
 
 /// Timeout for a new cluster to form. Opening the databases after a crash and electing a leader take only seconds.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
@@ -132,7 +133,13 @@ async fn wait_for_all(
         if let Some(formed) = state.formed(n_required) {
             return Ok(formed);
         }
-        let (lacking, missing) = (state.lacking(), state.missing().join("; "));
+        let (lacking, mut missing) = (state.lacking(), state.missing().join("; "));
+        if lacking == Lacking::Quorum && cluster.cluster_id.is_some() {
+            missing += &format!(
+                "; {RECOVER_ADVICE} --data {} while kuik up waits",
+                data.root().display()
+            );
+        }
         // A node that copies blobs to a new disk makes progress, and is ready after half an hour at most.
         if waited >= after && !missing.contains(NEW_DISK) {
             let logs = data.root().join("log").display().to_string();
@@ -392,6 +399,16 @@ mod tests {
         let expected = "no quorum after 120s: node-0: starting; node-1: starting; node-2: starting; proxy: starting; \
                         see the logs in /d/log, then start kuik up again: no data is lost";
         assert_eq!(waited.err().unwrap().to_string(), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cluster_that_has_lost_its_quorum_is_told_of_recover() {
+        let data = DataDir::find(Some("/d".into())).unwrap();
+        let mut cluster = cluster_of(3);
+        cluster.cluster_id = Some("c1".to_owned());
+        let waited = wait(&cluster, &data, &children([true; 3], true), &Console::new()).await;
+        let error = waited.err().unwrap().to_string();
+        assert!(error.contains("run kuik recover --data /d"), "{error}");
     }
 
     #[test]

@@ -131,6 +131,9 @@ pub(crate) fn age(age: Duration) -> String {
     }
 }
 
+/// Advice for a cluster without a quorum. Only `kuik recover` can tell a lost disk from a node that is stopped.
+pub(crate) const RECOVER_ADVICE: &str = "if a majority of the disks is lost, run kuik recover";
+
 /// Returns advice on where to change the settings that fix failures of these kinds, one line per kind.
 pub(crate) fn advice(kinds: &[FailureKind], environment: Environment) -> Vec<&'static str> {
     let [hosts, credentials] = match environment {

@@ -301,6 +301,17 @@ fn quorum_needs_a_majority_of_voters_and_the_leader() {
 }
 
 #[test]
+fn recover_is_named_only_without_a_quorum() {
+    let names_recover = |answers| merge(answers).to_string().contains("kuik recover");
+    assert!(names_recover(vec![
+        answer(node_status(0)),
+        unreachable(1),
+        unreachable(2)
+    ]));
+    assert!(!names_recover(healthy(0..3)));
+}
+
+#[test]
 fn leader_is_that_of_the_newest_term() {
     let mut old = node_status(0);
     old.term = 3;

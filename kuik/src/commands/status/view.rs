@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::report::{LostVolume, NO_QUORUM, NodeStatus, Role};
 
 use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, object_store};
-use crate::output::text::{Table, advice, age, failure, short_digest, size, source_name};
+use crate::output::text::{RECOVER_ADVICE, Table, advice, age, failure, short_digest, size, source_name};
 
 impl fmt::Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -19,6 +19,9 @@ impl fmt::Display for ClusterStatus {
             format!("; {NO_QUORUM}")
         };
         writeln!(f, "cluster {cluster}, leader {leader}{quorum}{}", self.losses_text())?;
+        if !self.quorum {
+            writeln!(f, "quorum        start the stopped nodes; {RECOVER_ADVICE}")?;
+        }
         let desired = self.desired_images;
         let images = if desired == 1 { "image" } else { "images" };
         writeln!(f, "replicas      {}, {desired} {images} desired", self.replicas_text())?;
