@@ -53,10 +53,10 @@ pub enum NodeCommand {
     },
 }
 
-/// Selects the node as which a command connects to the cluster.
+/// Selects the node whose certificate and peers a command uses.
 #[derive(Debug, Args)]
 pub struct ConfigFile {
-    /// Configuration file (TOML) of the node as which the command connects to the cluster
+    /// Configuration file (TOML) of a cache node
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }

@@ -18,7 +18,7 @@ use crate::object_store_client::{BucketError, try_store};
 /// The configuration, which the check of a given URL does not need.
 #[derive(Debug, Args)]
 pub struct OptionalConfigFile {
-    /// Configuration file (TOML) of the node as which the command connects to the cluster
+    /// Configuration file (TOML) of a cache node
     #[arg(long, value_name = "FILE", required_unless_present = "url")]
     config: Option<PathBuf>,
 }

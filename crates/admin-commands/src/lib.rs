@@ -8,7 +8,8 @@
 //! The two binaries may be of different releases. A command line therefore uses the oldest name of its command, and has
 //! no flag that is at its default.
 //!
-//! To add a command, add a variant to [`AdminCommand`], and run it in `cache-node/src/admin.rs`. `kuik` needs no change.
+//! To add a command, add a variant to [`AdminCommand`], and run it in `cache-node/src/admin.rs`. `kuik` needs no
+//! change.
 
 mod blobs;
 mod image_argument;

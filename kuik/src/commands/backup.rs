@@ -95,7 +95,8 @@ fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure>
     console::print(&text).map_err(Failure::failed)
 }
 
-/// Restores a backup through one node. First saves the current state, in case this is the wrong backup or the wrong cluster.
+/// Restores a backup through one node. First saves the current state, in case this is the wrong backup or the
+/// wrong cluster.
 pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended, Failure> {
     let command_line = arguments.command_line();
     let BackupArguments { file, cluster } = arguments.target;

@@ -1,8 +1,8 @@
 //! `kuik up`: a cluster of cache nodes and a proxy on this machine, each a process of its own.
 //!
 //! Steps: lock the data directory, check arguments and settings, choose addresses, write the children's configuration,
-//! start them, decommission surplus nodes, wait until pulls work, print the banner, and on a signal stop
-//! the children in order.
+//! start them, decommission surplus nodes, wait until pulls work, print the banner, and on a signal stop the children
+//! in order.
 
 pub(crate) mod args;
 

@@ -41,7 +41,7 @@ pub(crate) enum DecommissionError {
     )]
     NotReady { missing: String },
     #[error(
-        "the blobs need {} on each remaining node, but only {} are available, so images would be evicted. Start kuik \
+        "the blobs need {} on each remaining node, but only {} is available, so images would be evicted. Start kuik \
          up without --nodes, and remove images or raise the quota; or add --force",
         text::size(*needed),
         text::size(*available)

@@ -85,7 +85,8 @@ mod tests {
             image("new", 400, ImagePhase::Failed, NO_SPACE),
             image("denied", 900, ImagePhase::Failed, "access denied"),
         ];
-        let expected = "about 290 B missing on a disk; no free space for new (400 B); largest cached: large (500 B), small (100 B)";
+        let expected = "about 290 B missing on a disk; no free space for new (400 B); \
+                        largest cached: large (500 B), small (100 B)";
         assert_eq!(report(&images, 10, 0).unwrap(), expected);
         assert_eq!(report(&images, 500, 0), None);
     }

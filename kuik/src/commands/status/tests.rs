@@ -246,7 +246,7 @@ fn unreachable_node_is_listed_and_its_replicas_do_not_count() {
     answers.push(unreachable(2));
     let status = merge(answers);
     assert!(status.quorum);
-    assert!(!status.copies.complete);
+    assert!(!status.replicas.complete);
     assert_eq!(status.nodes[2].state, MemberState::Unreachable);
     for part in ["unreachable", "not counting 1 of the nodes"] {
         assert!(status.to_string().contains(part), "{status}");
@@ -286,7 +286,7 @@ fn missing_replicas_are_listed_with_their_size() {
     let mut replicating = node_status(1);
     (replicating.copies.missing, replicating.copies.missing_bytes) = (3, 5 << 20);
     let status = merge(vec![answer(node_status(0)), answer(replicating)]);
-    assert!(!status.copies.complete);
+    assert!(!status.replicas.complete);
     let text = status.to_string();
     assert!(
         text.contains("replicas      5 of 8 made, 5.0 MiB missing, 7 images"),
@@ -456,7 +456,8 @@ fn disks_are_mentioned_only_if_blobs_were_bad_or_are_not_checked_in_time() {
     answers[1].result.as_mut().unwrap().scrub = Some(scrub(12, false));
     answers[2].result.as_mut().unwrap().scrub = Some(scrub(0, true));
     let text = merge(answers).to_string();
-    let line = "\ndisks         node-1: 12 blobs were corrupt or missing, found 3 min ago; node-2: only 40 % checked in 31 d\n";
+    let line = "\ndisks         node-1: 12 blobs were corrupt or missing, found 3 min ago; \
+                node-2: only 40 % checked in 31 d\n";
     assert!(text.contains(line), "{text}");
 }
 
