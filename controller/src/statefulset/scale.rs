@@ -284,8 +284,8 @@ mod tests {
                 ([Some(true), Some(true)], Some(true)),
             ];
             for ([first, second], expected) in steps {
-                one.set_needs_space(first);
-                another.set_needs_space(second);
+                one.set_needs_room(first);
+                another.set_needs_room(second);
                 sleep(RESEND_INTERVAL * 2).await;
                 assert_eq!(
                     space.borrow().map(FreeSpace::is_needed),

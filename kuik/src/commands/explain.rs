@@ -7,24 +7,38 @@
 mod digest;
 mod merge;
 mod near;
+pub(crate) mod platform;
 mod view;
 
+use admin_commands::ImageArgument;
+use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::{ImageReference, ManifestReference};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use proto::report::{MissingReport, Removal};
+use proto::report::{FailureKind, MissingReport, Removal};
 use serde::Serialize;
 
-use crate::args::explain::Argument;
-use crate::args::platform::PlatformFilter;
-use crate::args::{ClusterArguments, ExplainArguments};
+use crate::args::{ClusterArguments, QueryArguments};
 use crate::commands::images;
 use crate::output::text::Environment;
 use crate::target::cached_images::{CachedImage, CachedImages};
 use crate::target::kubectl;
 use crate::target::proxy_name;
 use crate::target::query::{self, QueryError, RunningCluster};
+use platform::PlatformFilter;
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArguments {
+    /// Image as in a pod's spec, or as it is pulled through the proxy; also a digest, or the URL of a manifest
+    image: ImageArgument,
+    /// Platform to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this
+    /// machine]
+    #[arg(long)]
+    platform: Option<String>,
+    #[command(flatten)]
+    query: QueryArguments,
+}
 
 /// The cached parts of an image. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -57,7 +71,11 @@ pub(crate) struct Explanation {
     /// All known manifests, including manifests for other platforms. An index comes first.
     pub(crate) manifests: Vec<ManifestExplained>,
     /// Why the last request to its source registry failed.
-    pub(crate) source_trouble: Option<String>,
+    #[serde(rename = "source_trouble")]
+    pub(crate) source_failure: Option<String>,
+    /// Selects the advice for that failure.
+    #[serde(skip)]
+    pub(crate) source_failure_kind: Option<FailureKind>,
     /// How long ago that was, in milliseconds.
     pub(crate) source_failed_ms_ago: Option<u64>,
     /// Cached images with similar names, if this one is unknown and may be misspelt.
@@ -111,25 +129,25 @@ pub(crate) struct BlobOnNode {
 pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
     let platform = match &arguments.platform {
         Some(text) => text.parse().map_err(Failure::bad_start)?,
-        None => platform_of_clients(&arguments.ask.cluster).await,
+        None => platform_of_clients(&arguments.query.cluster).await,
     };
-    let cluster = RunningCluster::find(&arguments.ask.cluster)
+    let cluster = RunningCluster::find(&arguments.query.cluster)
         .await
         .map_err(Failure::failed)?;
-    let objects = CachedImages::if_readable(&arguments.ask.cluster).await;
+    let objects = CachedImages::if_readable(&arguments.query.cluster).await;
     let objects = objects.as_ref();
     let mut explained = match arguments.image {
-        Argument::Image(image) => {
+        ImageArgument::Image(image) => {
             let image = proxy_name::without_proxy(image, cluster.proxy());
             explain(&cluster, objects, image, &platform)
                 .await
                 .map_err(Failure::failed)?
         }
-        Argument::Digest(digest) => {
+        ImageArgument::Digest(digest) => {
             let explained = digest::explain(&cluster, objects, &digest, &platform).await;
             explained.map_err(Failure::failed)?
         }
-        Argument::ShortDigest(prefix) => {
+        ImageArgument::ShortDigest(prefix) => {
             let image = digest::find(&cluster, objects, &prefix)
                 .await
                 .map_err(Failure::failed)?;
@@ -142,7 +160,7 @@ pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
     if !explained.is_known() && cluster.installation().is_some() && objects.is_none() {
         explained.reason += ", or it is private: that shows only with permission to list CachedImages";
     }
-    query::print(&explained, arguments.ask.output)
+    query::print(&explained, arguments.query.output)
 }
 
 /// Returns the platform of the machines that pull through the cache.
@@ -162,12 +180,12 @@ async fn explain(
     image: ImageReference,
     platform: &PlatformFilter,
 ) -> Result<Explanation, QueryError> {
-    let mut explained = explain_copies(cluster, &image, platform).await?;
+    let mut explained = explain_replicas(cluster, &image, platform).await?;
     let as_pulled = proxy_name::from_proxy_path(&image);
     if !explained.is_known()
         && let Some(image) = &as_pulled
     {
-        let other = explain_copies(cluster, image, platform).await?;
+        let other = explain_replicas(cluster, image, platform).await?;
         explained = if other.is_known() { other } else { explained };
     }
     if !explained.is_known()
@@ -190,9 +208,10 @@ async fn explain(
     if !explained.cached || explained.stale {
         let statuses = cluster.ask("/status").await?;
         let mut meant = as_pulled.iter().chain([&image]);
-        if let Some(trouble) = meant.find_map(|image| merge::trouble(&image.repository, &statuses)) {
-            explained.source_trouble = Some(trouble.cause);
-            explained.source_failed_ms_ago = trouble.failed_ms_ago;
+        if let Some(failure) = meant.find_map(|image| merge::failure(&image.repository, &statuses)) {
+            explained.source_failure = Some(failure.cause);
+            explained.source_failure_kind = failure.kind;
+            explained.source_failed_ms_ago = failure.failed_ms_ago;
         }
     }
     if !explained.is_known() && !has_reason {
@@ -200,7 +219,7 @@ async fn explain(
         let near = near::near(&image, &images);
         let is_cached_meanwhile = near.contains(&with_tag(&image));
         if is_cached_meanwhile {
-            return explain_copies(cluster, &image, platform).await;
+            return explain_replicas(cluster, &image, platform).await;
         }
         // A new tag of a known repository is no typo, unless the registry reports that the tag does not exist.
         let repository = image.repository.to_string();
@@ -213,7 +232,7 @@ async fn explain(
 }
 
 /// Asks all nodes which parts of `image` they have.
-pub(crate) async fn explain_copies(
+pub(crate) async fn explain_replicas(
     cluster: &RunningCluster,
     image: &ImageReference,
     platform: &PlatformFilter,
@@ -247,10 +266,11 @@ impl Explanation {
     /// Describes an image from its CachedImage, because no node reports the image.
     fn describe_by(&mut self, object: &CachedImage) {
         self.desired = true;
-        self.source_trouble = object.error().map(str::to_owned);
+        self.source_failure = object.error().map(str::to_owned);
+        self.source_failure_kind = object.lacks_credentials().then_some(FailureKind::MissingCredentials);
         let Some(image) = object.as_private() else { return };
-        let state = match (image.complete, object.copies()) {
-            (true, Some(copies)) => format!("complete, with {copies} copies"),
+        let state = match (image.complete, object.replicas()) {
+            (true, Some(replicas)) => format!("complete, with {replicas} replicas"),
             (true, None) => "complete".to_owned(),
             (false, _) => "incomplete".to_owned(),
         };

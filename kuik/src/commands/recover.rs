@@ -5,34 +5,31 @@
 
 use std::process::Stdio;
 
+use admin_commands::{AdminCommand, Recover};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
-use proto::report::{NO_QUORUM, NodeStatus};
+use proto::report::NodeStatus;
 
-use crate::args::{ClusterArguments, RecoverArguments};
+use crate::args::ClusterArguments;
 use crate::target::node_command;
 use crate::target::query::{self, Answer, RunningCluster};
 
-pub(crate) async fn run(arguments: RecoverArguments) -> Result<Ended, Failure> {
-    let RecoverArguments { apply, lost, cluster } = arguments;
-    let node = running_node(&cluster).await?;
-    let lost = ordinals(&lost);
-    let options: &[&str] = match apply {
-        true => &["--apply", "--lost", &lost],
-        false => &[],
-    };
+pub(crate) async fn run(mut arguments: Recover<ClusterArguments>) -> Result<Ended, Failure> {
+    let node = running_node(&arguments.target).await?;
+    arguments.lost = ordinals(&arguments.lost);
+    let command = AdminCommand::Recover(arguments);
     let streams = (Stdio::null(), Stdio::inherit());
-    node_command::run(&cluster, &node, ("recover", options), streams).await?;
+    node_command::run(command.target(), &node, &command.command_line(), streams).await?;
     Ok(query::done())
 }
 
 /// Returns the value for the cache node's `--lost`. Users may give ordinals, or the names that `kuik status` shows.
-fn ordinals(nodes: &[String]) -> String {
+fn ordinals(nodes: &[String]) -> Vec<String> {
     let ordinals = nodes.iter().map(|node| {
         let ordinal = node.rsplit_once('-').map(|(_, ordinal)| ordinal);
         ordinal.filter(|ordinal| ordinal.parse::<u32>().is_ok()).unwrap_or(node)
     });
-    ordinals.collect::<Vec<_>>().join(",")
+    ordinals.map(str::to_owned).collect()
 }
 
 /// Returns a node that responds, whether or not it has joined the cluster.
@@ -44,10 +41,7 @@ async fn running_node(arguments: &ClusterArguments) -> Result<String, Failure> {
 
 /// Prefers a node that has a quorum. A node without one may only be partitioned, and would recover a working cluster.
 fn choose(answers: &[Answer<NodeStatus>]) -> Option<&str> {
-    let has_quorum = |answer: &&Answer<NodeStatus>| {
-        let status = answer.result.as_ref();
-        status.is_ok_and(|status| !status.degraded.iter().any(|reason| reason == NO_QUORUM))
-    };
+    let has_quorum = |answer: &&Answer<NodeStatus>| answer.result.as_ref().is_ok_and(NodeStatus::has_quorum);
     let with_quorum = answers.iter().find(has_quorum);
     let running = with_quorum.or_else(|| answers.iter().find(|answer| answer.is_reachable()));
     running.map(|answer| answer.node.as_str())
@@ -55,6 +49,8 @@ fn choose(answers: &[Answer<NodeStatus>]) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use proto::report::NO_QUORUM;
+
     use super::*;
     use crate::admin_client::RequestError;
     use crate::commands::status::tests::node_status;
@@ -62,7 +58,7 @@ mod tests {
     #[test]
     fn lost_nodes_may_be_given_by_name() {
         let nodes = ["0", "node-1", "kuik-registry-12", "cache-3:7443"].map(str::to_owned);
-        assert_eq!(ordinals(&nodes), "0,1,12,cache-3:7443");
+        assert_eq!(ordinals(&nodes), ["0", "1", "12", "cache-3:7443"]);
     }
 
     #[test]

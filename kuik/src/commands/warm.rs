@@ -5,19 +5,20 @@
 
 use std::time::Duration;
 
+use admin_commands::Images;
+use clap::Args;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::Ended;
 use futures::{StreamExt, stream};
 use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::report::NodeStatus;
-use proto::shortage::NO_SPACE;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::admin_client::{self, RequestError};
-use crate::args::platform::PlatformFilter;
-use crate::args::{ImagesArguments, WarmArguments};
-use crate::commands::explain::explain_copies;
+use crate::args::ClusterArguments;
+use crate::commands::explain::explain_replicas;
+use crate::commands::explain::platform::PlatformFilter;
 use crate::output::console;
 use crate::target::cached_images::{CachedImage, CachedImages};
 use crate::target::kubectl::KubectlError;
@@ -33,6 +34,19 @@ const CHECK_MIN: Duration = Duration::from_secs(10);
 const STATUS_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of images that are waited for concurrently. The cache fetches only a few at a time anyway.
 const CONCURRENT_MAX: usize = 8;
+
+#[derive(Debug, Args)]
+pub(crate) struct WarmArguments {
+    /// How long to wait, such as 90s or 1h, but at least ten seconds; the cache keeps fetching afterwards
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    images: Images<ClusterArguments>,
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    proto::units::parse_duration(text).ok_or("write whole numbers with units, such as 90s, 10m or 1h30m")
+}
 
 /// Why an image is not cached.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +64,10 @@ enum WarmError {
 }
 
 pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
-    let ImagesArguments { images, cluster } = arguments.images;
+    let Images {
+        images,
+        target: cluster,
+    } = arguments.images;
     if !cluster.is_on_kubernetes() {
         let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
         // If the cluster is not running, the error of this request says how to start it.
@@ -115,7 +132,7 @@ async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<
     }
     while !object.is_current() {
         // A lack of space is not final: the cache may still evict unused images.
-        if let Some(error) = object.error().filter(|error| !error.contains(NO_SPACE)) {
+        if let Some(error) = object.error().filter(|_| !object.lacks_space()) {
             let name = object.name();
             return Err(WarmError::Failed(format!(
                 "{error}; it is retried while CachedImage {name} exists"
@@ -138,8 +155,8 @@ async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), War
         digest: image.digest.clone().or(Some(received)),
     };
     loop {
-        let explained = explain_copies(cluster, &exact, &platform).await?;
-        if explained.cached && explain_copies(cluster, &image, &platform).await?.cached {
+        let explained = explain_replicas(cluster, &exact, &platform).await?;
+        if explained.cached && explain_replicas(cluster, &image, &platform).await?.cached {
             return Ok(());
         }
         let needed = || explained.manifests.iter().filter(|manifest| manifest.asked);

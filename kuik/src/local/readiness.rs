@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::report::{NEW_DISK, NO_QUORUM, NodeStatus};
+use proto::report::{NEW_DISK, NodeStatus};
 use tokio::time::Instant;
 
 use crate::admin_client::{RequestError, ask, readiness};
@@ -14,6 +14,7 @@ use crate::local::data_dir::DataDir;
 use crate::local::ready_file::Members;
 use crate::local::supervisor::{ChildState, Supervised};
 use crate::output::console::Console;
+use crate::output::text::RECOVER_ADVICE;
 
 /// Timeout for a new cluster to form. Opening the databases after a crash and electing a leader take only seconds.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
@@ -24,7 +25,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(480);
 const ALL_NODES_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for all nodes before some are decommissioned. After a crash, a node with much data takes minutes to
 /// start, and a recovery takes more than five minutes.
-const REMOVAL_NODES_TIMEOUT: Duration = Duration::from_secs(420);
+const DECOMMISSION_NODES_TIMEOUT: Duration = Duration::from_secs(420);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this a note says what is missing, also without a terminal.
 const HINT_AFTER: Duration = Duration::from_secs(15);
@@ -78,7 +79,7 @@ pub(crate) struct FormedCluster {
     /// Parts that are not ready, with the reason; pulls work without them.
     pub(crate) missing: Vec<String>,
     /// Whether the cluster has blobs in an object store that its nodes are not configured with.
-    pub(crate) lacks_store: bool,
+    pub(crate) lacks_object_store: bool,
 }
 
 /// Waits until the proxy and every node are ready, except nodes that ended and are not restarted. After half a minute
@@ -96,13 +97,13 @@ pub(crate) async fn wait(
 
 /// Does the same as [`wait`], but waits longer for all nodes, because the remaining nodes need the replicas of the
 /// nodes that are decommissioned.
-pub(crate) async fn wait_for_removal(
+pub(crate) async fn wait_before_decommission(
     cluster: &Cluster,
     data: &DataDir,
     children: &Children,
     console: &Console,
 ) -> Result<FormedCluster, FormationError> {
-    wait_for_all(REMOVAL_NODES_TIMEOUT, cluster, data, children, console).await
+    wait_for_all(DECOMMISSION_NODES_TIMEOUT, cluster, data, children, console).await
 }
 
 async fn wait_for_all(
@@ -132,7 +133,13 @@ async fn wait_for_all(
         if let Some(formed) = state.formed(n_required) {
             return Ok(formed);
         }
-        let (lacking, missing) = (state.lacking(), state.missing().join("; "));
+        let (lacking, mut missing) = (state.lacking(), state.missing().join("; "));
+        if lacking == Lacking::Quorum && cluster.cluster_id.is_some() {
+            missing += &format!(
+                "; {RECOVER_ADVICE} --data {} while kuik up waits",
+                data.root().display()
+            );
+        }
         // A node that copies blobs to a new disk makes progress, and is ready after half an hour at most.
         if waited >= after && !missing.contains(NEW_DISK) {
             let logs = data.root().join("log").display().to_string();
@@ -212,7 +219,7 @@ impl Part<'_> {
         match self.child.state() {
             ChildState::Restarting { reason } | ChildState::Ended { reason } => Err(format!("{name}: {reason}")),
             ChildState::Starting => Err(format!("{name}: starting")),
-            ChildState::Left => Err(format!("{name}: stopped")),
+            ChildState::Decommissioned => Err(format!("{name}: stopped")),
             ChildState::Running { .. } => readiness(self.admin).await.map_err(|error| match error {
                 RequestError::Unreachable(_) => format!("{name}: starting"),
                 RequestError::Refused(_) | RequestError::NotFound => format!("{name}: {error}"),
@@ -243,7 +250,7 @@ impl Observation {
     fn has_quorum(&self) -> bool {
         let mut ready = self.nodes.iter().flatten();
         self.n_ready() >= majority(self.nodes.len())
-            || ready.any(|status| status.node_id.is_some() && !status.degraded.iter().any(|reason| reason == NO_QUORUM))
+            || ready.any(|status| status.node_id.is_some() && status.has_quorum())
     }
 
     fn lacking(&self) -> Lacking {
@@ -270,7 +277,7 @@ impl Observation {
         let node_ids = self.nodes.iter().map(id).collect();
         let mut stores = self.nodes.iter().flatten().flat_map(|status| &status.object_store);
         Some(FormedCluster {
-            lacks_store: stores.any(|store| store.url.is_none()),
+            lacks_object_store: stores.any(|store| store.url.is_none()),
             members: Members { cluster_id, node_ids },
             missing: self.missing(),
         })
@@ -279,6 +286,8 @@ impl Observation {
 
 #[cfg(test)]
 mod tests {
+    use proto::report::NO_QUORUM;
+
     use super::*;
     use crate::commands::status::tests::node_status;
     use crate::local::cluster::tests::cluster_of;
@@ -390,6 +399,16 @@ mod tests {
         let expected = "no quorum after 120s: node-0: starting; node-1: starting; node-2: starting; proxy: starting; \
                         see the logs in /d/log, then start kuik up again: no data is lost";
         assert_eq!(waited.err().unwrap().to_string(), expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cluster_that_has_lost_its_quorum_is_told_of_recover() {
+        let data = DataDir::find(Some("/d".into())).unwrap();
+        let mut cluster = cluster_of(3);
+        cluster.cluster_id = Some("c1".to_owned());
+        let waited = wait(&cluster, &data, &children([true; 3], true), &Console::new()).await;
+        let error = waited.err().unwrap().to_string();
+        assert!(error.contains("run kuik recover --data /d"), "{error}");
     }
 
     #[test]

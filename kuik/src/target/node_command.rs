@@ -5,91 +5,84 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use daemon::runtime::Failure;
+use daemon::shutdown::Ended;
 use proto::report::NodeStatus;
 use tokio::process::Command;
 
 use crate::args::ClusterArguments;
-use crate::local::binaries::Programs;
+use crate::local::binaries::Binaries;
 use crate::local::data_dir::DataDir;
 use crate::target::kubectl;
-use crate::target::query::RunningCluster;
+use crate::target::query::{self, RunningCluster};
 
 /// Long enough for gigabytes through a slow API server.
 const TIMEOUT: Duration = Duration::from_secs(3600);
+/// Path of a cache node's configuration in the chart's pods.
+const CONFIG_IN_POD: &str = "/etc/kuik/config/cache-node.toml";
 
 #[derive(Debug, thiserror::Error)]
-enum ProgramError {
-    #[error("cannot start {program}")]
-    Start { program: String, source: io::Error },
-    #[error("no end after {TIMEOUT:?}")]
+enum NodeCommandError {
+    #[error("cannot start {binary}")]
+    Start { binary: String, source: io::Error },
+    #[error("timed out after {TIMEOUT:?}")]
     Timeout,
     #[error("failed on {node}")]
     Failed { node: String },
 }
 
-/// Returns the options for `--force`. Without it there are none, as cache nodes of earlier versions expect.
-pub(crate) fn forced(force: bool) -> &'static [&'static str] {
-    if force { &["--force"] } else { &[] }
-}
-
-/// Runs `command` with these options, as `node` of the cluster.
+/// Runs a command line of [`admin_commands`] as `node` of the cluster.
 ///
 /// # Errors
 /// If it cannot be started or fails. It has then printed the reason.
 pub(crate) async fn run(
     arguments: &ClusterArguments,
     node: &str,
-    (command, options): (&str, &[&str]),
+    command_line: &[String],
     (input, output): (Stdio, Stdio),
 ) -> Result<(), Failure> {
-    let mut program = match arguments.is_on_kubernetes() {
+    let mut command = match arguments.is_on_kubernetes() {
         true => {
             let installation = kubectl::Installation::find(arguments).await.map_err(Failure::failed)?;
-            let program = ["kuik-cache-node", command, "--config", CONFIG_IN_POD];
-            installation.program_in(arguments, node, &program)
+            let mut command = installation.exec(arguments, node, "kuik-cache-node");
+            command.args(command_line).args(["--config", CONFIG_IN_POD]);
+            command
         }
         false => {
             let data = DataDir::find(arguments.data.clone()).map_err(Failure::failed)?;
-            let mut program = Command::new(Programs::find().map_err(Failure::failed)?.cache_node);
-            program.arg(command).arg("--config").arg(data.config_file(node));
-            program
+            let mut command = Command::new(Binaries::find().map_err(Failure::failed)?.cache_node);
+            command.args(command_line).arg("--config").arg(data.config_file(node));
+            command
         }
     };
-    program.args(options).stdin(input).stdout(output);
-    wait_for(program, node).await
+    command.stdin(input).stdout(output);
+    wait_for(command, node).await
 }
 
-/// Runs `command` with these options on a node that responds, and shows its output.
+/// Runs a command line on a node that responds, and shows its output.
 ///
 /// # Errors
 /// If no node responds, or as [`run`].
-pub(crate) async fn run_on_any_node(
-    arguments: &ClusterArguments,
-    command: &str,
-    options: &[&str],
-) -> Result<(), Failure> {
+pub(crate) async fn run_on_any_node(arguments: &ClusterArguments, command_line: &[String]) -> Result<Ended, Failure> {
     let running = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
     let answers = running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
     let node = answers.iter().find(|answer| answer.is_reachable());
     let node = &node.expect("an error if no node responds").node;
-    run(arguments, node, (command, options), (Stdio::null(), Stdio::inherit())).await
+    run(arguments, node, command_line, (Stdio::null(), Stdio::inherit())).await?;
+    Ok(query::done())
 }
 
-/// Runs `program` to its end. `node` says where it runs.
+/// Runs `command` to its end. `node` says where it runs.
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) async fn wait_for(mut program: Command, node: &str) -> Result<(), Failure> {
-    let name = program.as_std().get_program().display().to_string();
-    let status = program.kill_on_drop(true).status();
+pub(crate) async fn wait_for(mut command: Command, node: &str) -> Result<(), Failure> {
+    let name = command.as_std().get_program().display().to_string();
+    let status = command.kill_on_drop(true).status();
     let status = tokio::time::timeout(TIMEOUT, status).await;
-    let status = status.map_err(|_elapsed| Failure::failed(ProgramError::Timeout))?;
-    let status = status.map_err(|source| Failure::failed(ProgramError::Start { program: name, source }))?;
+    let status = status.map_err(|_elapsed| Failure::failed(NodeCommandError::Timeout))?;
+    let status = status.map_err(|source| Failure::failed(NodeCommandError::Start { binary: name, source }))?;
     let node = node.to_owned();
     // The binary has printed its error.
-    let failed = || Failure::failed(ProgramError::Failed { node });
+    let failed = || Failure::failed(NodeCommandError::Failed { node });
     status.success().then_some(()).ok_or_else(failed)
 }
-
-/// Path of a cache node's configuration in the chart's pods.
-pub(crate) const CONFIG_IN_POD: &str = "/etc/kuik/config/cache-node.toml";

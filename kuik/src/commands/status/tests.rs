@@ -70,51 +70,47 @@ fn healthy(ordinals: std::ops::Range<u32>) -> Vec<Answer<NodeStatus>> {
 }
 
 #[test]
-fn advice_for_a_failing_registry_is_printed_once() {
-    for (cause, expected) in [
-        (
-            "reg.test cannot be reached: its certificate is signed by an unknown CA; add it to ca_files",
-            "[upstream.hosts.\"HOST\"]",
-        ),
-        (
-            "reg.test refuses access: no credentials for it were sent",
-            "credentials_file = ",
-        ),
+fn advice_for_a_failing_registry_depends_on_the_kind_and_is_printed_once() {
+    for (kind, expected) in [
+        (Some("host_settings"), Some("[upstream.hosts.\"HOST\"]")),
+        (Some("missing_credentials"), Some("credentials_file = ")),
+        (Some("of_a_later_release"), None),
+        (None, None),
     ] {
-        let trouble = SourceTrouble {
-            registry: "reg.test".to_owned(),
-            repository: None,
-            cause: cause.to_owned(),
-            asked_for: None,
-            failed_ms_ago: None,
+        let node = |ordinal| {
+            let cause = format!("reg.test fails for node-{ordinal}; add it to ca_files");
+            let sources = serde_json::json!([{"registry": "reg.test", "cause": cause, "kind": kind}]);
+            answer(NodeStatus {
+                sources: serde_json::from_value(sources).unwrap(),
+                ..node_status(ordinal)
+            })
         };
-        let status = merge(vec![answer(NodeStatus {
-            sources: vec![trouble],
-            ..node_status(0)
-        })]);
-        let status = status.to_string();
-        assert!(
-            status.contains(expected) && status.matches("kuik up --config").count() == 1,
-            "{status}"
+        let text = merge((0..3).map(node).collect()).to_string();
+        assert!(text.contains(expected.unwrap_or("reg.test fails")), "{text}");
+        assert_eq!(
+            text.matches("kuik up --config").count(),
+            usize::from(expected.is_some()),
+            "{text}"
         );
     }
 }
 
 #[test]
 fn failure_is_dropped_if_another_node_has_reached_the_registry_since() {
-    let trouble = |repository: Option<&str>, failed_ms_ago| SourceTrouble {
+    let failure = |repository: Option<&str>, failed_ms_ago| SourceTrouble {
         registry: "reg.test".to_owned(),
         repository: repository.map(str::to_owned),
         cause: "reg.test fails".to_owned(),
+        kind: None,
         asked_for: None,
         failed_ms_ago,
     };
     let sources = vec![
-        trouble(None, Some(3000)),
-        trouble(None, Some(1000)),
-        trouble(None, None),
-        trouble(Some("reg.test/app"), Some(3000)),
-        trouble(Some("reg.test/other"), Some(3000)),
+        failure(None, Some(3000)),
+        failure(None, Some(1000)),
+        failure(None, None),
+        failure(Some("reg.test/app"), Some(3000)),
+        failure(Some("reg.test/other"), Some(3000)),
     ];
     let failing = NodeStatus {
         sources: sources.clone(),
@@ -128,9 +124,9 @@ fn failure_is_dropped_if_another_node_has_reached_the_registry_since() {
         }],
         ..node_status(1)
     };
-    let troubles_now = troubles(&[answer(failing.clone()), answer(reaching)]);
-    assert_eq!(troubles_now, [&sources[2], &sources[4]].map(Clone::clone));
-    assert_eq!(troubles(&[answer(failing)]).len(), 3, "the same cause once");
+    let source_failures_now = source_failures(&[answer(failing.clone()), answer(reaching)]);
+    assert_eq!(source_failures_now, [&sources[2], &sources[4]].map(Clone::clone));
+    assert_eq!(source_failures(&[answer(failing)]).len(), 3, "the same cause once");
 }
 
 #[test]
@@ -139,6 +135,7 @@ fn failure_is_limited_to_one_repository_if_others_are_served() {
         registry: "reg.test".to_owned(),
         repository: repository.map(str::to_owned),
         cause: "reg.test fails: it answered with status 500".to_owned(),
+        kind: None,
         asked_for: Some("reg.test/broken".to_owned()),
         failed_ms_ago: Some(3000),
     };
@@ -159,7 +156,7 @@ fn failure_is_limited_to_one_repository_if_others_are_served() {
             ..node_status(1)
         };
         assert_eq!(
-            troubles(&[answer(failing.clone()), answer(reaching)]),
+            source_failures(&[answer(failing.clone()), answer(reaching)]),
             left,
             "{repository}"
         );
@@ -177,6 +174,7 @@ fn node_is_not_degraded_by_a_registry_that_is_down() {
                 registry: (*registry).to_owned(),
                 repository: None,
                 cause: "it fails".to_owned(),
+                kind: None,
                 asked_for: None,
                 failed_ms_ago: Some(10),
             })
@@ -225,16 +223,16 @@ fn warning_of_several_nodes_is_printed_once() {
 }
 
 #[test]
-fn healthy_cluster_has_leader_quorum_and_all_copies() {
+fn healthy_cluster_has_leader_quorum_and_all_replicas() {
     let status = merge(healthy(0..3));
     assert_eq!((status.leader, status.term, status.quorum), (Some(1), Some(4), true));
-    let all = CopiesStatus {
+    let all = ReplicaStatus {
         expected: 12,
         missing: 0,
         missing_bytes: 0,
         complete: true,
     };
-    assert_eq!(status.copies, all);
+    assert_eq!(status.replicas, all);
     assert!(
         status
             .nodes
@@ -244,12 +242,12 @@ fn healthy_cluster_has_leader_quorum_and_all_copies() {
 }
 
 #[test]
-fn unreachable_node_is_listed_and_its_copies_do_not_count() {
+fn unreachable_node_is_listed_and_its_replicas_do_not_count() {
     let mut answers = healthy(0..2);
     answers.push(unreachable(2));
     let status = merge(answers);
     assert!(status.quorum);
-    assert!(!status.copies.complete);
+    assert!(!status.replicas.complete);
     assert_eq!(status.nodes[2].state, MemberState::Unreachable);
     for part in ["unreachable", "not counting 1 of the nodes"] {
         assert!(status.to_string().contains(part), "{status}");
@@ -285,14 +283,14 @@ fn lost_volume_is_named_beside_the_node_that_is_down_because_of_it() {
 }
 
 #[test]
-fn missing_copies_are_listed_with_their_size() {
-    let mut copying = node_status(1);
-    (copying.copies.missing, copying.copies.missing_bytes) = (3, 5 << 20);
-    let status = merge(vec![answer(node_status(0)), answer(copying)]);
-    assert!(!status.copies.complete);
+fn missing_replicas_are_listed_with_their_size() {
+    let mut replicating = node_status(1);
+    (replicating.copies.missing, replicating.copies.missing_bytes) = (3, 5 << 20);
+    let status = merge(vec![answer(node_status(0)), answer(replicating)]);
+    assert!(!status.replicas.complete);
     let text = status.to_string();
     assert!(
-        text.contains("copies  5 of 8 made, 5.0 MiB missing, 7 images"),
+        text.contains("replicas      5 of 8 made, 5.0 MiB missing, 7 images"),
         "{text}"
     );
 }
@@ -301,6 +299,17 @@ fn missing_copies_are_listed_with_their_size() {
 fn quorum_needs_a_majority_of_voters_and_the_leader() {
     assert!(!merge(vec![answer(node_status(0)), unreachable(1), unreachable(2)]).quorum);
     assert!(!merge(vec![unreachable(0), answer(node_status(1)), answer(node_status(2))]).quorum);
+}
+
+#[test]
+fn recover_is_named_only_without_a_quorum() {
+    let names_recover = |answers| merge(answers).to_string().contains("kuik recover");
+    assert!(names_recover(vec![
+        answer(node_status(0)),
+        unreachable(1),
+        unreachable(2)
+    ]));
+    assert!(!names_recover(healthy(0..3)));
 }
 
 #[test]
@@ -391,13 +400,16 @@ fn number_of_nodes_that_can_be_lost_is_that_of_the_leader() {
     assert!(text.contains("; cannot lose another node now"), "{text}");
     answers[0].result.as_mut().unwrap().copies_per_blob = Some(1);
     let text = merge(answers).to_string();
-    assert!(text.contains("; cannot lose a node: each blob has one copy"), "{text}");
+    assert!(
+        text.contains("; cannot lose a node: each blob has one replica"),
+        "{text}"
+    );
     let alone = merge(healthy(0..1)).to_string();
     assert!(!alone.contains("lose"), "{alone}");
 }
 
 #[test]
-fn without_desired_images_missing_copies_of_any_image_count() {
+fn without_desired_images_missing_replicas_of_any_image_count() {
     let tolerance = |n_lacking: usize, desired_images: u64| {
         let nodes = (0..5).map(|ordinal| {
             let mut status = node_status(ordinal);
@@ -415,7 +427,7 @@ fn without_desired_images_missing_copies_of_any_image_count() {
     assert_eq!(
         tolerance(5, 1),
         Some(2),
-        "the nodes have counted the copies of that image"
+        "the nodes have counted the replicas of that image"
     );
 }
 
@@ -445,8 +457,8 @@ fn disks_are_mentioned_only_if_blobs_were_bad_or_are_not_checked_in_time() {
     answers[1].result.as_mut().unwrap().scrub = Some(scrub(12, false));
     answers[2].result.as_mut().unwrap().scrub = Some(scrub(0, true));
     let text = merge(answers).to_string();
-    let line =
-        "\ndisks   node-1: 12 blobs were corrupt or missing, found 3 min ago; node-2: only 40 % checked in 31 d\n";
+    let line = "\ndisks         node-1: 12 blobs were corrupt or missing, found 3 min ago; \
+                node-2: only 40 % checked in 31 d\n";
     assert!(text.contains(line), "{text}");
 }
 
@@ -456,11 +468,14 @@ fn removed_images_that_stay_for_a_day_are_mentioned() {
     assert!(!merge(answers.clone()).to_string().contains("removed images"));
     answers[1].result.as_mut().unwrap().kept_removed_images = Some(40);
     let text = merge(answers).to_string();
-    assert!(text.contains("\nspace   40 removed images stay for a day"), "{text}");
+    assert!(
+        text.contains("\nspace         40 removed images stay for a day"),
+        "{text}"
+    );
 }
 
 #[test]
-fn copies_are_not_called_complete_while_a_node_counts_them() {
+fn replicas_are_not_called_complete_while_a_node_counts_them() {
     let answers = (0..3).map(|ordinal| Answer {
         node: format!("node-{ordinal}"),
         result: Ok(NodeStatus {
@@ -473,6 +488,6 @@ fn copies_are_not_called_complete_while_a_node_counts_them() {
 
     let status = merge(answers.collect());
 
-    assert_eq!((status.copies.complete, status.failure_tolerance), (false, Some(0)));
-    assert!(status.to_string().contains("copies  being counted,"), "{status}");
+    assert_eq!((status.replicas.complete, status.failure_tolerance), (false, Some(0)));
+    assert!(status.to_string().contains("replicas      being counted,"), "{status}");
 }
