@@ -1,8 +1,6 @@
-//! Generates the tables in the Helm chart's README from its values. The tests of the chart are below this module too.
+//! Generates the tables in the Helm chart's README from its values.
 
 mod readme;
-#[cfg(test)]
-mod tests;
 mod values;
 
 use std::path::PathBuf;

@@ -26,6 +26,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("e2e", 4),
     ("sim", 4),
     ("kubernetes-e2e", 4),
+    ("chart-tests", 4),
     ("xtask", 4),
     ("suite", 5),
     // Measures the clusters that e2e starts.

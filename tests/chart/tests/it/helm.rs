@@ -8,7 +8,7 @@ use serde_json::Value;
 use testkit::installed;
 
 use super::cluster::Cluster;
-use crate::chart::directory;
+use super::files::directory;
 
 /// The default version of Kubernetes for rendering.
 const KUBERNETES: &str = "1.34.0";

@@ -252,7 +252,7 @@ fn proxies_and_cache_nodes_have_no_rights_and_no_token() {
 #[ignore = "needs Helm"]
 fn webhook_may_only_watch_one_daemonset_and_create_pods() {
     let chart = chart();
-    let rules = |chart: crate::chart::tests::Chart| rules_of(&chart.render(), "kuik-kube-image-keeper-webhook");
+    let rules = |chart: Chart| rules_of(&chart.render(), "kuik-kube-image-keeper-webhook");
     let daemon_set = json!({
         "apiGroups": ["apps"], "resources": ["daemonsets"], "resourceNames": ["kuik-kube-image-keeper-proxy"], "verbs": ["list", "watch"],
     });

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
+use super::files::read;
 use super::helm::{Chart, scenarios};
 use super::{Objects, chart};
-use crate::chart::{read, readme};
 
 fn v1() -> Chart {
     chart().release("kube-image-keeper").file("ci/kuik-v1-values.yaml")
@@ -187,8 +187,9 @@ fn nothing_stops_the_cache_or_shares_its_volume() {
 fn notes_list_all_unused_values() {
     let chart = v1();
     let notes = chart.notes();
-    let warnings = read("templates/_warnings.tpl").unwrap();
-    let obsolete = readme::obsolete(&warnings).unwrap();
+    let warnings = read("templates/_warnings.tpl");
+    let (_, list) = warnings.split_once("define \"kuik.obsoleteValues\" -}}\n").unwrap();
+    let obsolete: Vec<_> = list.lines().map_while(|line| line.split_once(": ")).collect();
     assert!(obsolete.len() > 15);
     for (key, _) in obsolete {
         assert!(

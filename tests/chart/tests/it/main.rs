@@ -1,8 +1,11 @@
 //! Tests of the chart: they render it with Helm 3 and 4 and check the objects.
 
+#![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
+
 mod backup;
 mod cluster;
 mod configuration;
+mod files;
 mod helm;
 mod isolation;
 mod kube_image_keeper_v1;

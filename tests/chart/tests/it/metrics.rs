@@ -6,8 +6,7 @@ use std::process::Command;
 
 use daemon::telemetry::HELP;
 
-use crate::chart::{directory, read};
-use crate::workspace::workspace_root;
+use super::files::{read, workspace_root};
 
 const PREFIX: &str = "kube_image_keeper_";
 
@@ -45,8 +44,7 @@ fn collect(directory: &Path, names: &mut BTreeSet<String>) {
 fn alerts_and_dashboard_use_existing_metrics() {
     let sources = names_in_sources();
     assert!(sources.contains("kube_image_keeper_raft_has_quorum"));
-    let used =
-        names_in(&(read("files/alerts.yaml").unwrap() + &read("files/dashboards/kube-image-keeper.json").unwrap()));
+    let used = names_in(&(read("files/alerts.yaml") + &read("files/dashboards/kube-image-keeper.json")));
     assert!(used.len() > 10, "{used:?}");
     let known = |name: &&String| {
         let bare = ["_bucket", "_sum", "_count"]
@@ -60,7 +58,7 @@ fn alerts_and_dashboard_use_existing_metrics() {
 }
 
 fn alerts() -> Vec<serde_json::Value> {
-    let groups: Vec<serde_json::Value> = serde_yaml_ng::from_str(&read("files/alerts.yaml").unwrap()).unwrap();
+    let groups: Vec<serde_json::Value> = serde_yaml_ng::from_str(&read("files/alerts.yaml")).unwrap();
     groups[0]["rules"].as_array().unwrap().clone()
 }
 
@@ -95,13 +93,13 @@ fn promtool(arguments: &[&str], directory: &Path) {
 #[test]
 #[ignore = "needs Helm"]
 fn alerts_fire_only_when_they_should() {
-    let cases = include_str!("alerts.yaml");
+    let cases = include_str!("../data/alerts.yaml");
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, groups: &[serde_json::Value]| {
         let rules = serde_json::json!({ "groups": groups }).to_string();
         std::fs::write(directory.path().join(name), rules).unwrap();
     };
-    let mut groups: Vec<serde_json::Value> = serde_yaml_ng::from_str(&read("files/alerts.yaml").unwrap()).unwrap();
+    let mut groups: Vec<serde_json::Value> = serde_yaml_ng::from_str(&read("files/alerts.yaml")).unwrap();
     write("complete.yaml", &groups);
     promtool(&["check", "rules", "complete.yaml"], directory.path());
     // Without this, the cases would have to repeat all texts.
@@ -181,7 +179,7 @@ fn alerts_are_complete_and_have_different_names() {
 
 #[test]
 fn dashboard_panels_have_different_ids() {
-    let text = std::fs::read_to_string(directory().join("files/dashboards/kube-image-keeper.json")).unwrap();
+    let text = read("files/dashboards/kube-image-keeper.json");
     let dashboard: serde_json::Value = serde_json::from_str(&text).unwrap();
     let ids: BTreeSet<i64> = dashboard["panels"]
         .as_array()

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::chart;
+use super::files::{read, workspace_root};
 use super::helm::NAMESPACE;
-use crate::workspace::workspace_root;
 
 #[test]
 #[ignore = "needs Helm"]
@@ -77,7 +77,7 @@ fn empty_values(values: &Value, path: &str, found: &mut Vec<String>) {
 #[ignore = "needs Helm"]
 fn key_without_a_value_has_its_default() {
     let chart = chart();
-    let values: Value = serde_yaml_ng::from_str(&crate::chart::read("values.yaml").unwrap()).unwrap();
+    let values: Value = serde_yaml_ng::from_str(&read("values.yaml")).unwrap();
     let mut keys = Vec::new();
     empty_values(&values, "", &mut keys);
     assert!(keys.contains(&"registry.podAnnotations".to_owned()), "{keys:?}");
@@ -92,7 +92,7 @@ fn chart_has_the_version_of_the_workspace() {
     let manifest = std::fs::read_to_string(workspace_root().join("Cargo.toml")).unwrap();
     let manifest: toml::Table = manifest.parse().unwrap();
     let version = manifest["workspace"]["package"]["version"].as_str().unwrap();
-    let chart: Value = serde_yaml_ng::from_str(&crate::chart::read("Chart.yaml").unwrap()).unwrap();
+    let chart: Value = serde_yaml_ng::from_str(&read("Chart.yaml")).unwrap();
     assert_eq!(
         (&chart["version"], &chart["appVersion"]),
         (&json!(version), &json!(version))

@@ -6,17 +6,14 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use super::files::workspace_root;
 use super::{Objects, chart};
-use crate::step::output;
-use crate::workspace::workspace_root;
 
 /// Returns the values files that a release had in `ci/`, and its rendered configuration for each: the output of `helm
 /// template kuik charts/kube-image-keeper --namespace kuik-system --kube-version 1.34.0 --values FILE --show-only
 /// templates/configmap.yaml`.
 fn released(commit: &str) -> Vec<(PathBuf, Objects)> {
-    let directory = workspace_root()
-        .join("tools/xtask/src/chart/tests/released")
-        .join(commit);
+    let directory = workspace_root().join("tests/chart/tests/data/released").join(commit);
     let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let rendered = files.filter_map(|values| {
         let stem = values.to_str()?.strip_suffix("-values.yaml")?;
@@ -98,8 +95,10 @@ fn packaged_chart_names_the_published_image() {
         .env("KUBECONFIG", "/dev/null")
         .current_dir(workspace_root());
 
-    let rendered = output(shell).unwrap();
+    let output = shell.output().unwrap();
 
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let rendered = String::from_utf8_lossy(&output.stdout);
     assert!(rendered.contains("registry.test/team/kuik:1.2.3"), "{rendered}");
     assert!(!rendered.contains("kuik.invalid"), "{rendered}");
 }

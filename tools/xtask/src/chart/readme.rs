@@ -46,7 +46,7 @@ fn obsolete_table(obsolete: &[(&str, &str)]) -> String {
 }
 
 /// Returns the keys that the chart's notes warn about, and the reasons. The template lists them as `key: reason`.
-pub(crate) fn obsolete(warnings: &str) -> Result<Vec<(&str, &str)>> {
+fn obsolete(warnings: &str) -> Result<Vec<(&str, &str)>> {
     let (_, list) = warnings
         .split_once("define \"kuik.obsoleteValues\" -}}\n")
         .context("no list of obsolete values in _warnings.tpl")?;

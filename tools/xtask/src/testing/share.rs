@@ -27,13 +27,14 @@ pub(super) enum Area {
 }
 
 /// The area that a change of a path concerns most. The first match counts.
-const PATHS: [(&str, Area); 15] = [
+const PATHS: [(&str, Area); 16] = [
     ("cache-node/src/object_store", Area::Store),
     ("proto/src/object_store", Area::Store),
     ("tests/e2e/tests/it/object_store", Area::Store),
     ("charts/", Area::Kubernetes),
     ("controller/", Area::Kubernetes),
     ("webhook/", Area::Kubernetes),
+    ("tests/chart/", Area::Kubernetes),
     ("tests/kubernetes/", Area::Kubernetes),
     ("tools/cluster/", Area::Kubernetes),
     ("raft/", Area::OneMachine),
@@ -57,7 +58,7 @@ impl Area {
 
     fn contains(self, test: &Test) -> bool {
         let is_long = test.label.group() == Group::Long;
-        let is_on_kubernetes = test.program.starts_with("kubernetes-e2e::") || test.name.starts_with("chart::");
+        let is_on_kubernetes = matches!(test.program.as_str(), "kubernetes-e2e::it" | "chart-tests::it");
         let is_repeated = !NEVER_WITH_A_STORE.iter().any(|module| test.name.starts_with(module));
         match self {
             Self::OneMachine => is_long && !is_on_kubernetes,
