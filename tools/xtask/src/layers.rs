@@ -28,6 +28,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("e2e", 5),
     ("sim", 5),
     ("kubernetes-e2e", 5),
+    ("chart-tests", 5),
     ("xtask", 5),
     ("suite", 6),
     // Measures the clusters that e2e starts.
