@@ -4,14 +4,13 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use daemon::config_file;
 use daemon::readiness::Readiness;
 use daemon::shutdown::{Phase, Shutdown};
 use daemon::task::TaskSet;
 use daemon::tls::{Tls, TlsError};
 use oci::Repository;
 use tokio::sync::mpsc;
-use upstream::{DelegatedAuthorizations, RegistryClient, UpstreamSection};
+use upstream::{DelegatedAuthorizations, RegistryClient};
 
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
@@ -76,12 +75,7 @@ pub fn start(
     let delegated_tokens = Arc::new(delegated_tokens);
     let authorizations: Arc<dyn DelegatedAuthorizations> = Arc::<DelegatedTokens>::clone(&delegated_tokens);
     let registries = RegistryClient::of(config.upstream);
-    let (following, file) = (registries.clone(), config.file);
-    let reloading = async move {
-        let read = move || UpstreamSection::read(&file, config_file::read);
-        match following.keep_reloading(read).await {}
-    };
-    spawn_until_stopped(shutdown.tasks(Phase::Work), "source settings reload", reloading);
+    registries.start_reload(config.file, shutdown.tasks(Phase::Work));
     // The extra hop leaves a short time for the source registry after the cache nodes have timed out.
     let answer_max = registries.patience().manifest_behind(NODES_TO_SOURCE + 1);
     let cache_nodes = Arc::new(CacheNodes::new(&config.nodes, &config.seeds, tls.is_some()));

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use daemon::readiness::Readiness;
+use daemon::reload::Reloader;
 use daemon::shutdown::{Phase, Shutdown};
 use kube::Client;
 use tokio::net::TcpListener;
@@ -17,7 +18,7 @@ use crate::policy_file;
 use crate::proxy_coverage::ProxyCoverage;
 use crate::reviewer::Reviewer;
 use crate::server;
-use crate::serving_certificate::ServingCertificate;
+use crate::serving_certificate;
 
 /// Starts the webhook on a bound listener. The webhook becomes ready once it has a policy and a certificate and a cache
 /// node has answered. Until then it could rewrite nothing, while another webhook pod may be able to. Without a
@@ -33,8 +34,7 @@ pub fn start(
 ) {
     let work = shutdown.tasks(Phase::Work);
     let policy = policy_file::start(&config.policy_file, readiness.gate("policy"), metrics.clone(), work);
-    let serving = ServingCertificate::new(config.serving.clone());
-    serving.start_reload(readiness.gate("certificate"), work);
+    let certificate = Reloader::new(config.serving.clone()).start(Some(readiness.gate("certificate")), work);
     let identity = config.tls.clone().map(|files| ClientIdentity::start(files, work));
     let cache_nodes = CacheNodes::new(config, identity, metrics.clone());
     let cache_nodes = Arc::new(cache_nodes);
@@ -51,7 +51,7 @@ pub fn start(
     };
     server::start(
         listener,
-        serving.server_config(),
+        serving_certificate::server_config(certificate),
         Arc::new(reviewer),
         shutdown.tasks(Phase::Serve),
     );

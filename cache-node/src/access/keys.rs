@@ -1,48 +1,35 @@
 //! The keys that encrypt credentials, from a directory that may change at any time. Each key is a file of its own with
 //! the base64 of 32 bytes. The file `active` has the name of the key in use.
 //!
-//! The directory is read again when a key is used and the last read is a few seconds old, or sooner if a key is
-//! missing. If a file is unreadable, its old key stays in use and the other keys still work, so that a half-replaced
-//! Secret does not lock stored credentials. No message shows the content of a file: somebody may have put a key where
-//! its name belongs.
+//! If a file is unreadable, its old key stays in use and the other keys still work, so that a half-replaced Secret does
+//! not lock stored credentials. No message shows the content of a file: somebody may have put a key where its name
+//! belongs.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use daemon::runtime::one_line;
+use daemon::reload::{self, Current, Reloader, Source};
+use daemon::task::TaskSet;
 use meta::{CredentialId, CredentialRecord};
-use tokio::time::Instant;
 
 use super::encryption::{EncryptionKey, KEY_BYTES, Login};
 
-/// Keys are reloaded at this age. Kubernetes takes up to a minute to show a changed Secret anyway.
-const RELOAD_AFTER: Duration = Duration::from_secs(5);
-/// Keys are reloaded at this age if the requested key is missing.
-const RELOAD_FOR_MISSING_KEY_AFTER: Duration = Duration::from_millis(500);
-/// A key is 44 characters; a larger file is a mistake.
-const FILE_BYTES_MAX: u64 = 4096;
 /// Maximum number of keys. A rotation needs two.
 const KEYS_MAX: usize = 64;
 /// The file with the name of the key that encrypts new credentials.
 const ACTIVE: &str = "active";
 
-/// Why keys cannot be loaded.
+/// The directory of the keys is unreadable.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KeysError {
-    /// The directory or a file is unreadable.
-    #[error("read key file {}", path.display())]
-    Read { path: PathBuf, source: io::Error },
-    /// A key file has other content.
-    #[error("key file {} is not the base64 of 32 bytes", path.display())]
-    Key { path: PathBuf },
-    /// The file `active` at `path` names a key that is missing or invalid.
-    #[error("{} does not name a valid key file in its directory", path.display())]
-    Active { path: PathBuf },
+#[error("read key directory {}", path.display())]
+struct DirectoryError {
+    path: PathBuf,
+    source: io::Error,
 }
 
 /// An encrypted credential.
@@ -56,35 +43,33 @@ pub(crate) struct EncryptedCredential {
 /// The keys in one directory.
 pub(crate) struct KeyRing {
     /// `None` if no directory is configured. There are no keys then.
-    dir: Option<PathBuf>,
-    loaded: Mutex<Option<LoadedKeys>>,
+    keys: Option<Current<Keys>>,
 }
 
-struct LoadedKeys {
-    keys: Arc<Keys>,
-    /// Problems that are logged already.
-    problems: Vec<String>,
-    at: Instant,
+struct KeyDirectory(PathBuf);
+
+/// The content of each file, or the problem with it.
+#[derive(PartialEq)]
+struct KeyFiles {
+    active: Result<String, String>,
+    keys: BTreeMap<String, Result<[u8; KEY_BYTES], String>>,
 }
 
-#[derive(Default)]
 struct Keys {
     active: Option<String>,
     keys: BTreeMap<String, Arc<EncryptionKey>>,
 }
 
 impl KeyRing {
-    /// Creates a key ring that reads `dir` at the first use.
-    pub(crate) fn new(dir: Option<PathBuf>) -> Self {
-        Self {
-            dir,
-            loaded: Mutex::new(None),
-        }
+    /// Reads the keys in `dir`, and reloads them until `tasks` stop.
+    pub(crate) fn start(dir: Option<PathBuf>, tasks: &TaskSet) -> Self {
+        let keys = dir.map(|dir| Reloader::new(KeyDirectory(dir)).start(None, tasks));
+        Self { keys }
     }
 
     /// Returns the name of the key that encrypts new credentials.
     pub(crate) fn active(&self) -> Option<String> {
-        self.keys(RELOAD_AFTER).active.clone()
+        self.keys()?.active.clone()
     }
 
     /// Encrypts a login with the active key. Returns `None` if there is no active key.
@@ -98,10 +83,7 @@ impl KeyRing {
     }
 
     fn encrypt_as(&self, id: Option<CredentialId>, login: &Login) -> Option<EncryptedCredential> {
-        let mut keys = self.keys(RELOAD_AFTER);
-        if keys.active.is_none() {
-            keys = self.keys(RELOAD_FOR_MISSING_KEY_AFTER);
-        }
+        let keys = self.keys()?;
         let key_id = keys.active.clone()?;
         let key = keys.keys.get(&key_id)?;
         let id = id.unwrap_or_else(|| key.credential_id(login));
@@ -111,11 +93,7 @@ impl KeyRing {
 
     /// Decrypts a credential. Returns `None` if its key is missing or the bytes are corrupt.
     pub(crate) fn decrypt(&self, id: CredentialId, key_id: &str, sealed: &[u8]) -> Option<Login> {
-        let mut keys = self.keys(RELOAD_AFTER);
-        if !keys.keys.contains_key(key_id) {
-            keys = self.keys(RELOAD_FOR_MISSING_KEY_AFTER);
-        }
-        keys.keys.get(key_id)?.decrypt(id, sealed)
+        self.keys()?.keys.get(key_id)?.decrypt(id, sealed)
     }
 
     /// Whether a stored credential can be decrypted.
@@ -123,94 +101,84 @@ impl KeyRing {
         self.decrypt(id, &stored.key_id, &stored.sealed).is_some()
     }
 
-    fn keys(&self, age_max: Duration) -> Arc<Keys> {
-        let Some(dir) = &self.dir else {
-            return Arc::default();
-        };
-        let now = Instant::now();
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(loaded) = loaded.as_ref().filter(|loaded| now.duration_since(loaded.at) < age_max) {
-            return Arc::clone(&loaded.keys);
-        }
-        let previous = loaded.take().map(|loaded| (loaded.keys, loaded.problems));
-        let (previous, logged) = previous.unwrap_or_default();
-        let (keys, problems) = match Keys::read(dir, &previous) {
-            Ok((keys, problems)) => (Arc::new(keys), problems),
-            Err(error) => (previous, vec![error]),
-        };
-        let problems: Vec<_> = problems.iter().map(|problem| one_line(problem)).collect();
-        for problem in problems.iter().filter(|problem| !logged.contains(problem)) {
-            tracing::warn!(error = problem, "encryption key for credentials unreadable");
-        }
-        *loaded = Some(LoadedKeys {
-            keys: Arc::clone(&keys),
-            problems,
-            at: now,
-        });
-        keys
+    fn keys(&self) -> Option<Arc<Keys>> {
+        self.keys.as_ref()?.borrow().clone()
     }
 }
 
-impl Keys {
-    /// Reads the keys in `dir`. For an unreadable file, returns the problem and takes the key from `previous`.
-    fn read(dir: &Path, previous: &Self) -> Result<(Self, Vec<KeysError>), KeysError> {
-        let failed = |path: &Path| {
-            let path = path.to_owned();
-            move |source| KeysError::Read { path, source }
+impl Source for KeyDirectory {
+    const NAME: &'static str = "encryption keys for credentials";
+    /// Short, because another cache node may already be encrypting with a new key.
+    const PERIOD: Duration = Duration::from_millis(500);
+
+    type Content = KeyFiles;
+    type Value = Keys;
+    type Error = DirectoryError;
+
+    fn read(&self) -> Result<KeyFiles, DirectoryError> {
+        let failed = |source| DirectoryError {
+            path: self.0.clone(),
+            source,
         };
-        let (mut keys, mut problems) = (BTreeMap::new(), Vec::new());
-        for entry in std::fs::read_dir(dir).map_err(failed(dir))?.take(KEYS_MAX) {
-            let path = entry.map_err(failed(dir))?.path();
-            let Some(id) = path.file_name().and_then(|name| name.to_str()) else {
-                continue;
-            };
+        let mut keys = BTreeMap::new();
+        for entry in std::fs::read_dir(&self.0).map_err(failed)?.take(KEYS_MAX) {
+            let path = entry.map_err(failed)?.path();
+            let id = path.file_name().and_then(|name| name.to_str());
             // A mounted Secret has additional links and directories, whose names begin with a dot.
-            if id == ACTIVE || id.starts_with('.') {
-                continue;
+            if let Some(id) = id.filter(|id| *id != ACTIVE && !id.starts_with('.')) {
+                keys.insert(id.to_owned(), read_key(&path));
             }
-            let key = read_text(&path)
-                .map_err(failed(&path))
-                .and_then(|text| parse(&text).ok_or_else(|| KeysError::Key { path: path.clone() }));
-            let key = key.map_or_else(
-                |problem| {
-                    problems.push(problem);
-                    previous.keys.get(id).cloned()
-                },
-                |key| Some(Arc::new(key)),
-            );
-            keys.extend(key.map(|key| (id.to_owned(), key)));
         }
-        let path = dir.join(ACTIVE);
-        let active = read_text(&path).map_err(failed(&path)).and_then(|text| {
-            let id = keys.contains_key(text.trim()).then(|| text.trim().to_owned());
-            id.ok_or(KeysError::Active { path })
+        let active = read_text(&self.0.join(ACTIVE));
+        Ok(KeyFiles { active, keys })
+    }
+
+    fn parse(&self, files: &KeyFiles, old: Option<&Keys>) -> Result<Keys, DirectoryError> {
+        let warn = |error: &String| tracing::warn!(error, "encryption key for credentials unreadable");
+        let mut keys = BTreeMap::new();
+        for (id, bytes) in &files.keys {
+            let key = bytes.as_ref().inspect_err(|error| warn(error)).ok();
+            let key = key.and_then(EncryptionKey::new).map(Arc::new);
+            let key = key.or_else(|| old?.keys.get(id).cloned());
+            keys.extend(key.map(|key| (id.clone(), key)));
+        }
+        let active = files.active.clone().and_then(|id| {
+            let path = self.0.join(ACTIVE);
+            let id = keys.contains_key(&id).then_some(id);
+            id.ok_or_else(|| format!("{} does not name a valid key file in its directory", path.display()))
         });
-        let active = active.map_or_else(
-            |problem| {
-                problems.push(problem);
-                previous.active.clone().filter(|id| keys.contains_key(id))
-            },
-            Some,
-        );
-        Ok((Self { active, keys }, problems))
+        let old_active = || old?.active.clone().filter(|id| keys.contains_key(id));
+        let active = active.inspect_err(warn).ok().or_else(old_active);
+        Ok(Keys { active, keys })
     }
 }
 
-fn read_text(path: &Path) -> io::Result<String> {
-    if std::fs::metadata(path)?.len() > FILE_BYTES_MAX {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    std::fs::read_to_string(path)
+fn read_key(path: &Path) -> Result<[u8; KEY_BYTES], String> {
+    let bytes = STANDARD.decode(read_text(path)?).ok();
+    let key = bytes.and_then(|bytes| bytes.try_into().ok());
+    key.ok_or_else(|| format!("key file {} is not the base64 of 32 bytes", path.display()))
 }
 
-fn parse(text: &str) -> Option<EncryptionKey> {
-    let bytes: [u8; KEY_BYTES] = STANDARD.decode(text.trim()).ok()?.try_into().ok()?;
-    EncryptionKey::new(&bytes)
+fn read_text(path: &Path) -> Result<String, String> {
+    let bytes = reload::read(path).map_err(|error| format!("read key file {}: {error}", path.display()))?;
+    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
+    use testkit::Log;
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
+
+    fn key_ring(dir: Option<&Path>) -> KeyRing {
+        let tasks = TaskSet::new(CancellationToken::new(), |_| {});
+        KeyRing::start(dir.map(Path::to_owned), &tasks)
+    }
+
+    async fn wait_for_reload() {
+        tokio::time::sleep(KeyDirectory::PERIOD + Duration::from_millis(10)).await;
+    }
 
     fn write_key(dir: &Path, id: &str, byte: u8) {
         std::fs::write(dir.join(id), STANDARD.encode([byte; KEY_BYTES])).unwrap();
@@ -229,13 +197,13 @@ mod tests {
         write_key(dir.path(), "k1", 1);
         std::fs::write(dir.path().join(ACTIVE), "k1\n").unwrap();
         std::fs::create_dir(dir.path().join("..data")).unwrap();
-        let ring = KeyRing::new(Some(dir.path().to_owned()));
+        let ring = key_ring(Some(dir.path()));
         let first = ring.encrypt(&login()).unwrap();
         assert_eq!(first.key_id, "k1");
 
         write_key(dir.path(), "k2", 2);
         std::fs::write(dir.path().join(ACTIVE), "k2").unwrap();
-        tokio::time::advance(RELOAD_AFTER).await;
+        wait_for_reload().await;
         let second = ring.encrypt(&login()).unwrap();
         assert_eq!(second.key_id, "k2");
         for sealed in [first, second] {
@@ -248,13 +216,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         write_key(dir.path(), "k1", 1);
         std::fs::write(dir.path().join(ACTIVE), "k1").unwrap();
-        let ring = KeyRing::new(Some(dir.path().to_owned()));
+        let ring = key_ring(Some(dir.path()));
         let sealed = ring.encrypt(&login()).unwrap();
         std::fs::write(dir.path().join(ACTIVE), "nothing").unwrap();
-        tokio::time::advance(RELOAD_AFTER).await;
+        wait_for_reload().await;
         assert_eq!(ring.active().as_deref(), Some("k1"));
         std::fs::write(dir.path().join("k1"), "short").unwrap();
-        tokio::time::advance(RELOAD_AFTER).await;
+        wait_for_reload().await;
         assert_eq!(ring.decrypt(sealed.id, "k1", &sealed.bytes), Some(login()));
     }
 
@@ -264,30 +232,31 @@ mod tests {
         write_key(dir.path(), "k1", 1);
         std::fs::write(dir.path().join("k2"), "c2VjcmV0").unwrap();
         std::fs::write(dir.path().join(ACTIVE), "k1").unwrap();
-        let ring = KeyRing::new(Some(dir.path().to_owned()));
+        let ring = key_ring(Some(dir.path()));
         let sealed = ring.encrypt(&login()).unwrap();
 
         // Someone writes the key itself into `active` instead of its name, and the node restarts.
         std::fs::write(dir.path().join(ACTIVE), "c2VjcmV0").unwrap();
-        let ring = KeyRing::new(Some(dir.path().to_owned()));
+        let log = Log::start();
+        let ring = key_ring(Some(dir.path()));
         assert!(ring.encrypt(&login()).is_none());
         assert_eq!(ring.decrypt(sealed.id, "k1", &sealed.bytes), Some(login()));
-        let (_, problems) = Keys::read(dir.path(), &Keys::default()).unwrap();
+        let text = log.text();
         assert!(
-            problems.len() == 2 && !format!("{problems:?}").contains("c2VjcmV0"),
-            "{problems:?}"
+            text.matches("unreadable").count() == 2 && !text.contains("c2VjcmV0"),
+            "{text}"
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn key_that_is_added_later_is_used() {
-        assert!(KeyRing::new(None).encrypt(&login()).is_none());
+        assert!(key_ring(None).encrypt(&login()).is_none());
         let dir = tempfile::tempdir().unwrap();
-        let ring = KeyRing::new(Some(dir.path().to_owned()));
+        let ring = key_ring(Some(dir.path()));
         assert!(ring.encrypt(&login()).is_none());
         write_key(dir.path(), "k1", 1);
         std::fs::write(dir.path().join(ACTIVE), "k1").unwrap();
-        tokio::time::advance(RELOAD_FOR_MISSING_KEY_AFTER).await;
+        wait_for_reload().await;
         assert!(ring.encrypt(&login()).is_some());
     }
 }

@@ -1,5 +1,5 @@
 //! The common parts of all components of the cache: named tasks, an ordered shutdown, logs and metrics, an admin
-//! endpoint, configuration and TLS from files, the backoff of retries, and a way to start the async runtime.
+//! endpoint, configuration and TLS from files, the reloading of files, the backoff of retries, and the async runtime.
 //!
 //! This crate knows nothing of registries, Raft or Kubernetes. A binary uses it in this order: [`runtime::run`] from
 //! `main`, then [`telemetry::init`], [`shutdown::Shutdown::new`], its own subsystems in the task sets of the shutdown,
@@ -13,6 +13,7 @@ pub mod kill_point;
 pub mod listener;
 pub mod policy_timer;
 pub mod readiness;
+pub mod reload;
 pub mod runtime;
 pub mod shutdown;
 pub mod task;

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use live::Live;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -24,13 +23,11 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde::Deserialize;
 
+use crate::reload::{self, Reloader, Source};
 use crate::task::TaskSet;
 
 /// Interval between checks for replaced files. Certificates are renewed days before they expire.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Maximum size of a file. A certificate chain or key has a few kilobytes.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The paths of the certificates, from the `[tls]` section of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -89,27 +86,18 @@ pub enum Protocol {
     Http2,
 }
 
-/// The content of the three files, for libraries that create their own TLS configuration from PEM.
-#[derive(Clone, PartialEq, Eq)]
-pub struct TlsPem {
-    /// The trusted CA certificates.
-    pub ca: Vec<u8>,
-    pub cert: Vec<u8>,
-    pub key: Vec<u8>,
-}
-
 /// The certificate of this process and the CAs that it trusts. Clones share them, and see reloads.
 #[derive(Clone)]
 pub struct Tls {
-    files: Arc<TlsFiles>,
-    loaded: Arc<ArcSwap<Loaded>>,
+    reloader: Arc<Reloader<Files>>,
     server: [Arc<ServerConfig>; 2],
     client: [Arc<ClientConfig>; 2],
 }
 
-/// The content of the files, and the objects for rustls created from it.
+struct Files(TlsFiles);
+
+/// The objects for rustls that are created from the files.
 struct Loaded {
-    pem: TlsPem,
     identity: Arc<CertifiedKey>,
     servers: Arc<dyn ServerCertVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
@@ -121,14 +109,14 @@ impl Tls {
     /// # Errors
     /// [`TlsError`], which names the invalid file.
     pub fn load(files: TlsFiles) -> Result<Self, TlsError> {
-        let loaded = Loaded::from_pem(TlsPem::read(&files)?, &files)?;
-        let loaded = Arc::new(ArcSwap::from_pointee(loaded));
-        let live = Arc::new(Live(Arc::clone(&loaded)));
-        let server = server_config(&live).map_err(|source| identity_error(&files, source))?;
-        let client = client_config(&live).map_err(|source| identity_error(&files, source))?;
+        let reloader = Reloader::new(Files(files.clone()));
+        reloader.reload()?;
+        let live = Arc::new(Live(reloader.current()));
+        let mismatch = |source| identity_error(&files.cert, &files.key, source);
+        let server = server_config(&live).map_err(mismatch)?;
+        let client = client_config(&live).map_err(mismatch)?;
         Ok(Self {
-            files: Arc::new(files),
-            loaded,
+            reloader,
             server: ALPN.map(|alpn| {
                 let mut server = server.clone();
                 server.alpn_protocols = vec![alpn.to_vec()];
@@ -154,79 +142,64 @@ impl Tls {
         Arc::clone(&self.client[protocol as usize])
     }
 
-    /// Returns the content of the files from the last reload. The copy does not change with later reloads.
-    pub fn pem(&self) -> TlsPem {
-        self.loaded.load().pem.clone()
-    }
-
-    /// Reads the files again, and returns true if they have changed. On an error the old ones stay in use.
-    ///
-    /// # Errors
-    /// [`TlsError`], for example if only some of the files have been replaced yet; the next call then succeeds.
-    pub fn reload(&self) -> Result<bool, TlsError> {
-        let pem = TlsPem::read(&self.files)?;
-        if pem == self.loaded.load().pem {
-            return Ok(false);
-        }
-        let loaded = Loaded::from_pem(pem, &self.files)?;
-        self.loaded.store(Arc::new(loaded));
-        Ok(true)
-    }
-
-    /// Reloads every [`RELOAD_INTERVAL`] until `tasks` stop.
+    /// Reloads the files every [`RELOAD_INTERVAL`] until `tasks` stop.
     pub fn start_reload(&self, tasks: &TaskSet) {
-        let (tls, stop) = (self.clone(), tasks.stop_token());
-        tasks.spawn("tls-reload", async move {
-            stop.run_until_cancelled_owned(tls.keep_reloading()).await;
-        });
+        Arc::clone(&self.reloader).start(None, tasks);
+    }
+}
+
+impl Source for Files {
+    const NAME: &'static str = "TLS certificates";
+    const PERIOD: Duration = RELOAD_INTERVAL;
+
+    type Content = [Vec<u8>; 3];
+    type Value = Loaded;
+    type Error = TlsError;
+
+    fn read(&self) -> Result<Self::Content, TlsError> {
+        Ok([read(&self.0.ca)?, read(&self.0.cert)?, read(&self.0.key)?])
     }
 
-    async fn keep_reloading(self) {
-        loop {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-            let tls = self.clone();
-            match tokio::task::spawn_blocking(move || tls.reload()).await {
-                Ok(Ok(false)) => {}
-                Ok(Ok(true)) => tracing::info!("TLS certificates reloaded"),
-                Ok(Err(error)) => {
-                    let error = crate::runtime::one_line(&error);
-                    tracing::warn!(error, "TLS certificate reload failed, old ones stay in use");
-                }
-                Err(error) => tracing::error!(%error, "TLS reload failed"),
-            }
+    fn parse(&self, [ca, cert, key]: &Self::Content, _old: Option<&Loaded>) -> Result<Loaded, TlsError> {
+        let files = &self.0;
+        let mut roots = RootCertStore::empty();
+        for certificate in certificates(&files.ca, ca)? {
+            roots.add(certificate).map_err(|error| authority_error(files, error))?;
         }
-    }
-}
-
-impl TlsPem {
-    fn read(files: &TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self {
-            ca: read(&files.ca)?,
-            cert: read(&files.cert)?,
-            key: read(&files.key)?,
-        })
-    }
-}
-
-impl Loaded {
-    fn from_pem(pem: TlsPem, files: &TlsFiles) -> Result<Self, TlsError> {
-        let provider = Arc::new(provider());
-        let roots = Arc::new(roots(&pem, files)?);
+        let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(|error| authority_error(files, error))?;
-        let servers = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider)
             .build()
             .map_err(|error| authority_error(files, error))?;
-        let (chain, key) = identity(&pem, files)?;
-        let identity = CertifiedKey::from_der(chain, key, &provider).map_err(|source| identity_error(files, source))?;
-        Ok(Self {
-            pem,
-            identity: Arc::new(identity),
+        Ok(Loaded {
+            identity: Arc::new(identity((&files.cert, cert), (&files.key, key))?),
             servers,
             clients,
         })
     }
+}
+
+/// Reads a PEM file (blocking).
+///
+/// # Errors
+/// [`TlsError::Read`].
+pub fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    reload::read(path).map_err(|source| TlsError::Read {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// Parses a certificate chain and its private key, each given as the path and the content of a PEM file.
+///
+/// # Errors
+/// [`TlsError::Pem`] or [`TlsError::Identity`].
+pub fn identity((cert_path, cert): (&Path, &[u8]), (key_path, key): (&Path, &[u8])) -> Result<CertifiedKey, TlsError> {
+    let chain = certificates(cert_path, cert)?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_not_pem| pem_error(key_path, "private key"))?;
+    CertifiedKey::from_der(chain, key, &provider()).map_err(|source| identity_error(cert_path, key_path, source))
 }
 
 /// The ALPN names of the protocols, in the order of [`Protocol`].
@@ -262,44 +235,12 @@ fn client_config(live: &Arc<Live>) -> Result<ClientConfig, rustls::Error> {
     Ok(builder.with_client_cert_resolver(Arc::<Live>::clone(live)))
 }
 
-fn roots(pem: &TlsPem, files: &TlsFiles) -> Result<RootCertStore, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(&pem.ca, &files.ca)? {
-        let added = roots.add(certificate);
-        added.map_err(|error| authority_error(files, error))?;
-    }
-    Ok(roots)
-}
-
-fn identity(
-    pem: &TlsPem,
-    files: &TlsFiles,
-) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
-    let chain = certificates(&pem.cert, &files.cert)?;
-    let key = PrivateKeyDer::from_pem_slice(&pem.key);
-    let key = key.map_err(|_not_pem| pem_error(&files.key, "private key"))?;
-    Ok((chain, key))
-}
-
-fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match chain {
         Ok(chain) if !chain.is_empty() => Ok(chain),
         Ok(_) | Err(_) => Err(pem_error(path, "certificate")),
     }
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let bytes = std::fs::metadata(path).and_then(|metadata| {
-        if metadata.len() > FILE_BYTES_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
-        std::fs::read(path)
-    });
-    bytes.map_err(|source| TlsError::Read {
-        path: path.to_owned(),
-        source,
-    })
 }
 
 fn pem_error(path: &Path, wanted: &'static str) -> TlsError {
@@ -314,10 +255,10 @@ fn authority_error(files: &TlsFiles, source: impl std::error::Error + Send + Syn
     }
 }
 
-fn identity_error(files: &TlsFiles, source: rustls::Error) -> TlsError {
+fn identity_error(cert: &Path, key: &Path, source: rustls::Error) -> TlsError {
     TlsError::Identity {
-        cert: files.cert.clone(),
-        key: files.key.clone(),
+        cert: cert.to_owned(),
+        key: key.to_owned(),
         source,
     }
 }

@@ -3,12 +3,6 @@
 use std::error::Error;
 use std::io;
 
-/// Joins an error and its causes into one line.
-pub(crate) fn one_line(error: &(dyn Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| (**error).source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
 /// Returns the outermost error of type `T` in a chain of causes.
 pub(crate) fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
     let mut current = Some(error);

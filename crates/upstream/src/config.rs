@@ -29,7 +29,7 @@ pub use credentials::{Credential, Credentials, CredentialsError};
 pub(crate) use hosts::find as find_host;
 pub(crate) use proxies::{Login, Protocol, Proxy};
 pub use proxies::{ProxyError, ProxyRules};
-pub use raw::{RawHostRule, RawUpstreamConfig, UpstreamSection};
+pub use raw::{RawHostRule, RawUpstreamConfig};
 pub use retry_policy::RetryPolicy;
 pub(crate) use shown::without_secrets;
 pub use timeouts::{CONNECT_TIMEOUT, HEADER_TIMEOUT, NO_PROGRESS_TIMEOUT, Patience};

@@ -42,7 +42,7 @@ pub use client::{
 pub use config::{
     BaseUrl, BaseUrlError, CONNECT_TIMEOUT, ConfigError, Credential, Credentials, CredentialsError, HEADER_TIMEOUT,
     HostRule, NO_PROGRESS_TIMEOUT, Patience, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy,
-    UpstreamConfig, UpstreamSection,
+    UpstreamConfig,
 };
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses};
 pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};

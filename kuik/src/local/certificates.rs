@@ -164,10 +164,14 @@ mod tests {
     #[test]
     fn ca_is_reused_by_the_next_run() {
         let dir = tempfile::tempdir().unwrap();
-        let first = load(&CertificateAuthority::open(dir.path()).unwrap().issue("node-0").unwrap()).pem();
-        let second = load(&CertificateAuthority::open(dir.path()).unwrap().issue("node-0").unwrap()).pem();
-        assert!(first.ca == second.ca);
-        assert!(first.cert != second.cert);
+        let run = || {
+            let files = CertificateAuthority::open(dir.path()).unwrap().issue("node-0").unwrap();
+            load(&files);
+            [files.ca, files.cert].map(|path| std::fs::read(path).unwrap())
+        };
+        let ([first_ca, first_cert], [second_ca, second_cert]) = (run(), run());
+        assert!(first_ca == second_ca);
+        assert!(first_cert != second_cert);
     }
 
     #[test]

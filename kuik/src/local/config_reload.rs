@@ -17,7 +17,7 @@ use crate::local::data_dir::{DataDir, write_whole};
 use crate::local::settings::{Settings, SettingsError, UpstreamRule};
 use crate::output::console::Console;
 
-/// How often the file is checked. The children check their own files every 30 s.
+/// How often the file is checked. The children apply their own files within 30 s.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of checks after which an empty file is reported.
 const EMPTY_CHECKS: u32 = 10;
@@ -83,27 +83,11 @@ impl Changes {
 
 impl FollowedFile {
     /// Follows the file until `tasks` stop.
-    pub(crate) fn start(self, tasks: &TaskSet, console: &Console) {
-        let (stop, console) = (tasks.stop_token(), console.clone());
-        tasks.spawn("settings", async move {
-            stop.run_until_cancelled(self.follow(console)).await;
+    pub(crate) fn start(mut self, tasks: &TaskSet, console: &Console) {
+        let (mut changes, console) = (Changes::default(), console.clone());
+        daemon::reload::every(CHECK_INTERVAL, "settings", tasks, move || {
+            self.check(&mut changes).iter().for_each(|note| console.note(note));
         });
-    }
-
-    async fn follow(mut self, console: Console) {
-        let mut changes = Changes::default();
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let checking = tokio::task::spawn_blocking(move || {
-                let notes = self.check(&mut changes);
-                (self, changes, notes)
-            });
-            let Ok((file, changes_now, notes)) = checking.await else {
-                return console.note("configuration file no longer watched for changes");
-            };
-            (self, changes) = (file, changes_now);
-            notes.iter().for_each(|note| console.note(note));
-        }
     }
 
     /// Applies the file's settings if it has changed. Returns notes for the console.

@@ -1,8 +1,9 @@
 //! TLS handshakes with certificates from real files.
 
+use daemon::reload::Reloader;
 use rustls::ClientConfig;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, SignatureScheme};
 use tempfile::TempDir;
 use tokio::io::duplex;
@@ -88,8 +89,8 @@ fn write(files: &CertificateFiles) {
 #[tokio::test]
 async fn next_client_gets_the_replaced_certificate() {
     let (_dir, files) = files();
-    let serving = ServingCertificate::new(files.clone());
-    let config = serving.server_config();
+    let serving = Reloader::new(files.clone());
+    let config = server_config(serving.current());
     assert!(serving.reload().is_err());
     assert_eq!(served_certificate(&config).await, None);
 
@@ -106,15 +107,15 @@ async fn next_client_gets_the_replaced_certificate() {
 async fn invalid_replacement_is_not_used() {
     let (_dir, files) = files();
     write(&files);
-    let serving = ServingCertificate::new(files.clone());
+    let serving = Reloader::new(files.clone());
     serving.reload().unwrap();
-    let config = serving.server_config();
+    let config = server_config(serving.current());
     let good = served_certificate(&config).await.unwrap();
 
     let other = rcgen::generate_simple_self_signed(vec!["webhook".to_owned()]).unwrap();
     std::fs::write(&files.key, other.signing_key.serialize_pem()).unwrap();
-    assert!(matches!(serving.reload(), Err(CertificateError::Identity { .. })));
+    assert!(matches!(serving.reload(), Err(TlsError::Identity { .. })));
     std::fs::write(&files.cert, "no PEM").unwrap();
-    assert!(matches!(serving.reload(), Err(CertificateError::Pem { .. })));
+    assert!(matches!(serving.reload(), Err(TlsError::Pem { .. })));
     assert_eq!(served_certificate(&config).await.unwrap(), good);
 }

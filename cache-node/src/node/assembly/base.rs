@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::config_file;
 use daemon::shutdown::{Phase, Shutdown};
 use daemon::task::TaskSet;
 use raft::MetaHandle;
 use tonic::transport::Endpoint;
-use upstream::{NodeClient, RegistryClient, UpstreamSection};
+use upstream::{NodeClient, RegistryClient};
 
 use super::Disk;
 use crate::access;
@@ -65,17 +64,13 @@ impl Base {
         feature_level::start(metadata.clone(), &config.data_dir, &tasks);
         let collections = CollectionRequests::default();
         collector::start(metadata.clone(), config.retention, collections.clone(), &tasks);
-        let keys = Arc::new(KeyRing::new(config.access.keys_dir.clone()));
+        let keys = Arc::new(KeyRing::start(config.access.keys_dir.clone(), &tasks));
         access::start_key_rotation(metadata.clone(), Arc::clone(&keys), &tasks);
         let proposals = Proposals::start(metadata.clone(), &tasks);
         let stored_credentials = StoredCredentials::new(metadata.clone(), Arc::clone(&keys), proposals.clone());
         let client = RegistryClient::of(config.upstream.clone());
         let hosts = Arc::new(HostsWithPort::new(metadata.clone(), proposals.clone(), client.clone()));
-        let (reloaded, file, stop) = (client.clone(), config.file.clone(), tasks.stop_token());
-        tasks.spawn("source settings reload", async move {
-            let reload = reloaded.keep_reloading(move || UpstreamSection::read(&file, config_file::read));
-            stop.run_until_cancelled(reload).await;
-        });
+        client.start_reload(config.file.clone(), &tasks);
         let client = client.with_granted(Arc::new(stored_credentials));
         let sources = Arc::new(Sources::new(client, &tasks));
         let stops = shutdown.begun_token().child_token();

@@ -4,7 +4,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -14,9 +13,10 @@ use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::Loaded;
+use crate::reload::Current;
 
 /// The certificates that were loaded last.
-pub(super) struct Live(pub(super) Arc<ArcSwap<Loaded>>);
+pub(super) struct Live(pub(super) Current<Loaded>);
 
 impl fmt::Debug for Live {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -25,16 +25,21 @@ impl fmt::Debug for Live {
 }
 
 impl Live {
+    fn loaded(&self) -> Arc<Loaded> {
+        let loaded = self.0.borrow().clone();
+        loaded.expect("`Tls::load` has loaded the files, and a reload never removes the value")
+    }
+
     fn identity(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.0.load().identity)
+        Arc::clone(&self.loaded().identity)
     }
 
     fn servers(&self) -> Arc<dyn ServerCertVerifier> {
-        Arc::clone(&self.0.load().servers)
+        Arc::clone(&self.loaded().servers)
     }
 
     fn clients(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::clone(&self.0.load().clients)
+        Arc::clone(&self.loaded().clients)
     }
 }
 

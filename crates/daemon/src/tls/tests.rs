@@ -98,9 +98,9 @@ async fn a_certificate_of_another_ca_is_rejected() {
 
 #[tokio::test]
 async fn replaced_files_are_used_by_the_next_connection() {
-    let (_one, client) = identity_of(&new_ca());
+    let (client_dir, client) = identity_of(&new_ca());
     let (dir, server) = identity_of(&new_ca());
-    assert!(!server.reload().unwrap());
+    assert!(!server.reloader.reload().unwrap());
     // Taken only once, as by listeners and connection pools.
     let server_config = server.server_config(Protocol::Http1);
     let client_config = client.client_config(Protocol::Http1);
@@ -112,22 +112,22 @@ async fn replaced_files_are_used_by_the_next_connection() {
     // Now both have a certificate of the same new CA.
     let issuer = new_ca();
     write_leaf(&files_in(dir.path()), &issuer);
-    write_leaf(&client.files, &issuer);
-    assert!(server.reload().unwrap());
-    assert!(client.reload().unwrap());
+    write_leaf(&files_in(client_dir.path()), &issuer);
+    assert!(server.reloader.reload().unwrap());
+    assert!(client.reloader.reload().unwrap());
     greet(server_config, client_config).await.unwrap();
 }
 
-#[test]
-fn an_incomplete_rotation_keeps_the_old_certificate() {
+#[tokio::test]
+async fn an_incomplete_rotation_keeps_the_old_certificate() {
     let issuer = new_ca();
     let (dir, tls) = identity_of(&issuer);
-    let before = tls.pem();
     let other_key = KeyPair::generate().unwrap().serialize_pem();
     std::fs::write(dir.path().join("key.pem"), other_key).unwrap();
-    let error = tls.reload().unwrap_err();
+    let error = tls.reloader.reload().unwrap_err();
     assert!(matches!(error, TlsError::Identity { .. }));
-    assert!(tls.pem() == before);
+    let greeted = greet(tls.server_config(Protocol::Http1), tls.client_config(Protocol::Http1));
+    greeted.await.unwrap();
 }
 
 #[test]

@@ -4,75 +4,46 @@
 //! and the credentials. Tokens, rate limits and open connections are kept. New connections use the current settings,
 //! even for a request that started earlier. Timeouts stay as they were at the start.
 
-use std::convert::Infallible;
-use std::error::Error;
-use std::pin::pin;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures::future::{Either, select};
+use daemon::runtime::one_line;
+use daemon::task::TaskSet;
 
 use super::RegistryClient;
-use crate::cause::one_line;
 use crate::config::{ConfigError, RawUpstreamConfig};
 
-/// Time between two checks for changed files.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Problems that are already in the log, so that each is logged once.
-type LoggedProblems = Vec<String>;
+/// Time between two checks: half of the documented 30 s until a replaced file is in use.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(15);
 
 impl RegistryClient {
-    /// Follows the settings for as long as it is polled. `read` returns the current `upstream` section. Invalid
-    /// settings are logged once, and the old ones stay in use.
-    pub async fn keep_reloading<E: Error + 'static>(
-        &self,
-        read: impl Fn() -> Result<RawUpstreamConfig, E> + Send + Sync + 'static,
-    ) -> Infallible {
-        let read = Arc::new(read);
+    /// Reloads the section `upstream` of the configuration `file`, and the files that it names, until `tasks` stop.
+    /// Invalid settings are logged once, and the old settings stay in use.
+    pub fn start_reload(&self, file: PathBuf, tasks: &TaskSet) {
+        let client = self.clone();
         let mut logged = self.shared.config().warnings.clone();
-        loop {
-            let config = self.shared.config();
-            let changes = async {
-                while self.shared.config().written.credentials_file == config.written.credentials_file {
-                    tokio::time::sleep(RELOAD_INTERVAL).await;
-                    let (client, read, before) = (self.clone(), Arc::clone(&read), std::mem::take(&mut logged));
-                    let reload = tokio::task::spawn_blocking(move || client.read_settings(&*read, &before));
-                    logged = reload.await.unwrap_or_default();
-                }
-            };
-            // The credentials file is followed separately, until another one is named.
-            match select(pin!(config.credentials.keep_reloading()), pin!(changes)).await {
-                Either::Left((never, _)) => match never {},
-                Either::Right(((), _)) => {}
+        daemon::reload::every(RELOAD_INTERVAL, "source settings reload", tasks, move || {
+            client.shared.config().credentials.reload();
+            let problems = client.reload_file(&file);
+            for problem in problems.iter().filter(|problem| !logged.contains(problem)) {
+                tracing::warn!("invalid registry settings: {problem}");
             }
-        }
+            logged = problems;
+        });
     }
 
-    /// Reads all settings again. `logged` has the problems found last time; the result has those found this time.
-    fn read_settings<E: Error + 'static>(
-        &self,
-        read: &dyn Fn() -> Result<RawUpstreamConfig, E>,
-        logged: &LoggedProblems,
-    ) -> LoggedProblems {
-        let reloaded = match read() {
-            Ok(raw) => self.reload(&raw).map_err(|error| one_line(&error)),
-            Err(error) => Err(one_line(&error)),
-        };
-        let rejection = reloaded.as_ref().err();
-        let rejection = rejection.map(|error| format!("{error}; the old settings stay in use"));
-        let problems = match &rejection {
-            None => self.shared.config().warnings.clone(),
-            Some(rejection) => vec![rejection.clone()],
-        };
-        *self.shared.rejection.write().unwrap_or_else(PoisonError::into_inner) = rejection;
-        for problem in problems.iter().filter(|problem| !logged.contains(problem)) {
-            tracing::warn!("invalid registry settings: {problem}");
-        }
-        if matches!(reloaded, Ok(true)) {
+    /// Applies the current content of `file` (blocking), and returns its problems.
+    fn reload_file(&self, file: &Path) -> Vec<String> {
+        let raw = RawUpstreamConfig::read(file).map_err(|error| one_line(&error));
+        let reloaded = raw.and_then(|raw| self.reload(&raw).map_err(|error| one_line(&error)));
+        if reloaded == Ok(true) {
             tracing::info!("registry settings reloaded");
         }
-        problems
+        let rejection = reloaded.err();
+        let rejection = rejection.map(|error| format!("{error}; the old settings stay in use"));
+        *self.shared.rejection.write().unwrap_or_else(PoisonError::into_inner) = rejection.clone();
+        rejection.map_or_else(|| self.shared.config().warnings.clone(), |rejection| vec![rejection])
     }
 
     /// Uses `raw` from now on, with the current content of the files it names (blocking). Returns true if anything
@@ -96,10 +67,9 @@ impl RegistryClient {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::io;
-    use std::path::{Path, PathBuf};
 
     use oci::SourceHost;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::config::RawHostRule;
@@ -204,43 +174,34 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hosts_and_credentials_that_are_added_later_are_used() {
         let directory = tempfile::tempdir().unwrap();
-        let (client, raw, _) = client(directory.path());
-        let written = Arc::new(std::sync::Mutex::new(Ok(raw.clone())));
-        let write = |settings: Result<RawUpstreamConfig, &'static str>| *written.lock().unwrap() = settings;
-        let source = Arc::clone(&written);
-        let (following, known) = (client.clone(), client.clone());
-        let follow = async move {
-            let read = move || source.lock().unwrap().clone().map_err(io::Error::other);
-            match following.keep_reloading(read).await {}
+        let (client, ..) = client(directory.path());
+        let tasks = TaskSet::new(CancellationToken::new(), |_| {});
+        client.start_reload(directory.path().join("node.toml"), &tasks);
+        let write = async |name: &str, content: &str| {
+            fs::write(directory.path().join(name), content).unwrap();
+            tokio::time::sleep(Duration::from_secs(30)).await;
         };
+        write("node.toml", "[upstream]\nno_such_key = 1").await;
+        assert!(client.knows(&host("registry.test")));
+        let problems = client.settings_problems();
+        assert!(
+            matches!(&problems[..], [one] if one.contains("line 2") && one.ends_with("; the old settings stay in use")),
+            "{problems:?}"
+        );
+
+        let auths = |host: &str| format!(r#"{{"auths": {{"{host}": {{"username": "u", "password": "p"}}}}}}"#);
+        let settings = "[upstream]\ncredentials_file = 'config.json'\nignore_proxy_environment = true\n\
+            [upstream.hosts.'new.test']";
+        write("config.json", &auths("other.test")).await;
+        write("node.toml", settings).await;
+        assert!(client.knows(&host("new.test")) && !client.knows(&host("registry.test")));
+        assert!(client.settings_problems().is_empty());
+
         let repository = oci::Repository::new(host("new.test"), "team/app".parse().unwrap());
-        let changes = async {
-            let interval = 2 * RELOAD_INTERVAL;
-            write(Err("line 1: no such key"));
-            tokio::time::sleep(interval).await;
-            assert!(known.knows(&host("registry.test")));
-            assert_eq!(
-                known.settings_problems(),
-                ["line 1: no such key; the old settings stay in use"]
-            );
-            let auths = directory.path().join("config.json");
-            let password = |text: &str| format!(r#"{{"auths": {{"{text}": {{"username": "u", "password": "p"}}}}}}"#);
-            fs::write(&auths, password("other.test")).unwrap();
-            let mut changed = raw.clone();
-            changed.hosts = [("new.test".to_owned(), RawHostRule::default())].into();
-            changed.credentials_file = Some(auths.clone());
-            write(Ok(changed));
-            tokio::time::sleep(interval).await;
-            assert!(known.knows(&host("new.test")) && !known.knows(&host("registry.test")));
-            assert!(known.settings_problems().is_empty());
-            assert!(!known.has_configured_credential(&repository));
-            fs::write(&auths, password("new.test")).unwrap();
-            tokio::time::sleep(interval).await;
-            assert!(known.has_configured_credential(&repository));
-        };
-        tokio::select! {
-            () = follow => {}
-            () = changes => {}
-        }
+        assert!(!client.has_configured_credential(&repository));
+        write("config.json", "half a fi").await;
+        assert_eq!(client.settings_problems().len(), 1);
+        write("config.json", &auths("new.test")).await;
+        assert!(client.has_configured_credential(&repository));
     }
 }

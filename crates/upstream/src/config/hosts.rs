@@ -9,13 +9,13 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use daemon::runtime::one_line;
 use oci::SourceHost;
 use rustls::pki_types::CertificateDer;
 
 use super::raw::RawHostRule;
 use super::shown::without_secrets;
 use super::{BaseUrl, ConfigError, HostRule};
-use crate::cause::one_line;
 use crate::config::realm::Realm;
 use crate::tls;
 use crate::tls::ClientIdentity;

@@ -6,11 +6,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use daemon::config_file::{self, ConfigFileError};
+use daemon::runtime::one_line;
 use oci::SourceHost;
 use serde::{Deserialize, Serialize};
 
 use super::hosts;
-use crate::cause::one_line;
 use crate::config::{ConfigError, Credentials, ProxyRules, UpstreamConfig};
 
 /// The variables with address and port of the API server's service, which the kubelet sets in every container.
@@ -41,22 +42,10 @@ pub struct RawUpstreamConfig {
 
 /// A configuration file of which only the section `upstream` is read: changes to the rest take effect at the next
 /// start.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
-pub struct UpstreamSection {
+struct UpstreamSection {
     upstream: RawUpstreamConfig,
-}
-
-impl UpstreamSection {
-    /// Returns the section `upstream` of `file`, parsed by `read`, the program's own configuration parser.
-    ///
-    /// # Errors
-    /// The errors of `read`.
-    pub fn read<E>(file: &Path, read: impl Fn(&Path) -> Result<Self, E>) -> Result<RawUpstreamConfig, E> {
-        let mut section = read(file)?;
-        section.upstream.relative_to(file);
-        Ok(section.upstream)
-    }
 }
 
 /// The configuration of one source host, before any checks.
@@ -78,6 +67,13 @@ pub struct RawHostRule {
 }
 
 impl RawUpstreamConfig {
+    /// Reads the section `upstream` of a component's configuration file (blocking).
+    pub(crate) fn read(file: &Path) -> Result<Self, ConfigFileError> {
+        let UpstreamSection { mut upstream } = config_file::read(file)?;
+        upstream.relative_to(file);
+        Ok(upstream)
+    }
+
     /// Returns the host that a key of `hosts` names, as in image names or as a URL.
     pub fn host_of(key: &str) -> Option<SourceHost> {
         hosts::host_of(key).ok()

@@ -1,27 +1,18 @@
-//! The credentials file: read at the start, and again at intervals while it is followed.
+//! The credentials file: read at the start, and again whenever the client reloads its settings.
 //!
 //! A cache needs no credentials to serve cached images. So a problem with the file never prevents a start, and a later
 //! problem never removes a credential; only removing its entry does.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::fmt;
-use std::fs::{self, File};
-use std::future::pending;
-use std::io::{self, Read};
 use std::path::Path;
 use std::sync::{Arc, RwLock};
-use std::time::Duration;
 
 use docker_config::{Borders, DockerConfig, Entry, Scope, Warning};
 use oci::SourceHost;
 
 use super::{Credentials, State};
 
-/// Time between two reads of the file: half of the documented 30 s until a replaced file is in use.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(15);
-/// Maximum size of the file. A Kubernetes Secret has up to 1 MiB, and base64 or UTF-16 make it longer.
-const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Maximum number of entries that are reported one by one.
 const PROBLEMS_MAX: usize = 20;
 
@@ -46,7 +37,7 @@ pub(super) enum Problem {
 }
 
 impl Credentials {
-    /// Reads a file (blocking), which [`Credentials::keep_reloading`] then follows.
+    /// Reads a file (blocking).
     ///
     /// A missing or damaged file gives no credentials until it is repaired; the problem is logged and listed in
     /// [`Credentials::problems`].
@@ -69,26 +60,12 @@ impl Credentials {
         credentials
     }
 
-    /// If the credentials came from a file, reads it again at intervals, for as long as it is polled.
+    /// If the credentials came from a file, reads it again (blocking), and logs its problems once per change.
     ///
     /// If the file is invalid, the old credentials stay. If only an entry is invalid, its old credential stays.
-    pub async fn keep_reloading(&self) -> Infallible {
-        if self.file.is_none() {
-            return pending().await;
-        }
-        loop {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-            let credentials = self.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || credentials.reload()).await {
-                tracing::error!(%error, "registry credentials reload failed");
-            }
-        }
-    }
-
-    /// Reads the file again, and logs new problems.
-    fn reload(&self) {
+    pub(crate) fn reload(&self) {
         let Some(file) = &self.file else { return };
-        let content = read(file).map_err(|error| error.to_string());
+        let content = daemon::reload::read(file).map_err(|error| error.to_string());
         if self.read().content.as_ref() == Some(&content) {
             return;
         }
@@ -162,23 +139,6 @@ fn merge(old: &[Entry], config: DockerConfig) -> (Vec<Entry>, Vec<Problem>) {
     entries.extend(old_entries);
     entries.sort_by(|one, other| other.scope.cmp(&one.scope));
     (entries, problems)
-}
-
-/// Reads a regular file of limited size. Never blocks on a pipe.
-fn read(file: &Path) -> io::Result<Vec<u8>> {
-    let metadata = fs::metadata(file)?;
-    if metadata.is_dir() {
-        return Err(io::ErrorKind::IsADirectory.into());
-    }
-    if !metadata.is_file() {
-        return Err(io::Error::other("it is not a regular file"));
-    }
-    let mut bytes = Vec::new();
-    File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is larger than 4 MiB"));
-    }
-    Ok(bytes)
 }
 
 impl Problem {

@@ -23,7 +23,7 @@ const LEAF_SECRETS: [(&str, &str); 3] = [
 ];
 
 /// The webhook's log message when it serves with a new certificate.
-const SERVING: &str = "serving certificate loaded";
+const SERVING: &str = "serving certificate reloaded";
 
 /// Timeout for the controllers to update all Secrets, which they check once a minute.
 const UPDATED: Duration = Duration::from_secs(120);

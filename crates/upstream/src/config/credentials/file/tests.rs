@@ -1,5 +1,6 @@
 //! Tests a file that is damaged, repaired and replaced while it is followed.
 
+use std::fs;
 use std::path::PathBuf;
 
 use oci::Repository;
@@ -7,7 +8,6 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use tempfile::TempDir;
 use testkit::Log;
-use tokio::time::timeout;
 
 use super::*;
 use crate::Credential;
@@ -106,27 +106,6 @@ fn a_changed_file_resets_rejected_credentials() {
     file.write(&auths(&[("quay.io", OLD), ("ghcr.io", NEW)]));
     credentials.reload();
     assert!(!Arc::ptr_eq(&before, &credentials.credential_states()));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_repaired_file_is_used_within_half_a_minute() {
-    let (file, credentials) = CredentialsFile::with("half a fi");
-    let repairs = async {
-        for (content, expected) in [(OLD, "old"), (NEW, "new")] {
-            file.write(&auths(&[("quay.io", content)]));
-            let in_use = async {
-                while password(&credentials, "quay.io").as_deref() != Some(expected) {
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                }
-            };
-            timeout(Duration::from_secs(30), in_use).await.unwrap();
-        }
-    };
-    let following = async { match credentials.keep_reloading().await {} };
-    tokio::select! {
-        () = following => {}
-        () = repairs => {}
-    }
 }
 
 #[test]
