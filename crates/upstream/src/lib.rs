@@ -28,7 +28,6 @@ mod error;
 mod health;
 pub mod liveness;
 mod node_client;
-mod timestamp;
 mod tls;
 mod transport;
 

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use crate::config::{Credential, Patience};
 use crate::error::{FailureStatus, Shown, Target, UpstreamError};
-use crate::timestamp::parse_rfc3339;
 use crate::transport::body;
 use crate::transport::encoding::document;
 use crate::transport::json;
@@ -226,7 +225,8 @@ fn parse(json: &[u8], now: Instant, wall_clock: SystemTime) -> Option<Token> {
 
 /// Returns the age of the token; `None` if the two clocks differ too much to tell.
 fn age(issued_at: Option<&str>, wall_clock: SystemTime) -> Option<Duration> {
-    wall_clock.duration_since(parse_rfc3339(issued_at?)?).ok()
+    let issued_at: jiff::Timestamp = issued_at?.parse().ok()?;
+    wall_clock.duration_since(issued_at.into()).ok()
 }
 
 #[cfg(test)]
@@ -274,6 +274,25 @@ mod tests {
         ];
         for (json, expected) in table {
             assert_eq!(lifetime(json), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn issue_times_are_parsed_with_leap_years_and_offsets() {
+        let table = [
+            ("1970-01-01T00:00:00Z", Some(0)),
+            ("2000-03-01T00:00:00Z", Some(951_868_800)),
+            ("2024-02-29T23:59:59Z", Some(1_709_251_199)),
+            ("2024-02-29 23:59:59.000000000z", Some(1_709_251_199)),
+            ("2024-01-02T07:00:00-05:00", Some(1_704_196_800)),
+            ("2024-13-02T07:00:00Z", None),
+            ("2024-01-02", None),
+            ("é", None),
+        ];
+        let now = Duration::from_secs(2_000_000_000);
+        for (text, expected) in table {
+            let age = age(Some(text), SystemTime::UNIX_EPOCH + now);
+            assert_eq!(age.map(|age| (now - age).as_secs()), expected, "{text}");
         }
     }
 

@@ -7,7 +7,7 @@ mod der;
 mod pem;
 
 use std::borrow::Cow;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, RootCertStore};
@@ -103,7 +103,7 @@ pub(crate) fn read_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, &'static 
 /// The errors that rustls returns for certificates signed by a CA.
 pub(crate) fn check_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), CertificateError> {
     let (from, until) = der::validity(certificate).ok_or(CertificateError::BadEncoding)?;
-    let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs());
+    let now = Duration::from_secs(now.as_secs());
     match now {
         _ if now < from => Err(CertificateError::NotValidYet),
         _ if now > until => Err(CertificateError::Expired),

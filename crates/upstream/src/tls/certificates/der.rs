@@ -1,29 +1,26 @@
-//! A minimal DER parser, which finds certificates in users' files and reads their validity.
+//! Finds certificates in DER, and reads the fields that webpki does not expose.
 //!
-//! It is strict about lengths: it rejects elements that are truncated or run past their end.
+//! The crate `der` decodes values, but elements are split here: `der` rejects a length that is not in its shortest
+//! form, which PKCS #7 allows. Elements that are truncated or run past their end are rejected.
 
-use std::time::SystemTime;
+use std::time::Duration;
 
-use crate::timestamp::parse_rfc3339;
+use der::asn1::{GeneralizedTime, ObjectIdentifier as Oid, UtcTime};
+use der::{DateTime, Decode};
 
 /// The tag of a sequence, the outermost element of every certificate.
 pub(super) const SEQUENCE: u8 = 0x30;
 const BOOLEAN: u8 = 0x01;
 const OBJECT_IDENTIFIER: u8 = 0x06;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
 /// The tag `[0]`: a certificate's version, PKCS #7 content or OpenSSL's rejected uses.
 const CONTEXT_0: u8 = 0xa0;
 /// The tag `[3]`: the extensions of a certificate.
 const CONTEXT_3: u8 = 0xa3;
-/// `basicConstraints`, 2.5.29.19.
-const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
-/// `rsaEncryption` of PKCS #1, 1.2.840.113549.1.1.1.
-const RSA_ENCRYPTION: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
-/// `signedData` of PKCS #7, 1.2.840.113549.1.7.2.
-const SIGNED_DATA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x07, 0x02];
+const BASIC_CONSTRAINTS: Oid = Oid::new_unwrap("2.5.29.19");
+const RSA_ENCRYPTION: Oid = Oid::new_unwrap("1.2.840.113549.1.1.1");
+const PKCS7_SIGNED_DATA: Oid = Oid::new_unwrap("1.2.840.113549.1.7.2");
 /// The extended key usages `serverAuth` and `anyExtendedKeyUsage`.
-const SERVER_USAGES: [&[u8]; 2] = [&[0x2b, 6, 1, 5, 5, 7, 3, 1], &[0x55, 0x1d, 0x25, 0]];
+const SERVER_USAGES: [Oid; 2] = [Oid::new_unwrap("1.3.6.1.5.5.7.3.1"), Oid::new_unwrap("2.5.29.37.0")];
 
 /// One element: its tag, its content and all its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +28,12 @@ pub(super) struct Element<'a> {
     pub(super) tag: u8,
     pub(super) content: &'a [u8],
     pub(super) bytes: &'a [u8],
+}
+
+impl Element<'_> {
+    fn is(&self, oid: &Oid) -> bool {
+        self.tag == OBJECT_IDENTIFIER && self.content == oid.as_bytes()
+    }
 }
 
 /// Returns the first element of `bytes`, and the remaining bytes.
@@ -69,9 +72,7 @@ pub(super) fn elements(mut bytes: &[u8]) -> impl Iterator<Item = Element<'_>> {
 pub(super) fn certificates_of_pkcs7(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let (message, _) = split(bytes).filter(|(message, _)| message.tag == SEQUENCE)?;
     let mut fields = elements(message.content);
-    fields
-        .next()
-        .filter(|kind| kind.tag == OBJECT_IDENTIFIER && kind.content == SIGNED_DATA)?;
+    fields.next().filter(|kind| kind.is(&PKCS7_SIGNED_DATA))?;
     let (signed, _) = split(fields.next()?.content)?;
     let certificates = elements(signed.content).find(|field| field.tag == CONTEXT_0)?;
     let certificates = elements(certificates.content).filter(|element| element.tag == SEQUENCE);
@@ -86,7 +87,7 @@ pub(super) fn is_trusted_for_servers(settings: &[u8]) -> bool {
         return true;
     };
     let names_servers =
-        |uses: Element<'_>| elements(uses.content).any(|purpose| SERVER_USAGES.contains(&purpose.content));
+        |uses: Element<'_>| elements(uses.content).any(|purpose| SERVER_USAGES.iter().any(|usage| purpose.is(usage)));
     let list = |tag| elements(settings.content).find(|field| field.tag == tag);
     list(SEQUENCE).is_none_or(names_servers) && !list(CONTEXT_0).is_some_and(names_servers)
 }
@@ -102,7 +103,7 @@ pub(super) fn rsa_bits(certificate: &[u8]) -> Option<usize> {
     let (key, _) = split(public_key(certificate)?)?;
     let mut parts = elements(key.content);
     let algorithm = elements(parts.next()?.content).next()?;
-    if algorithm.content != RSA_ENCRYPTION {
+    if !algorithm.is(&RSA_ENCRYPTION) {
         return None;
     }
     // A bit string, whose first byte is the number of unused bits.
@@ -139,7 +140,7 @@ fn basic_constraints(to_be_signed: Element<'_>) -> Option<Element<'_>> {
     let mut extensions = elements(extensions.content);
     let extension = extensions.find(|extension| {
         let name = elements(extension.content).next();
-        name.is_some_and(|name| name.content == BASIC_CONSTRAINTS)
+        name.is_some_and(|name| name.is(&BASIC_CONSTRAINTS))
     })?;
     // Its value is wrapped in an octet string.
     let (constraints, _) = split(elements(extension.content).last()?.content)?;
@@ -150,25 +151,13 @@ fn has_ca_flag(constraints: &[u8]) -> bool {
     split(constraints).is_some_and(|(first, _)| first.tag == BOOLEAN && first.content != [0])
 }
 
-/// Returns the start and end of a certificate's validity.
-pub(super) fn validity(certificate: &[u8]) -> Option<(SystemTime, SystemTime)> {
+/// Returns the start and end of a certificate's validity, as the time since 1970.
+pub(super) fn validity(certificate: &[u8]) -> Option<(Duration, Duration)> {
     let validity = fields(certificate)?.nth(3)?;
-    let mut ends = elements(validity.content).map(|end| time(&end));
+    let mut ends = elements(validity.content).map(|end| {
+        let time = UtcTime::from_der(end.bytes).map(DateTime::from);
+        let time = time.or_else(|_| GeneralizedTime::from_der(end.bytes).map(DateTime::from));
+        Some(time.ok()?.unix_duration())
+    });
     Some((ends.next()??, ends.next()??))
-}
-
-fn time(element: &Element<'_>) -> Option<SystemTime> {
-    let text = std::str::from_utf8(element.content).ok()?;
-    let (century, rest) = match element.tag {
-        UTC_TIME if text < "50" => ("20", text),
-        UTC_TIME => ("19", text),
-        GENERALIZED_TIME => text.split_at_checked(2)?,
-        _ => return None,
-    };
-    let digits = rest.strip_suffix('Z').filter(|digits| digits.len() == 12)?;
-    let [year, month, day, hour, minute, second] = [0, 2, 4, 6, 8, 10].map(|at| digits.get(at..at + 2));
-    parse_rfc3339(&format!(
-        "{century}{}-{}-{}T{}:{}:{}Z",
-        year?, month?, day?, hour?, minute?, second?
-    ))
 }

@@ -168,6 +168,17 @@ fn files_without_certificates_are_reported_with_their_format() {
     }
 }
 
+/// Years up to 2049 are a `UTCTime`, later years a `GeneralizedTime`.
+#[test]
+fn validity_is_read_in_both_time_formats() {
+    let mut params = CertificateParams::default();
+    params.not_before = rcgen::date_time_ymd(2000, 3, 1);
+    params.not_after = rcgen::date_time_ymd(9999, 12, 31) + Duration::from_secs(86_399);
+    let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    let (from, until) = der::validity(certificate.der()).unwrap();
+    assert_eq!([from.as_secs(), until.as_secs()], [951_868_800, 253_402_300_799]);
+}
+
 #[test]
 fn keys_are_read_in_all_file_formats() {
     let (pem, key) = certificate("a.test");
