@@ -17,25 +17,39 @@ pub fn size(bytes: u64) -> String {
     format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
 }
 
-/// Parses a duration such as `1h30m`, which is a sum of numbers with units.
+/// Parses a duration of kuik's flags and settings: whole numbers of `s`, `m`, `h` or `d`, such as `1h30m` or `1d 12h`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let mut rest = text.trim();
-    let mut seconds = 0u64;
+    const UNITS: [(&str, f64); 4] = [("s", 1.0), ("m", 60.0), ("h", 3600.0), ("d", 86_400.0)];
+    sum(text, &UNITS).filter(|_| !text.contains('.'))
+}
+
+/// Parses a duration in Go's format, which Kubernetes objects use: `1h30m`, `1.5h`, `500ms`. It has no days or spaces.
+pub fn parse_go_duration(text: &str) -> Option<Duration> {
+    const UNITS: [(&str, f64); 7] = [
+        ("ns", 1e-9),
+        ("us", 1e-6),
+        ("µs", 1e-6),
+        ("ms", 1e-3),
+        ("s", 1.0),
+        ("m", 60.0),
+        ("h", 3600.0),
+    ];
+    sum(text, &UNITS).filter(|_| !text.contains(char::is_whitespace))
+}
+
+/// Adds up numbers that are each followed by a unit. `units` has the length of each unit in seconds.
+fn sum(text: &str, units: &[(&str, f64)]) -> Option<Duration> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let (mut rest, mut total) = (text.trim(), Duration::ZERO);
     loop {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let count: u64 = rest[..digits].parse().ok()?;
-        let (unit, after) = rest[digits..].trim_start().split_at_checked(1)?;
-        let unit = match unit {
-            "s" => 1,
-            "m" => 60,
-            "h" => 3600,
-            "d" => 86_400,
-            _ => return None,
-        };
-        seconds = seconds.checked_add(count.checked_mul(unit)?)?;
-        rest = after.trim_start();
-        if rest.is_empty() {
-            return Some(Duration::from_secs(seconds));
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let (_, seconds) = units.iter().find(|(name, _)| *name == unit.trim())?;
+        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?;
+        total = total.checked_add(part)?;
+        if tail.is_empty() {
+            return Some(total);
         }
+        rest = tail;
     }
 }

@@ -104,15 +104,6 @@ fn publish(report: &(impl Serialize + Display), is_ok: bool, file: &Path) -> Res
     Ok(if is_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) = text.split_at(text.len().saturating_sub(1));
-    let number: u64 = number
-        .parse()
-        .map_err(|_| "expected a number and s, m or h".to_owned())?;
-    match unit {
-        "s" => Ok(Duration::from_secs(number)),
-        "m" => Ok(Duration::from_secs(number * 60)),
-        "h" => Ok(Duration::from_secs(number * 3600)),
-        _ => Err("expected a number and s, m or h".to_owned()),
-    }
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    proto::units::parse_duration(text).ok_or("expected a number and s, m or h")
 }

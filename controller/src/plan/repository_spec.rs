@@ -84,29 +84,7 @@ fn in_short(error: &regex::Error) -> String {
 
 /// Parses a duration in Go's format: `1h30m`, `1.5h`, `90s`. Returns `None` if it is malformed or not positive.
 fn parse_duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let number_ends = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, tail) = rest.split_at(number_ends);
-        let unit_ends = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_ends);
-        let seconds = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return None,
-        };
-        let part = number.parse::<f64>().ok()? * seconds;
-        total = total.checked_add(Duration::try_from_secs_f64(part).ok()?)?;
-        rest = tail;
-    }
-    (!total.is_zero()).then_some(total)
+    proto::units::parse_go_duration(text).filter(|duration| !duration.is_zero())
 }
 
 #[cfg(test)]
