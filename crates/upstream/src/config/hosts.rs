@@ -4,8 +4,6 @@
 //! while the configuration stays the same: only its content is missing, which is reported as a warning.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -20,9 +18,6 @@ use crate::config::realm::Realm;
 use crate::tls;
 use crate::tls::ClientIdentity;
 use crate::tls::certificates::{CertificateFile, read_key};
-
-/// Maximum size of a certificate file. The bundle of all public CAs has 200 KB.
-const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The loaded rules, and all problems with them.
 #[derive(Default)]
@@ -222,9 +217,5 @@ fn certificates(key: &str, path: &Path) -> (Vec<CertificateDer<'static>>, Vec<St
 }
 
 fn read(key: &str, path: &Path) -> Result<Vec<u8>, String> {
-    let unreadable = |cause: &dyn Display| format!("{key}: {} is unreadable: {cause}", path.display());
-    match fs::metadata(path) {
-        Ok(file) if file.len() > FILE_BYTES_MAX => Err(unreadable(&"it is too large for certificates")),
-        _ => fs::read(path).map_err(|error| unreadable(&error)),
-    }
+    daemon::reload::read(path).map_err(|error| format!("{key}: {} is unreadable: {error}", path.display()))
 }
