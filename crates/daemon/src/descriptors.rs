@@ -25,8 +25,8 @@ pub fn limit() -> usize {
     limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
-/// Returns how many connections or files fit into `limit`, if each needs `each` descriptors and everything else needs
-/// `others`. The result is at most `wanted`, and at least one.
+/// Returns how many connections or files fit into `limit`, if one of them needs `each` descriptors and the rest of the
+/// process needs `others`. The result is at most `wanted`, and at least one.
 pub fn fitting(wanted: usize, each: usize, others: usize, limit: usize) -> usize {
     let room = limit.saturating_sub(others) / each.max(1);
     wanted.min(room).max(1)

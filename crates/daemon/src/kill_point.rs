@@ -21,7 +21,7 @@ macro_rules! kill_point {
     };
 }
 
-/// Does what [`kill_point!`](crate::kill_point!) says.
+/// Implements [`kill_point!`](crate::kill_point!).
 #[cfg(debug_assertions)]
 pub fn reach(name: &str) {
     use rustix::process::{Signal, getpid, kill_process};

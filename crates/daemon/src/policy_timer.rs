@@ -1,7 +1,7 @@
 //! Lets tests shorten the periods for which a component waits by policy, such as the time before it deletes a replica.
 //! Release builds always wait for the whole period.
 //!
-//! Timeouts do not belong here, because a busy machine would exceed shorter ones.
+//! Timeouts do not belong here, because a busy machine would exceed a shortened timeout.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -24,8 +24,8 @@ pub const WORKER_THREADS_ENV: &str = "KUIK_WORKER_THREADS";
 /// before.
 const WORKER_THREADS_MAX: usize = 16;
 
-/// Maximum number of simultaneous blocking calls (disk). All wait for the same few disks, so more calls would only
-/// queue there.
+/// Maximum number of concurrent blocking calls. They all wait for the same few disks, so more calls would only queue
+/// there.
 pub const BLOCKING_THREADS_MAX: usize = 64;
 
 /// How long an idle thread for blocking calls is kept. Each occupies memory for its stack.
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_cannot_continue_has_failed() {
+    fn a_process_that_cannot_continue_has_failed() {
         let code = exit_code(&ended(Cause::Failed("not let into the cluster".to_owned())));
         assert_eq!(code, ExitCode::from(1));
     }

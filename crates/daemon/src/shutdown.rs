@@ -22,7 +22,7 @@ pub const GRACE_DEFAULT: Duration = Duration::from_secs(25);
 /// The exit code after a second signal, the same as for interrupted programs in a shell.
 const EXIT_INTERRUPTED: i32 = 130;
 
-/// The phase of the shutdown in which a task stops. Each phase starts when the tasks of the one before have ended.
+/// The phase of the shutdown in which a task stops. Each phase starts when the tasks of the previous phase have ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Listeners and connections: accept no more, and finish the running requests.
@@ -140,7 +140,7 @@ impl Shutdown {
     }
 
     /// Sets work to do between the first signal and the shutdown, while everything still runs. The next signal ends it
-    /// early, and so does any other cause of a shutdown. `work` limits its own time.
+    /// early, and so does any other cause of a shutdown. `work` must enforce its own timeout.
     pub fn prepare_by(&self, work: impl Future<Output = ()> + Send + 'static) {
         *self.preparation.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::pin(work));
     }
@@ -166,7 +166,7 @@ impl Shutdown {
             loop {
                 let name = next().await;
                 if begun.token.is_cancelled() {
-                    tracing::warn!(signal = name, "second signal, exiting at once");
+                    tracing::warn!(signal = name, "second signal, exiting immediately");
                     std::process::exit(EXIT_INTERRUPTED);
                 }
                 let work = preparation.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -145,7 +145,7 @@ impl Metrics {
             .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS_BUCKETS)?
             .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), &BYTES_BUCKETS)?
             .install_recorder()?;
-        // All types of metrics share these texts. Only metrics that this process records are shown.
+        // Counters, gauges and histograms share these help texts. Only metrics that this process records are exported.
         for (name, text) in HELP {
             metrics::describe_gauge!(name, text);
         }

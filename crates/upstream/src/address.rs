@@ -1,6 +1,7 @@
-//! Blocks addresses to which a client, a registry or a redirect must not send us.
+//! Prevents server-side request forgery: blocks addresses to which an image name, a registry or a redirect must not
+//! lead.
 //!
-//! Loopback, link-local, unspecified, multicast and cloud metadata addresses are forbidden, and the cluster's API
+//! Loopback, link-local, unspecified, multicast and cloud metadata addresses are forbidden, and so is the cluster's API
 //! server. Private networks are allowed, because most companies' registries are there. The connector checks after DNS
 //! resolution, on every hop.
 

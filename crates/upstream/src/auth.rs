@@ -1,9 +1,9 @@
 //! Authentication to registries: answers challenges, shares tokens and renews them.
 //!
-//! Tokens are cached by source host, realm, service, scope and credential. Requests share one refresh, unless it
-//! hangs ([`SharedWait`]). The scheme that a registry required is remembered per repository, only to save a round
-//! trip. Any 401 forgets it, so a bad response never outlives its request. No other server, and no server under other
-//! settings, receives the authorization.
+//! Tokens are cached by source host, realm, service, scope and credential. Requests share one refresh, unless it hangs
+//! ([`SharedWait`]). The scheme that a registry required is remembered per repository, only to save a round trip. Any
+//! 401 forgets it, so a bad response never outlives its request. An authorization is sent only to the server for which
+//! it was obtained, and only under the same settings.
 
 pub(crate) mod challenge;
 pub(crate) mod shared_wait;
@@ -29,7 +29,7 @@ use crate::health::rate_limits::Account;
 use crate::transport::Transport;
 use token::{Token, TokenKey};
 
-/// Maximum number of cached tokens. Beyond it, the one that expires first is evicted.
+/// Maximum number of cached tokens. At the limit, the token that expires first is evicted.
 const TOKENS_MAX: usize = 2048;
 /// Maximum number of repositories whose authentication scheme is remembered.
 const REMEMBERED_MAX: usize = 4096;
@@ -40,8 +40,8 @@ impl Access {
         (self.repository.host.clone(), self.credential.clone())
     }
 
-    /// Returns the credential as a message may name it. Names a held-back credential too: the registry rejected it
-    /// before.
+    /// Describes the credential for error messages, without its secret. This includes a credential that is held back
+    /// because the registry rejected it earlier.
     pub(crate) fn shown(&self) -> Shown {
         let entry = || self.entry.as_ref().and_then(Scope::shown);
         match self.credential.is_some() || self.is_held_back() {
@@ -55,7 +55,7 @@ impl Access {
         self.credential.is_none() && self.entry.is_some()
     }
 
-    /// Returns the credential that the registry receives with `authorization`.
+    /// Describes, for error messages, the credential that the registry receives with `authorization`.
     pub(crate) fn shown_by(&self, authorization: Option<&Authorization>) -> Shown {
         match authorization {
             Some(Authorization {
@@ -108,9 +108,9 @@ pub(crate) struct Authenticator {
 #[derive(Debug, Default)]
 struct State {
     tokens: HashMap<TokenKey, Slot>,
-    /// The key contains everything that the scheme depends on. So a token for one credential is never used for another,
-    /// and an authorization for one server is never sent to the next that the settings name, nor to a token server that
-    /// they no longer trust.
+    /// The scheme that worked last. The key contains everything that the scheme depends on. So a token for one
+    /// credential is never used for another credential. After a change of the settings, no authorization goes to a
+    /// host's new server, or to a token server that is no longer trusted.
     remembered: HashMap<Access, Scheme>,
 }
 
@@ -134,7 +134,7 @@ impl Authenticator {
     /// Returns the authorization that worked last time for this repository, renewed if it has expired.
     ///
     /// # Errors
-    /// Those of the token server. The scheme is then forgotten, and the next request starts without one.
+    /// The errors of the token server. The scheme is then forgotten, and the next request starts unauthenticated.
     pub(crate) async fn remembered(
         &self,
         access: &Access,
@@ -154,7 +154,7 @@ impl Authenticator {
     /// challenge, or only with a scheme that this request has `tried` already.
     ///
     /// # Errors
-    /// Those of the token server.
+    /// The errors of the token server.
     pub(crate) async fn respond(
         &self,
         access: &Access,

@@ -41,13 +41,13 @@ use listing::{Cursors, NextTags, PageAddress};
 pub use authorization::Authorized;
 pub use blob::{BlobHead, BlobPart, BlobStream};
 pub(crate) use blob::{content_length, found, range_headers};
-use hedging::with_second_request;
+use hedging::hedged;
 pub use identity::{GrantedCredentials, Identity};
 pub use listing::{ReferrersPage, TagsPage};
 pub use manifest::ManifestHead;
 
-/// Maximum number of idle connections per registry: as many as one pull uses in parallel, so that the next object can
-/// reuse one.
+/// Maximum number of idle connections per registry: as many as one pull uses in parallel, so that the next manifest or
+/// blob can reuse a connection.
 const IDLE_CONNECTIONS_MAX: usize = 8;
 
 /// A client for source registries. Cheap to clone; clones share connections, tokens and rate limits.
@@ -151,9 +151,9 @@ impl RegistryClient {
     }
 
     /// Returns the client with delegated tokens, which it tries before its own credentials.
-    pub fn with_delegated(self, lent: Arc<dyn DelegatedAuthorizations>) -> Self {
+    pub fn with_delegated(self, delegated: Arc<dyn DelegatedAuthorizations>) -> Self {
         Self {
-            delegated: Some(lent),
+            delegated: Some(delegated),
             ..self
         }
     }
@@ -166,7 +166,7 @@ impl RegistryClient {
         }
     }
 
-    /// Returns the client with additional credentials, which it tries after the configured ones.
+    /// Returns the client with additional credentials, which it tries after the configured credentials.
     pub fn with_granted(&self, granted: Arc<dyn GrantedCredentials>) -> Self {
         Self {
             granted: Some(granted),
@@ -284,7 +284,7 @@ impl RegistryClient {
         let mut was_rate_limited = false;
         let wait = self.shared.troubles.start_wait(repository);
         loop {
-            let failure = match with_second_request(&attempt).await {
+            let failure = match hedged(&attempt).await {
                 Ok(done) => {
                     self.shared.troubles.answered(repository);
                     return Ok(done);
@@ -318,7 +318,7 @@ impl RegistryClient {
         }
     }
 
-    /// Adds to a denial without credentials why the credentials file has no usable entry.
+    /// If a request without credentials was denied, adds to the error why the credentials file has no usable entry.
     fn with_unusable_credentials(&self, repository: &Repository, mut failure: UpstreamError) -> UpstreamError {
         if let (UpstreamError::Denied { shown, .. }, Identity::Known) = (&mut failure, &self.identity)
             && *shown == Shown::Nothing
@@ -339,10 +339,10 @@ impl RegistryClient {
         failure
     }
 
-    /// Remembers a failure and logs it once. The caller reports a denial of credentials that it passed itself.
+    /// Remembers a failure and logs it once. A denial is left to the caller if the caller chose the identity.
     fn note(&self, repository: &Repository, failure: &UpstreamError) {
-        let is_ours = matches!(self.identity, Identity::Known);
-        if is_ours || !matches!(failure, UpstreamError::Denied { .. }) {
+        let is_own_identity = matches!(self.identity, Identity::Known);
+        if is_own_identity || !matches!(failure, UpstreamError::Denied { .. }) {
             let config = self.shared.config();
             self.shared.troubles.failed(repository, failure, &config.credentials);
         }

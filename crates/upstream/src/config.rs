@@ -1,8 +1,8 @@
 //! The configuration for source registries: its file format, and the form that the client uses.
 //!
 //! [`RawUpstreamConfig`] is the file format (unknown keys are errors). [`RawUpstreamConfig::load`] reads the files that
-//! it names and returns an [`UpstreamConfig`] that needs no more checks, or an error that names key and host. Programs
-//! that must start use [`RawUpstreamConfig::load_tolerantly`].
+//! it names and returns an [`UpstreamConfig`] that needs no more checks, or an error that names key and host.
+//! Components that must start with any configuration use [`RawUpstreamConfig::load_tolerantly`].
 
 mod base_url;
 pub(crate) mod credential_state;

@@ -1,8 +1,8 @@
 //! Opens connections: DNS, address checks, TCP, proxy tunnel, TLS.
 //!
-//! The connector checks the addresses from DNS, and connects to exactly these. So a name that resolves differently a
-//! moment later does not get around the check. If there is a proxy, it resolves the destination itself, and the
-//! connector can only check the name or address literal.
+//! The connector checks the addresses from DNS, and connects to exactly the checked addresses. So DNS rebinding does
+//! not get around the check. If there is a proxy, it resolves the destination itself, and the connector can only check
+//! the name or address literal.
 //!
 //! While DNS fails, the connector tries the last known addresses of hosts that prove their name by a certificate.
 
@@ -41,18 +41,18 @@ pub use resolver::KnownAddresses;
 use resolver::Resolver;
 use servers::Servers;
 pub use stream::Connection;
-use stream::Line;
+use stream::Socket;
 
 /// How long to wait for DNS before an old address of a cache node is tried too. A cluster's DNS responds in a
-/// millisecond. An old address may belong to another node by now, whose certificate is valid for all of them; but any
-/// node serves the same.
-const DNS_PATIENCE_INTERNAL: Duration = Duration::from_millis(100);
+/// millisecond. An old address may belong to another node by now, whose certificate is valid for all nodes. That is
+/// harmless, because all nodes serve the same content.
+const DNS_TIMEOUT_INTERNAL: Duration = Duration::from_millis(100);
 /// TCP timeout for cache nodes. The kernel of a reachable machine accepts in a millisecond, however busy the cache node
-/// is. Only TLS needs the cache node itself.
+/// is. Only the TLS handshake needs the process of the cache node.
 const TCP_TIMEOUT_INTERNAL: Duration = Duration::from_millis(300);
-/// How long to wait for DNS before an old address of a registry is tried too. Internet names may resolve slowly, and a
-/// registry may have moved for a reason.
-const DNS_PATIENCE_SOURCES: Duration = Duration::from_secs(2);
+/// How long to wait for DNS before an old address of a registry is tried too. Internet names may resolve slowly, and
+/// the old address may no longer belong to the registry.
+const DNS_TIMEOUT_SOURCES: Duration = Duration::from_secs(2);
 
 /// Opens the connections of one client. Cheap to clone; clones share their settings and resolved names.
 #[derive(Clone, Debug)]
@@ -71,7 +71,7 @@ struct Shared {
     allowed: Destinations,
     resolver: Resolver,
     /// How long to wait for DNS before a host's last known address is tried too; `None` if it never is.
-    dns_patience: Option<Duration>,
+    dns_timeout: Option<Duration>,
     proxies: ProxyRules,
     roots: Arc<SystemRoots>,
     default_tls: LazyTls,
@@ -155,24 +155,23 @@ impl Connector {
         })
     }
 
-    /// Creates a connector for kuik's own servers, if any of them can respond: any address, no proxy, these TLS
-    /// settings. `timeout` is for DNS, TCP and TLS together.
+    /// Creates a connector for requests that any of kuik's own servers may answer. It allows any address, uses no
+    /// proxy, and uses `tls`. `timeout` is for DNS, TCP and TLS together.
     pub(crate) fn between_parts(tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Self {
-        Self::to_parts(tls, timeout, Some(DNS_PATIENCE_INTERNAL))
+        Self::to_components(tls, timeout, Some(DNS_TIMEOUT_INTERNAL))
     }
 
-    /// Creates a connector for one of kuik's own servers, if no other can respond instead. It never tries an old
-    /// address, which may belong to another server by now: the certificates of all servers may be valid for the same
-    /// name.
+    /// Creates a connector for requests that must reach one particular server of kuik. It never tries an old address,
+    /// which may belong to another server by now: the certificates of all servers may be valid for the same name.
     pub fn to_one_part(tls: Arc<ClientConfig>, timeout: Duration) -> Self {
-        Self::to_parts(Some(tls), timeout, None)
+        Self::to_components(Some(tls), timeout, None)
     }
 
-    fn to_parts(tls: Option<Arc<ClientConfig>>, timeout: Duration, dns_patience: Option<Duration>) -> Self {
+    fn to_components(tls: Option<Arc<ClientConfig>>, timeout: Duration, dns_timeout: Option<Duration>) -> Self {
         let shared = Shared {
             allowed: Destinations::All,
             resolver: Resolver::default(),
-            dns_patience,
+            dns_timeout,
             proxies: ProxyRules::default(),
             roots: Arc::default(),
             default_tls: tls.map(LazyTls::ready).unwrap_or_default(),
@@ -239,7 +238,7 @@ impl Shared {
                 api_server: config.api_server,
             },
             resolver,
-            dns_patience: Some(DNS_PATIENCE_SOURCES),
+            dns_timeout: Some(DNS_TIMEOUT_SOURCES),
             proxies: config.proxies.clone(),
             roots,
             default_tls: LazyTls::default(),
@@ -268,7 +267,7 @@ impl Shared {
     }
 
     /// Connects to the current address of a host. If DNS fails or is slow, also tries its last known address: that
-    /// server must prove its name by its certificate, and a wrong old address does not delay the new one.
+    /// server must prove its name by its certificate, and a wrong old address does not delay the new address.
     async fn connect_directly(&self, to: &Destination<'_>) -> Result<Connection, ConnectError> {
         let Destination { uri, origin, tls, .. } = to;
         if let Some(rules) = self.address_rules(origin) {
@@ -277,11 +276,11 @@ impl Shared {
         let lookup = self.resolver.look_up(uri.host().unwrap_or_default());
         let current = async { self.connect_to(&lookup.answer().await?, to).await };
         let has_verified_name = origin.is_https() && tls.checks_names();
-        let Some(patience) = self.dns_patience.filter(|_| has_verified_name) else {
+        let Some(dns_timeout) = self.dns_timeout.filter(|_| has_verified_name) else {
             return current.await;
         };
         let last_known = async {
-            let addresses = lookup.last(patience).await?;
+            let addresses = lookup.last(dns_timeout).await?;
             self.connect_to(&addresses, to).await.ok()
         };
         match select(pin!(current), pin!(last_known)).await {
@@ -298,7 +297,7 @@ impl Shared {
         };
         let tcp = dialer::dial(to.uri.clone(), addresses, self.tcp_timeout).await?;
         to.accepts.store(true, Ordering::Relaxed);
-        self.secure(Line::Left(tcp), to).await
+        self.secure(Socket::Left(tcp), to).await
     }
 
     async fn connect_through(&self, proxy: &Proxy, to: &Destination<'_>) -> Result<Connection, ConnectError> {
@@ -307,42 +306,44 @@ impl Shared {
             rules.check_unresolved(origin.host())?;
         }
         let connected = self.connect_to_proxy(&proxy.server).await;
-        let mut line = connected.map_err(|error| error.at_proxy(proxy))?;
+        let mut socket = connected.map_err(|error| error.at_proxy(proxy))?;
         let tunnel = match &proxy.protocol {
-            Protocol::Http(_) if !origin.is_https() => return Ok(Connection::plain(line, true)),
-            Protocol::Http(authorization) => tunnel::open(&mut line, &origin.authority(), authorization.as_ref()).await,
-            Protocol::Socks5(login) => socks5::open(&mut line, origin, login.as_ref()).await,
+            Protocol::Http(_) if !origin.is_https() => return Ok(Connection::plain(socket, true)),
+            Protocol::Http(authorization) => {
+                tunnel::open(&mut socket, &origin.authority(), authorization.as_ref()).await
+            }
+            Protocol::Socks5(login) => socks5::open(&mut socket, origin, login.as_ref()).await,
         };
         tunnel.map_err(|source| ConnectError::tunnel(proxy, source))?;
-        self.secure(line, to).await
+        self.secure(socket, to).await
     }
 
     /// Connects to a proxy. If it uses TLS, its certificate must be signed by one of the system's CAs.
-    async fn connect_to_proxy(&self, server: &Origin) -> Result<Line, ConnectError> {
+    async fn connect_to_proxy(&self, server: &Origin) -> Result<Socket, ConnectError> {
         let uri: Uri = format!("{server}/").parse().map_err(|_| ConnectError::Destination)?;
         let addresses = self.resolver.look_up(server.host()).answer().await?;
         let tcp = dialer::dial(uri, addresses.to_vec(), self.tcp_timeout).await?;
         if !server.is_https() {
-            return Ok(Line::Left(tcp));
+            return Ok(Socket::Left(tcp));
         }
         let tls = self.default_tls.get(&self.roots).await;
         let tls = tls.map_err(|error| ConnectError::Settings(Box::new(error)))?;
         let name = ServerName::try_from(server.host().to_owned()).map_err(|_| ConnectError::Destination)?;
         let stream = TlsConnector::from(tls).connect(name, stream::buffered(tcp)).await;
         stream
-            .map(|stream| Line::Right(Box::new(stream)))
+            .map(|stream| Socket::Right(Box::new(stream)))
             .map_err(ConnectError::Handshake)
     }
 
-    async fn secure(&self, line: Line, to: &Destination<'_>) -> Result<Connection, ConnectError> {
+    async fn secure(&self, socket: Socket, to: &Destination<'_>) -> Result<Connection, ConnectError> {
         if !to.origin.is_https() {
-            return Ok(Connection::plain(line, false));
+            return Ok(Connection::plain(socket, false));
         }
         let tls = to.tls.get(&self.roots).await;
         let tls = tls.map_err(|error| ConnectError::Settings(Box::new(error)))?;
         let name = ServerName::try_from(to.origin.host().to_owned()).map_err(|_| ConnectError::Destination)?;
         let stream = TlsConnector::from(tls)
-            .connect(name, stream::buffered(line))
+            .connect(name, stream::buffered(socket))
             .await
             .map_err(|source| ConnectError::handshake(source, to.tls.missing_cas()))?;
         Ok(Connection::tls(stream))

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_failed_ping_ends_the_wait_at_once() {
+    async fn a_failed_ping_ends_the_wait_immediately() {
         let result = answer(std::future::pending::<()>(), SilencePolicy::default(), || async {
             false
         })

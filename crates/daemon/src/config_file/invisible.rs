@@ -1,4 +1,5 @@
-//! Names characters that look like a space or like nothing. Copying from a web page leaves them in a file.
+//! Points out invisible characters, such as a no-break space, in error messages. Copying from a web page leaves them in
+//! a file.
 
 /// Adds the first invisible character in a line of `text` to the `reason` of an error in that line.
 pub(super) fn add_to(reason: String, text: &str, line: usize) -> String {

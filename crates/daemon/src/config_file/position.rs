@@ -2,8 +2,8 @@
 
 use toml::de::{DeTable, DeValue};
 
-/// Returns the byte offset of the last of `keys` that `text` has. Each key is in the table of the key before it. `None`
-/// if the text has none of them, or is not TOML.
+/// Follows the path `keys` through the tables of `text`, and returns the byte offset of the deepest key that exists.
+/// `None` if the first key is missing, or the text is not TOML.
 pub(super) fn of(text: &str, keys: &[&str]) -> Option<usize> {
     let document = DeTable::parse(text).ok()?;
     let mut table = document.get_ref();
@@ -27,7 +27,7 @@ mod tests {
     use crate::config_file::ConfigFileError;
 
     #[test]
-    fn the_error_for_a_value_that_the_program_rejects_has_its_line() {
+    fn the_error_for_a_value_that_the_component_rejects_has_its_line() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("kuik.toml");
         std::fs::write(&file, "port = 1\n[hosts.a]\nurl = \"x\"\n").unwrap();

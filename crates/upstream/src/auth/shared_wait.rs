@@ -1,16 +1,17 @@
-//! Decides when a caller does not wait for a request that it could share, but sends another one.
+//! Decides when a caller sends a hedged request instead of joining a request that is in flight.
 //!
-//! Sharing a request also shares its bad luck: a dead backend behind a load balancer, or a connection that a NAT has
-//! forgotten. A direct pull gets out of that with a retry, so a caller that arrives late does the same. The pauses grow,
-//! so a source that is slow for everybody gets few more requests.
+//! A shared request may hang for all its callers, on a dead backend behind a load balancer or on a connection that a
+//! NAT has dropped. A direct pull recovers by retrying, so a caller that arrives late sends a new request too. The
+//! hedge delay grows, so a source that is slow for everybody gets few more requests.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A healthy source responds sooner, and the pulls of one rollout begin closer together.
-const FIRST_REPEAT_AFTER: Duration = Duration::from_secs(2);
-/// Further requests may follow after 8, 32 and 128 s. After 240 s the first request times out.
+/// The first hedge delay. A healthy source responds within this time, and the pulls of one rollout begin within it.
+const FIRST_HEDGE_DELAY: Duration = Duration::from_secs(2);
+/// The factor between hedge delays: further requests may follow after 8, 32 and 128 s. After 240 s the first request
+/// times out.
 const GROWTH: u32 = 4;
 
 /// A wait for a source, which several callers share.
@@ -23,11 +24,11 @@ pub struct SharedWait {
 impl SharedWait {
     /// Begins a wait.
     pub fn since(since: Instant) -> Self {
-        let repeat_after = FIRST_REPEAT_AFTER;
+        let repeat_after = FIRST_HEDGE_DELAY;
         Self { since, repeat_after }
     }
 
-    /// Returns true if a caller that arrives `now` is to repeat the request.
+    /// Returns true if a caller that arrives `now` should send a hedged request.
     pub fn take_repeat(&mut self, now: Instant) -> bool {
         let waited = now.saturating_duration_since(self.since);
         let is_due = waited >= self.repeat_after;

@@ -30,7 +30,7 @@ const LIFETIME_MIN: Duration = Duration::from_secs(60);
 const SKEW: Duration = Duration::from_secs(10);
 /// Maximum lifetime of an anonymous token that replaces a rejected password, which may be corrected meanwhile.
 const FALLBACK_LIFETIME_MAX: Duration = Duration::from_secs(300);
-/// Maximum size of a response. Tokens contain lists of permissions; none seen is near this size.
+/// Maximum size of a response. Tokens contain lists of permissions, but known responses are far smaller.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The `client_id` that OAuth servers require.
 const CLIENT_ID: &str = "kube-image-keeper";
@@ -84,7 +84,7 @@ struct TokenResponse {
 pub(super) async fn fetch(transport: Transport, key: TokenKey, patience: Patience) -> Result<Token, UpstreamError> {
     match request_token(&transport, &key, &patience).await {
         Err(UpstreamError::Denied { target, status, .. }) if key.credential.is_some() => {
-            // Not the query, which may contain a key.
+            // The log omits the query, which may contain a key.
             let realm = key.realm.authority().map(Authority::as_str);
             tracing::warn!(realm, scope = %key.scope, status, "token server rejected credentials");
             let denied = UpstreamError::Denied {
@@ -175,8 +175,8 @@ fn refresh_request(key: &TokenKey, refresh: &str) -> Option<Outgoing> {
     Some(outgoing)
 }
 
-/// Returns the realm with its own query and ours. A scope of several parts becomes several parameters, as Docker sends
-/// it.
+/// Returns the realm with its own query, followed by the parameters of the token request. A scope of several parts
+/// becomes several parameters, as Docker sends it.
 fn query_uri(key: &TokenKey) -> Option<Uri> {
     let service = key.service.iter().map(|service| ("service", service.as_str()));
     let scopes = key

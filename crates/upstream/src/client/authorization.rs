@@ -1,4 +1,4 @@
-//! Authorizations that another program may use to read one repository.
+//! Authorizations that another component may use to read one repository.
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ pub struct BlobHead {
     pub size_bytes: Option<u64>,
 }
 
-/// The bytes of a blob to fetch: at least one, or none at its very end. An offset alone means everything from there on.
+/// The byte range of a blob to fetch. It may be empty only at the blob's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlobPart {
     /// Offset of the first byte.
@@ -44,7 +44,7 @@ impl From<u64> for BlobPart {
 pub struct BlobStream {
     /// Length of the complete blob, if the source reports it.
     pub total_bytes: Option<u64>,
-    /// Offset at which `stream` starts. Always the requested one, even if the source sent more.
+    /// Offset at which `stream` starts. Always the requested offset, even if the source sent more.
     pub offset: u64,
     /// The requested bytes.
     pub stream: BodyStream,
@@ -104,7 +104,7 @@ impl RegistryClient {
             };
             let encoding = encoding(answer.response.headers()).filter(|_| part.may_be_encoded(&answer.response));
             let (incoming, patience) = (answer.response.into_body(), &self.patience);
-            // Some registries send the headers at once, and the first bytes much later.
+            // Some registries send the headers immediately, and the first bytes much later.
             let first = patience.headers.max(patience.no_progress);
             let body = BodyStream::of_registry(incoming, target.clone(), first, patience.no_progress);
             match encoding {

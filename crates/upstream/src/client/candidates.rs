@@ -1,9 +1,9 @@
 //! Tries the credentials for a repository in turn, until the registry accepts one.
 //!
-//! Configured credentials come first, in the order of the kubelet: the most specific entry, then the others for the
-//! repository. Granted credentials follow. Rejected ones are remembered, see [`CredentialStates`], and come last. Like
-//! the kubelet, the client also tries the next credential after a "not found": some registries answer so to clients
-//! that must not know that a repository exists.
+//! Configured credentials come first, in the order of the kubelet: the most specific entry, then the other entries for
+//! the repository. Granted credentials follow. Rejected credentials are remembered, see [`CredentialStates`], and come
+//! last. Like the kubelet, the client also tries the next credential after a "not found": some registries return that
+//! to clients that must not know that a repository exists.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use crate::transport::Answer;
 use crate::transport::body;
 use crate::transport::secrets::Secrets;
 
-/// Maximum number of configured credentials tried for one request. Rejected ones come last the next time, so the others
-/// get their turn.
+/// Maximum number of configured credentials tried for one request. Rejected credentials come last in the next request,
+/// so every credential is tried eventually.
 const CONFIGURED_MAX: usize = 8;
 
 /// A response with any status, and the authorization that was sent last.
@@ -54,7 +54,7 @@ impl RegistryClient {
         if let Some(cause) = &remote.unusable {
             return Err(UpstreamError::protocol(target, cause.as_str()));
         }
-        // The result unless another credential gets a better one: "not found", else the last denial.
+        // The result to return if no later credential succeeds: "not found", else the last denial.
         let mut fallback: Option<Exchanged> = None;
         let mut not_found: Vec<Candidate> = Vec::new();
         for candidate in self.candidates(&remote) {
@@ -144,7 +144,7 @@ impl RegistryClient {
         }
     }
 
-    /// Returns the configured credentials: those rejected before, and the others.
+    /// Returns the configured credentials in two lists: previously rejected, and not rejected.
     fn configured_for(
         &self,
         remote: &Remote,
@@ -217,7 +217,7 @@ impl Candidate {
         }
     }
 
-    /// Tries this credential last from now on: another one found what this one did not.
+    /// Tries this credential last from now on: it got a "not found" where another credential succeeded.
     fn try_last(&self) {
         if let CredentialSource::Configured(states) = &self.credential {
             states.refused(&self.access, Rejection::Repository, Instant::now());

@@ -21,7 +21,7 @@ use crate::transport::retry_after::retry_after;
 use crate::transport::secrets::Secrets;
 use crate::transport::{Answer, Outgoing};
 
-/// Maximum number of attempts: without a token, with an expired or insufficient one, and with the right one.
+/// Maximum number of attempts: without a token, with an expired or insufficient token, and with a valid token.
 const AUTHORIZED_ATTEMPTS_MAX: usize = 3;
 /// Maximum number of bytes read from an error response, to quote its message.
 const REASON_BYTES_MAX: usize = 4096;
@@ -119,8 +119,8 @@ impl RegistryClient {
         Ok((answer, authorization))
     }
 
-    /// Sends the request to `uri` with `known` or the authorization that worked at `remote` before. On a 401, answers
-    /// its challenge.
+    /// Sends the request to `uri` with the authorization `known`, or else with the authorization that last worked at
+    /// `remote`. On a 401, answers its challenge.
     async fn authenticate(
         &self,
         request: &RegistryRequest<'_>,

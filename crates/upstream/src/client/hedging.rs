@@ -1,7 +1,7 @@
-//! Sends a second request if a registry does not respond, and keeps the first one.
+//! Sends a hedged request if a registry does not respond. The first request keeps running.
 //!
 //! A registry has several servers, one of which may hang, and connections can be lost silently. With only one request,
-//! a client with long timeouts would use all of them in these cases, and so would every request that waits for the same
+//! a client with long timeouts would wait until they expire, and so would every request that waits for the same
 //! response.
 
 use std::future::Future;
@@ -12,28 +12,29 @@ use tokio::time::timeout;
 
 use crate::error::UpstreamError;
 
-/// Just over the connect timeout, so that the client tries an unresponsive address once.
-const SECOND_REQUEST_AFTER: Duration = Duration::from_secs(31);
+/// Just over the default connect timeout, so that an unresponsive address is tried only once.
+const HEDGE_DELAY: Duration = Duration::from_secs(31);
 
-/// Returns the result of `request`, or of a second call of it if that is sooner.
-pub(super) async fn with_second_request<T, F>(request: impl Fn() -> F) -> Result<T, UpstreamError>
+/// Returns the result of `request`, or of a hedged second call if that finishes first.
+pub(super) async fn hedged<T, F>(request: impl Fn() -> F) -> Result<T, UpstreamError>
 where
     F: Future<Output = Result<T, UpstreamError>>,
 {
     // Boxed, since a request's future is large and callers store this one within their own.
     let mut first = Box::pin(request());
-    if let Ok(answer) = timeout(SECOND_REQUEST_AFTER, &mut first).await {
+    if let Ok(answer) = timeout(HEDGE_DELAY, &mut first).await {
         return answer;
     }
     match select(first, Box::pin(request())).await {
         Either::Left((Err(UpstreamError::Unavailable { .. }), second)) => second.await,
         Either::Right((Err(error), first)) if !is_final(&error) => first.await,
-        // A first request that timed out ends the second one too, which could take even longer.
+        // A first request that timed out ends the hedged request too, which could take even longer.
         Either::Left((answer, _)) | Either::Right((answer, _)) => answer,
     }
 }
 
-/// Returns true if the first request can only get the same result. It may still succeed if the second is rate limited.
+/// Returns true if the first request would fail with the same error as the hedged request. That is not so for a rate
+/// limit.
 fn is_final(error: &UpstreamError) -> bool {
     matches!(error, UpstreamError::NotFound { .. } | UpstreamError::Denied { .. })
 }
@@ -106,7 +107,7 @@ mod tests {
                     answer
                 }
             };
-            assert_eq!(with_second_request(request).await.ok(), expected);
+            assert_eq!(hedged(request).await.ok(), expected);
             assert_eq!(started.elapsed().as_secs(), at);
         }
     }

@@ -10,12 +10,12 @@ use crate::config::Credential;
 /// The credentials that a client sends.
 #[derive(Clone, Debug, Default)]
 pub enum Identity {
-    /// The configured ones, then the granted ones, else none.
+    /// The configured credentials, then the granted credentials; anonymous if there are neither.
     #[default]
     Known,
-    /// None, to check what is public.
+    /// No credentials, to check whether content is public.
     Anonymous,
-    /// Only this one.
+    /// Only this credential.
     As(Arc<Credential>),
 }
 
@@ -24,9 +24,9 @@ pub trait GrantedCredentials: fmt::Debug + Send + Sync {
     /// Returns the credentials for `repository`, best first. Called for every request, so it must not wait.
     fn of(&self, repository: &Repository) -> Vec<Arc<Credential>>;
 
-    /// Called when the source rejected one of them. This may be often.
+    /// Called when the source rejected one of these credentials, possibly for every request.
     fn refused(&self, repository: &Repository, credential: &Credential);
 
-    /// Called when the source served content without a credential. This may be often.
+    /// Called when the source served content without a credential, possibly for every request.
     fn public(&self, repository: &Repository);
 }

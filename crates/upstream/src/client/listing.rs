@@ -2,8 +2,8 @@
 //!
 //! A registry names the next page by a `Link`, whose target it may choose freely: the last tag, a number, a token of
 //! 300 characters. Callers name a page by the last entry of the page before, which any cache node or proxy understands.
-//! The client remembers the registry's link to each page ([`Cursors`]); without one, it reads the list from the start
-//! until it finds the entry.
+//! The client remembers the registry's link to each page ([`Cursors`]); without a link, it reads the list from the
+//! start until it finds the entry.
 
 mod cursors;
 mod link;
@@ -27,7 +27,8 @@ pub use referrers::ReferrersPage;
 pub(super) use tags::Next as NextTags;
 pub use tags::TagsPage;
 
-/// Maximum time for requesting further pages of one list. A slow registry needs it for more than ten thousand tags.
+/// Maximum time for requesting further pages of one list. A slow registry takes this long for more than ten thousand
+/// tags.
 const PAGING_MAX: Duration = Duration::from_secs(60);
 
 /// The address of a page of a list.

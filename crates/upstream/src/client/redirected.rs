@@ -1,7 +1,7 @@
 //! Handles responses of another host, to which the registry redirected: a CDN, or another registry.
 //!
 //! Most blobs come from signed links to a CDN. Some registries, such as registry.k8s.io, redirect their complete API to
-//! another registry, whose responses count, and which may require a token.
+//! another registry, whose responses are authoritative, and which may require a token.
 
 use http::{StatusCode, Uri};
 use oci::{Endpoint, Repository};
@@ -21,8 +21,8 @@ pub(super) fn is_from_cdn(request: &RegistryRequest<'_>, answer: &Answer) -> boo
 
 /// Returns the other registry, if it requires a token: the client then requests one anonymously.
 ///
-/// The operator of the first registry chose the other one. So it receives no credential, and no token for the first
-/// registry.
+/// The operator of the first registry chose the redirect's target. So the target receives no credential, and no token
+/// for the first registry.
 pub(super) fn other_registry(request: &RegistryRequest<'_>, answer: &Answer) -> Option<Remote> {
     let is_rejection = answer.response.status() == StatusCode::UNAUTHORIZED && !answer.from_requested_host;
     let challenges = challenges(answer.response.headers());

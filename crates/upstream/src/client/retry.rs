@@ -58,8 +58,8 @@ fn retry_within(total_max: Duration, elapsed: Duration, pause: Duration) -> Verd
     }
 }
 
-/// Returns true for failures that may be temporary. A timeout has already taken all the allowed time; a denied, blocked
-/// or missing object stays so.
+/// Returns true for failures that may be temporary. A timeout has already taken all the allowed time; a retry does not
+/// help if an object is denied, blocked or missing.
 fn is_worth_retrying(failure: &UpstreamError) -> bool {
     match failure {
         UpstreamError::Unavailable { .. } | UpstreamError::Corrupt { .. } => true,
@@ -81,8 +81,8 @@ fn retry_after(failure: &UpstreamError) -> Option<Duration> {
 }
 
 impl Patience {
-    /// Returns [`RetryPolicy::verdict`], but waits for a rate limit with a known end as long as for a registry that
-    /// does not respond: for a client without a fallback, both are the same.
+    /// Returns [`RetryPolicy::verdict`], but waits for a rate limit with a known end up to the timeout for an
+    /// unresponsive registry: to a client without a fallback, the two cases are the same.
     pub(crate) fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
         let has_end = matches!(failure, UpstreamError::RateLimited { after: Some(_), .. });
         let policy = match has_end && self.retry.awaits_end {

@@ -21,14 +21,14 @@ use crate::config::Credential;
 
 /// How long a credential is held back after its rejections.
 const HELD_FOR: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
-/// How long requests wait for the first one that sends a credential, so that many requests at once do not send a wrong
-/// password many times. The admission of a pod has to be decided within a second.
+/// How long requests wait for the first request that sends a credential, so that concurrent requests do not send a
+/// wrong password many times. The admission of a pod has to be decided within a second.
 const TURN_MAX: Duration = Duration::from_millis(500);
 /// Hosts may come from patterns, and repositories from requests, so both numbers need a limit.
 const CREDENTIALS_MAX: usize = 1024;
 const REPOSITORIES_MAX: usize = 4096;
 
-/// The state of all credentials at all registries. A changed credentials file starts with an empty one.
+/// The state of all credentials at all registries. A changed credentials file resets it.
 #[derive(Debug, Default)]
 pub(crate) struct CredentialStates(Mutex<HashMap<Key, CredentialState>>);
 
@@ -38,7 +38,7 @@ type Key = (Origin, Arc<Credential>);
 /// The state of one credential at one registry.
 #[derive(Debug, Default)]
 struct CredentialState {
-    /// The registry has accepted it, so requests need not wait for a first one to try it.
+    /// The registry has accepted it, so requests need not wait for a first request to try it.
     has_worked: bool,
     /// Rejections of the password since it last worked.
     n_rejections: u32,
@@ -55,7 +55,7 @@ struct CredentialState {
 struct Denial {
     /// The credential is not sent for this repository before this time.
     until: Instant,
-    /// Denials that may have meant the password.
+    /// Number of denials that may have been caused by a wrong password.
     n_logins: u32,
 }
 
@@ -141,7 +141,7 @@ impl CredentialStates {
 pub(crate) enum Turn {
     /// Yes, together with other requests.
     Free,
-    /// Yes, as the first request; the others wait until this is dropped.
+    /// Yes, as the first request; other requests wait until this is dropped.
     First(#[expect(dead_code, reason = "held")] OwnedMutexGuard<()>),
     /// No: the registry has rejected it meanwhile.
     Over,
@@ -173,8 +173,8 @@ impl CredentialState {
                 self.held_until = Some(now + HELD_FOR.first);
                 now
             }
-            // At a registry without tokens, a 401 may mean the password or the repository. So other repositories are
-            // not held back.
+            // At a registry without tokens, a 401 may mean a wrong password or no access to the repository. So other
+            // repositories are not held back.
             Rejection::Login => {
                 n_logins = n_logins.saturating_add(1);
                 now + pause_after(n_logins - 1)

@@ -84,7 +84,7 @@ impl Credentials {
         Some(format!("no credentials for {} in {file:?}{why}", repository.host))
     }
 
-    /// Returns the problem in the file because of which it has no credential for this repository, if there is one.
+    /// Returns the problem in the file that explains why this repository has no credential, if there is such a problem.
     /// Contains no secret.
     pub(crate) fn problem_of(&self, host: &SourceHost, name: &str) -> Option<String> {
         if !self.find(host, name).is_empty() {

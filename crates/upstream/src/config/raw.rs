@@ -92,8 +92,8 @@ impl RawUpstreamConfig {
         }
     }
 
-    /// Does the same for a program that must start with any configuration: an invalid rule for a host is one of
-    /// [`UpstreamConfig::warnings`], and only images of that host cannot be fetched.
+    /// Like [`load`](Self::load), for a component that must start with any configuration: an invalid rule for a host is
+    /// one of [`UpstreamConfig::warnings`], and only images of that host cannot be fetched.
     ///
     /// # Errors
     /// [`ConfigError::Value`], for settings that concern all hosts.
@@ -101,11 +101,11 @@ impl RawUpstreamConfig {
         self.tolerate(self.credentials())
     }
 
-    /// Does the same while `old` is in use. The credentials file is reloaded separately, and a host whose new rule is
-    /// invalid or has unreadable files keeps its old rule.
+    /// Like [`load_tolerantly`](Self::load_tolerantly), for a reload while `old` is in use. The credentials file is
+    /// reloaded separately, and a host whose new rule is invalid or has unreadable files keeps its old rule.
     pub(crate) fn load_again(&self, old: &UpstreamConfig) -> Result<UpstreamConfig, ConfigError> {
         let mut config = self.tolerate(Credentials::default())?;
-        // Read last, since its warnings are logged at once, even if other settings are then rejected.
+        // Read last, since its warnings are logged immediately, even if other settings are then rejected.
         config.credentials = match &self.credentials_file {
             file if *file == old.written.credentials_file => old.credentials.clone(),
             Some(file) => old.credentials.with_file(file),

@@ -1,9 +1,9 @@
 //! Decides which token server may receive a registry's credentials.
 //!
 //! A registry names its token server in the challenge, so a forged challenge could request our password. A realm is
-//! trusted if it is the registry's own host, or by https in its registrable domain, or a known pair, or configured.
-//! Strict rules of thumb find the registrable domain (`realms` overrides them), not the public suffix list: that is
-//! half a megabyte for a second line of defence.
+//! trusted if it is the registry's own host, uses https and is in the registry's registrable domain, is the known token
+//! server of that registry, or is configured in `realms`. Conservative heuristics find the registrable domain, because
+//! the public suffix list would cost half a megabyte for a second line of defence.
 
 use http::Uri;
 

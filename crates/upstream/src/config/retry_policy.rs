@@ -13,12 +13,12 @@ pub struct RetryPolicy {
     pub pause_max: Duration,
     /// Maximum time between the first attempt and the start of the last.
     pub total_max: Duration,
-    /// Maximum `Retry-After` to wait for. With a longer one, the failure goes to the caller at once.
+    /// Maximum `Retry-After` to wait for. If the registry asks for a longer wait, the request fails immediately.
     pub retry_after_max: Duration,
     /// Maximum total time to wait while the registry answers 429 (Too Many Requests), with any number of attempts.
     pub rate_limit_max: Duration,
-    /// If true, a rate limit with a known end may last as long as the timeout for a registry that does not respond, if
-    /// that is longer.
+    /// If true, the wait for a rate limit with a known end may exceed `rate_limit_max`, up to the timeout for an
+    /// unresponsive registry.
     pub awaits_end: bool,
 }
 
@@ -34,7 +34,7 @@ impl RetryPolicy {
         awaits_end: false,
     };
 
-    /// Returns the policy for callers that have an alternative during a rate limit: they get a 429 at once.
+    /// Returns the policy for callers that have an alternative during a rate limit: they get a 429 immediately.
     pub fn without_rate_limits(&self) -> Self {
         Self {
             rate_limit_max: Duration::ZERO,

@@ -1,7 +1,7 @@
 //! Defines all timeouts for source registries.
 //!
-//! [`Patience`] comes from the configuration. All timeouts for a source, or for a cache node that waits for one, are
-//! derived from it.
+//! [`Patience`] comes from the configuration. All timeouts for a source, or for a cache node that waits for a source,
+//! are derived from it.
 
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ impl Patience {
         silent_for >= self.no_progress - self.no_progress / 10
     }
 
-    /// Returns the longer one of each timeout.
+    /// Returns the maximum of each timeout in `self` and `other`.
     #[must_use]
     pub fn or_longer(&self, other: &Self) -> Self {
         Self {

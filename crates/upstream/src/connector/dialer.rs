@@ -1,4 +1,4 @@
-//! Opens TCP connections to the addresses of a host. Tries IPv4 and IPv6 at once if it has both.
+//! Opens TCP connections to the addresses of a host. Tries IPv4 and IPv6 concurrently if it has both.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};

@@ -19,13 +19,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::address::parse_literal;
 
-/// Maximum number of remembered names. They come from requests, so their number needs a limit. Beyond it all are
-/// forgotten, which matters only while DNS fails.
+/// Maximum number of remembered names. They come from requests, so their number needs a limit. At the limit all names
+/// are forgotten, which matters only while DNS fails.
 const NAMES_MAX: usize = 1024;
 
 /// Time without a response after which a query is repeated.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of simultaneous queries for one name. Each occupies a thread.
+/// Maximum number of concurrent queries for one name. Each occupies a thread.
 const QUERIES_MAX: usize = 4;
 
 type Resolve = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
@@ -104,7 +104,7 @@ impl Resolver {
         known.collect()
     }
 
-    /// Remembers addresses that an earlier process knew, unless this one knows newer ones.
+    /// Remembers addresses that an earlier process knew, unless this process has newer addresses.
     pub(super) fn remember(&self, known: KnownAddresses) {
         let mut names = self.lock();
         for (host, addresses) in known.into_iter().take(NAMES_MAX) {
@@ -158,9 +158,9 @@ impl Lookup {
         self.query.answer.clone().await
     }
 
-    /// Returns the last known addresses, if the lookup fails or takes longer than `patience`.
-    pub(super) async fn last(&self, patience: Duration) -> Option<Addresses> {
-        match timeout_at(self.query.started + patience, self.answer()).await {
+    /// Returns the last known addresses, if the lookup fails or takes longer than `timeout`.
+    pub(super) async fn last(&self, timeout: Duration) -> Option<Addresses> {
+        match timeout_at(self.query.started + timeout, self.answer()).await {
             Ok(Ok(_)) => None,
             Ok(Err(_)) | Err(_) => self.last.clone(),
         }

@@ -1,7 +1,7 @@
 //! The TLS settings of configured servers.
 //!
 //! Two source hosts may use the same server with different CA or client certificates. Requests of each host then use
-//! its own settings, on separate connections: a host that is `insecure` does not affect the others.
+//! its own settings, on separate connections: a host that is `insecure` does not affect other hosts.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -16,7 +16,7 @@ use crate::tls::LazyTls;
 pub(super) struct Servers {
     /// The settings for each server, except for hosts with different settings.
     common: HashMap<Origin, LazyTls>,
-    /// Each host with a valid rule, and its own settings if they differ from the common ones of its server.
+    /// Each host with a valid rule, and its own settings if they differ from the common settings of its server.
     hosts: BTreeMap<SourceHost, Option<(Origin, LazyTls)>>,
 }
 

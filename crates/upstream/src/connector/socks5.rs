@@ -1,7 +1,7 @@
 //! Opens a tunnel through a SOCKS5 proxy. Source: RFC 1928, and RFC 1929 for the login.
 //!
-//! As in Go's `net/http`, the proxy resolves names, and may not require the login in its URL. Neither hyper-util nor
-//! tokio-socks supports that, nor proxies with an empty password.
+//! As in Go's `net/http`, the proxy resolves names, and may choose not to ask for the login in its URL. Neither
+//! hyper-util nor tokio-socks supports that choice, or an empty password.
 
 use std::io;
 use std::net::IpAddr;

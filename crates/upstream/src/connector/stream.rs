@@ -12,16 +12,16 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
-/// Bytes read from the socket at once. By default rustls reads 4 KiB, and each read costs one or more wake-ups on the
-/// way to a client.
+/// Size of one read from the socket. By default rustls reads 4 KiB, and each read costs one or more wake-ups on the way
+/// to a client.
 const SOCKET_READ_BYTES: usize = 32 << 10;
 
 /// The transport of a connection: TCP, or TLS to a proxy.
-pub(super) type Line = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
+pub(super) type Socket = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
 
 /// Adds a read buffer to a transport, for TLS on top of it.
-pub(super) fn buffered<S: AsyncRead>(line: S) -> BufReader<S> {
-    BufReader::with_capacity(SOCKET_READ_BYTES, line)
+pub(super) fn buffered<S: AsyncRead>(socket: S) -> BufReader<S> {
+    BufReader::with_capacity(SOCKET_READ_BYTES, socket)
 }
 
 /// An open connection to a registry or a cache node.
@@ -33,20 +33,20 @@ pub struct Connection {
 
 #[derive(Debug)]
 enum Stream {
-    Plain(TokioIo<Line>),
-    Tls(Box<TokioIo<TlsStream<BufReader<Line>>>>),
+    Plain(TokioIo<Socket>),
+    Tls(Box<TokioIo<TlsStream<BufReader<Socket>>>>),
 }
 
 impl Connection {
     /// Creates a connection without TLS. `proxied` makes requests contain the complete URI, as proxies require.
-    pub(super) fn plain(line: Line, proxied: bool) -> Self {
+    pub(super) fn plain(socket: Socket, proxied: bool) -> Self {
         Self {
-            stream: Stream::Plain(TokioIo::new(line)),
+            stream: Stream::Plain(TokioIo::new(socket)),
             proxied,
         }
     }
 
-    pub(super) fn tls(tls: TlsStream<BufReader<Line>>) -> Self {
+    pub(super) fn tls(tls: TlsStream<BufReader<Socket>>) -> Self {
         Self {
             stream: Stream::Tls(Box::new(TokioIo::new(tls))),
             proxied: false,

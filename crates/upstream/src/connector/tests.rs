@@ -17,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const NAME: &str = "node-0.kuik.test";
 const CURRENT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 1));
 const OLD_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
@@ -64,7 +64,7 @@ impl Identity {
 }
 
 impl Fixture {
-    /// Creates a connector that trusts `identity`, and tries old addresses as soon as DNS does not respond at once.
+    /// Creates a connector that trusts `identity`, and tries old addresses as soon as DNS does not respond immediately.
     fn new(identity: &Identity, allowed: Destinations) -> Self {
         let (answers, script) = mpsc::channel();
         let script = Mutex::new(script);
@@ -80,13 +80,13 @@ impl Fixture {
         let shared = Shared {
             allowed,
             resolver: Resolver::new(resolve),
-            dns_patience: Some(Duration::ZERO),
+            dns_timeout: Some(Duration::ZERO),
             proxies: ProxyRules::default(),
             roots: Arc::default(),
             default_tls: LazyTls::ready(Arc::new(tls)),
-            tcp_timeout: PATIENCE,
+            tcp_timeout: TIMEOUT,
         };
-        let connector = Connector::new(shared, PATIENCE);
+        let connector = Connector::new(shared, TIMEOUT);
         Self { connector, answers }
     }
 
@@ -122,7 +122,7 @@ async fn the_last_known_address_is_used_while_dns_fails() {
     fixture.fail();
     fixture.connect("https", port).await.unwrap();
     // Now DNS does not respond at all. A connector with another timeout remembers the same addresses.
-    let patient = fixture.connector.with_timeout(2 * PATIENCE);
+    let patient = fixture.connector.with_timeout(2 * TIMEOUT);
     for mut connector in [fixture.connector.clone(), patient] {
         let uri = format!("https://{NAME}:{port}/").parse().unwrap();
         connector.call(uri).await.unwrap();
@@ -159,7 +159,7 @@ async fn the_tcp_timeout_is_shorter_than_the_timeout_for_all_steps() {
         fillers.push(filler.unwrap());
     }
     let uri = format!("https://{address}/").parse().unwrap();
-    let error = Connector::between_parts(None, PATIENCE).call(uri).await.unwrap_err();
+    let error = Connector::between_parts(None, TIMEOUT).call(uri).await.unwrap_err();
     assert!(matches!(error, ConnectError::Timeout(TCP_TIMEOUT_INTERNAL)), "{error}");
 }
 

@@ -21,7 +21,7 @@ use answers::Answers;
 pub(crate) use waits::RunningRequest;
 use waits::Waits;
 
-/// Maximum number of problems remembered at once. Beyond it, new ones are logged each time.
+/// Maximum number of remembered failures. At the limit, new failures are logged each time.
 const REMEMBERED_MAX: usize = 1024;
 /// Maximum number of causes logged for one outage: a registry behind several addresses may have a few.
 const CAUSES_MAX: usize = 4;

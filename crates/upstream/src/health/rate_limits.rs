@@ -67,8 +67,8 @@ impl Budget {
         Some(left.min(RETRY_AFTER_MAX))
     }
 
-    /// Records the response to a manifest request. One that succeeds without a count means that there is no limit: the
-    /// account is a paid one, or the image is sponsored.
+    /// Records the response to a manifest request. A successful response without a remaining count means that there is
+    /// no limit: the account is a paid one, or the image is sponsored.
     pub fn observe_manifest(&mut self, status: StatusCode, headers: &HeaderMap, now: Instant, wall_clock: SystemTime) {
         if status.is_success() {
             (self.limit, self.count) = (None, None);
@@ -115,8 +115,8 @@ impl Budgets {
             .unwrap_or_default()
     }
 
-    /// Returns true if the account's rate limit, or that it has none, is known. A challenge or a blob does not report
-    /// it.
+    /// Returns true if the account's rate limit is known, or it is known to have no limit. Challenges and blob
+    /// responses do not report the limit.
     pub(crate) fn know(&self, account: &Account) -> bool {
         let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
         accounts.get(account).is_some_and(|(_, budget)| budget.is_known)

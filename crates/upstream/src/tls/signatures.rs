@@ -61,7 +61,8 @@ static P521_SHA256: Ecdsa = Ecdsa {
     verify: p521,
 };
 
-/// The algorithms of one signature scheme. In TLS 1.2 it allows its hash with any curve; in TLS 1.3 only the first one.
+/// The algorithms of one signature scheme. TLS 1.2 allows the scheme's hash with any curve; TLS 1.3 uses only the first
+/// algorithm of the list.
 static SHA512: [Algorithm; 3] = [&P521_SHA512, &P384_SHA512, &P256_SHA512];
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {

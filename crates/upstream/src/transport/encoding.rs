@@ -1,9 +1,9 @@
 //! Decodes responses that are compressed although the request accepts only `identity`, as from an object store that
 //! stores them compressed.
 //!
-//! Documents that are read completely are always decoded. For blobs the digest decides: some stores label layers that
-//! are themselves compressed as compressed in transfer, and these must stay as they are. Long blobs are passed on
-//! unchanged.
+//! Documents that are read completely are always decoded. For blobs the digest decides: some object stores send a
+//! `Content-Encoding` for layers that are themselves compressed, and these layers must not be decoded. Long blobs are
+//! passed on unchanged.
 
 use std::io::{self, Read};
 use std::time::Duration;

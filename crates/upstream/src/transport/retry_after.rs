@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use http::HeaderMap;
 use http::header::RETRY_AFTER;
 
-/// Maximum wait; longer ones are shortened to it. Docker Hub's longest window is six hours, but a wrong value must not
+/// Maximum wait; longer waits are shortened to it. Docker Hub's longest window is six hours, but a wrong value must not
 /// block a registry for so long.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
 

@@ -10,7 +10,8 @@ use oci::Repository;
 /// The maximum is twice as many.
 const REMEMBERED_MIN: usize = 1024;
 
-/// The pages after entries of lists, by repository and entry. Losing one costs only some extra requests.
+/// Maps a repository and the last entry of a page to the address of the next page. Losing a cursor costs only some
+/// extra requests.
 #[derive(Debug)]
 pub(in crate::client) struct Cursors<T> {
     generations: Mutex<Generations<T>>,

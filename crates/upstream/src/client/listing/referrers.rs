@@ -56,7 +56,7 @@ impl RegistryClient {
     /// Fetches the referrers of a manifest: all of them, or those after the descriptor of `last`.
     ///
     /// Returns `None` if the registry does not support the referrers API: the caller may then look for the tag
-    /// `sha256-<hex>`, which replaces it. Only a registry that responded can give this result.
+    /// `sha256-<hex>`, which replaces it. An unreachable registry is an error, never `None`.
     ///
     /// # Errors
     /// [`UpstreamError`]; [`UpstreamError::NotFound`] if the registry reports that the repository is unknown.

@@ -4,8 +4,8 @@ use http::Uri;
 
 /// The current page of a list, and an earlier one to compare with.
 ///
-/// The earlier one is updated after 1, 2, 4, … pages. So any cycle is detected before the client has followed it four
-/// times (Brent's algorithm), and a page that links to itself is detected at once.
+/// The earlier page is updated after 1, 2, 4, … pages. So any cycle is detected before the client has followed it four
+/// times (Brent's algorithm), and a page that links to itself is detected immediately.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trail {
     current: Option<Uri>,

@@ -1,6 +1,7 @@
 //! The hosts that the client of an object store reaches directly, whatever `NO_PROXY` says.
 //!
-//! A proxy would ask its own metadata service, and would see the token of the pod. It does not know the Services of a cluster.
+//! Through an HTTP proxy, a request would reach the metadata service of the proxy's machine, and the proxy would see
+//! the pod's token. A proxy also cannot resolve the Services of the cluster.
 
 use crate::address::origin::Origin;
 use crate::address::{AddressRules, ForbiddenKind, parse_literal};
@@ -23,7 +24,7 @@ fn is_service(origin: &Origin) -> bool {
     let labels: Vec<&str> = origin.host().split('.').collect();
     match &labels[..] {
         [name] => parse_literal(name).is_none(),
-        // `NAME.NAMESPACE` looks like a domain of the internet, where stores use TLS.
+        // `NAME.NAMESPACE` looks like a domain of the internet, where object stores use TLS.
         [_, _] => !origin.is_https(),
         _ => labels.iter().skip(2).any(|label| *label == "svc"),
     }

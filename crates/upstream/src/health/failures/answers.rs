@@ -1,5 +1,5 @@
 //! Remembers when registries last responded for a repository: a failure that one cache node reports may be over if
-//! another one received a response since.
+//! another cache node has received a response since.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::REMEMBERED_FOR;
 
-/// Maximum number of remembered repositories. Beyond it, the one with the oldest response is evicted.
+/// Maximum number of remembered repositories. At the limit, the repository with the oldest response is evicted.
 const REPOSITORIES_MAX: usize = 256;
 
 #[derive(Debug, Default)]

@@ -77,7 +77,7 @@ async fn requests_of_clients_wait_until_the_known_end_of_a_rate_limit() {
 }
 
 #[tokio::test]
-async fn a_lasting_rate_limit_is_a_timeout_and_a_long_one_fails_at_once() {
+async fn a_lasting_rate_limit_is_a_timeout_and_a_long_one_fails_immediately() {
     let table = [(("x-none", "-"), true), (("ratelimit-remaining", "0;w=21600"), false)];
     for ((name, value), waits) in table {
         let registry = Server::start(move |_| reply(429).header(name, value)).await;
