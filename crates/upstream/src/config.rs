@@ -1,8 +1,8 @@
 //! The configuration for source registries: its file format, and the form that the client uses.
 //!
 //! [`RawUpstreamConfig`] is the file format (unknown keys are errors). [`RawUpstreamConfig::load`] reads the files that
-//! it names and returns an [`UpstreamConfig`] that needs no more checks, or an error that names key and host. Programs
-//! that must start use [`RawUpstreamConfig::load_tolerantly`].
+//! it names and returns an [`UpstreamConfig`] that needs no more checks, or an error that names key and host.
+//! Components that must start with any configuration use [`RawUpstreamConfig::load_tolerantly`].
 
 mod base_url;
 pub(crate) mod credential_state;
@@ -29,7 +29,7 @@ pub use credentials::{Credential, Credentials, CredentialsError};
 pub(crate) use hosts::find as find_host;
 pub(crate) use proxies::{Login, Protocol, Proxy};
 pub use proxies::{ProxyError, ProxyRules};
-pub use raw::{RawHostRule, RawUpstreamConfig, UpstreamSection};
+pub use raw::{RawHostRule, RawUpstreamConfig};
 pub use retry_policy::RetryPolicy;
 pub use shown::without_secrets;
 pub use timeouts::{CONNECT_TIMEOUT, HEADER_TIMEOUT, NO_PROGRESS_TIMEOUT, Patience};

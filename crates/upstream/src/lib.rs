@@ -26,7 +26,6 @@ mod connector;
 mod error;
 mod health;
 pub mod liveness;
-mod timestamp;
 mod tls;
 mod transport;
 
@@ -40,7 +39,7 @@ pub use client::{
 pub use config::{
     BaseUrl, BaseUrlError, CONNECT_TIMEOUT, ConfigError, Credential, Credentials, CredentialsError, HEADER_TIMEOUT,
     HostRule, NO_PROGRESS_TIMEOUT, Patience, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy,
-    UpstreamConfig, UpstreamSection,
+    UpstreamConfig,
 };
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses};
 pub use error::explanation::Diagnosis;

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 use crate::config::{Credential, Patience};
 use crate::error::{FailureStatus, Shown, Target, UpstreamError};
-use crate::timestamp::parse_rfc3339;
 use crate::transport::body;
 use crate::transport::encoding::document;
 use crate::transport::json;
@@ -31,7 +30,7 @@ const LIFETIME_MIN: Duration = Duration::from_secs(60);
 const SKEW: Duration = Duration::from_secs(10);
 /// Maximum lifetime of an anonymous token that replaces a rejected password, which may be corrected meanwhile.
 const FALLBACK_LIFETIME_MAX: Duration = Duration::from_secs(300);
-/// Maximum size of a response. Tokens contain lists of permissions; none seen is near this size.
+/// Maximum size of a response. Tokens contain lists of permissions, but known responses are far smaller.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The `client_id` that OAuth servers require.
 const CLIENT_ID: &str = "kube-image-keeper";
@@ -85,7 +84,7 @@ struct TokenResponse {
 pub(super) async fn fetch(transport: Transport, key: TokenKey, patience: Patience) -> Result<Token, UpstreamError> {
     match request_token(&transport, &key, &patience).await {
         Err(UpstreamError::Denied { target, status, .. }) if key.credential.is_some() => {
-            // Not the query, which may contain a key.
+            // The log omits the query, which may contain a key.
             let realm = key.realm.authority().map(Authority::as_str);
             tracing::warn!(realm, scope = %key.scope, status, "token server rejected credentials");
             let denied = UpstreamError::Denied {
@@ -176,8 +175,8 @@ fn refresh_request(key: &TokenKey, refresh: &str) -> Option<Outgoing> {
     Some(outgoing)
 }
 
-/// Returns the realm with its own query and ours. A scope of several parts becomes several parameters, as Docker sends
-/// it.
+/// Returns the realm with its own query, followed by the parameters of the token request. A scope of several parts
+/// becomes several parameters, as Docker sends it.
 fn query_uri(key: &TokenKey) -> Option<Uri> {
     let service = key.service.iter().map(|service| ("service", service.as_str()));
     let scopes = key
@@ -226,7 +225,8 @@ fn parse(json: &[u8], now: Instant, wall_clock: SystemTime) -> Option<Token> {
 
 /// Returns the age of the token; `None` if the two clocks differ too much to tell.
 fn age(issued_at: Option<&str>, wall_clock: SystemTime) -> Option<Duration> {
-    wall_clock.duration_since(parse_rfc3339(issued_at?)?).ok()
+    let issued_at: jiff::Timestamp = issued_at?.parse().ok()?;
+    wall_clock.duration_since(issued_at.into()).ok()
 }
 
 #[cfg(test)]
@@ -274,6 +274,25 @@ mod tests {
         ];
         for (json, expected) in table {
             assert_eq!(lifetime(json), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn issue_times_are_parsed_with_leap_years_and_offsets() {
+        let table = [
+            ("1970-01-01T00:00:00Z", Some(0)),
+            ("2000-03-01T00:00:00Z", Some(951_868_800)),
+            ("2024-02-29T23:59:59Z", Some(1_709_251_199)),
+            ("2024-02-29 23:59:59.000000000z", Some(1_709_251_199)),
+            ("2024-01-02T07:00:00-05:00", Some(1_704_196_800)),
+            ("2024-13-02T07:00:00Z", None),
+            ("2024-01-02", None),
+            ("é", None),
+        ];
+        let now = Duration::from_secs(2_000_000_000);
+        for (text, expected) in table {
+            let age = age(Some(text), SystemTime::UNIX_EPOCH + now);
+            assert_eq!(age.map(|age| (now - age).as_secs()), expected, "{text}");
         }
     }
 
