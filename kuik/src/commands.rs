@@ -36,7 +36,7 @@ pub(crate) enum Command {
     /// Run a cluster of cache nodes and a proxy on this machine
     Up(up::args::UpArguments),
     /// Show the nodes, the leader, missing replicas and current downloads of a running cluster
-    Status(QueryArguments),
+    Status(status::StatusArguments),
     /// List the cached images of a running cluster
     Images(QueryArguments),
     /// Show whether an image is cached, on which nodes, where each blob came from, and why

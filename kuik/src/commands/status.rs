@@ -1,10 +1,12 @@
 //! `kuik status`: members, leader, lag, replicas and running fills, merged from the reports of all reachable nodes.
 
+mod jobs;
 mod object_store;
 mod view;
 
 use std::collections::BTreeSet;
 
+use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use proto::object_store::ObjectStoreStatus;
@@ -19,6 +21,16 @@ use crate::local::cluster::Cluster;
 use crate::local::port_owner::PortOwner;
 use crate::output::text::Environment;
 use crate::target::query::{self, Answer, RunningCluster};
+
+/// The arguments of `kuik status`.
+#[derive(Debug, Args)]
+pub(crate) struct StatusArguments {
+    #[command(flatten)]
+    query: QueryArguments,
+    /// List all background jobs of the cache nodes, not only the failing jobs
+    #[arg(long)]
+    jobs: bool,
+}
 
 /// The merged status of the cluster. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -52,6 +64,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) warnings: Vec<String>,
     #[serde(skip)]
     pub(crate) environment: Environment,
+    #[serde(skip)]
+    pub(crate) lists_all_jobs: bool,
 }
 
 /// Sums of the replicas on all nodes.
@@ -102,12 +116,14 @@ pub(crate) struct FillStatus {
     pub(crate) progress: FillProgress,
 }
 
-pub(crate) async fn run(arguments: QueryArguments) -> Result<Ended, Failure> {
+pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
+    let (arguments, lists_all_jobs) = (arguments.query, arguments.jobs);
     let cluster = RunningCluster::find(&arguments.cluster)
         .await
         .map_err(Failure::failed)?;
     let mut status = merge(cluster.ask("/status").await.map_err(Failure::failed)?);
     status.environment = cluster.environment();
+    status.lists_all_jobs = lists_all_jobs;
     if let Some(cluster) = cluster.local() {
         status.find_processes(cluster);
     }
@@ -183,6 +199,7 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
         fills: fills(&answers),
         warnings: warnings(&statuses),
         environment: Environment::default(),
+        lists_all_jobs: false,
         nodes: answers
             .into_iter()
             .map(|answer| member(answer, last_log_index).with_volume(&lost_volumes))

@@ -1,6 +1,7 @@
 //! Tests of how the reports of several nodes are merged.
 
 use proto::report::{BlobCount, DiskSpace, ScrubStatus};
+use proto::worker::{WorkerFailure, WorkerState, WorkerStatus};
 
 use super::*;
 use crate::admin_client::RequestError;
@@ -490,4 +491,43 @@ fn replicas_are_not_called_complete_while_a_node_counts_them() {
 
     assert_eq!((status.replicas.complete, status.failure_tolerance), (false, Some(0)));
     assert!(status.to_string().contains("replicas      being counted,"), "{status}");
+}
+
+#[test]
+fn job_that_keeps_failing_is_listed_and_the_others_only_on_request() {
+    let job = |name: &str, failing_s: Option<u64>| WorkerStatus {
+        name: name.to_owned(),
+        state: WorkerState::Idle,
+        since_ms_ago: 1000,
+        failure: failing_s.map(|seconds| WorkerFailure {
+            error: "the replicated state is unreadable".to_owned(),
+            since_ms_ago: seconds * 1000,
+        }),
+    };
+    let workers = vec![job("scrub", None), job("layout", Some(2)), job("uploads", Some(300))];
+    let mut status = merge(vec![answer(NodeStatus {
+        workers,
+        ..node_status(0)
+    })]);
+    let text = status.to_string();
+    assert!(text.contains("jobs          1 failing"), "{text}");
+    let row = text.lines().find(|line| line.starts_with("uploads")).unwrap();
+    let words: Vec<_> = row.split_whitespace().collect();
+    assert_eq!(
+        words.join(" "),
+        "uploads node-0 failing 5 min the replicated state is unreadable"
+    );
+    assert!(!text.contains("scrub") && !text.contains("layout"), "{text}");
+
+    status.lists_all_jobs = true;
+    assert!(
+        status
+            .to_string()
+            .lines()
+            .any(|line| line.starts_with("scrub") && line.contains("idle"))
+    );
+    assert!(
+        !merge(vec![answer(node_status(0))]).to_string().contains("jobs"),
+        "an earlier release"
+    );
 }

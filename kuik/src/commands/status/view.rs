@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::report::{LostVolume, NO_QUORUM, NodeStatus, Role};
 
-use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, object_store};
+use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, jobs, object_store};
 use crate::output::text::{RECOVER_ADVICE, Table, advice, age, failure, short_digest, size, source_name};
 
 impl fmt::Display for ClusterStatus {
@@ -47,6 +47,9 @@ impl fmt::Display for ClusterStatus {
                  deletes them immediately"
             )?;
         }
+        if let Some(summary) = jobs::summary(&self.nodes) {
+            writeln!(f, "jobs          {summary}")?;
+        }
         let mut nodes = Table::new([
             "NODE",
             "PID",
@@ -63,6 +66,9 @@ impl fmt::Display for ClusterStatus {
         ]);
         self.nodes.iter().for_each(|node| node.add_to(&mut nodes));
         write!(f, "\n{nodes}")?;
+        if let Some(jobs) = jobs::table(&self.nodes, self.lists_all_jobs) {
+            write!(f, "\n{jobs}")?;
+        }
         if !self.sources.is_empty() {
             writeln!(f, "\nSOURCE REGISTRIES")?;
         }
