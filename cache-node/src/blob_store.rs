@@ -4,7 +4,7 @@
 //! again. Adapters: [`local`] files and memory for tests; one test suite (`suite.rs`) runs against both.
 //! The blob store does not know whether a blob is present, condemned or lost for the cluster: the replicated log does.
 
-mod changed_copies;
+mod changed_replicas;
 mod checksum;
 pub(crate) mod disk;
 mod error;
@@ -56,7 +56,7 @@ impl fmt::Display for BlobKey {
 
 /// A text that is not a [`BlobKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not the name of a stored copy")]
+#[error("not the name of a replica")]
 pub struct InvalidBlobKey;
 
 impl FromStr for BlobKey {
@@ -163,7 +163,7 @@ pub(crate) trait BlobStore: Send + Sync + 'static {
 
     /// Returns the blobs for which a replica was added or removed since the last call, for any reason. `None` if there
     /// were too many to track, so any blob may have changed. There is only one caller, which checks these blobs.
-    fn take_changed_copies(&self) -> Option<BTreeSet<Digest>>;
+    fn take_changed_replicas(&self) -> Option<BTreeSet<Digest>>;
 
     async fn space(&self) -> Result<Space, StoreError>;
 
@@ -171,7 +171,7 @@ pub(crate) trait BlobStore: Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`BlobStore::space`].
-    async fn has_room(&self, bytes: u64) -> Result<bool, StoreError> {
+    async fn has_space(&self, bytes: u64) -> Result<bool, StoreError> {
         Ok(self.space().await?.free_bytes >= bytes)
     }
 }

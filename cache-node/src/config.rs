@@ -25,7 +25,7 @@ use crate::peers::{AddressPattern, PeerAddress};
 use crate::pull::freshness::FreshnessPolicies;
 
 /// Default number of replicas of each blob. A smaller cluster has one replica per node.
-pub(crate) const COPIES_DEFAULT: u8 = 3;
+pub(crate) const REPLICAS_DEFAULT: u8 = 3;
 /// Default rate for copying blobs between cache nodes. It leaves more than half of a 1 Gb/s link to pulls, and copies
 /// 300 GB in 100 minutes.
 const COPY_BYTES_PER_SECOND_DEFAULT: NonZeroU64 = NonZeroU64::new(50_000_000).expect("not zero");
@@ -195,7 +195,7 @@ struct RawConfig {
 }
 
 fn copies_default() -> u8 {
-    COPIES_DEFAULT
+    REPLICAS_DEFAULT
 }
 
 impl Config {
@@ -220,7 +220,7 @@ impl Config {
 
     /// Returns the longest timeouts for a source, so that a node that fetches through this node does not time out
     /// first.
-    pub fn source_patience(&self) -> Patience {
+    pub fn source_timeouts(&self) -> Patience {
         self.upstream.patience.or_longer(&Patience {
             headers: self.fill.first_byte,
             no_progress: self.fill.no_progress,
@@ -347,7 +347,7 @@ fn trailing_number(name: &str) -> Option<u32> {
 fn check_peers(peers: &[PeerAddress], own: u32) -> Result<(), ConfigError> {
     let invalid = |reason: String| Err(ConfigError::Value { key: "peers", reason });
     if peers.len() > PEERS_MAX {
-        return invalid(format!("{} listed, at most {PEERS_MAX} make sense", peers.len()));
+        return invalid(format!("{} listed, at most {PEERS_MAX} are allowed", peers.len()));
     }
     let ordinals: BTreeSet<_> = peers.iter().map(|peer| peer.ordinal).collect();
     if ordinals.len() != peers.len() {

@@ -238,7 +238,7 @@ impl Fills {
             },
             None => plan,
         };
-        if plan.sources.has_registry() && !plan.sources.has_copies() {
+        if plan.sources.has_registry() && !plan.sources.has_replicas() {
             self.shared.check_host_limit(&flights, &plan.repository.host)?;
         }
         let slot = Arc::clone(&self.shared.slots).try_acquire_owned();

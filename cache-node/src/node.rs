@@ -33,7 +33,7 @@ use crate::config::Config;
 use crate::object_store;
 use crate::peers::PeerUrlError;
 use crate::pull::blobs::Blobs;
-use crate::replicas::extra::OwnCopies;
+use crate::replicas::extra::OwnReplicas;
 
 use crate::membership::catch_up::{self, CatchUp};
 use crate::membership::state_machine::Event;
@@ -99,7 +99,7 @@ pub enum StartError {
 #[derive(Clone, Default)]
 struct Member {
     blobs: Arc<OnceLock<Arc<Blobs>>>,
-    copies: Arc<OnceLock<Arc<OwnCopies>>>,
+    copies: Arc<OnceLock<Arc<OwnReplicas>>>,
     reports: Arc<OnceLock<Arc<RedactedReports>>>,
     control: Arc<OnceLock<Arc<ControlParts>>>,
 }
@@ -141,7 +141,7 @@ pub async fn start(
     );
 
     let usage = Usage::new(config.quota_bytes);
-    disk::make_room_to_start(&config.data_dir, &usage);
+    disk::free_space_to_start(&config.data_dir, &usage);
     let directory = DataDir::open(&config.data_dir).map_err(StartError::DataDir)?;
     catch_up::mark_if_empty(&directory, &config.data_dir);
     let log_disk = LogDisk::default();
@@ -271,7 +271,7 @@ impl Starting {
         client_listener: Option<tokio::net::TcpListener>,
     ) {
         let tasks = self.shutdown.tasks(Phase::Serve);
-        let limits = Limits::with_answers_after(self.config.source_patience().manifest_behind(2));
+        let limits = Limits::with_answers_after(self.config.source_timeouts().manifest_behind(2));
         let limits = self.descriptors.bound_connections(limits);
         let mut server = Server::new(Arc::clone(&registry)).limits(limits.clone()).routes(routes);
         if let Some(tls) = &self.tls {

@@ -45,7 +45,7 @@ use crate::images::merge::MergeError;
 use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
-use crate::replicas::extra::{ExtraCopies, OwnCopies};
+use crate::replicas::extra::{ExtraReplicas, OwnReplicas};
 use crate::worker::{WorkerError, Workers};
 pub(crate) use lease::{OtherOwner, claim_if_new};
 
@@ -64,8 +64,8 @@ pub(crate) struct ObjectParts {
     pub provenance: Arc<Provenance>,
     pub read_times: Arc<ReadTimes>,
     pub generations: Arc<Generations>,
-    pub own_copies: Arc<OwnCopies>,
-    pub extra_copies: Arc<ExtraCopies>,
+    pub own_replicas: Arc<OwnReplicas>,
+    pub extra_copies: Arc<ExtraReplicas>,
     /// A saved state is unpacked here before it is merged.
     pub data_dir: PathBuf,
 }
@@ -94,9 +94,9 @@ enum ObjectError {
     Write(#[from] raft::WriteError),
     #[error("record a change")]
     Rejected(#[from] Rejected),
-    #[error("look for copies on this disk")]
+    #[error("list the replicas on this disk")]
     Disk(#[from] StoreError),
-    #[error("read a copy on this disk")]
+    #[error("read a replica on this disk")]
     Copy(#[from] crate::blob_store::ReadError),
     #[error("write the state")]
     Save(#[source] io::Error),
@@ -157,7 +157,7 @@ impl Objects {
     pub(crate) async fn bytes_per_disk(&self, object_bytes: u64) -> Result<(u64, u64), StoreError> {
         let (peers, store) = (self.parts.peers.view(), &self.parts.store);
         let (n_nodes, space) = (peers.others().count() as u64 + 1, store.space().await?);
-        let needed = object_bytes.saturating_mul(n_nodes.min(peers.copies_max().get().into())) / n_nodes;
+        let needed = object_bytes.saturating_mul(n_nodes.min(peers.replicas_max().get().into())) / n_nodes;
         let reserve = Thresholds::of(space.total_bytes).low_bytes;
         // The replicas on this disk count toward the needed bytes, unless they still wait for their upload.
         let reusable_bytes = if self.may_lack_uploads() {

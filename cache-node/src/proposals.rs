@@ -45,7 +45,7 @@ const OLD_AFTER_MS: u64 = 30_000;
 
 /// The replicas on this disk, some of which may be about to be deleted.
 #[async_trait]
-pub(crate) trait StoredCopies: Send + Sync {
+pub(crate) trait StoredReplicas: Send + Sync {
     /// Protects the replica of this blob from deletion, because a record will name it. Returns whether the replica
     /// exists.
     async fn claim(&self, digest: &Digest) -> bool;
@@ -69,7 +69,7 @@ struct Writer {
     tasks: TaskSet,
     stop: CancellationToken,
     has_lost_blob: Arc<AtomicBool>,
-    copies: Arc<OnceLock<Arc<dyn StoredCopies>>>,
+    copies: Arc<OnceLock<Arc<dyn StoredReplicas>>>,
 }
 
 /// A proposal, and the time when it was queued.
@@ -126,7 +126,7 @@ impl Proposals {
     }
 
     /// Sets the replicas that proposals of blobs refer to. Must be called before the first such proposal.
-    pub(crate) fn set_copies(&self, copies: Arc<dyn StoredCopies>) {
+    pub(crate) fn set_replicas(&self, copies: Arc<dyn StoredReplicas>) {
         // It is called once, when the node starts.
         self.writer.copies.set(copies).ok();
     }
@@ -166,7 +166,7 @@ impl Writer {
             let command = match self.prepared(command).await {
                 Ok(Some(command)) => command,
                 Ok(None) => {
-                    tracing::debug!(command = name, "proposal dropped, the copy is gone");
+                    tracing::debug!(command = name, "proposal dropped, the replica is gone");
                     return;
                 }
                 Err(error) => {

@@ -6,7 +6,7 @@ use distribution::{CacheIndex, Client, RequestContext};
 pub(crate) use distribution::{Hops, Urgency};
 
 /// The timeout for a client that can try the next host of its mirror list. containerd itself has none.
-pub(crate) const NEXT_HOST_PATIENCE: Duration = Duration::from_secs(3);
+pub(crate) const NEXT_HOST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The limits that a request sets for this node: which servers it may contact, and how long it may wait.
 #[derive(Debug, Clone, Copy)]

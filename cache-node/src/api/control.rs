@@ -26,11 +26,11 @@ use crate::access::granting::{Granting, OfferedCredential};
 use crate::access::provisional_node_access::ProvisionalNodeAccess;
 use crate::access::role::role_of;
 use crate::images::desired::status_log::{ImageStatusLog, WatchCursor};
-use crate::images::gc::collector::CollectionRequests;
+use crate::images::gc::collector::GcRequests;
 use crate::membership::restart_order::RestartOrder;
 use crate::peers::{Peers, node_list};
 use crate::pull::tags::Tags;
-use crate::replicas::extra::ExtraCopies;
+use crate::replicas::extra::ExtraReplicas;
 use desired::Changes;
 use wire::{REFERENCES_MAX, grant_status, parse_reference, parse_references, parse_repository};
 
@@ -50,8 +50,8 @@ pub(crate) struct ControlParts {
     pub(crate) provisional_access: Arc<ProvisionalNodeAccess>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) restart_order: Arc<RestartOrder>,
-    pub(crate) collections: CollectionRequests,
-    pub(crate) extra_copies: Arc<ExtraCopies>,
+    pub(crate) gc_requests: GcRequests,
+    pub(crate) extra_copies: Arc<ExtraReplicas>,
 }
 
 /// Serves the controller and the webhook.
@@ -211,7 +211,7 @@ impl pb::control_server::Control for ControlApi {
             bad_copies: parts.reports.bad_copies(),
             shortage: parts.reports.shortage().map(Into::into),
             scrub: parts.reports.scrub_progress(),
-            kept_removed_images: parts.collections.n_kept_longer(),
+            kept_removed_images: parts.gc_requests.n_kept_longer(),
             object_store_problem: parts.reports.store_problem().unwrap_or_default(),
             images_with_bad_objects: parts.reports.images_with_bad_objects(),
             ..list.into()

@@ -93,14 +93,14 @@ impl Default for Answers {
 struct Gauges {
     blobs: Gauge,
     blob_bytes: Gauge,
-    copies_expected: Gauge,
-    copies_missing: Gauge,
-    copies_missing_bytes: Gauge,
-    extra_copies_bytes: Gauge,
+    replicas_expected: Gauge,
+    replicas_missing: Gauge,
+    replicas_missing_bytes: Gauge,
+    extra_replicas_bytes: Gauge,
     fills: Gauge,
     disk_free_bytes: Gauge,
     disk_total_bytes: Gauge,
-    room_missing_bytes: Gauge,
+    space_missing_bytes: Gauge,
     failure_tolerance: Gauge,
     scrub_checked_percent: Gauge,
     scrub_overdue: Gauge,
@@ -117,14 +117,14 @@ impl Gauges {
         Self {
             blobs: gauge!("kube_image_keeper_node_blobs"),
             blob_bytes: gauge!("kube_image_keeper_node_blob_bytes"),
-            copies_expected: gauge!("kube_image_keeper_node_copies_expected"),
-            copies_missing: gauge!("kube_image_keeper_node_copies_missing"),
-            copies_missing_bytes: gauge!("kube_image_keeper_node_copies_missing_bytes"),
-            extra_copies_bytes: gauge!("kube_image_keeper_node_extra_copies_bytes"),
+            replicas_expected: gauge!("kube_image_keeper_node_copies_expected"),
+            replicas_missing: gauge!("kube_image_keeper_node_copies_missing"),
+            replicas_missing_bytes: gauge!("kube_image_keeper_node_copies_missing_bytes"),
+            extra_replicas_bytes: gauge!("kube_image_keeper_node_extra_copies_bytes"),
             fills: gauge!("kube_image_keeper_node_fills_in_flight"),
             disk_free_bytes: gauge!("kube_image_keeper_node_disk_free_bytes"),
             disk_total_bytes: gauge!("kube_image_keeper_node_disk_total_bytes"),
-            room_missing_bytes: gauge!("kube_image_keeper_node_room_missing_bytes"),
+            space_missing_bytes: gauge!("kube_image_keeper_node_room_missing_bytes"),
             failure_tolerance: gauge!("kube_image_keeper_node_failure_tolerance"),
             scrub_checked_percent: gauge!("kube_image_keeper_node_scrub_checked_percent"),
             scrub_overdue: gauge!("kube_image_keeper_node_scrub_overdue"),
@@ -143,16 +143,16 @@ impl Gauges {
     fn set(&self, status: &NodeStatus, problems: &[Problem]) {
         self.blobs.set(status.blobs.count as f64);
         self.blob_bytes.set(status.blobs.bytes as f64);
-        self.copies_expected.set(status.copies.expected as f64);
-        self.copies_missing.set(status.copies.missing as f64);
-        self.copies_missing_bytes.set(status.copies.missing_bytes as f64);
-        self.extra_copies_bytes
+        self.replicas_expected.set(status.copies.expected as f64);
+        self.replicas_missing.set(status.copies.missing as f64);
+        self.replicas_missing_bytes.set(status.copies.missing_bytes as f64);
+        self.extra_replicas_bytes
             .set(status.extra_copies.unwrap_or_default().bytes as f64);
         self.fills.set(status.fills.len() as f64);
         self.disk_free_bytes.set(status.disk.free_bytes as f64);
         self.disk_total_bytes.set(status.disk.total_bytes as f64);
         let shortage = status.shortage.as_ref();
-        self.room_missing_bytes
+        self.space_missing_bytes
             .set(shortage.map_or(0, |shortage| shortage.missing_bytes) as f64);
         self.failure_tolerance
             .set(f64::from(status.failure_tolerance.unwrap_or(0)));

@@ -50,7 +50,7 @@ pub(super) async fn change(
             check_take_over(objects, store.map(|store| store.home)).await?;
         }
         if let Some(store) = store.filter(|store| store.home == BlobHome::Store && after.is_some()) {
-            check_room(objects, store.object_bytes).await?;
+            check_space(objects, store.object_bytes).await?;
         }
     }
     let command = Command::SetObjectStore(SetObjectStore {
@@ -90,7 +90,7 @@ async fn check_take_over(objects: &Objects, home: Option<BlobHome>) -> Result<()
 }
 
 /// Checks that the blobs fit on the disks. Full disks would make the leader evict images, also from the object store.
-async fn check_room(objects: Option<&Objects>, object_bytes: u64) -> Result<(), Status> {
+async fn check_space(objects: Option<&Objects>, object_bytes: u64) -> Result<(), Status> {
     let Some(objects) = objects else {
         let reason = "only the object store has some blobs, and it is not configured. Configure it again; or add --force, \
                       and lose the images that their sources do not have either";

@@ -17,11 +17,11 @@ use tonic::{Request, Response, Status};
 
 use super::control::ControlParts;
 use super::{object_store, pin_and_remove};
-use crate::images::gc::collector::RoomRequest;
+use crate::images::gc::collector::EvictionRequest;
 use crate::membership::feature_level::{self, NotRaised};
 use crate::membership::restart_order::{Answer, Boot, Question};
 use crate::pull::blobs::{Blobs, FetchOutcome};
-use crate::replicas::extra::OwnCopies;
+use crate::replicas::extra::OwnReplicas;
 use crate::replicas::placement::LayoutId;
 
 /// Maximum number of blobs in one request. An image has some 130 layers at most.
@@ -30,7 +30,7 @@ const BLOBS_MAX: usize = 2048;
 /// Serves other cache nodes.
 pub(crate) struct PeerApi {
     blobs: Arc<OnceLock<Arc<Blobs>>>,
-    copies: Arc<OnceLock<Arc<OwnCopies>>>,
+    copies: Arc<OnceLock<Arc<OwnReplicas>>>,
     control: Arc<OnceLock<Arc<ControlParts>>>,
 }
 
@@ -38,7 +38,7 @@ impl PeerApi {
     /// Creates the service. It returns `UNAVAILABLE` until the parts are set.
     pub(crate) fn new(
         blobs: Arc<OnceLock<Arc<Blobs>>>,
-        copies: Arc<OnceLock<Arc<OwnCopies>>>,
+        copies: Arc<OnceLock<Arc<OwnReplicas>>>,
         control: Arc<OnceLock<Arc<ControlParts>>>,
     ) -> Self {
         Self { blobs, copies, control }
@@ -48,7 +48,7 @@ impl PeerApi {
         self.blobs.get().ok_or_else(no_member)
     }
 
-    fn copies(&self) -> Result<&Arc<OwnCopies>, Status> {
+    fn copies(&self) -> Result<&Arc<OwnReplicas>, Status> {
         self.copies.get().ok_or_else(no_member)
     }
 }
@@ -158,12 +158,12 @@ impl Peer for PeerApi {
     async fn request_room(&self, request: Request<RequestRoomRequest>) -> Result<Response<RequestRoomReply>, Status> {
         let parts = self.control.get().ok_or_else(no_member)?;
         let request = request.into_inner();
-        let room = RoomRequest {
+        let room = EvictionRequest {
             missing_bytes: request.missing_bytes,
             blob_bytes: request.blob_bytes,
             spare_bytes: request.spare_bytes.unwrap_or(u64::MAX),
         };
-        let is_postponed = !parts.collections.note_short(request.ordinal, room, request.is_idle);
+        let is_postponed = !parts.gc_requests.note_short(request.ordinal, room, request.is_idle);
         Ok(Response::new(RequestRoomReply { is_postponed }))
     }
 

@@ -82,7 +82,7 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         }
     }
     if request.collect
-        && let Some(collected) = parts.collections.remove_now().await
+        && let Some(collected) = parts.gc_requests.remove_now().await
     {
         (reply.n_collected, reply.collected_bytes) = (Some(collected.n_images), collected.bytes);
     }

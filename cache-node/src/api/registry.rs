@@ -24,7 +24,7 @@ use crate::pull::listings::Listings;
 use crate::pull::manifests::Manifests;
 use crate::pull::referrers::{Referrers, ReferrersRequest};
 use crate::pull::tags::Tags;
-use crate::request::{NEXT_HOST_PATIENCE, RequestScope, Urgency};
+use crate::request::{NEXT_HOST_TIMEOUT, RequestScope, Urgency};
 
 /// The registry API of this cache node.
 pub(crate) struct Registry {
@@ -164,7 +164,7 @@ async fn within_client_timeout<T>(
     if !request.has_next_host {
         return answer.await;
     }
-    match timeout(NEXT_HOST_PATIENCE, answer).await {
+    match timeout(NEXT_HOST_TIMEOUT, answer).await {
         Ok(answer) => answer,
         Err(_) => Err(PullError::unavailable("not cached yet, try the next host")),
     }

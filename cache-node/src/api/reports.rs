@@ -31,12 +31,12 @@ use crate::blob_store::disk::{DiskState, Fullness};
 use crate::blob_store::provenance::Provenance;
 use crate::clock::milliseconds;
 use crate::images::desired::status_log::ImageStatusLog;
-use crate::images::gc::collector::CollectionRequests;
+use crate::images::gc::collector::GcRequests;
 use crate::object_store::{self, Objects};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::pull::manifests::Manifests;
-use crate::replicas::repair::Sweeps;
+use crate::replicas::repair::ReplicaScans;
 use crate::replicas::scrub::Scrub;
 use crate::sources::Sources;
 use crate::worker::Workers;
@@ -67,13 +67,13 @@ pub(crate) struct ReportParts {
     /// The source registries, and which of them are unavailable.
     pub sources: Arc<Sources>,
     /// The counts of the last disk scan.
-    pub inventory: Sweeps,
+    pub inventory: ReplicaScans,
     /// The scrub, which checks all replicas periodically; `None` if it is disabled.
     pub scrub: Option<Scrub>,
     /// The tasks of the object store; `None` if this node has none.
     pub objects: Option<Arc<Objects>>,
     /// The garbage collection.
-    pub collections: CollectionRequests,
+    pub gc_requests: GcRequests,
     /// Whether the disk is full or hangs.
     pub disk: watch::Receiver<DiskState>,
     /// The status of each desired image.
@@ -164,7 +164,7 @@ impl Reports {
             lost_volumes: self.lost_volumes.current(),
             scrub: self.parts.scrub.as_ref().map(Scrub::status),
             shortage: shortage.filter(|shortage| shortage.waiting_count > 0),
-            kept_removed_images: Some(self.parts.collections.n_kept_longer()).filter(|n_images| *n_images > 0),
+            kept_removed_images: Some(self.parts.gc_requests.n_kept_longer()).filter(|n_images| *n_images > 0),
             object_store: self.object_store(),
             workers: self.parts.workers.status(),
         };
@@ -181,7 +181,7 @@ impl Reports {
                     .get(&node)
                     .is_some_and(|info| peers.is_up_at(&info.address))
         };
-        failure_tolerance::compute(raft, is_up, self.parts.status_log.fewest_copies())
+        failure_tolerance::compute(raft, is_up, self.parts.status_log.fewest_replicas())
     }
 
     /// Returns the reason if this node's disk is so full that the node records nothing.

@@ -51,7 +51,7 @@ impl DiskState {
 
 /// Removes the ballast file if the volume is so full that the databases could not be opened. Blocks.
 /// Also measures the blobs for `usage`, as the blob store does not count them yet.
-pub(crate) fn make_room_to_start(data_dir: &Path, usage: &Usage) {
+pub(crate) fn free_space_to_start(data_dir: &Path, usage: &Usage) {
     if let Err(error) = usage.measure_all(data_dir) {
         tracing::warn!(%error, "data directory size unknown");
     }

@@ -152,7 +152,7 @@ impl BlobStore for LocalBlobStore {
         (!self.shared.read_breaker.is_open()).then(|| self.shared.index.token())
     }
 
-    fn take_changed_copies(&self) -> Option<BTreeSet<Digest>> {
+    fn take_changed_replicas(&self) -> Option<BTreeSet<Digest>> {
         self.shared.index.take_changed()
     }
 
@@ -163,12 +163,12 @@ impl BlobStore for LocalBlobStore {
         measured.unwrap_or_else(|error| Err(StoreError::new("measure", at, error)))
     }
 
-    async fn has_room(&self, bytes: u64) -> Result<bool, StoreError> {
-        let has_room = self.space().await?.free_bytes >= bytes;
-        if !has_room {
+    async fn has_space(&self, bytes: u64) -> Result<bool, StoreError> {
+        let has_space = self.space().await?.free_bytes >= bytes;
+        if !has_space {
             self.shared.budget.note_refusal(bytes);
         }
-        Ok(has_room)
+        Ok(has_space)
     }
 }
 

@@ -12,7 +12,7 @@ use futures::stream;
 use oci::{Digest, DigestMismatch, Verifier};
 use proto::report::BlobCount;
 
-use super::changed_copies::ChangedCopies;
+use super::changed_replicas::ChangedReplicas;
 use super::checksum::{ChunkSum, GrowingSums};
 use super::{
     BlobKey, BlobReader, BlobStat, BlobStore, BlobWriter, ByteStream, CHUNK_BYTES, ReadError, Space, StoreError,
@@ -32,7 +32,7 @@ struct State {
     /// Number of removed blobs.
     n_removed: u64,
     n_quarantined: u64,
-    changed: ChangedCopies,
+    changed: ChangedReplicas,
 }
 
 /// Bytes of a committed or unfinished blob, with their checksums.
@@ -78,7 +78,7 @@ impl State {
         }
     }
 
-    fn check_room(&self, bytes: u64) -> Result<(), WriteError> {
+    fn check_space(&self, bytes: u64) -> Result<(), WriteError> {
         let free_bytes = self.space().free_bytes;
         if bytes > free_bytes {
             let path = PathBuf::from("memory");
@@ -119,7 +119,7 @@ impl BlobStore for MemoryBlobStore {
 
     async fn begin_write(&self, key: &BlobKey, expected_bytes: Option<u64>) -> Result<Box<dyn BlobWriter>, WriteError> {
         let verifier = key.digest.verifier()?;
-        self.lock().check_room(expected_bytes.unwrap_or(0))?;
+        self.lock().check_space(expected_bytes.unwrap_or(0))?;
         Ok(Box::new(MemoryWriter {
             store: self.clone(),
             key: key.clone(),
@@ -162,7 +162,7 @@ impl BlobStore for MemoryBlobStore {
         Some(self.lock().n_removed)
     }
 
-    fn take_changed_copies(&self) -> Option<BTreeSet<Digest>> {
+    fn take_changed_replicas(&self) -> Option<BTreeSet<Digest>> {
         self.lock().changed.take()
     }
 
@@ -259,7 +259,7 @@ impl BlobWriter for MemoryWriter {
         }
         let more: u64 = batch.iter().map(|bytes| bytes.len() as u64).sum();
         let stored = self.content().bytes.len() as u64;
-        self.store.lock().check_room(stored + more)?;
+        self.store.lock().check_space(stored + more)?;
         let mut content = self.content();
         for bytes in &batch {
             content.bytes.extend_from_slice(bytes);
@@ -292,7 +292,7 @@ impl VerifiedBlob for MemoryWriter {
     async fn commit(self: Box<Self>) -> Result<BlobStat, WriteError> {
         let content = Arc::new(self.content().clone());
         let mut state = self.store.lock();
-        state.check_room(content.bytes.len() as u64)?;
+        state.check_space(content.bytes.len() as u64)?;
         let stat = stat((&self.key, &content));
         state.changed.note(&self.key.digest);
         state.blobs.insert(self.key.clone(), content);

@@ -39,10 +39,10 @@ pub(crate) async fn run<H: Harness>(new: impl AsyncFn() -> H) {
     open_readers_survive_a_delete(&new().await).await;
     list_is_paged_in_key_order(&new().await).await;
     newest_generation_is_found(&new().await).await;
-    total_counts_all_copies(new().await).await;
+    total_counts_all_replicas(new().await).await;
     corrupt_data_is_never_returned(&new().await).await;
     token_changes_when_a_copy_is_gone(&new().await).await;
-    changed_copies_are_noted(&new().await).await;
+    changed_replicas_are_noted(&new().await).await;
     corrupt_checksums_are_detected(new().await).await;
     only_committed_blobs_survive_a_crash(new().await).await;
     full_store_refuses_blobs_and_removes_partial_ones(new().await).await;
@@ -218,7 +218,7 @@ async fn list_is_paged_in_key_order(harness: &impl Harness) {
     assert_eq!(listed, keys);
 }
 
-async fn total_counts_all_copies(mut harness: impl Harness) {
+async fn total_counts_all_replicas(mut harness: impl Harness) {
     let store = harness.store();
     let content = content(10);
     let keys = [1, 2, 3].map(|counter| key_of(&content, counter));
@@ -288,11 +288,11 @@ async fn token_changes_when_a_copy_is_gone(harness: &impl Harness) {
     assert_eq!(distinct.len(), 4, "{tokens:?}");
 }
 
-async fn changed_copies_are_noted(harness: &impl Harness) {
+async fn changed_replicas_are_noted(harness: &impl Harness) {
     let store = harness.store();
     let contents = [10, 11, 12, 13].map(content);
     let [deleted, quarantined, corrupt, intact] = contents.each_ref().map(|content| key_of(content, 1));
-    let changed = || store.take_changed_copies().unwrap().into_iter().collect::<Vec<_>>();
+    let changed = || store.take_changed_replicas().unwrap().into_iter().collect::<Vec<_>>();
     for content in &contents {
         put(&*store, &key_of(content, 1), content).await;
     }

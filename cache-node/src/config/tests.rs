@@ -29,7 +29,7 @@ fn load(text: &str) -> Result<Config, String> {
 #[test]
 fn missing_settings_have_defaults() {
     let config = load(GOOD).unwrap();
-    assert_eq!(config.copies.get(), COPIES_DEFAULT);
+    assert_eq!(config.copies.get(), REPLICAS_DEFAULT);
     assert_eq!(config.fill, FillLimits::default());
     assert_eq!(config.node_name, "node-0");
     assert!(!config.allow_genesis);
@@ -160,8 +160,8 @@ fn invalid_values_are_errors_with_their_line() {
 
 #[test]
 fn invalid_values_are_errors_with_their_key() {
-    let no_copies = load(&format!("copies = 0\n{GOOD}")).unwrap_err();
-    assert!(no_copies.contains("copies"), "{no_copies}");
+    let no_replicas = load(&format!("copies = 0\n{GOOD}")).unwrap_err();
+    assert!(no_replicas.contains("copies"), "{no_replicas}");
     let unlisted = load(&GOOD.replacen("ordinal = 0", "ordinal = 7", 1)).unwrap_err();
     assert!(unlisted.contains("peers") && unlisted.contains('7'), "{unlisted}");
 }
@@ -178,7 +178,7 @@ fn fills_have_at_least_the_timeouts_of_other_requests() {
     assert_eq!(seconds(both), (200, 60));
     let config = load(&format!("{GOOD}[fill]\nno_progress_seconds = 600")).unwrap();
     assert_eq!(
-        config.source_patience().headers.as_secs(),
+        config.source_timeouts().headers.as_secs(),
         600,
         "for other nodes' fills too"
     );

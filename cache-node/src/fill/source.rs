@@ -57,7 +57,7 @@ pub(crate) trait SourcePlan: Send {
 
     /// Whether other cache nodes or the object store should have the blob. They are tried first, so no limit of the
     /// registry applies.
-    fn has_copies(&self) -> bool {
+    fn has_replicas(&self) -> bool {
         false
     }
 

@@ -5,12 +5,12 @@
 //! and proposes that the manifest is Complete. Then it promotes the tags whose candidate became complete. A repository
 //! also needs its own proofs, so an image is completed once for each of its repositories.
 //!
-//! The [`worker`] follows the changes of tags, manifests, blobs and links. It scans all tags ([`walk`]) only after an
+//! The [`worker`] follows the changes of tags, manifests, blobs and links. It scans all tags ([`scan`]) only after an
 //! event such as a restart, and once a day.
 
 mod plan;
+mod scan;
 mod waitlist;
-mod walk;
 mod worker;
 
 use std::sync::Arc;

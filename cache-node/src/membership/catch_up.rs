@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::decommission::POLL_INTERVAL;
 use super::wait::wait;
 use crate::peers::{PeerView, Peers};
-use crate::replicas::repair::{Inventory, Sweeps, has_no_node_any};
+use crate::replicas::repair::{Inventory, ReplicaScans, has_no_node_any};
 
 /// File that exists while the disk is new.
 const FILE: &str = "new-disk";
@@ -60,7 +60,7 @@ impl CatchUp {
     }
 
     /// Waits until the node has its vote and its replicas, if it may lack them. `gate` reports what is missing.
-    pub(crate) async fn run(self, metadata: &MetaHandle, (sweeps, peers): (Sweeps, &Peers), gate: &Gate) {
+    pub(crate) async fn run(self, metadata: &MetaHandle, (scans, peers): (ReplicaScans, &Peers), gate: &Gate) {
         let returns = self.was_decommissioned && is_wanted(metadata, peers).await;
         if !self.is_new && !returns {
             return;
@@ -87,7 +87,7 @@ impl CatchUp {
             }
         };
         let has_state = timeout(STATE_MAX, filled).await.is_ok();
-        if !has_state || !copy_all(metadata, &sweeps, peers, gate).await {
+        if !has_state || !copy_all(metadata, &scans, peers, gate).await {
             tracing::warn!("replicas are still missing on this disk, ready without them");
         }
         if let Err(error) = tokio::fs::remove_file(self.data_dir.join(FILE)).await {
@@ -116,7 +116,7 @@ async fn wait_for_ordinal(metadata: &MetaHandle, peers: &Peers) {
 }
 
 /// Waits until this node has all replicas that it should have. Returns false if that makes no progress for a long time.
-async fn copy_all(metadata: &MetaHandle, sweeps: &Sweeps, peers: &Peers, gate: &Gate) -> bool {
+async fn copy_all(metadata: &MetaHandle, scans: &ReplicaScans, peers: &Peers, gate: &Gate) -> bool {
     if view::list_blobs(&metadata.local(), None, 1).is_ok_and(|blobs| blobs.is_empty()) {
         return true;
     }
@@ -126,11 +126,11 @@ async fn copy_all(metadata: &MetaHandle, sweeps: &Sweeps, peers: &Peers, gate: &
             let CopyCount { expected, missing, .. } = inventory.copies;
             gate.close(format!("{NEW_DISK}: {missing} of {expected} replicas are missing"));
         };
-        let complete = sweeps.wait_complete(progress, |blobs| async move { has_no_node_any(peers, &blobs).await });
+        let complete = scans.wait_complete(progress, |blobs| async move { has_no_node_any(peers, &blobs).await });
         if timeout(NO_PROGRESS_MAX, complete).await.is_ok() {
             return true;
         }
-        let before = std::mem::replace(&mut n_missing, sweeps.inventory().copies.missing);
+        let before = std::mem::replace(&mut n_missing, scans.inventory().copies.missing);
         if n_missing >= before {
             return false;
         }

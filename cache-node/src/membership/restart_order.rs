@@ -18,7 +18,7 @@ use super::state_machine::StateMachine;
 use crate::peers::{Ordinal, PeerView, Peers};
 
 pub(crate) use table::{Answer, Boot, Question};
-use table::{Cluster, Contact, Node, Turns};
+use table::{Cluster, Contact, Node, Permits};
 
 /// How long another node may take to respond. The asking node waits meanwhile, and needs an answer within two seconds.
 const CONTACT_TIMEOUT: Duration = Duration::from_millis(700);
@@ -40,7 +40,7 @@ pub(crate) struct NotLeader;
 pub(crate) struct RestartOrder {
     metadata: MetaHandle,
     peers: Peers,
-    turns: Mutex<Turns>,
+    turns: Mutex<Permits>,
     state: StateMachine,
 }
 

@@ -29,7 +29,7 @@ use crate::images::desired::status_log::ImageStatusLog;
 use crate::images::gc::usage_log::{UsageLog, UsageRecorder};
 use crate::object_store::{self, ObjectParts};
 use crate::object_store_client::Bucket;
-use crate::proposals::StoredCopies;
+use crate::proposals::StoredReplicas;
 use crate::pull::blobs::{BlobParts, Blobs, CopyRate};
 use crate::pull::completion_queue::CompletionQueue;
 use crate::pull::listings::Listings;
@@ -37,20 +37,20 @@ use crate::pull::lookups::Lookups;
 use crate::pull::manifests::{ManifestParts, Manifests};
 use crate::pull::referrers::Referrers;
 use crate::pull::tags::{TagParts, Tags};
-use crate::replicas::extra::{self, ExtraCopies, ExtraCopyParts, OwnCopies};
-use crate::replicas::repair::{self, CopyParts, Sweeps};
-use crate::replicas::unneeded::{UnneededCopies, UnneededDeletions};
+use crate::replicas::extra::{self, ExtraReplicaParts, ExtraReplicas, OwnReplicas};
+use crate::replicas::repair::{self, RepairParts, ReplicaScans};
+use crate::replicas::unneeded::{UnneededDeletions, UnneededReplicas};
 
 /// The parts that answer requests.
 pub(super) struct Domain {
     pub(super) control: Arc<ControlParts>,
     pub(super) routes: Arc<ProxyRoutes>,
     pub(super) blobs: Arc<Blobs>,
-    pub(super) copies: Arc<OwnCopies>,
+    pub(super) copies: Arc<OwnReplicas>,
     pub(super) registry: Arc<Registry>,
     pub(super) reports: Arc<Reports>,
     pub(super) redacted: Arc<RedactedReports>,
-    pub(super) inventory: Sweeps,
+    pub(super) inventory: ReplicaScans,
 }
 
 impl Domain {
@@ -62,9 +62,9 @@ impl Domain {
             generations,
             fills,
         } = disk;
-        let unneeded_copies = Arc::new(UnneededCopies::new(Arc::clone(&store)));
-        let copies: Arc<dyn StoredCopies> = Arc::<UnneededCopies>::clone(&unneeded_copies);
-        base.proposals.set_copies(Arc::clone(&copies));
+        let unneeded_replicas = Arc::new(UnneededReplicas::new(Arc::clone(&store)));
+        let copies: Arc<dyn StoredReplicas> = Arc::<UnneededReplicas>::clone(&unneeded_replicas);
+        base.proposals.set_replicas(Arc::clone(&copies));
         let bucket = config.object_store.clone().map(|settings| {
             let bucket = Bucket::new(settings, &config.upstream);
             (Arc::new(bucket), Arc::<ReadTimes>::default())
@@ -82,8 +82,8 @@ impl Domain {
             copy_rate: Arc::new(CopyRate::new(config.copy_bytes_per_second)),
             tasks: base.tasks.clone(),
         }));
-        let extra_copies = Arc::new(ExtraCopies::default());
-        let copies = start_deletions(base, &store, &blobs, &extra_copies, &unneeded_copies);
+        let extra_copies = Arc::new(ExtraReplicas::default());
+        let copies = start_deletions(base, &store, &blobs, &extra_copies, &unneeded_replicas);
         let objects = bucket.map(|(bucket, read_times)| {
             let parts = ObjectParts {
                 bucket,
@@ -95,20 +95,20 @@ impl Domain {
                 provenance: Arc::clone(&provenance),
                 read_times,
                 generations,
-                own_copies: Arc::clone(&copies),
+                own_replicas: Arc::clone(&copies),
                 extra_copies: Arc::clone(&extra_copies),
                 data_dir: config.data_dir.clone(),
             };
             object_store::start(parts, &base.workers)
         });
-        let parts = CopyParts {
+        let parts = RepairParts {
             metadata: base.metadata.clone(),
             peers: base.peers.clone(),
             blobs: Arc::clone(&blobs),
             store: Arc::clone(&store),
             provenance: Arc::clone(&provenance),
             extra_copies: Arc::clone(&extra_copies),
-            unneeded_copies,
+            unneeded_replicas,
             proposals: base.proposals.clone(),
         };
         let inventory = repair::start(parts, &base.workers);
@@ -127,7 +127,7 @@ impl Domain {
         let tags = Arc::new(tags(config, base, &manifests, &completion, &lookups));
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
         let reports = Arc::new(Reports::new(ReportParts {
-            collections: base.collections.clone(),
+            gc_requests: base.gc_requests.clone(),
             metadata: base.metadata.clone(),
             peers: base.peers.clone(),
             blobs: Arc::clone(&blobs),
@@ -185,7 +185,7 @@ fn control_parts(
     tags: Arc<Tags>,
     provisional_access: Arc<ProvisionalNodeAccess>,
     reports: Arc<Reports>,
-    extra_copies: Arc<ExtraCopies>,
+    extra_copies: Arc<ExtraReplicas>,
 ) -> Arc<ControlParts> {
     let controller_heartbeat = ControllerHeartbeat::new(base.peers.clone(), base.tasks.clone());
     let admissions = AdmissionParts {
@@ -213,7 +213,7 @@ fn control_parts(
         provisional_access,
         reports,
         restart_order: Arc::clone(&base.restart_order),
-        collections: base.collections.clone(),
+        gc_requests: base.gc_requests.clone(),
         extra_copies,
     })
 }
@@ -223,33 +223,33 @@ fn start_deletions(
     base: &Base,
     store: &Arc<dyn BlobStore>,
     blobs: &Arc<Blobs>,
-    extra_copies: &Arc<ExtraCopies>,
-    unneeded_copies: &Arc<UnneededCopies>,
-) -> Arc<OwnCopies> {
+    extra_copies: &Arc<ExtraReplicas>,
+    unneeded_replicas: &Arc<UnneededReplicas>,
+) -> Arc<OwnReplicas> {
     base.workers.start(UnneededDeletions {
         metadata: base.metadata.clone(),
         store: Arc::clone(store),
-        copies: Arc::clone(unneeded_copies),
+        copies: Arc::clone(unneeded_replicas),
         extra_copies: Arc::clone(extra_copies),
     });
-    let own_copies = OwnCopies::new(
+    let own_replicas = OwnReplicas::new(
         base.metadata.clone(),
         base.peers.clone(),
         Arc::clone(store),
-        Arc::<UnneededCopies>::clone(unneeded_copies),
+        Arc::<UnneededReplicas>::clone(unneeded_replicas),
     );
-    let own_copies = Arc::new(own_copies);
-    let parts = ExtraCopyParts {
+    let own_replicas = Arc::new(own_replicas);
+    let parts = ExtraReplicaParts {
         blobs: Arc::clone(blobs),
         metadata: base.metadata.clone(),
         peers: base.peers.clone(),
         store: Arc::clone(store),
-        own_copies: Arc::clone(&own_copies),
+        own_replicas: Arc::clone(&own_replicas),
         extra_copies: Arc::clone(extra_copies),
-        collections: base.collections.clone(),
+        gc_requests: base.gc_requests.clone(),
     };
     extra::start(parts, &base.workers);
-    own_copies
+    own_replicas
 }
 
 fn start_completion(config: &Config, base: &Base, blobs: &Arc<Blobs>) -> (CompletionQueue, Arc<Manifests>) {

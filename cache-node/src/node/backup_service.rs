@@ -47,7 +47,7 @@ impl BackupService {
         let metadata = &parts.ok_or_else(|| Status::unavailable(super::NOT_A_MEMBER))?.metadata;
         match metadata.status().borrow().state_differs {
             true => Err(Status::unavailable(
-                "the state of this node differs from that of the others",
+                "the state of this node differs from that of the other nodes",
             )),
             false => Ok(metadata),
         }

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn full_list_makes_room_for_other_images_after_a_minute() {
+    async fn full_list_makes_space_for_other_images_after_a_minute() {
         let affected = AffectedImages::default();
         (0..2 * IMAGES_MAX).for_each(|number| affected.add(number.to_string()));
         tokio::time::advance(LISTED_FOR / 2).await;

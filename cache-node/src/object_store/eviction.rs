@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::{ObjectError, Objects};
 use crate::blob_store::BlobKey;
-use crate::replicas::extra::{Room, spare_bytes};
+use crate::replicas::extra::{FreeSpace, spare_bytes};
 use crate::worker::{Next, Worker, WorkerError};
 
 /// Maximum number of replicas that one scan finds.
@@ -37,12 +37,12 @@ struct Candidate {
 /// The worker that evicts the replicas.
 pub(super) struct Eviction {
     objects: Arc<Objects>,
-    room: Room,
+    room: FreeSpace,
 }
 
 impl Eviction {
     pub(super) fn new(objects: Arc<Objects>) -> Self {
-        let room = Room::default();
+        let room = FreeSpace::default();
         Self { objects, room }
     }
 }
@@ -58,14 +58,14 @@ impl Worker for Eviction {
             let spare_bytes = spare_bytes(space, store.total().bytes);
             let missing_bytes = self.room.missing_bytes(space, store.total().bytes).min(spare_bytes);
             if missing_bytes > 0 {
-                make_room(&self.objects, missing_bytes).await?;
+                reclaim_space(&self.objects, missing_bytes).await?;
             }
         }
         Ok(Next::Interval)
     }
 }
 
-async fn make_room(objects: &Objects, missing_bytes: u64) -> Result<(), ObjectError> {
+async fn reclaim_space(objects: &Objects, missing_bytes: u64) -> Result<(), ObjectError> {
     let parts = &objects.parts;
     if !parts.bucket.health.is_owned() || view::blob_home(&parts.metadata.local())? != BlobHome::Store {
         return Ok(());
@@ -127,10 +127,10 @@ async fn evict(objects: &Objects, candidate: Candidate) -> Result<(), ObjectErro
         bucket.health.note_missing(&candidate.object);
         return Ok(());
     }
-    match parts.own_copies.evict(&candidate.copy).await {
-        Ok(true) => parts.extra_copies.note_room(),
+    match parts.own_replicas.evict(&candidate.copy).await {
+        Ok(true) => parts.extra_copies.note_reclaimed(),
         Ok(false) => {}
-        Err(error) => tracing::debug!(error = one_line(&error), "copy not evicted"),
+        Err(error) => tracing::debug!(error = one_line(&error), "replica not evicted"),
     }
     Ok(())
 }

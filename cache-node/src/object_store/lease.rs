@@ -224,7 +224,7 @@ impl Lease {
             _ => Vec::new(),
         };
         Ok(Some(serde_json::from_slice(&content).map_err(|_| {
-            let detail = format!("{path} is no owner file of kuik; use another prefix, or replace it with {TAKE_OVER}");
+            let detail = format!("{path} is not a lease of kuik; use another prefix, or replace it with {TAKE_OVER}");
             BucketError::new(ErrorKind::Misconfigured, detail)
         })))
     }
@@ -277,7 +277,7 @@ fn problem(step: Step, claimant: &Claimant, owner: Option<&Owner>) -> Option<Buc
         Step::Keep | Step::Take => return None,
         Step::Watch if other == claimant.cluster => (
             ErrorKind::Foreign,
-            format!("this cluster was restored or recovered; uploads resume by themselves within {timeout_s} s"),
+            format!("this cluster was restored or recovered; uploads resume automatically within {timeout_s} s"),
         ),
         Step::Watch => (
             ErrorKind::Foreign,
@@ -287,13 +287,13 @@ fn problem(step: Step, claimant: &Claimant, owner: Option<&Owner>) -> Option<Buc
             ErrorKind::Foreign,
             format!(
                 "it belongs to cluster {other}, so new blobs stay on the nodes; use another prefix, or {TAKE_OVER} if that \
-                 cluster is gone for good, which adds its images to this one"
+                 cluster is gone permanently, which adds its images to this one"
             ),
         ),
         Step::Miss => (
             ErrorKind::Misconfigured,
             format!(
-                "the owner file of this cluster is not there; check bucket and prefix, or use {TAKE_OVER} if they are new"
+                "the lease of this cluster is missing; check bucket and prefix, or use {TAKE_OVER} if they are new"
             ),
         ),
     };

@@ -49,12 +49,12 @@ impl Worker for Maintenance {
         self.has_changed |= !self.changes.take().is_empty();
         if !self.objects.holds_store() || !self.objects.leads() {
             self.objects.saved_at.send_if_modified(|at| at.take().is_some());
-            self.objects.parts.bucket.health.note(Activity::Upkeep, None);
+            self.objects.parts.bucket.health.note(Activity::Maintenance, None);
             (self.has_changed, self.refused_since) = (true, None);
             return Ok(Next::Standby);
         }
         let result = self.round().await;
-        self.objects.note(Activity::Upkeep, &result);
+        self.objects.note(Activity::Maintenance, &result);
         result?;
         Ok(Next::After(self.pause_left()))
     }

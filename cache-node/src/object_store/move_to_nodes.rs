@@ -8,7 +8,7 @@ use oci::Digest;
 use tokio::time::{Instant, sleep};
 
 use super::{ObjectError, Objects};
-use crate::replicas::extra::confirmed_by_all_holders;
+use crate::replicas::extra::confirmed_by_all_replica_nodes;
 use crate::worker::{Next, Worker, WorkerError};
 
 /// Pause between the pages of a scan.
@@ -50,7 +50,7 @@ async fn release_confirmed(objects: &Objects) -> Result<(), ObjectError> {
         });
         let mut stored: Vec<ObjectName> = stored.collect();
         let digests: Vec<Digest> = stored.iter().map(|object| object.digest.clone()).collect();
-        let confirmed = confirmed_by_all_holders(&parts.metadata, &parts.peers, &digests).await?;
+        let confirmed = confirmed_by_all_replica_nodes(&parts.metadata, &parts.peers, &digests).await?;
         stored.retain(|object| confirmed.contains(&object.digest));
         if !stored.is_empty() {
             let command = Command::ReleaseObjects(ReleaseObjects { objects: stored });

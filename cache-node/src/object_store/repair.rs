@@ -64,7 +64,7 @@ fn due(health: &Health, retries: &mut Retries<ObjectName>, now: Instant) -> Vec<
         .filter(|object| retries.try_now(object, now));
     let due: Vec<ObjectName> = due.take(FETCHES_MAX).collect();
     for object in &due {
-        if retries.has_longest_pause(object) && !health.has_room_for_bad() {
+        if retries.has_longest_pause(object) && !health.can_note_more_bad() {
             health.forget_bad(object);
             retries.forget(object);
         }
@@ -114,9 +114,9 @@ mod tests {
         health.note_bad(&object(0));
         assert_eq!(n_bad_after_attempts(&health, 12), [1; 12]);
 
-        let numbers = (1..).take_while(|_| health.has_room_for_bad());
+        let numbers = (1..).take_while(|_| health.can_note_more_bad());
         numbers.for_each(|number| health.note_bad(&object(number)));
         let n_bad = n_bad_after_attempts(&health, 12);
-        assert!(n_bad[0] == n_bad[8] && health.has_room_for_bad(), "{n_bad:?}");
+        assert!(n_bad[0] == n_bad[8] && health.can_note_more_bad(), "{n_bad:?}");
     }
 }

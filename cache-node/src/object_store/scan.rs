@@ -62,7 +62,7 @@ async fn search_due_shards(objects: &Objects, plan: &mut Plan) -> Result<(), Obj
         );
         let Some(shard) = plan
             .due()
-            .filter(|_| objects.holds_store() && health.has_room_for_bad())
+            .filter(|_| objects.holds_store() && health.can_note_more_bad())
         else {
             return Ok(());
         };

@@ -36,7 +36,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Replicas that a scan reads per tick, and the interval between periodic scans.
 const PAGE: usize = 1000;
-const SWEEP_EVERY: Duration = Duration::from_secs(6 * 3600);
+const SCAN_EVERY: Duration = Duration::from_secs(6 * 3600);
 /// Bad objects that are looked up per tick. Objects whose blobs are lost stay bad for a long time.
 const BAD_PAGE: usize = 200;
 
@@ -60,8 +60,8 @@ pub(super) struct Uploader {
     changes: ChangeFollower,
     home: BlobHome,
     /// The last replica that the scan under way has read, if any.
-    sweep: Option<Option<BlobKey>>,
-    next_sweep_at: Instant,
+    scan: Option<Option<BlobKey>>,
+    next_scan_at: Instant,
     /// The last bad object that was looked up, if more may follow it.
     last_bad: Option<ObjectName>,
     /// The pause after the last failure, and its end. `None` after a success.
@@ -78,7 +78,7 @@ impl Worker for Uploader {
         let found = self.find().await;
         if found.is_err() {
             self.objects.note(Activity::Upload, &found);
-            self.next_sweep_at = Instant::now();
+            self.next_scan_at = Instant::now();
         }
         found?;
         Ok(Next::Interval)
@@ -112,8 +112,8 @@ impl Uploader {
             uploads: FuturesUnordered::new(),
             queue: UploadQueue::default(),
             home: BlobHome::Nodes,
-            sweep: None,
-            next_sweep_at: Instant::now(),
+            scan: None,
+            next_scan_at: Instant::now(),
             last_bad: None,
             paused: None,
             failed: None,
@@ -130,7 +130,7 @@ impl Uploader {
             Changes::Records(records) if !is_other_home => records.into_iter().filter_map(blob_of).collect(),
             _ => {
                 self.queue.retain(|_| home != BlobHome::Nodes);
-                (self.sweep, self.next_sweep_at) = (None, now);
+                (self.scan, self.next_scan_at) = (None, now);
                 BTreeSet::new()
             }
         };
@@ -147,10 +147,10 @@ impl Uploader {
         if !self.failed.as_ref().is_some_and(|failed| self.queue.contains(failed)) {
             objects.parts.bucket.health.note(Activity::Upload, None);
         }
-        if self.sweep.is_none() && now >= self.next_sweep_at && home != BlobHome::Nodes {
-            (self.sweep, self.next_sweep_at) = (Some(None), now + SWEEP_EVERY);
+        if self.scan.is_none() && now >= self.next_scan_at && home != BlobHome::Nodes {
+            (self.scan, self.next_scan_at) = (Some(None), now + SCAN_EVERY);
         }
-        self.sweep_page(&state).await
+        self.scan_page(&state).await
     }
 
     /// Returns the next blobs whose objects are missing or corrupt, and forgets the objects that were replaced.
@@ -167,12 +167,12 @@ impl Uploader {
         Ok(blobs)
     }
 
-    async fn sweep_page(&mut self, state: &(impl Read + Sync)) -> Result<(), ObjectError> {
-        let Some(after) = self.sweep.as_ref().filter(|_| self.queue.has_room(PAGE)) else {
+    async fn scan_page(&mut self, state: &(impl Read + Sync)) -> Result<(), ObjectError> {
+        let Some(after) = self.scan.as_ref().filter(|_| self.queue.has_space(PAGE)) else {
             return Ok(());
         };
         let page = self.objects.parts.store.list(after.as_ref(), PAGE).await?;
-        self.sweep = page.last().map(|copy| Some(copy.key.clone()));
+        self.scan = page.last().map(|copy| Some(copy.key.clone()));
         for BlobStat { key, .. } in page {
             if let Some(blob) = blob_to_upload(&self.objects, state, &key.digest)? {
                 self.enqueue(&key.digest, &blob);
@@ -189,7 +189,7 @@ impl Uploader {
         let n_before = before.filter(|ordinal| peers.is_up(*ordinal) && blob.object.is_none());
         let due_at = now + TURN * u32::try_from(n_before.count()).unwrap_or(0);
         if !self.queue.add(digest, due_at) {
-            self.next_sweep_at = now;
+            self.next_scan_at = now;
         }
     }
 

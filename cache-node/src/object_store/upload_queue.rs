@@ -31,13 +31,13 @@ impl UploadQueue {
     }
 
     /// Whether `n_blobs` more blobs fit.
-    pub(super) fn has_room(&self, n_blobs: usize) -> bool {
+    pub(super) fn has_space(&self, n_blobs: usize) -> bool {
         self.len() + n_blobs <= BLOBS_MAX
     }
 
     /// Adds a blob, unless it is queued. Returns `false` if it does not fit.
     pub(super) fn add(&mut self, digest: &Digest, due_at: Instant) -> bool {
-        if self.has_room(1) && !self.contains(digest) {
+        if self.has_space(1) && !self.contains(digest) {
             self.blobs.insert(digest.clone(), Duration::ZERO);
             self.waiting.insert((due_at, digest.clone()));
         }

@@ -121,7 +121,7 @@ impl BucketError {
     /// Adds the usual cause of responses that make no sense.
     pub(super) fn with_endpoint_advice(mut self) -> Self {
         if self.kind == ErrorKind::Failing && self.origin == Origin::Stranger {
-            self.detail += "; check that the endpoint is that of the store's API, without the bucket";
+            self.detail += "; check that the endpoint is that of the object store's API, without the bucket";
         }
         self
     }

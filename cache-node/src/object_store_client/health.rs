@@ -30,7 +30,7 @@ pub(crate) enum Activity {
     Own,
     Upload,
     /// Saving the state, and deleting garbage.
-    Upkeep,
+    Maintenance,
     /// Scanning for missing objects.
     Search,
 }
@@ -157,7 +157,7 @@ impl Health {
     }
 
     /// Whether a scan for bad objects can continue. Half of the limit is reserved for its next findings.
-    pub(crate) fn has_room_for_bad(&self) -> bool {
+    pub(crate) fn can_note_more_bad(&self) -> bool {
         self.lock().bad_objects.len() < BAD_OBJECTS_MAX / 2
     }
 

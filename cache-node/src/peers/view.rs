@@ -23,7 +23,7 @@ pub(crate) type Ordinal = u32;
 /// All cache nodes, and which of them are up. A new view replaces it when nodes join or are decommissioned.
 pub(crate) struct PeerView {
     pub(super) own: Ordinal,
-    copies_max: NonZeroU8,
+    replicas_max: NonZeroU8,
     pub(super) peers: Vec<Arc<Peer>>,
     /// The nodes that are being decommissioned. Other nodes copy blobs from them, and no new blobs are placed on them.
     pub(super) leaving: BTreeSet<Ordinal>,
@@ -73,16 +73,16 @@ impl Peer {
 }
 
 impl PeerView {
-    /// Creates the view of node `own`. Peers count as up until a request fails. Each blob has `copies_max` replicas, if
+    /// Creates the view of node `own`. Peers count as up until a request fails. Each blob has `replicas_max` replicas, if
     /// there are enough nodes.
     ///
     /// # Errors
     /// [`PeerUrlError`] naming the peer.
-    pub(crate) fn new(own: Ordinal, copies_max: NonZeroU8, peers: &[PeerAddress]) -> Result<Self, PeerUrlError> {
+    pub(crate) fn new(own: Ordinal, replicas_max: NonZeroU8, peers: &[PeerAddress]) -> Result<Self, PeerUrlError> {
         let peers = peers.iter().map(|address| Peer::new(address).map(Arc::new));
         Ok(Self {
             own,
-            copies_max,
+            replicas_max,
             peers: peers.collect::<Result<_, _>>()?,
             leaving: BTreeSet::new(),
             restarted_at: None,
@@ -119,12 +119,12 @@ impl PeerView {
     /// decommissioned.
     pub(crate) fn copies(&self) -> usize {
         let staying = self.peers.iter().filter(|peer| !self.is_leaving(peer.ordinal));
-        usize::from(self.copies_max.get()).min(staying.count())
+        usize::from(self.replicas_max.get()).min(staying.count())
     }
 
     /// The configured number of replicas of each blob.
-    pub(crate) fn copies_max(&self) -> NonZeroU8 {
-        self.copies_max
+    pub(crate) fn replicas_max(&self) -> NonZeroU8 {
+        self.replicas_max
     }
 
     pub(crate) fn is_leaving(&self, ordinal: Ordinal) -> bool {

@@ -33,12 +33,12 @@ use crate::error::PullError;
 use crate::fill::{FillPlan, FillReader, FillStatus, Fills, Sharing};
 use crate::object_store_client::Bucket;
 use crate::peers::Peers;
-use crate::proposals::{Proposals, StoredCopies};
+use crate::proposals::{Proposals, StoredReplicas};
 use crate::request::RequestScope;
 use crate::sources::Sources;
 
 use announce::Announcer;
-use answer::{FillAnswer, PeerCopy, StoredAnswer};
+use answer::{FillAnswer, PeerReplica, StoredAnswer};
 pub(crate) use background_fetch::FetchOutcome;
 use claims::Claims;
 pub(crate) use copy_rate::CopyRate;
@@ -66,7 +66,7 @@ pub(crate) struct BlobParts {
     /// Records stored blobs, and which repositories have them.
     pub proposals: Proposals,
     /// Is told which replicas are read, so that they are not deleted meanwhile.
-    pub copies: Arc<dyn StoredCopies>,
+    pub copies: Arc<dyn StoredReplicas>,
     /// The bandwidth limit for copying blobs that no client waits for.
     pub copy_rate: Arc<CopyRate>,
     /// Runs background fetches and announcements.
@@ -127,7 +127,7 @@ impl Blobs {
                 read_times.note_read(digest);
             }
             let notes = Notes::from_source(Source::Local);
-            let fallback = PeerCopy {
+            let fallback = PeerReplica {
                 blobs: Arc::clone(self),
                 repository: repository.clone(),
                 digest: digest.clone(),
@@ -341,7 +341,7 @@ impl Blobs {
     ) -> Result<FetchPlanParts, PullError> {
         Ok(FetchPlanParts {
             object: self.recorded(digest)?.object,
-            ..self.plan(repository, digest, size_bytes, AllowedSources::COPIES_ONLY)
+            ..self.plan(repository, digest, size_bytes, AllowedSources::REPLICAS_ONLY)
         })
     }
 

@@ -10,9 +10,9 @@ pub(crate) use proto::freshness::{Freshness, FreshnessPolicies};
 use crate::sources::health::Health;
 
 /// Timeout for a check if an earlier answer is cached, so that the cached answer is served within 2 s in total.
-const CACHED_PATIENCE: Duration = Duration::from_millis(1800);
+const CACHED_TIMEOUT: Duration = Duration::from_millis(1800);
 /// Timeout for the one request that probes a source known to be down. It allows one round trip if the source is back.
-const PROBE_PATIENCE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How current a cached tag is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,8 +57,8 @@ pub(crate) fn decide(policy: Freshness, cached: Option<CacheAge>, source_is_down
 /// The request that probes a source waits briefly, so that no pull gets a stale answer once the source works again.
 pub(crate) fn patience(health: Health) -> Option<Duration> {
     match health {
-        Health::Up => Some(CACHED_PATIENCE),
-        Health::ProbeDue => Some(PROBE_PATIENCE),
+        Health::Up => Some(CACHED_TIMEOUT),
+        Health::ProbeDue => Some(PROBE_TIMEOUT),
         Health::Down => None,
     }
 }

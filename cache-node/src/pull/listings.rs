@@ -15,7 +15,7 @@ use crate::sources::health::{Health, Query};
 
 /// Timeout for the source if tags of the repository are cached. It is longer than for a single tag, because a registry
 /// takes seconds for a long list.
-const CACHED_PATIENCE: Duration = Duration::from_secs(10);
+const CACHED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of cached tags in a page if the client requests no limit.
 const PAGE_DEFAULT: usize = 1000;
 /// Maximum number of cached tags in a page.
@@ -44,7 +44,7 @@ impl Listings {
     ) -> Result<TagList, PullError> {
         let page_max = limit.unwrap_or(PAGE_DEFAULT).min(PAGE_MAX);
         let is_cached = !self.cached_tags(repository, 1, None)?.is_empty();
-        let page = match source_patience(
+        let page = match source_timeout(
             self.sources.health(repository, &Query::TagList),
             is_cached,
             self.sources.response_timeout(),
@@ -87,10 +87,10 @@ impl Listings {
 
 /// Returns the timeout for a source, or `None` if no request is sent. If tags are cached, a source that is down gets a
 /// request only when a probe is due, and the client does not wait for that probe.
-fn source_patience(health: Health, is_cached: bool, response_timeout: Duration) -> Option<Duration> {
+fn source_timeout(health: Health, is_cached: bool, response_timeout: Duration) -> Option<Duration> {
     match health {
         _ if !is_cached => Some(response_timeout),
-        Health::Up => Some(CACHED_PATIENCE),
+        Health::Up => Some(CACHED_TIMEOUT),
         Health::ProbeDue => Some(Duration::ZERO),
         Health::Down => None,
     }

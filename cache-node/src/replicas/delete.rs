@@ -30,7 +30,7 @@ pub(crate) enum Evidence {
     /// 27).
     Unclaimed,
     /// The layout assigns the blob to other nodes, and each of them has confirmed its replica (ADR 25).
-    HoldersConfirmed,
+    ReplicaNodesConfirmed,
     /// The object store has just confirmed the blob's object (ADR 28).
     ObjectConfirmed,
 }
@@ -61,7 +61,7 @@ impl BlobStatus {
 fn reason(status: BlobStatus, evidence: Evidence) -> Option<Reason> {
     match (status, evidence) {
         (BlobStatus::Unknown, Evidence::Unclaimed) => Some(Reason::Unneeded),
-        (BlobStatus::OnNodes, Evidence::HoldersConfirmed) => Some(Reason::Extra),
+        (BlobStatus::OnNodes, Evidence::ReplicaNodesConfirmed) => Some(Reason::Extra),
         (BlobStatus::InStore, Evidence::ObjectConfirmed) => Some(Reason::Evicted),
         _ => None,
     }
@@ -84,7 +84,7 @@ pub(crate) async fn delete(
     if !store.delete(copy).await? {
         return Ok(false);
     }
-    tracing::debug!(blob = %copy, size_bytes, ?reason, "copy deleted");
+    tracing::debug!(blob = %copy, size_bytes, ?reason, "replica deleted");
     let deleted_bytes = match reason {
         Reason::Unneeded => counter!("kube_image_keeper_node_unneeded_copies_deleted_bytes_total"),
         Reason::Extra => counter!("kube_image_keeper_node_extra_copies_deleted_bytes_total"),

@@ -2,14 +2,14 @@
 //! layout assigns the blob only to other nodes.
 //!
 //! Extra replicas stay while there is free space, since they serve pulls and can replace lost replicas. [`placement`]
-//! decides which replicas are extra, and explains why one replica of each blob always remains. [`own_copies`] confirms
+//! decides which replicas are extra, and explains why one replica of each blob always remains. [`own_replicas`] confirms
 //! replicas to other nodes and is the only way to delete an extra replica. [`free_space`] decides when to delete, and
 //! how much. The scan in [`super::repair`] fills the [`list`].
 
 mod confirmations;
 mod free_space;
 mod list;
-mod own_copies;
+mod own_replicas;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,16 +26,16 @@ use tokio::time::Instant;
 
 use super::placement::{Confirmation, Placement};
 use crate::blob_store::{BlobStat, BlobStore, Space, StoreError};
-use crate::images::gc::collector::{CollectionRequests, RoomRequest};
+use crate::images::gc::collector::{EvictionRequest, GcRequests};
 use crate::peers::{Ordinal, PeerView, Peers};
 use crate::pull::blobs::Blobs;
 use crate::worker::{Next, Worker, WorkerError, Workers};
-use confirmations::ask_holders;
-pub(crate) use confirmations::confirmed_by_all_holders;
+use confirmations::ask_replica_nodes;
+pub(crate) use confirmations::confirmed_by_all_replica_nodes;
 use free_space::bytes_for_waiting_blob;
-pub(crate) use free_space::{Room, spare_bytes};
-use list::{ExtraCopyList, Position};
-pub(crate) use own_copies::OwnCopies;
+pub(crate) use free_space::{FreeSpace, spare_bytes};
+use list::{ExtraReplicaList, Position};
+pub(crate) use own_replicas::OwnReplicas;
 
 /// Pause after all replicas were tried. Other nodes may still be creating their replicas, which takes a while.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,43 +44,43 @@ const PAGE: usize = 100;
 
 /// The extra replicas on this node.
 #[derive(Default)]
-pub(crate) struct ExtraCopies {
-    list: Mutex<ExtraCopyList>,
-    has_made_room: AtomicBool,
-    needs_sweep: AtomicBool,
+pub(crate) struct ExtraReplicas {
+    list: Mutex<ExtraReplicaList>,
+    has_reclaimed_space: AtomicBool,
+    needs_scan: AtomicBool,
     needs_removals: AtomicBool,
     blob_bytes: AtomicU64,
 }
 
-impl ExtraCopies {
+impl ExtraReplicas {
     /// Notes an extra replica, which was stored at this time in milliseconds since 1970; 0 if that is unknown.
     pub(crate) fn note(&self, copy: BlobStat, stored_at_ms: u64) {
         self.lock().add(copy, stored_at_ms);
     }
 
     /// Returns the replicas that were deleted since the last complete scan.
-    pub(crate) fn deleted_since_last_sweep(&self) -> BlobCount {
+    pub(crate) fn deleted_since_last_scan(&self) -> BlobCount {
         self.lock().deleted()
     }
 
     /// Notes that a scan is complete.
-    pub(crate) fn end_sweep(&self) {
-        self.lock().end_sweep();
+    pub(crate) fn end_scan(&self) {
+        self.lock().end_scan();
     }
 
     /// Notes that space was reclaimed, so missing replicas may fit now.
-    pub(crate) fn note_room(&self) {
-        self.has_made_room.store(true, Ordering::Relaxed);
+    pub(crate) fn note_reclaimed(&self) {
+        self.has_reclaimed_space.store(true, Ordering::Relaxed);
     }
 
     /// Whether replicas were deleted since the last call, so that missing replicas may fit now.
-    pub(crate) fn has_made_room(&self) -> bool {
-        self.has_made_room.swap(false, Ordering::Relaxed)
+    pub(crate) fn has_reclaimed_space(&self) -> bool {
+        self.has_reclaimed_space.swap(false, Ordering::Relaxed)
     }
 
     /// Whether a scan was requested since the last call, because space is short and no extra replica is known.
-    pub(crate) fn needs_sweep(&self) -> bool {
-        self.needs_sweep.swap(false, Ordering::Relaxed)
+    pub(crate) fn needs_scan(&self) -> bool {
+        self.needs_scan.swap(false, Ordering::Relaxed)
     }
 
     /// Whether the disk is nearly full and no extra replica can be deleted, so that only evicting images reclaims
@@ -101,7 +101,7 @@ impl ExtraCopies {
     /// Requests a scan if no extra replica is known.
     fn search_if_empty(&self) {
         if self.lock().is_search_due(Instant::now()) {
-            self.needs_sweep.store(true, Ordering::Relaxed);
+            self.needs_scan.store(true, Ordering::Relaxed);
         }
     }
 
@@ -118,7 +118,7 @@ impl ExtraCopies {
         for (position, size_bytes) in page {
             let digest = &position.key.digest;
             let is_stored = store.stat(&position.key).await?.is_some();
-            let Some(holders) = placement.other_holders(digest).filter(|_| is_stored) else {
+            let Some(replica_nodes) = placement.other_replica_nodes(digest).filter(|_| is_stored) else {
                 self.lock().remove(&position);
                 continue;
             };
@@ -127,7 +127,7 @@ impl ExtraCopies {
                 candidates.push(Candidate {
                     position,
                     size_bytes,
-                    holders,
+                    replica_nodes,
                 });
             }
         }
@@ -138,7 +138,7 @@ impl ExtraCopies {
     async fn delete(
         &self,
         copies: &[(Candidate, Confirmation)],
-        own_copies: &OwnCopies,
+        own_replicas: &OwnReplicas,
         collection: u64,
         missing_bytes: u64,
     ) -> Result<(), WorkerError> {
@@ -147,7 +147,7 @@ impl ExtraCopies {
             if deleted_bytes >= missing_bytes {
                 break;
             }
-            match own_copies.delete(&copy.position.key, confirmation, collection).await {
+            match own_replicas.delete(&copy.position.key, confirmation, collection).await {
                 Ok(true) => {
                     self.lock().remove_deleted(&copy.position, copy.size_bytes);
                     n_deleted += 1;
@@ -161,47 +161,47 @@ impl ExtraCopies {
             }
         }
         if n_deleted > 0 {
-            tracing::info!(n_deleted, deleted_bytes, "disk nearly full, extra copies deleted");
-            self.note_room();
+            tracing::info!(n_deleted, deleted_bytes, "disk nearly full, extra replicas deleted");
+            self.note_reclaimed();
             // More extra replicas may be deletable.
             self.set_needs_removals(false);
         }
         result
     }
 
-    fn lock(&self) -> MutexGuard<'_, ExtraCopyList> {
+    fn lock(&self) -> MutexGuard<'_, ExtraReplicaList> {
         self.list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Dependencies of the task.
-pub(crate) struct ExtraCopyParts {
+pub(crate) struct ExtraReplicaParts {
     pub metadata: MetaHandle,
     pub peers: Peers,
     pub store: Arc<dyn BlobStore>,
     pub blobs: Arc<Blobs>,
-    pub own_copies: Arc<OwnCopies>,
-    pub extra_copies: Arc<ExtraCopies>,
+    pub own_replicas: Arc<OwnReplicas>,
+    pub extra_copies: Arc<ExtraReplicas>,
     /// Receives requests to evict images if there are no extra replicas.
-    pub collections: CollectionRequests,
+    pub gc_requests: GcRequests,
 }
 
 /// Starts the worker.
-pub(crate) fn start(parts: ExtraCopyParts, workers: &Workers) {
-    let room = Room::default();
+pub(crate) fn start(parts: ExtraReplicaParts, workers: &Workers) {
+    let room = FreeSpace::default();
     workers.start(Cleaner { parts, room });
 }
 
 struct Cleaner {
-    parts: ExtraCopyParts,
-    room: Room,
+    parts: ExtraReplicaParts,
+    room: FreeSpace,
 }
 
 /// An extra replica, and the replica nodes of its blob.
 struct Candidate {
     position: Position,
     size_bytes: u64,
-    holders: BTreeSet<Ordinal>,
+    replica_nodes: BTreeSet<Ordinal>,
 }
 
 impl Worker for Cleaner {
@@ -236,7 +236,7 @@ impl Worker for Cleaner {
             return Ok(Next::After(self.after_failure()));
         }
         let deleted = self.delete(page, missing_bytes).await;
-        self.parts.own_copies.set_candidates(BTreeSet::new()).await;
+        self.parts.own_replicas.set_candidates(BTreeSet::new()).await;
         deleted.map(|()| Next::Interval)
     }
 
@@ -252,7 +252,7 @@ impl Cleaner {
             true => 0,
             false => spare_bytes(space, self.parts.store.total().bytes),
         };
-        let room = RoomRequest {
+        let room = EvictionRequest {
             blob_bytes,
             missing_bytes,
             spare_bytes,
@@ -281,13 +281,13 @@ impl Cleaner {
     }
 
     /// Asks the leader to evict unused images. Returns whether new blobs need the space, here or on another node.
-    async fn request_room(&self, room: RoomRequest, is_idle: bool) -> bool {
+    async fn request_room(&self, room: EvictionRequest, is_idle: bool) -> bool {
         let own = self.parts.peers.view().own();
         let Some(leader) = self.parts.peers.leader(&self.parts.metadata) else {
             return !is_idle;
         };
         if leader == own {
-            return self.parts.collections.note_short(own, room, is_idle);
+            return self.parts.gc_requests.note_short(own, room, is_idle);
         }
         let request = RequestRoomRequest {
             ordinal: own,
@@ -298,7 +298,7 @@ impl Cleaner {
         };
         let reply = self.parts.peers.request_room(leader, request).await;
         reply.unwrap_or_else(|error| {
-            tracing::debug!(error = one_line(&error), "leader was not asked for room");
+            tracing::debug!(error = one_line(&error), "leader was not asked to evict images");
             !is_idle
         })
     }
@@ -311,26 +311,28 @@ impl Cleaner {
         let node = metadata.member().node;
         let state = metadata.local();
         let collection = view::collection(&state)?.number;
-        let Some(layout) = Placement::read(&state, node, peers.copies_max())? else {
+        let Some(layout) = Placement::read(&state, node, peers.replicas_max())? else {
             return Ok(());
         };
         let (extra_copies, store) = (&self.parts.extra_copies, self.parts.store.as_ref());
         let candidates = extra_copies.candidates(page, &layout, &peers, store).await?;
         let digests = candidates.iter().map(|copy| copy.position.key.digest.clone());
-        self.parts.own_copies.set_candidates(digests.collect()).await;
-        let blobs = candidates.iter().map(|copy| (&copy.position.key.digest, &copy.holders));
-        let confirmed = ask_holders(&self.parts.peers, &layout, collection, blobs.collect()).await;
+        self.parts.own_replicas.set_candidates(digests.collect()).await;
+        let blobs = candidates
+            .iter()
+            .map(|copy| (&copy.position.key.digest, &copy.replica_nodes));
+        let confirmed = ask_replica_nodes(&self.parts.peers, &layout, collection, blobs.collect()).await;
         let with_confirmation = |candidate: Candidate| {
-            let holders = confirmed.get(&candidate.position.key.digest).cloned();
+            let replica_nodes = confirmed.get(&candidate.position.key.digest).cloned();
             let confirmation = Confirmation {
                 layout: layout.id(),
-                holders: holders.unwrap_or_default(),
+                replica_nodes: replica_nodes.unwrap_or_default(),
             };
             (candidate, confirmation)
         };
         let copies: Vec<_> = candidates.into_iter().map(with_confirmation).collect();
         extra_copies
-            .delete(&copies, &self.parts.own_copies, collection, missing_bytes)
+            .delete(&copies, &self.parts.own_replicas, collection, missing_bytes)
             .await
     }
 }

@@ -13,7 +13,7 @@
 //!   out of date if a replica node has crashed since.
 //!
 //! This requires that a node checks the layout and confirms or deletes a replica in one atomic step: see
-//! [`super::extra::own_copies`]. The tests try all orders of the steps.
+//! [`super::extra::own_replicas`]. The tests try all orders of the steps.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -38,7 +38,7 @@ pub(crate) struct LayoutId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Confirmation {
     pub(crate) layout: LayoutId,
-    pub(crate) holders: BTreeSet<Ordinal>,
+    pub(crate) replica_nodes: BTreeSet<Ordinal>,
 }
 
 /// The replica nodes of each blob, according to the replicated state that this node has applied. All nodes with the
@@ -48,7 +48,7 @@ pub(crate) struct Placement {
     id: LayoutId,
     layout: LayoutRecord,
     node: NodeId,
-    copies_max: NonZeroU8,
+    replicas_max: NonZeroU8,
 }
 
 impl Placement {
@@ -56,7 +56,7 @@ impl Placement {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub(crate) fn read(state: &impl Read, node: NodeId, copies_max: NonZeroU8) -> Result<Option<Self>, ReadError> {
+    pub(crate) fn read(state: &impl Read, node: NodeId, replicas_max: NonZeroU8) -> Result<Option<Self>, ReadError> {
         let layout = view::layout(state)?;
         Ok(view::cluster(state)?.map(|cluster| Self {
             id: LayoutId {
@@ -65,7 +65,7 @@ impl Placement {
             },
             layout,
             node,
-            copies_max,
+            replicas_max,
         }))
     }
 
@@ -80,42 +80,45 @@ impl Placement {
 
     /// Whether a replica on this node is extra.
     pub(crate) fn is_extra(&self, digest: &Digest) -> bool {
-        self.other_holders(digest).is_some()
+        self.other_replica_nodes(digest).is_some()
     }
 
     /// Returns the ordinals of the blob's replica nodes, if this node is not among them. `None` if this node must keep
     /// its replica.
-    pub(crate) fn other_holders(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
+    pub(crate) fn other_replica_nodes(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
         // Other nodes may be copying from a decommissioned node. A joining node does not know its ordinal yet.
-        let holders = self.holders(digest).filter(|_| self.has_slot())?;
-        (!self.is_among(&holders)).then_some(holders)
+        let replica_nodes = self.replica_nodes(digest).filter(|_| self.has_ordinal())?;
+        (!self.is_among(&replica_nodes)).then_some(replica_nodes)
     }
 
     /// Whether this node confirms its replica to a node that asks about the layout `asked`.
     pub(crate) fn confirms(&self, digest: &Digest, asked: LayoutId) -> bool {
-        asked == self.id && self.holders(digest).is_some_and(|holders| self.is_among(&holders))
+        asked == self.id
+            && self
+                .replica_nodes(digest)
+                .is_some_and(|replica_nodes| self.is_among(&replica_nodes))
     }
 
     /// Whether a node that is being decommissioned may rely on this node's replicas. `without_it` is the first layout
     /// in which that node has no ordinal.
     pub(crate) fn replaces(&self, without_it: LayoutId) -> bool {
         let has_applied = self.id.cluster == without_it.cluster && self.id.version >= without_it.version;
-        has_applied && self.has_slot()
+        has_applied && self.has_ordinal()
     }
 
     /// Whether this node may delete its replica.
     pub(crate) fn may_delete(&self, digest: &Digest, confirmation: &Confirmation) -> bool {
-        let are_confirmed = |holders: BTreeSet<Ordinal>| holders.is_subset(&confirmation.holders);
-        confirmation.layout == self.id && self.other_holders(digest).is_some_and(are_confirmed)
+        let are_confirmed = |replica_nodes: BTreeSet<Ordinal>| replica_nodes.is_subset(&confirmation.replica_nodes);
+        confirmation.layout == self.id && self.other_replica_nodes(digest).is_some_and(are_confirmed)
     }
 
     /// Returns the [`assigned_replicas`] of a blob.
-    pub(crate) fn holders(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
-        assigned_replicas(digest, &self.layout, self.copies_max)
+    pub(crate) fn replica_nodes(&self, digest: &Digest) -> Option<BTreeSet<Ordinal>> {
+        assigned_replicas(digest, &self.layout, self.replicas_max)
     }
 
     /// Whether this node belongs to the layout.
-    fn has_slot(&self) -> bool {
+    fn has_ordinal(&self) -> bool {
         self.layout.slots.values().any(|node| *node == self.node)
     }
 

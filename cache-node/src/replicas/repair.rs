@@ -29,8 +29,8 @@ use crate::blob_store::provenance::Provenance;
 use crate::peers::Peers;
 use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
-use crate::replicas::extra::ExtraCopies;
-use crate::replicas::unneeded::UnneededCopies;
+use crate::replicas::extra::ExtraReplicas;
+use crate::replicas::unneeded::UnneededReplicas;
 use crate::worker::Workers;
 use copier::CopyQueue;
 use enqueuer::Enqueuer;
@@ -43,16 +43,16 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Dependencies of the workers.
 #[derive(Clone)]
-pub(crate) struct CopyParts {
+pub(crate) struct RepairParts {
     pub metadata: MetaHandle,
     pub peers: Peers,
     pub blobs: Arc<Blobs>,
     pub store: Arc<dyn BlobStore>,
     pub provenance: Arc<Provenance>,
     /// Tracks the replicas that this node need not have.
-    pub extra_copies: Arc<ExtraCopies>,
+    pub extra_copies: Arc<ExtraReplicas>,
     /// Tracks the replicas that nobody needs.
-    pub unneeded_copies: Arc<UnneededCopies>,
+    pub unneeded_replicas: Arc<UnneededReplicas>,
     pub proposals: Proposals,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Inventory {
 
 /// Results of the last complete scan.
 #[derive(Debug, Clone, Copy, Default)]
-struct SweepResult {
+struct ScanResult {
     /// Whether there was a complete scan since the start.
     is_known: bool,
     /// Number of replicas that this node should have.
@@ -83,20 +83,20 @@ struct SweepResult {
 
 /// Counts the replicas on this node. Clones share the results of the scans.
 #[derive(Clone)]
-pub(crate) struct Sweeps {
-    results: watch::Receiver<SweepResult>,
+pub(crate) struct ReplicaScans {
+    results: watch::Receiver<ScanResult>,
     is_requested: Arc<AtomicBool>,
     queue: Arc<CopyQueue>,
-    extra_copies: Arc<ExtraCopies>,
+    extra_copies: Arc<ExtraReplicas>,
     store: Arc<dyn BlobStore>,
 }
 
-impl Sweeps {
+impl ReplicaScans {
     /// Returns the inventory. The counts of blobs and missing replicas are current. All other counts date from the last
     /// full scan, minus the extra replicas that were deleted since.
     pub(crate) fn inventory(&self) -> Inventory {
         let (result, missing) = (*self.results.borrow(), self.queue.total());
-        let deleted = self.extra_copies.deleted_since_last_sweep();
+        let deleted = self.extra_copies.deleted_since_last_scan();
         Inventory {
             copies: CopyCount {
                 // Before the first scan ends, only the missing replicas have been counted.
@@ -141,7 +141,7 @@ impl Sweeps {
                     return;
                 }
                 if are_lost(missing).await {
-                    tracing::warn!(n_lost, "no cache node has these blobs, not waiting for their copies");
+                    tracing::warn!(n_lost, "no cache node has these blobs, not waiting for their replicas");
                     return;
                 }
             }
@@ -151,27 +151,27 @@ impl Sweeps {
 }
 
 /// Starts the search for missing replicas, and the copier.
-pub(crate) fn start(parts: CopyParts, workers: &Workers) -> Sweeps {
-    let (tx, results) = watch::channel(SweepResult::default());
+pub(crate) fn start(parts: RepairParts, workers: &Workers) -> ReplicaScans {
+    let (tx, results) = watch::channel(ScanResult::default());
     let enqueuer = Enqueuer {
         queue: Arc::default(),
         peers: parts.peers.clone(),
     };
-    let sweeps = Sweeps {
+    let scans = ReplicaScans {
         results,
         is_requested: Arc::default(),
         queue: Arc::clone(&enqueuer.queue),
         extra_copies: Arc::clone(&parts.extra_copies),
         store: Arc::clone(&parts.store),
     };
-    let (queue, copying) = (Arc::clone(&sweeps.queue), NodeCopying::new(&parts));
+    let (queue, copying) = (Arc::clone(&scans.queue), NodeCopying::new(&parts));
     let stop = workers.tasks().stop_token();
     workers.tasks().spawn_critical("copier", async move {
         stop.run_until_cancelled_owned(copier::run(&queue, &copying)).await;
     });
-    let comparison = NodeComparison::new(parts, enqueuer, tx, Arc::clone(&sweeps.is_requested));
+    let comparison = NodeComparison::new(parts, enqueuer, tx, Arc::clone(&scans.is_requested));
     workers.start(worker::Comparer::new(comparison));
-    sweeps
+    scans
 }
 
 #[cfg(test)]
@@ -183,44 +183,44 @@ mod tests {
     use crate::blob_store::memory::MemoryBlobStore;
 
     #[tokio::test(start_paused = true)]
-    async fn copies_are_complete_after_a_later_sweep_once_none_is_missing() {
-        let (results, receiver) = watch::channel(SweepResult::default());
-        let sweeps = Sweeps {
+    async fn replicas_are_complete_after_a_later_scan_once_none_is_missing() {
+        let (results, receiver) = watch::channel(ScanResult::default());
+        let scans = ReplicaScans {
             results: receiver,
             is_requested: Arc::default(),
             queue: Arc::default(),
             extra_copies: Arc::default(),
             store: Arc::new(MemoryBlobStore::default()),
         };
-        let sweep = |began_at| SweepResult {
+        let scan = |began_at| ScanResult {
             n_expected: 5,
             began_at,
-            ..SweepResult::default()
+            ..ScanResult::default()
         };
-        let earlier = sweep(Some(Instant::now()));
+        let earlier = scan(Some(Instant::now()));
         advance(PROGRESS_INTERVAL).await;
-        let complete = sweeps.wait_complete(|_| {}, |_| async { true });
+        let complete = scans.wait_complete(|_| {}, |_| async { true });
         tokio::pin!(complete);
-        for insufficient in [earlier, sweep(None)] {
+        for insufficient in [earlier, scan(None)] {
             results.send_replace(insufficient);
             assert!(timeout(2 * PROGRESS_INTERVAL, &mut complete).await.is_err());
         }
-        assert!(sweeps.is_requested.load(Ordering::Relaxed));
+        assert!(scans.is_requested.load(Ordering::Relaxed));
         let digest = Digest::sha256(b"missing");
-        sweeps.queue.add([MissingBlob {
+        scans.queue.add([MissingBlob {
             digest: digest.clone(),
             size_bytes: 7,
-            n_copies: Some(1),
+            n_replicas: Some(1),
         }]);
-        results.send_replace(sweep(Some(Instant::now())));
+        results.send_replace(scan(Some(Instant::now())));
         assert!(timeout(2 * PROGRESS_INTERVAL, &mut complete).await.is_err());
         let CopyCount {
             expected,
             missing,
             missing_bytes,
-        } = sweeps.inventory().copies;
+        } = scans.inventory().copies;
         assert_eq!((expected, missing, missing_bytes), (5, 1, 7));
-        sweeps.queue.remove(&digest);
+        scans.queue.remove(&digest);
         complete.await;
     }
 }

@@ -47,7 +47,7 @@ const ATTEMPTS: u32 = 3;
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Counts the replicas that were found corrupt or missing.
-const BAD_COPIES: &str = "kube_image_keeper_node_scrub_bad_copies_total";
+const BAD_REPLICAS: &str = "kube_image_keeper_node_scrub_bad_copies_total";
 
 /// The parts of the node that scrubbing needs.
 pub(crate) struct ScrubParts {
@@ -86,7 +86,7 @@ impl Scrub {
 /// Starts to check the blobs.
 pub(crate) fn start(parts: ScrubParts, workers: &Workers) -> Scrub {
     // Prometheus shows an increase only from a value that it has seen.
-    counter!(BAD_COPIES).increment(0);
+    counter!(BAD_REPLICAS).increment(0);
     let (state, receiver) = watch::channel(State::begin(now_ms()));
     let scrub = Scrub {
         state: receiver,
@@ -139,7 +139,7 @@ impl Worker for Scrubber {
             self.state.send_replace(state);
         }
         let now_ms = now_ms();
-        let has_bad = self.note_bad_copies(now_ms);
+        let has_bad = self.note_bad_replicas(now_ms);
         if has_bad || self.saved_at.elapsed() >= SAVE_EVERY {
             self.save().await;
         }
@@ -181,7 +181,7 @@ impl Scrubber {
             return Ok(());
         };
         self.let_clients_pass().await;
-        sleep(time_for(round::BYTES_PER_COPY)).await;
+        sleep(time_for(round::BYTES_PER_REPLICA)).await;
         let reader = match self.parts.store.open_to_check(&copy.key).await {
             Ok(reader) => reader,
             Err(error) => return known_as_bad(error),
@@ -213,11 +213,11 @@ impl Scrubber {
     }
 
     /// Counts the replicas that the blob store has quarantined since the last call. Returns whether there were any.
-    fn note_bad_copies(&mut self, now_ms: u64) -> bool {
+    fn note_bad_replicas(&mut self, now_ms: u64) -> bool {
         let n_bad = self.parts.store.n_quarantined();
         let n_new = n_bad - std::mem::replace(&mut self.n_known_bad, n_bad);
         if n_new > 0 {
-            counter!(BAD_COPIES).increment(n_new);
+            counter!(BAD_REPLICAS).increment(n_new);
             self.state.send_modify(|state| state.bad_copies.add(n_new, now_ms));
         }
         n_new > 0

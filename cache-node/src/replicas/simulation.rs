@@ -11,12 +11,12 @@ use meta::{
 };
 use oci::Digest;
 
-use super::unneeded::UnneededCopies;
+use super::unneeded::UnneededReplicas;
 use crate::blob_store::memory::MemoryBlobStore;
 use crate::blob_store::suite::put;
 use crate::blob_store::{BlobKey, BlobStore};
 use crate::images::gc::fixture::{self, State, put_image, reference};
-use crate::proposals::StoredCopies;
+use crate::proposals::StoredReplicas;
 use crate::replicas::delete::BlobStatus;
 
 const SEED: u64 = 16;
@@ -34,8 +34,8 @@ struct Cluster {
     random: fastrand::Rng,
     state: State,
     nodes: [Node; 2],
-    n_copies: u64,
-    n_collections: u64,
+    n_replicas: u64,
+    n_gc_runs: u64,
     /// GC runs that a node misses when it is away.
     absence: u64,
     seen: Seen,
@@ -60,7 +60,7 @@ struct Node {
     synced: MemoryState,
     log: VecDeque<Vec<Mutation>>,
     store: MemoryBlobStore,
-    copies: UnneededCopies,
+    copies: UnneededReplicas,
     /// Proposals that may reach the leader at any time.
     in_flight: Vec<CommitBlob>,
     /// The blobs on an old snapshot of its volume.
@@ -92,7 +92,7 @@ impl Node {
             n_applied: 0,
             synced: state.clone(),
             log: VecDeque::new(),
-            copies: UnneededCopies::new(Arc::new(store.clone())),
+            copies: UnneededReplicas::new(Arc::new(store.clone())),
             store,
             in_flight: Vec::new(),
             old_volume: Vec::new(),
@@ -159,7 +159,7 @@ impl Node {
     /// Starts again with the same disk, which may lack the last entries.
     fn restart(&mut self) {
         (self.state, self.n_applied) = (self.synced.clone(), 0);
-        self.copies = UnneededCopies::new(Arc::new(self.store.clone()));
+        self.copies = UnneededReplicas::new(Arc::new(self.store.clone()));
     }
 
     /// Restarts with the blobs of the old volume. The current volume becomes the old volume for next time.
@@ -185,8 +185,8 @@ impl Cluster {
             random: fastrand::Rng::with_seed(SEED),
             nodes: [1, 2].map(|id| Node::new(id, &state.records)),
             state,
-            n_copies: 0,
-            n_collections: 0,
+            n_replicas: 0,
+            n_gc_runs: 0,
             absence,
             seen: Seen::default(),
         }
@@ -216,7 +216,7 @@ impl Cluster {
                 let commit = node.in_flight.swap_remove(self.random.usize(..node.in_flight.len()));
                 self.write(Command::CommitBlob(commit));
             }
-            _ if node.away_until > self.n_collections => {}
+            _ if node.away_until > self.n_gc_runs => {}
             450..650 => self.store_copy(number, &content).await,
             650..820 => node.apply_until(self.random.usize(node.n_applied..=node.log.len())),
             820..965 => {
@@ -236,13 +236,13 @@ impl Cluster {
     }
 
     async fn store_copy(&mut self, node: usize, content: &Bytes) {
-        self.n_copies += 1;
+        self.n_replicas += 1;
         let node = &mut self.nodes[node];
         let generation = Gen {
             epoch: 1,
             node: node.id,
             boot_count: 1,
-            counter: self.n_copies,
+            counter: self.n_replicas,
         };
         let digest = Digest::sha256(content);
         if !node.has(&digest).await {
@@ -257,10 +257,10 @@ impl Cluster {
             images: self.state.unused(removed).into_iter().collect(),
             delayed_through_s: None,
         }));
-        self.n_collections += 1;
+        self.n_gc_runs += 1;
         // A third of the time, one node is cut off. It keeps its marks and its state.
-        if self.n_collections % (3 * self.absence) == self.absence {
-            self.nodes[self.random.usize(..2)].away_until = self.n_collections + self.absence;
+        if self.n_gc_runs % (3 * self.absence) == self.absence {
+            self.nodes[self.random.usize(..2)].away_until = self.n_gc_runs + self.absence;
             self.seen.absences += 1;
         }
     }
@@ -296,26 +296,23 @@ impl Cluster {
                 assert!(
                     self.has(needed).await,
                     "collection {}: no node has a blob of a complete image",
-                    self.n_collections
+                    self.n_gc_runs
                 );
             }
         }
     }
 }
 
-async fn simulate(n_collections: u64, absence: u64) {
+async fn simulate(n_gc_runs: u64, absence: u64) {
     let mut cluster = Cluster::new(absence);
     let manifests: Vec<Digest> = (0..IMAGES).map(|number| Digest::sha256(&manifest(number))).collect();
-    while cluster.n_collections < n_collections {
+    while cluster.n_gc_runs < n_gc_runs {
         cluster.step().await;
         cluster.check(&manifests).await;
     }
     let seen = cluster.seen;
-    println!("seed {SEED}, {n_collections} collections: {seen:?}");
-    assert!(
-        seen.complete > n_collections && seen.deletions > n_collections / 20,
-        "{seen:?}"
-    );
+    println!("seed {SEED}, {n_gc_runs} collections: {seen:?}");
+    assert!(seen.complete > n_gc_runs && seen.deletions > n_gc_runs / 20, "{seen:?}");
     assert!(seen.crashes.min(seen.absences).min(seen.old_volumes) >= 3, "{seen:?}");
 }
 

@@ -23,9 +23,9 @@ use tokio::time::Instant;
 use crate::blob_store::disk::Thresholds;
 use crate::blob_store::generations::EPOCH_UNKNOWN;
 use crate::blob_store::{BlobKey, BlobStat, BlobStore};
-use crate::proposals::StoredCopies;
+use crate::proposals::StoredReplicas;
 use crate::replicas::delete::{self, BlobStatus, Evidence};
-use crate::replicas::extra::ExtraCopies;
+use crate::replicas::extra::ExtraReplicas;
 use crate::worker::{Next, Worker, WorkerError};
 
 /// Maximum number of replicas deleted in a row, before other tasks get to use the disk.
@@ -33,7 +33,7 @@ const DELETIONS_MAX: usize = 100;
 /// Maximum number of marked replicas in memory. A later scan finds the omitted replicas again.
 const MARKED_MAX: usize = 20_000;
 /// A replica is deleted once another GC run has taken place since it was marked, which is enough for the proof above.
-const COLLECTIONS_MIN: u64 = 1;
+const GC_RUNS_MIN: u64 = 1;
 /// A marked replica also stays for at least this long. By then, the manifest of a newly stored blob is recorded, and so
 /// is the manifest of an image that was removed just as somebody pulled it ([`crate::images::gc::usage_log`]).
 const MARKED_MIN: Duration = Duration::from_secs(20);
@@ -53,14 +53,14 @@ struct Mark {
 }
 
 /// The replicas on this disk that are about to be deleted.
-pub(crate) struct UnneededCopies {
+pub(crate) struct UnneededReplicas {
     store: Arc<dyn BlobStore>,
     marks: Mutex<BTreeMap<BlobKey, Mark>>,
     /// Locked while a replica is claimed or deleted.
     deciding: AsyncMutex<()>,
 }
 
-impl UnneededCopies {
+impl UnneededReplicas {
     pub(crate) fn new(store: Arc<dyn BlobStore>) -> Self {
         Self {
             store,
@@ -129,9 +129,7 @@ impl UnneededCopies {
                 .read_at
                 .is_some_and(|at| now.duration_since(at) < scaled(READ_WITHIN));
             let is_old = now.duration_since(mark.noted_at) >= scaled(MARKED_MIN);
-            let is_settled = mark
-                .collection
-                .is_some_and(|marked| marked + COLLECTIONS_MIN <= collection);
+            let is_settled = mark.collection.is_some_and(|marked| marked + GC_RUNS_MIN <= collection);
             is_old && is_settled && !is_read
         };
         let due = marks.iter().filter(|(_, mark)| is_due(mark));
@@ -155,7 +153,7 @@ impl UnneededCopies {
 }
 
 #[async_trait]
-impl StoredCopies for UnneededCopies {
+impl StoredReplicas for UnneededReplicas {
     async fn claim(&self, digest: &Digest) -> bool {
         let _deciding = self.deciding.lock().await;
         self.unmark(digest);
@@ -186,9 +184,9 @@ fn marks_of<'a>(
 pub(crate) struct UnneededDeletions {
     pub metadata: MetaHandle,
     pub store: Arc<dyn BlobStore>,
-    pub copies: Arc<UnneededCopies>,
+    pub copies: Arc<UnneededReplicas>,
     /// Is notified when space was reclaimed.
-    pub extra_copies: Arc<ExtraCopies>,
+    pub extra_copies: Arc<ExtraReplicas>,
 }
 
 impl Worker for UnneededDeletions {
@@ -220,12 +218,16 @@ impl Worker for UnneededDeletions {
                     deleted_bytes += size_bytes;
                 }
                 Ok(false) => {}
-                Err(error) => tracing::warn!(blob = %key, error = one_line(&error), "unneeded copy not deleted"),
+                Err(error) => tracing::warn!(blob = %key, error = one_line(&error), "unneeded replica not deleted"),
             }
         }
         if n_deleted > 0 {
-            tracing::info!(n_deleted, deleted_bytes, "copies deleted that no image needs any more");
-            self.extra_copies.note_room();
+            tracing::info!(
+                n_deleted,
+                deleted_bytes,
+                "replicas deleted that no image needs any more"
+            );
+            self.extra_copies.note_reclaimed();
         }
         Ok(Next::Interval)
     }
@@ -257,10 +259,10 @@ mod tests {
     use crate::blob_store::memory::MemoryBlobStore;
     use crate::blob_store::suite::{key_of, put};
 
-    async fn marked(collection: u64) -> (UnneededCopies, BlobKey) {
+    async fn marked(collection: u64) -> (UnneededReplicas, BlobKey) {
         let (store, key) = (MemoryBlobStore::default(), key_of(b"blob", 1));
         put(&store, &key, &Bytes::from_static(b"blob")).await;
-        let copies = UnneededCopies::new(Arc::new(store));
+        let copies = UnneededReplicas::new(Arc::new(store));
         copies.note(BlobStat {
             key: key.clone(),
             size_bytes: 4,
@@ -275,15 +277,15 @@ mod tests {
         let (copies, key) = marked(5).await;
         assert!(copies.due(u64::MAX).is_empty(), "an image may need it in a moment");
         tokio::time::advance(MARKED_MIN).await;
-        assert!(copies.due(5 + COLLECTIONS_MIN - 1).is_empty());
-        assert_eq!(copies.due(5 + COLLECTIONS_MIN), [(key.clone(), 4)]);
+        assert!(copies.due(5 + GC_RUNS_MIN - 1).is_empty());
+        assert_eq!(copies.due(5 + GC_RUNS_MIN), [(key.clone(), 4)]);
         assert!(copies.delete(&key, || Ok(BlobStatus::Unknown)).await.unwrap());
         assert!(copies.store.find(&key.digest).await.unwrap().is_none());
         assert!(copies.due(u64::MAX).is_empty());
     }
 
     #[test]
-    fn copies_of_an_earlier_epoch_or_member_are_inherited() {
+    fn replicas_of_an_earlier_epoch_or_member_are_inherited() {
         let is_own = |node, epoch| {
             let mut key = key_of(b"blob", 1);
             (key.generation.node, key.generation.epoch) = (NodeId::new(node), epoch);
@@ -321,8 +323,8 @@ mod tests {
     }
 
     #[test]
-    fn inherited_copies_leave_marks_for_those_of_removed_images() {
-        let copies = UnneededCopies::new(Arc::new(MemoryBlobStore::default()));
+    fn inherited_replicas_leave_marks_for_those_of_removed_images() {
+        let copies = UnneededReplicas::new(Arc::new(MemoryBlobStore::default()));
         let copy = |number: usize| BlobStat {
             key: key_of(&number.to_be_bytes(), 1),
             size_bytes: 8,

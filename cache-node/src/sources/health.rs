@@ -107,8 +107,8 @@ impl SourceHealth {
         requested_pause: Option<Duration>,
         now: Instant,
     ) {
-        let has_room = self.make_room(now);
-        if has_room || self.failed_at.contains_key(&repository.host) {
+        let has_space = self.reclaim_space(now);
+        if has_space || self.failed_at.contains_key(&repository.host) {
             self.failed_at.insert(repository.host.clone(), now);
         }
         let subject = match (extent, query) {
@@ -116,7 +116,7 @@ impl SourceHealth {
             (Extent::Request, Some(query)) => Subject::Query(repository.clone(), query.clone()),
             (Extent::Request, None) => return,
         };
-        if !has_room && !self.down.contains_key(&subject) {
+        if !has_space && !self.down.contains_key(&subject) {
             return;
         }
         let outage = self.down.entry(subject).or_insert_with(|| Outage::new(now));
@@ -165,7 +165,7 @@ impl SourceHealth {
     }
 
     /// Removes unused entries if the limit is reached. Returns whether one more outage fits.
-    fn make_room(&mut self, now: Instant) -> bool {
+    fn reclaim_space(&mut self, now: Instant) -> bool {
         let is_full = |health: &Self| health.down.len().max(health.failed_at.len()) >= OUTAGES_MAX;
         if is_full(self) {
             self.down
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_outages_make_room_for_new_ones() {
+    fn unused_outages_make_space_for_new_ones() {
         let (mut health, now) = (SourceHealth::default(), Instant::now());
         for n in 0..OUTAGES_MAX {
             fail(&mut health, &of_host(n), None, now);

@@ -56,8 +56,8 @@ impl BackgroundChecks {
             let mut running = self.running.lock();
             let host = &check.image.repository.host;
             let same_host = running.keys().filter(|other| other.image.repository.host == *host);
-            let has_room = running.len() < CHECKS_MAX && same_host.count() < CHECKS_PER_HOST_MAX;
-            if !has_room || running.contains_key(&check) {
+            let has_space = running.len() < CHECKS_MAX && same_host.count() < CHECKS_PER_HOST_MAX;
+            if !has_space || running.contains_key(&check) {
                 return;
             }
             running.insert(check.clone(), stop.clone());

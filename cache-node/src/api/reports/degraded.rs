@@ -22,7 +22,7 @@ pub(crate) enum Problem {
     /// The node sees no quorum.
     Quorum,
     /// The disk has free space, but too little for some blobs.
-    Room,
+    FreeSpace,
     /// A source registry is unavailable. Only metrics count it: the node works as it should, and is not degraded.
     Source,
     /// The node's replicated state differs from that of the other nodes.
@@ -38,7 +38,7 @@ impl Problem {
         (Self::Lag, "lag"),
         (Self::Peer, "peer"),
         (Self::Quorum, "quorum"),
-        (Self::Room, "room"),
+        (Self::FreeSpace, "room"),
         (Self::Source, "source"),
         (Self::State, "state"),
         (Self::Store, "store"),
@@ -57,7 +57,7 @@ impl Reports {
         match space {
             None => reasons.push((Problem::Disk, "disk does not respond".to_owned())),
             Some(space) if disk.fullness == Fullness::Ample => {
-                reasons.extend(lack_of_space(space).map(|reason| (Problem::Room, reason)));
+                reasons.extend(lack_of_space(space).map(|reason| (Problem::FreeSpace, reason)));
             }
             Some(_) => {}
         }

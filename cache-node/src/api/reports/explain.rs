@@ -164,19 +164,19 @@ impl Reports {
         if !here && self.parts.blobs.fills().iter().any(|fill| fill.digest == *digest) {
             return "fill in progress".to_owned();
         }
-        let holders = self.parts.peers.view().current_replicas(digest);
-        let own = holders
+        let replica_nodes = self.parts.peers.view().current_replicas(digest);
+        let own = replica_nodes
             .iter()
             .position(|holder| *holder == self.parts.peers.view().own());
         match (own, here) {
-            (Some(rank), true) => format!("replica {} of {}", rank + 1, holders.len()),
+            (Some(rank), true) => format!("replica {} of {}", rank + 1, replica_nodes.len()),
             (Some(rank), false) => {
                 let cause = too_small.map_or_else(String::new, |space| format!(": {}", lack_of_space_for_blob(space)));
-                format!("replica {} of {} is missing{cause}", rank + 1, holders.len())
+                format!("replica {} of {} is missing{cause}", rank + 1, replica_nodes.len())
             }
             (None, true) => "extra replica, deleted when the disk is nearly full".to_owned(),
             (None, false) => {
-                let names: Vec<_> = holders.iter().map(|holder| format!("node-{holder}")).collect();
+                let names: Vec<_> = replica_nodes.iter().map(|holder| format!("node-{holder}")).collect();
                 format!("placed on {}", names.join(" and "))
             }
         }

@@ -4,8 +4,8 @@ use meta::NodeId;
 use raft::RaftStatus;
 
 /// Returns the number of nodes that can fail before there is no quorum, or an image in use has no replica left.
-/// `fewest_copies` is the lowest number of replicas of any image in use.
-pub(super) fn compute(raft: &RaftStatus, is_up: impl Fn(NodeId) -> bool, fewest_copies: Option<u32>) -> u32 {
+/// `fewest_replicas` is the lowest number of replicas of any image in use.
+pub(super) fn compute(raft: &RaftStatus, is_up: impl Fn(NodeId) -> bool, fewest_replicas: Option<u32>) -> u32 {
     if !raft.has_quorum {
         return 0;
     }
@@ -13,7 +13,7 @@ pub(super) fn compute(raft: &RaftStatus, is_up: impl Fn(NodeId) -> bool, fewest_
     let up = raft.voters.iter().filter(has_vote).count();
     let majority = raft.voters.len() / 2 + 1;
     let votes = u32::try_from(up.saturating_sub(majority)).unwrap_or(u32::MAX);
-    fewest_copies.map_or(votes, |copies| votes.min(copies.saturating_sub(1)))
+    fewest_replicas.map_or(votes, |copies| votes.min(copies.saturating_sub(1)))
 }
 
 /// Whether a newer member, with a new disk, has the address of `node` and will take over its vote.
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_survives_as_many_failures_as_both_its_votes_and_its_copies_allow() {
+    fn cluster_survives_as_many_failures_as_both_its_votes_and_its_replicas_allow() {
         // Voters, how many of them are up, the fewest replicas of an image, and the failures the cluster survives.
         let table = [
             (1, 1, Some(1), 0),

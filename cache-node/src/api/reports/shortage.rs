@@ -22,9 +22,9 @@ pub(super) fn compute<'a>(
     if space.free_bytes >= reserve && space.refused_bytes.is_none() {
         return None;
     }
-    let has_room_for_copies = copy_bytes <= space.free_bytes;
+    let has_space_for_replicas = copy_bytes <= space.free_bytes;
     let is_waiting = |image: &&ImageState| {
-        image.error.contains(NO_SPACE) || (image.phase() == ImagePhase::Complete && !has_room_for_copies)
+        image.error.contains(NO_SPACE) || (image.phase() == ImagePhase::Complete && !has_space_for_replicas)
     };
     let (waiting, mut others): (Vec<_>, Vec<_>) = images.partition(is_waiting);
     others.retain(|image| image.percent == 100);
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn images_without_room_are_named_with_the_missing_space() {
+    fn images_without_space_are_named_with_the_missing_space() {
         let images = [
             image("small", 100, ImagePhase::Ready, ""),
             image("large", 500, ImagePhase::Ready, ""),
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn images_that_lack_copies_wait_only_if_those_do_not_fit() {
+    fn images_that_lack_replicas_wait_only_if_those_do_not_fit() {
         let images = ["a", "b", "c", "d"].map(|name| image(name, 10, ImagePhase::Complete, ""));
         assert!(!report(&images, 40, 40).unwrap().contains("no room"));
         assert!(

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_copies_count_once_before_the_store_opens() {
+    fn corrupt_replicas_count_once_before_the_store_opens() {
         let dir = tempfile::tempdir().unwrap();
         let corrupt = dir.path().join(STORE_DIRECTORY).join(CORRUPT_DIRECTORY);
         std::fs::create_dir_all(&corrupt).unwrap();

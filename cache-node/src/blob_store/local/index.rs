@@ -9,7 +9,7 @@ use meta::{Gen, NodeId};
 use oci::Digest;
 use proto::report::BlobCount;
 
-use crate::blob_store::changed_copies::ChangedCopies;
+use crate::blob_store::changed_replicas::ChangedReplicas;
 use crate::blob_store::{BlobKey, BlobStat};
 
 /// Lower bound for range queries.
@@ -33,7 +33,7 @@ pub(super) struct Index {
     blobs: RwLock<Blobs>,
     /// Changes after each removal. It starts at a random value, so that it differs from the tokens of earlier runs.
     token: AtomicU64,
-    changed: ChangedCopies,
+    changed: ChangedReplicas,
 }
 
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ impl Index {
         Self {
             blobs: RwLock::new(Blobs { sizes, total_bytes }),
             token: AtomicU64::new(fastrand::u64(..)),
-            changed: ChangedCopies::default(),
+            changed: ChangedReplicas::default(),
         }
     }
 

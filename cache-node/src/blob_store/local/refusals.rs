@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn blob_waits_for_room_until_it_is_stored_even_beside_one_that_never_fits() {
+    fn blob_waits_for_space_until_it_is_stored_even_beside_one_that_never_fits() {
         let (refusals, now) = (Refusals::default(), Instant::now());
         refusals.note(900, now);
         refusals.note(300, now);

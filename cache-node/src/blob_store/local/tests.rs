@@ -107,7 +107,7 @@ async fn truncated_and_missing_files_are_corrupt() {
         put(&harness.store, key, &content).await;
     }
     let token = harness.store.copies_token();
-    harness.store.take_changed_copies();
+    harness.store.take_changed_replicas();
     let layout = &harness.store.shared.layout;
     let file = fs::File::options().write(true).open(layout.data(&truncated)).unwrap();
     file.set_len(CHUNK_BYTES).unwrap();
@@ -115,7 +115,7 @@ async fn truncated_and_missing_files_are_corrupt() {
     for key in [&truncated, &missing] {
         let error = harness.store.open(key).await.err().unwrap();
         assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
-        let changed = harness.store.take_changed_copies();
+        let changed = harness.store.take_changed_replicas();
         assert_eq!(changed, Some([key.digest.clone()].into()), "it is replaced at once");
     }
     assert_eq!(harness.store.list(None, 10).await.unwrap(), []);
@@ -162,7 +162,7 @@ async fn copy_is_not_found_once_its_deletion_has_begun() {
 }
 
 #[tokio::test]
-async fn quarantine_keeps_only_a_few_copies() {
+async fn quarantine_keeps_only_a_few_replicas() {
     let harness = LocalHarness::new().await;
     for n in 0..12u8 {
         let content = Bytes::from(vec![n; 8]);

@@ -155,9 +155,9 @@ impl SourcePlan for ScriptedPlan {
 }
 
 /// A plan without the source registry.
-struct CopiesOnly(Box<dyn SourcePlan>);
+struct ReplicasOnly(Box<dyn SourcePlan>);
 
-impl SourcePlan for CopiesOnly {
+impl SourcePlan for ReplicasOnly {
     fn next(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>> {
         self.0.next(failed)
     }
@@ -251,7 +251,7 @@ impl Kit {
     /// Attaches as a copy between nodes does.
     pub(super) fn attach_copy(&self, content: &Bytes, script: Script) -> Result<FillReader, PullError> {
         let mut plan = self.plan("reg.example/app", Some(content.len() as u64), [script]);
-        plan.sources = Box::new(CopiesOnly(plan.sources));
+        plan.sources = Box::new(ReplicasOnly(plan.sources));
         self.fills.attach(&Digest::sha256(content), plan)
     }
 

@@ -43,7 +43,7 @@ impl<K: Clone + Eq + Hash, V> Waitlist<K, V> {
             return true;
         }
         let fits = self.items.len() < LEN_MAX;
-        if fits || self.make_room(now) {
+        if fits || self.reclaim_space(now) {
             let item = Item {
                 value,
                 added_at: now,
@@ -56,7 +56,7 @@ impl<K: Clone + Eq + Hash, V> Waitlist<K, V> {
     }
 
     /// Removes the items that are at least `KEPT_FOR` old. Returns whether there were any.
-    fn make_room(&mut self, now: Instant) -> bool {
+    fn reclaim_space(&mut self, now: Instant) -> bool {
         let old = self.items.iter().filter(|(_, item)| now - item.added_at >= KEPT_FOR);
         let old: Vec<K> = old.map(|(key, _)| key.clone()).collect();
         old.iter().for_each(|key| self.remove(key));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn full_list_makes_room_after_an_hour() {
+    fn full_list_makes_space_after_an_hour() {
         let (mut list, now) = (Waitlist::default(), Instant::now());
         for number in 0..LEN_MAX {
             assert!(list.add(number, (), now));

@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::promotion::PendingTag;
 use super::CompletionParts;
 use super::plan::{MissingBlob, NextStep, awaited, next_step};
+use super::scan::Scan;
 use super::waitlist::Waitlist;
-use super::walk::Walk;
 use crate::peers::{Ordinal, Owner};
 use crate::pull::blobs::FetchOutcome;
 use crate::pull::completion_queue::{CompletionItems, ToComplete};
@@ -61,8 +61,8 @@ pub(super) struct Completion {
     images: Waitlist<PendingImage, Retries<Digest>>,
     tags: Waitlist<PendingTag, Retries<Digest>>,
     /// The images that wait for free space: none of their missing blobs fits on its owner's disk.
-    without_room: HashSet<PendingImage>,
-    walk: Walk,
+    without_space: HashSet<PendingImage>,
+    scan: Scan,
     /// The peers that can currently own images.
     owners: BTreeSet<Ordinal>,
 }
@@ -129,8 +129,8 @@ impl Completion {
             parts,
             images: Waitlist::default(),
             tags: Waitlist::default(),
-            without_room: HashSet::new(),
-            walk: Walk::new(),
+            without_space: HashSet::new(),
+            scan: Scan::new(),
             owners: BTreeSet::new(),
         }
     }
@@ -138,10 +138,10 @@ impl Completion {
     async fn tick(&mut self) -> Result<(), ReadError> {
         self.next_tick_at = Instant::now() + Self::INTERVAL;
         if self.queue.has_overflowed() {
-            self.walk.request_later(Instant::now());
+            self.scan.request_later(Instant::now());
         }
-        let result = self.use_room().await.and(self.continue_walk());
-        if self.walk.is_under_way() {
+        let result = self.use_space().await.and(self.continue_scan());
+        if self.scan.is_under_way() {
             self.next_tick_at = Instant::now() + PAGE_PAUSE;
         }
         result
@@ -150,7 +150,7 @@ impl Completion {
     fn add(&mut self, item: ToComplete) {
         let now = Instant::now();
         let retries = Retries::new(Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX), RETRIES_MAX);
-        let has_room = match item {
+        let has_space = match item {
             ToComplete::Manifest { repository, digest } => {
                 self.images.add(PendingImage { repository, digest }, retries, now)
             }
@@ -167,8 +167,8 @@ impl Completion {
                 self.tags.add(pending, retries, now)
             }
         };
-        if !has_room {
-            self.walk.request_later(now);
+        if !has_space {
+            self.scan.request_later(now);
         }
     }
 
@@ -196,14 +196,14 @@ impl Completion {
 
     /// Gives reclaimed space to the newest waiting image that fits. The next image waits for a tick, so that this image
     /// can take its share first.
-    async fn use_room(&mut self) -> Result<(), ReadError> {
+    async fn use_space(&mut self) -> Result<(), ReadError> {
         let (images, now) = (&self.images, Instant::now());
-        self.without_room.retain(|image| images.age(image, now).is_some());
-        let mut line: Vec<PendingImage> = self.without_room.iter().cloned().collect();
+        self.without_space.retain(|image| images.age(image, now).is_some());
+        let mut line: Vec<PendingImage> = self.without_space.iter().cloned().collect();
         line.sort_by_key(|image| images.age(image, now));
         for image in line.iter().take(FIRST_IN_LINE) {
             self.advance(image).await?;
-            if !self.without_room.contains(image) {
+            if !self.without_space.contains(image) {
                 break;
             }
         }
@@ -213,7 +213,7 @@ impl Completion {
     /// Takes the next step of an image. Once it is complete, returns the indexes that have to be updated for it.
     async fn advance(&mut self, image: &PendingImage) -> Result<Vec<PendingImage>, ReadError> {
         let PendingImage { repository, digest } = image.clone();
-        self.without_room.remove(image);
+        self.without_space.remove(image);
         let state = self.parts.metadata.local();
         let step = next_step(&state, &repository, &digest)?;
         let awaited = awaited(&state, &digest, &step)?;
@@ -222,7 +222,7 @@ impl Completion {
             NextStep::AwaitManifest | NextStep::AwaitChildren(_) => LOOK_AGAIN_AFTER,
             NextStep::Fetch(blobs) => match self.fetch(image, blobs).await {
                 Fetching::NoRoom => {
-                    self.without_room.insert(image.clone());
+                    self.without_space.insert(image.clone());
                     RETRY_AFTER_MAX
                 }
                 Fetching::UnderWay => RETRY_AFTER,
@@ -251,7 +251,7 @@ impl Completion {
         let state = self.parts.metadata.local();
         let parents = view::list_parents(&state, &child.digest, PARENTS_MAX)?;
         if parents.len() == PARENTS_MAX {
-            self.walk.request_later(Instant::now());
+            self.scan.request_later(Instant::now());
         }
         let mut outdated = Vec::new();
         for parent in &parents {
@@ -281,13 +281,13 @@ impl Completion {
             let wanted = (blob.digest.clone(), Some(blob.size_bytes));
             by_owner.entry(owner).or_default().push(wanted);
         }
-        let mut n_without_room = 0;
+        let mut n_without_space = 0;
         for (owner, blobs) in by_owner {
-            n_without_room += self.request(owner, &image.repository, blobs).await;
+            n_without_space += self.request(owner, &image.repository, blobs).await;
         }
         match self.images.get_mut(image) {
             // No request reached the source registry, so no backoff is needed.
-            Some(retries) if n_without_room > 0 && n_without_room == due.len() => {
+            Some(retries) if n_without_space > 0 && n_without_space == due.len() => {
                 due.iter().for_each(|blob| retries.forget(&blob.digest));
                 Fetching::NoRoom
             }

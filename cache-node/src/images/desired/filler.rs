@@ -197,7 +197,7 @@ impl Inner {
 
     /// Returns an error if the owner of a missing blob has no space for it, or if the source does not have it.
     async fn check_blob(&self, repository: &Repository, blob: &Digest, bytes: u64) -> Result<(), PullError> {
-        if let Some(node) = self.parts.blobs.owner_without_room(repository, blob, bytes).await {
+        if let Some(node) = self.parts.blobs.owner_without_space(repository, blob, bytes).await {
             let why = format!("{NO_SPACE} of {bytes} bytes on node-{node}: the cache needs a larger volume");
             return Err(PullError::unavailable(why));
         }

@@ -10,7 +10,7 @@
 //! | the image's own record, its tag, who may read its repository | changes of the state |
 //! | the manifests and blobs that it needs | changes of the records that were read for it ([`noted_reads`](super::noted_reads)) |
 //! | platforms, replica count, configured registries, its owner, failures of its source | a comparison in each round |
-//! | the replicas of its blobs | results of the [`CopyCounter`] |
+//! | the replicas of its blobs | results of the [`ReplicaCounter`] |
 //!
 //! Fetches, the backoff after their errors, known hosts and links of repositories are not followed. They matter only
 //! while an image is unfinished, and unfinished images are rechecked continually, a limited number per round.
@@ -31,9 +31,9 @@ use super::assess::{Assessment, RequiredBlob};
 use super::filler::Filler;
 use super::images::{DesiredImage, DesiredImages, ImageName, Look};
 use super::recorded::RecordedImage;
-use super::replica_count::{CopyCounter, CounterParts, DesiredBlob};
+use super::replica_count::{CounterParts, DesiredBlob, ReplicaCounter};
 use super::state::{Facts, image_state};
-use super::status_inputs::Surroundings;
+use super::status_inputs::StatusInputs;
 use super::status_log::ImageStatusLog;
 use crate::access::hosts::{HostsWithPort, PathMeaning};
 use crate::peers::{Owner, Peers};
@@ -64,7 +64,7 @@ pub(crate) struct ObserverParts {
 
 /// Starts the observer.
 pub(crate) fn start(parts: ObserverParts, workers: &Workers) {
-    let counter = CopyCounter::new(CounterParts {
+    let counter = ReplicaCounter::new(CounterParts {
         metadata: parts.metadata.clone(),
         peers: parts.peers.clone(),
         blobs: Arc::clone(&parts.blobs),
@@ -76,7 +76,7 @@ pub(crate) fn start(parts: ObserverParts, workers: &Workers) {
         parts,
         counter,
         images: DesiredImages::default(),
-        surroundings: Surroundings::default(),
+        status_inputs: StatusInputs::default(),
     });
 }
 
@@ -85,10 +85,10 @@ struct Observer {
     changes: ChangeFollower,
     /// The changes for the next step.
     arrived: Changes,
-    counter: CopyCounter,
+    counter: ReplicaCounter,
     images: DesiredImages,
     /// The status inputs of the last round.
-    surroundings: Surroundings,
+    status_inputs: StatusInputs,
 }
 
 impl Worker for Observer {
@@ -174,10 +174,10 @@ impl Observer {
     fn update_images(&mut self) -> Result<(), ReadError> {
         let state = self.parts.metadata.local();
         let (nodes, sources) = (self.parts.peers.view(), self.parts.sources.client());
-        let surroundings = Surroundings::read(&state, &nodes, sources)?;
+        let status_inputs = StatusInputs::read(&state, &nodes, sources)?;
         let is_own = |name: &str| nodes.owner(name) == Owner::ThisNode;
-        surroundings.compare(&self.surroundings, &mut self.images, is_own);
-        self.surroundings = surroundings;
+        status_inputs.compare(&self.status_inputs, &mut self.images, is_own);
+        self.status_inputs = status_inputs;
 
         let round = self.images.next_round();
         if round.is_empty() {
@@ -206,7 +206,7 @@ impl Observer {
         in_flight: &HashMap<Digest, u64>,
     ) -> Result<(Look, Vec<DesiredBlob>, ImageState), ReadError> {
         let (reference, record) = (&image.reference, &image.record);
-        let recorded = RecordedImage::read(state, reference, &self.surroundings.platforms)?;
+        let recorded = RecordedImage::read(state, reference, &self.status_inputs.platforms)?;
         let (is_outdated, visibility) = (recorded.is_outdated(), recorded.visibility);
         let blobs = blobs_of(reference, &recorded.served);
         let is_lost = |digest: &Digest| self.counter.is_lost(digest);
@@ -224,7 +224,7 @@ impl Observer {
                 && self.parts.hosts.learn(&reference.repository.host)? == PathMeaning::NotRecorded;
             has_work = !is_recorded || is_host_missing;
         }
-        let copies_wanted = u32::try_from(self.surroundings.copies_wanted).unwrap_or(u32::MAX);
+        let copies_wanted = u32::try_from(self.status_inputs.copies_wanted).unwrap_or(u32::MAX);
         let in_store = served
             .blobs
             .values()

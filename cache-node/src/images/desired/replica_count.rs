@@ -51,7 +51,7 @@ pub(super) struct DesiredBlob {
     pub(super) repository: Repository,
 }
 
-/// The dependencies of [`CopyCounter`].
+/// The dependencies of [`ReplicaCounter`].
 pub(super) struct CounterParts {
     pub(super) metadata: MetaHandle,
     pub(super) peers: Peers,
@@ -59,7 +59,7 @@ pub(super) struct CounterParts {
     pub(super) proposals: Proposals,
 }
 
-pub(super) struct CopyCounter {
+pub(super) struct ReplicaCounter {
     parts: CounterParts,
     counts: Counts,
     /// When the nodes were last asked whether they may have lost replicas.
@@ -67,7 +67,7 @@ pub(super) struct CopyCounter {
     refetches: Retries<Digest>,
 }
 
-impl CopyCounter {
+impl ReplicaCounter {
     pub(super) fn new(parts: CounterParts) -> Self {
         Self {
             parts,
@@ -159,7 +159,7 @@ impl CopyCounter {
                 Ok(token) => NodeState::Up { token },
                 Err(error) => {
                     let error = one_line(&error);
-                    tracing::debug!(peer = ordinal, error, "peer did not report whether copies are gone");
+                    tracing::debug!(peer = ordinal, error, "peer did not report whether replicas are gone");
                     NodeState::NoResponse
                 }
             },
@@ -246,7 +246,7 @@ impl CopyCounter {
                 tracing::debug!(
                     peer = peer.ordinal,
                     error = one_line(&error),
-                    "peer did not report its copies"
+                    "peer did not report its replicas"
                 );
                 NodeAnswer::NoResponse
             }

@@ -14,7 +14,7 @@ use super::platforms;
 use crate::peers::{Ordinal, PeerView};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Surroundings {
+pub(super) struct StatusInputs {
     /// The platforms that images are cached for.
     pub(super) platforms: Vec<Platform>,
     pub(super) copies_wanted: usize,
@@ -32,7 +32,7 @@ pub(super) struct Troubles {
     repositories: BTreeMap<(SourceHost, RepositoryName), Arc<str>>,
 }
 
-impl Surroundings {
+impl StatusInputs {
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
     pub(super) fn read(state: &impl Read, nodes: &PeerView, sources: &RegistryClient) -> Result<Self, ReadError> {
@@ -49,9 +49,9 @@ impl Surroundings {
 
     /// Marks the images that the changes since `before` affect. `is_own` returns whether this node owns a name now.
     pub(super) fn compare(&self, before: &Self, images: &mut DesiredImages, is_own: impl Fn(&str) -> bool) {
-        let of_all_images = |surroundings: &Self| {
-            let hosts = surroundings.configured_hosts.clone();
-            (surroundings.platforms.clone(), surroundings.copies_wanted, hosts)
+        let of_all_images = |status_inputs: &Self| {
+            let hosts = status_inputs.configured_hosts.clone();
+            (status_inputs.platforms.clone(), status_inputs.copies_wanted, hosts)
         };
         if of_all_images(self) != of_all_images(before) {
             images.concern_all();
@@ -135,8 +135,8 @@ mod tests {
     }
 
     /// Returns the images that a change of the status inputs affects.
-    fn concerned(change: impl FnOnce(&mut Surroundings)) -> Vec<String> {
-        let (mut images, before) = (images("a.test/app:1"), Surroundings::default());
+    fn concerned(change: impl FnOnce(&mut StatusInputs)) -> Vec<String> {
+        let (mut images, before) = (images("a.test/app:1"), StatusInputs::default());
         let mut now = before.clone();
         change(&mut now);
         now.compare(&before, &mut images, |name| name == "b.test/app:1");
@@ -160,12 +160,12 @@ mod tests {
         assert!(concerned(|_| {}).is_empty());
         assert_eq!(concerned(|now| now.platforms = vec![platforms::own()]), all);
         assert_eq!(concerned(|now| now.copies_wanted = 3), all);
-        let hosts = |now: &mut Surroundings| now.configured_hosts = ["c.test".parse().unwrap()].into();
+        let hosts = |now: &mut StatusInputs| now.configured_hosts = ["c.test".parse().unwrap()].into();
         assert_eq!(concerned(hosts), all);
         assert_eq!(concerned(|now| now.nodes = [(1, false)].into()), all[..2]);
-        let registry = |now: &mut Surroundings| now.troubles = Troubles::new(vec![met(None, "refused", 1)]);
+        let registry = |now: &mut StatusInputs| now.troubles = Troubles::new(vec![met(None, "refused", 1)]);
         assert_eq!(concerned(registry), all[1..]);
-        let repository = |now: &mut Surroundings| now.troubles = Troubles::new(vec![met(Some("app"), "denied", 1)]);
+        let repository = |now: &mut StatusInputs| now.troubles = Troubles::new(vec![met(Some("app"), "denied", 1)]);
         assert_eq!(concerned(repository), all[1..2]);
     }
 

@@ -116,7 +116,7 @@ impl ImageStatusLog {
     }
 
     /// Returns the lowest replica count among the cached images; `None` if no desired image is cached.
-    pub(crate) fn fewest_copies(&self) -> Option<u32> {
+    pub(crate) fn fewest_replicas(&self) -> Option<u32> {
         let is_cached = |state: &&ImageState| matches!(state.phase(), ImagePhase::Complete | ImagePhase::Ready);
         let inner = self.lock();
         inner.states.values().filter(is_cached).map(|state| state.copies).min()

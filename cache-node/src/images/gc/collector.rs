@@ -15,11 +15,11 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::eviction;
-pub(crate) use super::eviction::RoomRequest;
+pub(crate) use super::eviction::EvictionRequest;
 pub(crate) use super::expiry::Retention;
 use super::expiry::{FOUND_MAX, Found, Selection};
 use super::requests::Collected;
-pub(crate) use super::requests::CollectionRequests;
+pub(crate) use super::requests::GcRequests;
 use crate::worker::{Next, Worker, WorkerError, Workers};
 
 /// Time between two GC runs. Each run is a small entry in the log.
@@ -27,7 +27,7 @@ const RUN_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two GC runs after images were removed. Nodes delete the replicas of an image after the next run.
 const URGENT_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of GC runs at the short interval after images were removed, enough for all nodes to delete their replicas.
-const URGENT_COLLECTIONS: u32 = 4;
+const URGENT_GC_RUNS: u32 = 4;
 /// Pause between two GC runs while records of an earlier version are indexed. It limits the load to about 2 % of a
 /// core.
 const INDEXING_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,10 +39,10 @@ const URGENT_SEARCH_SHARE: u32 = 5;
 const PAGE: usize = 1000;
 /// Time between two evictions. By then the nodes have deleted the replicas of the evicted images, and know whether they
 /// still need free space.
-const ROOM_INTERVAL: Duration = Duration::from_secs(35);
+const EVICTION_INTERVAL: Duration = Duration::from_secs(35);
 
 /// Starts the collector. It does nothing while another node is the leader.
-pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: CollectionRequests, workers: &Workers) {
+pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: GcRequests, workers: &Workers) {
     workers.start(Collector {
         metadata,
         retention,
@@ -51,19 +51,19 @@ pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: Collec
         remove_now: false,
         collected: Collected::default(),
         n_urgent: 0,
-        made_room_at: None,
+        evicted_at: None,
         searched: None,
         next_search_at_s: 0,
         n_released: 0,
         n_images: 0,
-        has_found_no_room: false,
+        has_found_nothing_to_evict: false,
     });
 }
 
 struct Collector {
     metadata: MetaHandle,
     retention: Retention,
-    requests: CollectionRequests,
+    requests: GcRequests,
     /// When the last GC run happened, or when this node became the leader.
     last: Option<Instant>,
     /// Whether removed images are deleted without their grace period. Reset once they are all deleted.
@@ -73,7 +73,7 @@ struct Collector {
     /// Number of GC runs that are left at the short interval.
     n_urgent: u32,
     /// When images were last evicted.
-    made_room_at: Option<Instant>,
+    evicted_at: Option<Instant>,
     /// When all images were last scanned, and how long the scan took.
     searched: Option<(Instant, Duration)>,
     /// The uptime before which no image is due.
@@ -83,7 +83,7 @@ struct Collector {
     /// Number of images in the last scan.
     n_images: u64,
     /// Whether the last scan was meant to reclaim space, and found no image to evict.
-    has_found_no_room: bool,
+    has_found_nothing_to_evict: bool,
 }
 
 impl Worker for Collector {
@@ -115,12 +115,12 @@ impl Collector {
         let last = *self.last.get_or_insert_with(Instant::now);
         let n_nodes = view::layout(&self.metadata.local())?.slots.len();
         let (remove_now, room) = self.requests.take(n_nodes);
-        let room = room.filter(|_| self.made_room_at.is_none_or(|at| at.elapsed() >= ROOM_INTERVAL));
+        let room = room.filter(|_| self.evicted_at.is_none_or(|at| at.elapsed() >= EVICTION_INTERVAL));
         let is_short = room.is_some();
         self.remove_now |= remove_now;
         let remove_now = self.remove_now;
         if remove_now {
-            self.n_urgent = URGENT_COLLECTIONS;
+            self.n_urgent = URGENT_GC_RUNS;
         }
         let state = self.metadata.local();
         if view::feature_level(&state)? < FeatureLevel::COLLECTION {
@@ -137,7 +137,7 @@ impl Collector {
             self.n_urgent = self.n_urgent.saturating_sub(1);
             self.collect_all(Vec::new()).await?;
         }
-        let share = if is_short && !self.has_found_no_room {
+        let share = if is_short && !self.has_found_nothing_to_evict {
             URGENT_SEARCH_SHARE
         } else {
             SEARCH_SHARE
@@ -155,7 +155,7 @@ impl Collector {
     }
 
     /// Removes the images that are due, and evicts further images to reclaim the space that `room` requests.
-    async fn remove_unused(&mut self, room: Option<RoomRequest>) -> Result<(), WorkerError> {
+    async fn remove_unused(&mut self, room: Option<EvictionRequest>) -> Result<(), WorkerError> {
         let began_at = Instant::now();
         let found = self.search(room.is_some()).await?;
         self.searched = Some((Instant::now(), began_at.elapsed()));
@@ -170,7 +170,7 @@ impl Collector {
         if self.requests.n_kept_longer.swap(n_images, Ordering::Relaxed) == 0 && n_images > 0 {
             tracing::warn!(
                 n_images,
-                "most images were removed at once, they stay for a day unless kuik gc is run"
+                "most images were removed together, they stay for a day unless kuik gc is run"
             );
         }
         let (next_at_s, has_more) = (found.next_at_s, found.due.len() >= FOUND_MAX);
@@ -183,11 +183,11 @@ impl Collector {
             Some(room) => eviction::choose(state, room, found).await?,
             None => found.due,
         };
-        self.has_found_no_room = room.is_some() && unused.is_empty();
+        self.has_found_nothing_to_evict = room.is_some() && unused.is_empty();
         if !unused.is_empty() {
-            self.n_urgent = URGENT_COLLECTIONS;
+            self.n_urgent = URGENT_GC_RUNS;
             if room.is_some() {
-                self.made_room_at = Some(Instant::now());
+                self.evicted_at = Some(Instant::now());
             }
             self.collect_all(unused).await?;
         }

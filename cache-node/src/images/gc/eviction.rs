@@ -10,7 +10,7 @@ use super::expiry::{Found, OLDEST_MAX};
 
 /// The free space that a node asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RoomRequest {
+pub(crate) struct EvictionRequest {
     /// Space that is missing for a refused blob. Reclaiming only a part of it does not help.
     pub(crate) blob_bytes: u64,
     /// Space that is missing until the node has enough free space.
@@ -23,7 +23,7 @@ pub(crate) struct RoomRequest {
 /// the requested space. Layers that other images still need or that were never stored do not count.
 pub(super) async fn choose(
     state: impl Read,
-    request: RoomRequest,
+    request: EvictionRequest,
     Found {
         due, oldest, newest, ..
     }: Found,
@@ -163,7 +163,7 @@ mod tests {
     }
 
     async fn n_removed(missing_bytes: u64, spare_bytes: u64, n_due: usize, newest: &[usize]) -> usize {
-        let request = RoomRequest {
+        let request = EvictionRequest {
             blob_bytes: 0,
             missing_bytes,
             spare_bytes,
@@ -172,7 +172,7 @@ mod tests {
     }
 
     /// Image 9 is pinned, and so the common layer stays.
-    async fn n_removed_for(request: RoomRequest, n_due: usize, newest: &[usize]) -> usize {
+    async fn n_removed_for(request: EvictionRequest, n_due: usize, newest: &[usize]) -> usize {
         let state = state();
         let found = Found {
             due: (0..n_due).filter_map(|number| state.unused(number)).collect(),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn shared_and_absent_layers_make_no_room() {
+    async fn shared_and_absent_layers_make_no_space() {
         assert_eq!(n_removed(30, 1000, 0, &[]).await, 4);
     }
 
@@ -195,14 +195,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn room_is_made_for_new_images_that_wait_within_a_limit() {
+    async fn space_is_made_for_new_images_that_wait_within_a_limit() {
         assert_eq!(n_removed(1, 28, 0, &[9, 8, 7]).await, 3);
         assert_eq!(n_removed(1, 27, 0, &[9, 8, 7]).await, 2);
         assert_eq!(n_removed(0, 19, 0, &[9]).await, 0);
     }
 
     #[tokio::test]
-    async fn no_room_is_made_for_an_image_that_goes_itself() {
+    async fn no_space_is_made_for_an_image_that_goes_itself() {
         assert_eq!(n_removed(10, 1000, 0, &[9, 8, 0]).await, 3);
     }
 
@@ -214,7 +214,7 @@ mod tests {
     #[tokio::test]
     async fn images_go_for_a_large_blob_only_if_it_fits_then() {
         for (blob_bytes, expected) in [(70, 8), (71, 0)] {
-            let request = RoomRequest {
+            let request = EvictionRequest {
                 blob_bytes,
                 missing_bytes: 0,
                 spare_bytes: 1000,
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_images_and_those_that_free_nothing_stay_if_there_is_never_enough_room() {
+    async fn new_images_and_those_that_free_nothing_stay_if_there_is_never_enough_space() {
         assert_eq!(n_removed(500, 1000, 0, &[]).await, 8);
         assert_eq!(n_removed(500, 1000, 0, &[8, 7, 6]).await, 6);
     }

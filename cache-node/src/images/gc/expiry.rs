@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_images_make_room_first_and_then_the_least_recently_used() {
+    fn removed_images_make_space_first_and_then_the_least_recently_used() {
         let images = [
             (usage(7200, Some(3600)), false),
             (usage(90, None), false),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use super::eviction::RoomRequest;
+use super::eviction::EvictionRequest;
 use crate::peers::Ordinal;
 
 /// How long `kuik gc` waits for its result.
@@ -22,9 +22,9 @@ struct Requested {
     /// Delete removed images now, without their grace period.
     remove_now: bool,
     /// The nodes whose disks are nearly full, with the free space that each node needs, and when it last asked.
-    short: BTreeMap<Ordinal, (RoomRequest, Instant)>,
+    short: BTreeMap<Ordinal, (EvictionRequest, Instant)>,
     /// Whether a node has asked for free space for new blobs since the collector last took the requests.
-    is_room_requested: bool,
+    is_space_requested: bool,
     /// When a node with a nearly full disk last reported that new blobs are arriving.
     new_blobs_at: Option<Instant>,
 }
@@ -47,14 +47,14 @@ pub(crate) struct Collected {
 /// Passes requests for free space to the collector, and reports why images are kept. Only the leader's collector acts
 /// on the requests. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct CollectionRequests {
+pub(crate) struct GcRequests {
     requested: Arc<Mutex<Requested>>,
     pub(super) changed: Arc<Notify>,
     pub(super) n_kept_longer: Arc<AtomicU64>,
     pub(super) collected: watch::Sender<Collected>,
 }
 
-impl CollectionRequests {
+impl GcRequests {
     /// Asks the collector to delete all removed images now. Returns what was deleted, or `None` after a timeout.
     pub(crate) async fn remove_now(&self) -> Option<Collected> {
         let mut collected = self.collected.subscribe();
@@ -64,14 +64,14 @@ impl CollectionRequests {
     }
 
     /// Notes that the disk of a node is nearly full. Returns whether new blobs need free space on any such node.
-    pub(crate) fn note_short(&self, ordinal: Ordinal, room: RoomRequest, is_idle: bool) -> bool {
+    pub(crate) fn note_short(&self, ordinal: Ordinal, room: EvictionRequest, is_idle: bool) -> bool {
         self.change(|requested| {
             requested.short.insert(ordinal, (room, Instant::now()));
             if !is_idle {
                 requested.new_blobs_at = Some(Instant::now());
             }
-            requested.is_room_requested = requested.has_new_blobs();
-            requested.is_room_requested
+            requested.is_space_requested = requested.has_new_blobs();
+            requested.is_space_requested
         })
     }
 
@@ -90,10 +90,10 @@ impl CollectionRequests {
     ///
     /// An evicted image is removed from all nodes, so a majority of the `n_nodes` must need free space. If only one
     /// disk is full, perhaps with the files of other processes, the other nodes keep the images.
-    pub(super) fn take(&self, n_nodes: usize) -> (bool, Option<RoomRequest>) {
+    pub(super) fn take(&self, n_nodes: usize) -> (bool, Option<EvictionRequest>) {
         let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
         requested.short.retain(|_, (_, at)| at.elapsed() < SHORT_WITHIN);
-        let is_requested = std::mem::take(&mut requested.is_room_requested);
+        let is_requested = std::mem::take(&mut requested.is_space_requested);
         let largest = requested.short.values().map(|(room, _)| *room).max();
         let room = largest.filter(|_| is_requested && requested.short.len() * 2 > n_nodes);
         (std::mem::take(&mut requested.remove_now), room)
@@ -104,8 +104,8 @@ impl CollectionRequests {
 mod tests {
     use super::*;
 
-    fn room(missing_bytes: u64) -> RoomRequest {
-        RoomRequest {
+    fn room(missing_bytes: u64) -> EvictionRequest {
+        EvictionRequest {
             blob_bytes: 0,
             missing_bytes,
             spare_bytes: 100,
@@ -113,8 +113,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn images_make_room_only_while_new_blobs_arrive_at_a_full_disk() {
-        let requests = CollectionRequests::default();
+    async fn images_make_space_only_while_new_blobs_arrive_at_a_full_disk() {
+        let requests = GcRequests::default();
         assert!(!requests.note_short(0, room(7), true) && !requests.note_short(1, room(7), true));
         assert_eq!(requests.take(3), (false, None));
         assert!(requests.note_short(2, room(5), false) && requests.note_short(0, room(7), true));
@@ -124,8 +124,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn images_make_room_once_per_request_and_only_if_most_disks_are_full() {
-        let requests = CollectionRequests::default();
+    async fn images_make_space_once_per_request_and_only_if_most_disks_are_full() {
+        let requests = GcRequests::default();
         requests.note_short(0, room(7), false);
         assert_eq!(requests.take(3), (false, None), "one of three");
         requests.note_short(2, room(5), false);

@@ -93,7 +93,7 @@ pub(super) enum Contact {
 
 /// The nodes that were allowed to stop, and the nodes that are waiting.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct Permits {
     gone: BTreeMap<Ordinal, Gone>,
     /// When each waiting node last asked.
     waiting: BTreeMap<Ordinal, Instant>,
@@ -119,7 +119,7 @@ enum State {
     Down,
 }
 
-impl Turns {
+impl Permits {
     /// Answers a node. If the node may stop, it counts as restarting from now on.
     pub(super) fn answer(&mut self, question: &Question, cluster: &Cluster, now: Instant) -> Answer {
         let member = |ordinal| cluster.nodes.iter().find(|node| node.ordinal == ordinal);
@@ -259,6 +259,6 @@ fn costs_too_much(question: &Question, cluster: &Cluster, others: &[(&Node, Stat
     }
     let costs_quorum = own == 1 && up < majority && up + restarting >= majority;
     let n_away = count(State::Restarting) + count(State::Down);
-    let costs_copies = !question.keeps_disk && cluster.copies > 1 && n_away + 1 >= cluster.copies;
-    costs_quorum || costs_copies || count(State::Up) == 0
+    let costs_replicas = !question.keeps_disk && cluster.copies > 1 && n_away + 1 >= cluster.copies;
+    costs_quorum || costs_replicas || count(State::Up) == 0
 }

@@ -16,7 +16,7 @@ use crate::access::hosts::HostsWithPort;
 use crate::access::keys::KeyRing;
 use crate::access::stored_credentials::StoredCredentials;
 use crate::config::Config;
-use crate::images::gc::collector::{self, CollectionRequests};
+use crate::images::gc::collector::{self, GcRequests};
 use crate::membership::decommission::Decommission;
 use crate::membership::feature_level;
 use crate::membership::layout::LayoutUpdates;
@@ -42,7 +42,7 @@ pub(in crate::node) struct Base {
     pub(super) hosts: Arc<HostsWithPort>,
     pub(in crate::node) state: StateMachine,
     pub(super) restart_order: Arc<RestartOrder>,
-    pub(super) collections: CollectionRequests,
+    pub(super) gc_requests: GcRequests,
     pub(super) workers: Workers,
     pub(super) tasks: TaskSet,
 }
@@ -61,7 +61,7 @@ impl Base {
             0 | 1 => view,
             _ => view.after_restart(),
         };
-        let nodes = NodeClient::new(tls::node_transport(tls, &config.source_patience()));
+        let nodes = NodeClient::new(tls::node_transport(tls, &config.source_timeouts()));
         let tls = tls.cloned();
         let connect = move |endpoint: &Endpoint| match &tls {
             Some(tls) => tls.channel(endpoint),
@@ -78,8 +78,8 @@ impl Base {
             peers: peers.clone(),
         });
         feature_level::start(metadata.clone(), config.data_dir.clone(), workers);
-        let collections = CollectionRequests::default();
-        collector::start(metadata.clone(), config.retention, collections.clone(), workers);
+        let gc_requests = GcRequests::default();
+        collector::start(metadata.clone(), config.retention, gc_requests.clone(), workers);
         let keys = Arc::new(KeyRing::start(config.access.keys_dir.clone(), &tasks));
         access::start_key_rotation(metadata.clone(), Arc::clone(&keys), workers);
         let proposals = Proposals::start(metadata.clone(), &tasks);
@@ -99,7 +99,7 @@ impl Base {
             sources,
             proposals,
             hosts,
-            collections,
+            gc_requests,
             workers: workers.clone(),
             tasks,
         })

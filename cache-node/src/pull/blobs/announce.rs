@@ -20,8 +20,10 @@ impl Announcer {
 
     /// Sends an announcement to each other replica node that is up. Does not wait for the responses.
     pub(super) fn announce_fetch(&self, repository: &Repository, digest: &Digest, size_bytes: Option<u64>) {
-        let holders = self.peers.view().current_replicas(digest).into_iter();
-        for holder in holders.filter(|holder| *holder != self.peers.view().own() && self.peers.view().is_up(*holder)) {
+        let replica_nodes = self.peers.view().current_replicas(digest).into_iter();
+        for holder in
+            replica_nodes.filter(|holder| *holder != self.peers.view().own() && self.peers.view().is_up(*holder))
+        {
             let (peers, repository) = (self.peers.clone(), repository.clone());
             let blob = (digest.clone(), size_bytes);
             self.tasks.spawn_request(async move {

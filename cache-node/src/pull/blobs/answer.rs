@@ -20,11 +20,11 @@ use crate::fill::FillReader;
 pub(super) struct StoredAnswer {
     reader: Box<dyn blob_store::BlobReader>,
     size_bytes: u64,
-    fallback: PeerCopy,
+    fallback: PeerReplica,
 }
 
 /// Reads a blob from another node that has a complete replica.
-pub(super) struct PeerCopy {
+pub(super) struct PeerReplica {
     pub(super) blobs: Arc<Blobs>,
     pub(super) repository: Repository,
     pub(super) digest: Digest,
@@ -36,7 +36,7 @@ struct StoredStream {
     /// The range that is still to be sent.
     remaining: Range<u64>,
     /// `None` once it is in use.
-    fallback: Option<PeerCopy>,
+    fallback: Option<PeerReplica>,
 }
 
 /// A blob that is being fetched.
@@ -47,7 +47,7 @@ pub(super) struct FillAnswer {
 }
 
 impl StoredAnswer {
-    pub(super) fn new(reader: Box<dyn blob_store::BlobReader>, size_bytes: u64, fallback: PeerCopy) -> Self {
+    pub(super) fn new(reader: Box<dyn blob_store::BlobReader>, size_bytes: u64, fallback: PeerReplica) -> Self {
         Self {
             reader,
             size_bytes,
@@ -89,7 +89,7 @@ impl StoredStream {
     }
 }
 
-impl PeerCopy {
+impl PeerReplica {
     fn read(self, range: Range<u64>) -> io::Result<BlobStream> {
         let fill = self
             .blobs

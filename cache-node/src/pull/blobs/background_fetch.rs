@@ -96,7 +96,7 @@ impl Blobs {
         if !is_cached {
             self.misses.note();
         }
-        if !is_only_for_proof && !self.has_room(size_bytes).await {
+        if !is_only_for_proof && !self.has_space(size_bytes).await {
             return Ok(FetchOutcome::NoRoom);
         }
         let needs_source = sharing == Sharing::Exclusive || !is_cached && self.fill_status(digest).is_none();
@@ -128,9 +128,9 @@ impl Blobs {
 
     /// Whether a blob of this size fits on the disk. If the free space is unknown, it returns `true`, and the write
     /// fails if the disk is full.
-    pub(crate) async fn has_room(&self, size_bytes: Option<u64>) -> bool {
-        let has_room = self.parts.store.has_room(size_bytes.unwrap_or(1).max(1)).await;
-        has_room.unwrap_or(true)
+    pub(crate) async fn has_space(&self, size_bytes: Option<u64>) -> bool {
+        let has_space = self.parts.store.has_space(size_bytes.unwrap_or(1).max(1)).await;
+        has_space.unwrap_or(true)
     }
 
     /// Whether fetching a lost blob would evict images, although no desired image needs the blob and no client has
@@ -162,7 +162,7 @@ impl Blobs {
 
     /// Returns the owner of a blob if the blob does not fit on the owner's disk. If the owner is another node and has
     /// enough free space, it starts to fetch the blob.
-    pub(crate) async fn owner_without_room(
+    pub(crate) async fn owner_without_space(
         &self,
         repository: &Repository,
         digest: &Digest,
@@ -170,7 +170,7 @@ impl Blobs {
     ) -> Option<Ordinal> {
         let view = self.parts.peers.view();
         let owner = match view.owner(digest.as_str()) {
-            Owner::ThisNode => return (!self.has_room(Some(size_bytes)).await).then(|| view.own()),
+            Owner::ThisNode => return (!self.has_space(Some(size_bytes)).await).then(|| view.own()),
             Owner::Peer(owner) => owner,
         };
         let blob = (digest.clone(), Some(size_bytes));
@@ -185,7 +185,7 @@ impl Blobs {
             return true;
         }
         // A running fill has already allocated its disk space.
-        if self.fill_status(digest).is_none() && !self.has_room(Some(size_bytes)).await {
+        if self.fill_status(digest).is_none() && !self.has_space(Some(size_bytes)).await {
             return false;
         }
         let limit = LimitedCopy {

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn copies_keep_to_the_rate_together() {
+    async fn replicas_keep_to_the_rate_together() {
         let rate = CopyRate::new(RATE);
         let (first, second) = tokio::join!(time_for(&rate, 35_000_000), time_for(&rate, 35_000_000));
         let seconds = first.max(second).as_secs();

@@ -39,10 +39,10 @@ const ATTEMPTS_MAX: u32 = 24;
 const REGISTRY_FAILURES_MAX: u32 = 3;
 /// Timeout for reading a replica. A node that has a replica sends it immediately, and two nodes that ask each other for
 /// a replica must not wait for each other.
-const COPY_PATIENCE: Duration = Duration::from_secs(3);
+const COPY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for reading from a node that took over the fetch. That node should have bytes to send by now; if it has
 /// none, the source registry is tried next.
-const ONGOING_FETCH_PATIENCE: Duration = Duration::from_secs(1);
+const ONGOING_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct FetchPlanParts {
     pub(super) peers: Peers,
@@ -86,7 +86,7 @@ pub(super) struct AllowedSources {
 }
 
 impl AllowedSources {
-    pub(super) const COPIES_ONLY: Self = Self {
+    pub(super) const REPLICAS_ONLY: Self = Self {
         copies: true,
         owner: false,
         ongoing_fetches: false,
@@ -158,9 +158,9 @@ impl FetchPlan {
         };
         Some(match from {
             FetchFrom::Store => Box::new(self.parts.object.clone()?),
-            FetchFrom::Copy(ordinal) => Box::new(peer(ordinal, Hops::LocalOnly, Some(COPY_PATIENCE))),
+            FetchFrom::Copy(ordinal) => Box::new(peer(ordinal, Hops::LocalOnly, Some(COPY_TIMEOUT))),
             FetchFrom::Owner(ordinal) => Box::new(peer(ordinal, Hops::Peer, None)),
-            FetchFrom::OngoingFetch(ordinal) => Box::new(peer(ordinal, Hops::LocalOnly, Some(ONGOING_FETCH_PATIENCE))),
+            FetchFrom::OngoingFetch(ordinal) => Box::new(peer(ordinal, Hops::LocalOnly, Some(ONGOING_FETCH_TIMEOUT))),
             FetchFrom::SourceRegistry => Box::new(UpstreamSource {
                 sources: Arc::clone(&self.parts.sources),
                 limits: self.parts.limits,
@@ -223,8 +223,8 @@ impl SourcePlan for FetchPlan {
         self.next_in_order(failed).or_else(|| self.last_resort(&failed?.error))
     }
 
-    fn has_copies(&self) -> bool {
-        let is_out_of_reach = |object: &ObjectSource| !object.has_copies && !object.is_promising();
+    fn has_replicas(&self) -> bool {
+        let is_out_of_reach = |object: &ObjectSource| !object.has_replicas && !object.is_promising();
         self.parts.allowed.copies && !self.parts.object.as_ref().is_some_and(is_out_of_reach)
     }
 

@@ -18,7 +18,7 @@ use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind, Objec
 /// Timeout for each checksummed chunk from the object store, chosen so that no pull waits for three seconds.
 const STEP_MAX: Duration = Duration::from_millis(2500);
 /// Timeout for progress if no other source is left.
-const LAST_RESORT_PATIENCE: Duration = Duration::from_secs(10);
+const LAST_RESORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The object of one blob.
 #[derive(Clone)]
@@ -27,7 +27,7 @@ pub(super) struct ObjectSource {
     pub(super) object: ObjectName,
     pub(super) size_bytes: u64,
     /// Whether cache nodes keep replicas of the blob as well.
-    pub(super) has_copies: bool,
+    pub(super) has_replicas: bool,
     pub(super) sums: Option<Arc<[u32]>>,
     /// The error of the source registry, if it has failed. The object store then gets a longer timeout, and if it fails
     /// too, clients get this error.
@@ -44,7 +44,7 @@ struct Allowance {
 impl Allowance {
     fn new(source: &ObjectSource) -> Self {
         let left = match source.last_resort_after {
-            Some(_) => LAST_RESORT_PATIENCE,
+            Some(_) => LAST_RESORT_TIMEOUT,
             None => STEP_MAX,
         };
         Self { left }
@@ -212,7 +212,7 @@ mod tests {
             bucket: Arc::new(Bucket::new(serde_json::from_value(settings).unwrap(), &upstream)),
             object: format!("{}/1-1-1-1", Digest::sha256(b"blob")).parse().unwrap(),
             size_bytes,
-            has_copies: false,
+            has_replicas: false,
             sums: None,
             last_resort_after: None,
             limit: None,

@@ -36,7 +36,7 @@ impl Blobs {
         let object = match (&self.parts.bucket, blob.object) {
             (Some((bucket, _)), Some(generation)) => Some(ObjectSource {
                 bucket: Arc::clone(bucket),
-                has_copies: view::record_needs_copies(&state, digest, &blob).map_err(unreadable)?,
+                has_replicas: view::record_needs_copies(&state, digest, &blob).map_err(unreadable)?,
                 object: ObjectName {
                     digest: digest.clone(),
                     generation,

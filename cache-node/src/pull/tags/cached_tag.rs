@@ -56,7 +56,7 @@ impl Tags {
         let status = status.borrow();
         if status.state_differs {
             return Err(PullError::unavailable(
-                "the state of this node differs from that of the others",
+                "the state of this node differs from that of the other nodes",
             ));
         }
         let behind = status.behind();

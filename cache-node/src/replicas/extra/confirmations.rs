@@ -16,36 +16,39 @@ use crate::peers::{Ordinal, Peers};
 ///
 /// # Errors
 /// [`ReadError`].
-pub(crate) async fn confirmed_by_all_holders(
+pub(crate) async fn confirmed_by_all_replica_nodes(
     metadata: &MetaHandle,
     peers: &Peers,
     digests: &[Digest],
 ) -> Result<BTreeSet<Digest>, ReadError> {
     let state = metadata.local();
     let collection = view::collection(&state)?.number;
-    let Some(layout) = Placement::read(&state, metadata.member().node, peers.view().copies_max())? else {
+    let Some(layout) = Placement::read(&state, metadata.member().node, peers.view().replicas_max())? else {
         return Ok(BTreeSet::new());
     };
     let blobs = digests
         .iter()
-        .filter_map(|digest| Some((digest, layout.holders(digest)?)));
+        .filter_map(|digest| Some((digest, layout.replica_nodes(digest)?)));
     let blobs: BTreeMap<&Digest, BTreeSet<Ordinal>> = blobs.collect();
-    let questions = blobs.iter().map(|(digest, holders)| (*digest, holders)).collect();
-    let mut confirmed = ask_holders(peers, &layout, collection, questions).await;
-    confirmed.retain(|digest, holders| blobs.get(digest) == Some(holders));
+    let questions = blobs
+        .iter()
+        .map(|(digest, replica_nodes)| (*digest, replica_nodes))
+        .collect();
+    let mut confirmed = ask_replica_nodes(peers, &layout, collection, questions).await;
+    confirmed.retain(|digest, replica_nodes| blobs.get(digest) == Some(replica_nodes));
     Ok(confirmed.into_keys().collect())
 }
 
 /// Asks the given replica nodes of all blobs concurrently. Returns the nodes that confirmed each blob.
-pub(super) async fn ask_holders(
+pub(super) async fn ask_replica_nodes(
     peers: &Peers,
     layout: &Placement,
     collection: u64,
     blobs: Vec<(&Digest, &BTreeSet<Ordinal>)>,
 ) -> BTreeMap<Digest, BTreeSet<Ordinal>> {
     let mut questions: BTreeMap<Ordinal, BTreeSet<&Digest>> = BTreeMap::new();
-    for (digest, holders) in blobs {
-        for holder in holders {
+    for (digest, replica_nodes) in blobs {
+        for holder in replica_nodes {
             questions.entry(*holder).or_default().insert(digest);
         }
     }
@@ -82,7 +85,7 @@ async fn ask(peers: &Peers, layout: &Placement, collection: u64, holder: Ordinal
     let confirmed = peers.confirm_copies(holder, request).await;
     confirmed.unwrap_or_else(|error| {
         let error = one_line(&error);
-        tracing::debug!(peer = holder, error, "peer did not confirm its copies");
+        tracing::debug!(peer = holder, error, "peer did not confirm its replicas");
         Vec::new()
     })
 }

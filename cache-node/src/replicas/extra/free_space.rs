@@ -13,11 +13,11 @@ const KEPT_SHARE: u64 = 10;
 /// volume, that is at 15 % and 20 % free. It also reclaims space for a refused blob, if deleting extra replicas is
 /// enough.
 #[derive(Debug, Default)]
-pub(crate) struct Room {
+pub(crate) struct FreeSpace {
     is_short: bool,
 }
 
-impl Room {
+impl FreeSpace {
     /// Returns how many bytes to delete now; 0 if enough space is free. `extra_bytes` is the size of the extra
     /// replicas.
     pub(crate) fn missing_bytes(&mut self, space: Space, extra_bytes: u64) -> u64 {
@@ -66,8 +66,8 @@ mod tests {
     }
 
     #[test]
-    fn room_is_made_before_blobs_are_refused_and_until_there_is_enough() {
-        let mut room = Room::default();
+    fn space_is_made_before_blobs_are_refused_and_until_there_is_enough() {
+        let mut room = FreeSpace::default();
         for (free_mib, missing_mib) in [
             (500, 0),
             (50, 0),
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn images_make_room_for_a_refused_blob_that_takes_up_to_half_of_the_disk() {
+    fn images_make_space_for_a_refused_blob_that_takes_up_to_half_of_the_disk() {
         let table = [
             (None, 0),
             (Some(200), 0),
@@ -102,8 +102,8 @@ mod tests {
     }
 
     #[test]
-    fn room_is_made_for_a_refused_blob_only_if_it_will_fit() {
-        let missing = |extra_mib: u64| Room::default().missing_bytes(space(200, Some(300)), extra_mib * MIB);
+    fn space_is_made_for_a_refused_blob_only_if_it_will_fit() {
+        let missing = |extra_mib: u64| FreeSpace::default().missing_bytes(space(200, Some(300)), extra_mib * MIB);
         assert_eq!((missing(99), missing(100)), (0, 100 * MIB));
     }
 }

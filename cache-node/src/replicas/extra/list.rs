@@ -24,7 +24,7 @@ pub(super) struct Position {
 
 /// Replicas that this node may delete once the replica nodes confirm theirs.
 #[derive(Debug, Default)]
-pub(super) struct ExtraCopyList {
+pub(super) struct ExtraReplicaList {
     size_bytes: BTreeMap<Position, u64>,
     total_bytes: u64,
     /// The last replica of the previous page.
@@ -34,7 +34,7 @@ pub(super) struct ExtraCopyList {
     searched_at: Option<Instant>,
 }
 
-impl ExtraCopyList {
+impl ExtraReplicaList {
     /// Adds a replica, unless it is listed. At the limit, the newest replica is left out.
     pub(super) fn add(&mut self, copy: BlobStat, stored_at_ms: u64) {
         let position = Position {
@@ -68,7 +68,7 @@ impl ExtraCopyList {
         self.deleted
     }
 
-    pub(super) fn end_sweep(&mut self) {
+    pub(super) fn end_scan(&mut self) {
         self.deleted = BlobCount::default();
     }
 
@@ -120,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn pages_begin_with_the_oldest_copies_and_begin_again_after_the_last() {
-        let mut list = ExtraCopyList::default();
+    fn pages_begin_with_the_oldest_replicas_and_begin_again_after_the_last() {
+        let mut list = ExtraReplicaList::default();
         for (name, stored_at_ms) in [(0, 30), (1, 10), (2, 20), (0, 30)] {
             list.add(copy(name), stored_at_ms);
         }
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn empty_list_is_a_reason_to_search_once_in_a_while() {
-        let (mut list, start) = (ExtraCopyList::default(), Instant::now());
+        let (mut list, start) = (ExtraReplicaList::default(), Instant::now());
         list.add(copy(0), 10);
         assert!(!list.is_search_due(start));
         let page = list.next_page(1);
@@ -151,8 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn list_is_limited_to_the_oldest_copies() {
-        let mut list = ExtraCopyList::default();
+    fn list_is_limited_to_the_oldest_replicas() {
+        let mut list = ExtraReplicaList::default();
         for name in (0..=COPIES_MAX as u32).rev() {
             list.add(copy(name), name.into());
         }

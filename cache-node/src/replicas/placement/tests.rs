@@ -17,7 +17,7 @@ fn digest() -> Digest {
 }
 
 /// The placement as seen by `node`, with these nodes in the slots from 0.
-pub(crate) fn placement_of(node: u64, copies_max: u8, version: u64, nodes: &[u64]) -> Placement {
+pub(crate) fn placement_of(node: u64, replicas_max: u8, version: u64, nodes: &[u64]) -> Placement {
     Placement {
         id: LayoutId {
             cluster: CLUSTER,
@@ -29,7 +29,7 @@ pub(crate) fn placement_of(node: u64, copies_max: u8, version: u64, nodes: &[u64
             ..LayoutRecord::default()
         },
         node: NodeId::new(node),
-        copies_max: NonZeroU8::new(copies_max).unwrap(),
+        replicas_max: NonZeroU8::new(replicas_max).unwrap(),
     }
 }
 
@@ -54,7 +54,7 @@ enum Omission {
 struct Node {
     /// Index of the layout that it has applied last.
     layout: u8,
-    has_copy: bool,
+    has_replica: bool,
     /// The layout under which it asked for confirmations, and a bit for each slot whose node has confirmed. A node that
     /// leaves asks for copies instead.
     confirmed: Option<(u8, u8)>,
@@ -71,17 +71,17 @@ type Decisions<Case> = RefCell<HashMap<Case, bool>>;
 struct Model<'a> {
     /// The nodes in the slots of each layout.
     layouts: &'a [&'a [u64]],
-    copies_max: u8,
+    replicas_max: u8,
     omission: Omission,
     confirms: Decisions<(usize, u8, u8)>,
     may_delete: Decisions<(usize, u8, (u8, u8))>,
 }
 
 impl<'a> Model<'a> {
-    fn new(layouts: &'a [&'a [u64]], copies_max: u8, omission: Omission) -> Self {
+    fn new(layouts: &'a [&'a [u64]], replicas_max: u8, omission: Omission) -> Self {
         Self {
             layouts,
-            copies_max,
+            replicas_max,
             omission,
             confirms: RefCell::default(),
             may_delete: RefCell::default(),
@@ -90,7 +90,7 @@ impl<'a> Model<'a> {
 
     fn placement(&self, node: usize, layout: u8) -> Placement {
         let nodes = self.layouts[usize::from(layout)];
-        placement_of(node as u64 + 1, self.copies_max, u64::from(layout) + 1, nodes)
+        placement_of(node as u64 + 1, self.replicas_max, u64::from(layout) + 1, nodes)
     }
 
     /// Whether `node` confirms its copy under its `layout`, when it is asked about the layout `asked`.
@@ -111,7 +111,7 @@ impl<'a> Model<'a> {
             };
             let confirmation = Confirmation {
                 layout: self.placement(node, asked).id(),
-                holders: (0..8).filter(|slot| slots & (1 << slot) != 0).collect(),
+                replica_nodes: (0..8).filter(|slot| slots & (1 << slot) != 0).collect(),
             };
             self.placement(node, layout).may_delete(&digest(), &confirmation)
         })
@@ -119,9 +119,9 @@ impl<'a> Model<'a> {
 
     /// Whether a node that has applied this layout leaves the cluster: it had a slot before, and has none now.
     fn is_leaving(&self, node: usize, layout: u8) -> bool {
-        let has_slot = |nodes: &&[u64]| nodes.contains(&(node as u64 + 1));
+        let has_ordinal = |nodes: &&[u64]| nodes.contains(&(node as u64 + 1));
         let (before, now) = self.layouts.split_at(layout.into());
-        before.iter().any(has_slot) && !has_slot(&now[0])
+        before.iter().any(has_ordinal) && !has_ordinal(&now[0])
     }
 
     /// Whether a node that leaves under the layout `asked` may count on the copy of the node at `index`.
@@ -143,7 +143,7 @@ impl<'a> Model<'a> {
                 true => self.replaces(world, index, asked),
                 false => self.confirms(index, node.layout, asked),
             };
-            (node.has_copy && is_confirmed).then_some(slot)
+            (node.has_replica && is_confirmed).then_some(slot)
         })
     }
 
@@ -159,7 +159,7 @@ impl<'a> Model<'a> {
             ..node
         };
         let deleted = Node {
-            has_copy: false,
+            has_replica: false,
             ..stopped
         };
         // After a crash, the state may be older than what the node had applied.
@@ -174,9 +174,9 @@ impl<'a> Model<'a> {
             let layout = node.layout + 1;
             steps.push(Node { layout, ..node });
         }
-        if !node.has_copy {
-            let has_copy = world.iter().any(|other| other.has_copy);
-            steps.push(Node { has_copy, ..node });
+        if !node.has_replica {
+            let has_replica = world.iter().any(|other| other.has_replica);
+            steps.push(Node { has_replica, ..node });
             return steps;
         }
         let asked = Some((node.layout, 0));
@@ -189,7 +189,7 @@ impl<'a> Model<'a> {
                 confirmed: Some((asked, slots | (1 << slot))),
                 ..node
             }));
-            if self.is_leaving(index, asked) && slots.count_ones() >= self.copies_max.into() {
+            if self.is_leaving(index, asked) && slots.count_ones() >= self.replicas_max.into() {
                 steps.push(Node {
                     has_left: true,
                     ..deleted
@@ -217,11 +217,11 @@ impl<'a> Model<'a> {
         let n_nodes = self.layouts.concat().into_iter().max().unwrap();
         let n_nodes = usize::try_from(n_nodes).unwrap();
         let mut start = World::default();
-        start[..n_nodes].iter_mut().for_each(|node| node.has_copy = true);
+        start[..n_nodes].iter_mut().for_each(|node| node.has_replica = true);
         let mut reached_from = HashMap::from([(start, None)]);
         let mut waiting = vec![start];
         while let Some(world) = waiting.pop() {
-            if world.iter().filter(|node| node.has_copy).count() < usize::from(self.copies_max) {
+            if world.iter().filter(|node| node.has_replica).count() < usize::from(self.replicas_max) {
                 return Some(std::iter::successors(Some(world), |world| reached_from[world]).collect());
             }
             for index in 0..n_nodes {
@@ -256,11 +256,11 @@ const SCENARIOS: [(&[&[u64]], u8); 6] = [
 ];
 
 #[test]
-fn enough_copies_remain_in_every_order_of_steps() {
-    for (layouts, copies_max) in SCENARIOS {
-        let loss = Model::new(layouts, copies_max, Omission::Nothing).find_loss();
+fn enough_replicas_remain_in_every_order_of_steps() {
+    for (layouts, replicas_max) in SCENARIOS {
+        let loss = Model::new(layouts, replicas_max, Omission::Nothing).find_loss();
         let n_steps = loss.map(|worlds| worlds.len());
-        assert_eq!(n_steps, None, "{copies_max} copies in {layouts:?}");
+        assert_eq!(n_steps, None, "{replicas_max} copies in {layouts:?}");
     }
 }
 
@@ -273,31 +273,34 @@ fn every_rule_is_needed() {
         Omission::Candidates,
         Omission::Lock,
     ] {
-        let has_loss = |(layouts, copies_max)| Model::new(layouts, copies_max, omission).find_loss().is_some();
+        let has_loss = |(layouts, replicas_max)| Model::new(layouts, replicas_max, omission).find_loss().is_some();
         assert!(SCENARIOS.into_iter().any(has_loss), "{omission:?}");
     }
 }
 
 #[test]
-fn extra_copy_may_go_when_all_holders_have_confirmed_theirs() {
+fn extra_copy_may_go_when_all_replica_nodes_have_confirmed_theirs() {
     let placement = |node| placement_of(node, 3, 1, &[1, 2, 3, 4, 5]);
     let extras: Vec<_> = (1..=5)
-        .filter_map(|node| Some((node, placement(node).other_holders(&digest())?)))
+        .filter_map(|node| Some((node, placement(node).other_replica_nodes(&digest())?)))
         .collect();
     assert_eq!(extras.len(), 2, "three of five nodes hold the blob");
-    let (extra, holders) = &extras[0];
+    let (extra, replica_nodes) = &extras[0];
     let layout = placement(*extra).id();
-    for slot in holders {
+    for slot in replica_nodes {
         assert!(placement(u64::from(*slot) + 1).confirms(&digest(), layout));
     }
     assert!(!placement(*extra).confirms(&digest(), layout), "it may delete its copy");
-    let may_delete = |holders| placement(*extra).may_delete(&digest(), &Confirmation { layout, holders });
-    assert!(may_delete(holders.clone()));
-    assert!(!may_delete(holders.iter().copied().skip(1).collect()), "one is missing");
+    let may_delete = |replica_nodes| placement(*extra).may_delete(&digest(), &Confirmation { layout, replica_nodes });
+    assert!(may_delete(replica_nodes.clone()));
+    assert!(
+        !may_delete(replica_nodes.iter().copied().skip(1).collect()),
+        "one is missing"
+    );
 }
 
 #[test]
-fn no_copy_may_go_while_a_holder_is_to_leave() {
+fn no_copy_may_go_while_a_replica_node_is_to_leave() {
     let sized = |node, size| {
         let mut placement = placement_of(node, 3, 1, &[1, 2, 3, 4, 5]);
         placement.layout.size = Some(ClusterSize {
@@ -307,17 +310,23 @@ fn no_copy_may_go_while_a_holder_is_to_leave() {
         });
         placement
     };
-    let extra = (1..=5).find(|node| sized(*node, 5).other_holders(&digest()).is_some());
-    assert_eq!(sized(extra.unwrap(), 1).other_holders(&digest()), None);
+    let extra = (1..=5).find(|node| sized(*node, 5).other_replica_nodes(&digest()).is_some());
+    assert_eq!(sized(extra.unwrap(), 1).other_replica_nodes(&digest()), None);
     let confirming = (1..=5).filter(|node| sized(*node, 1).confirms(&digest(), sized(*node, 1).id()));
     assert_eq!(confirming.count(), 0);
 }
 
 #[test]
-fn nodes_without_a_slot_and_too_few_nodes_keep_their_copies() {
-    assert_eq!(placement_of(9, 3, 1, &[1, 2, 3, 4]).other_holders(&digest()), None);
-    assert_eq!(placement_of(1, 3, 0, &[]).other_holders(&digest()), None);
+fn nodes_without_a_slot_and_too_few_nodes_keep_their_replicas() {
+    assert_eq!(
+        placement_of(9, 3, 1, &[1, 2, 3, 4]).other_replica_nodes(&digest()),
+        None
+    );
+    assert_eq!(placement_of(1, 3, 0, &[]).other_replica_nodes(&digest()), None);
     for node in 1..=3 {
-        assert_eq!(placement_of(node, 3, 1, &[1, 2, 3]).other_holders(&digest()), None);
+        assert_eq!(
+            placement_of(node, 3, 1, &[1, 2, 3]).other_replica_nodes(&digest()),
+            None
+        );
     }
 }

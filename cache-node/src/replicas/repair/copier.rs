@@ -84,18 +84,18 @@ impl CopyQueue {
     }
 
     /// Notes that a scan begins.
-    pub(super) fn begin_sweep(&self) {
-        self.lock().begin_sweep();
+    pub(super) fn begin_scan(&self) {
+        self.lock().begin_scan();
     }
 
     /// Notes that the scan has found all missing replicas.
-    pub(super) fn end_sweep(&self) {
-        self.lock().end_sweep();
+    pub(super) fn end_scan(&self) {
+        self.lock().end_scan();
     }
 
     /// Whether a scan is needed to find the blobs that did not fit in the queue.
-    pub(super) fn needs_sweep(&self) -> bool {
-        self.lock().needs_sweep()
+    pub(super) fn needs_scan(&self) -> bool {
+        self.lock().needs_scan()
     }
 
     /// Notes that the set of nodes that share the blobs has changed. Replica counts may differ now, and failed
@@ -208,8 +208,8 @@ mod tests {
 
         async fn copy(&self, blob: &MissingBlob) -> Attempt {
             let second = self.created.unwrap().elapsed().as_secs();
-            self.started.lock().unwrap().push((second, blob.n_copies.unwrap()));
-            if blob.n_copies == Some(0) {
+            self.started.lock().unwrap().push((second, blob.n_replicas.unwrap()));
+            if blob.n_replicas == Some(0) {
                 return Attempt::Blocked;
             }
             sleep(Duration::from_secs(1)).await;
@@ -235,17 +235,17 @@ mod tests {
 
     fn queue(copies: impl IntoIterator<Item = u32>) -> CopyQueue {
         let queue = CopyQueue::default();
-        let blobs = copies.into_iter().enumerate().map(|(name, n_copies)| MissingBlob {
+        let blobs = copies.into_iter().enumerate().map(|(name, n_replicas)| MissingBlob {
             digest: Digest::sha256(&name.to_be_bytes()),
             size_bytes: 1,
-            n_copies: Some(n_copies),
+            n_replicas: Some(n_replicas),
         });
         queue.add(blobs);
         queue
     }
 
     #[tokio::test(start_paused = true)]
-    async fn few_copies_are_made_at_once_and_the_last_ones_first() {
+    async fn few_replicas_are_made_at_once_and_the_last_ones_first() {
         let queue = queue([2, 1, 2, 1, 2, 1]);
         let started = Log::new(false).after(&queue, 10).await;
         assert_eq!(started, [(0, 1), (0, 1), (0, 1), (0, 2), (1, 2), (1, 2)]);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn copies_are_made_slowly_if_clients_always_wait() {
+    async fn replicas_are_made_slowly_if_clients_always_wait() {
         let queue = queue([1, 1, 1]);
         assert_eq!(Log::new(true).after(&queue, 60).await, [(2, 1), (4, 1), (6, 1)]);
     }
@@ -279,7 +279,7 @@ mod tests {
             queue.add([MissingBlob {
                 digest: Digest::sha256(b"later"),
                 size_bytes: 1,
-                n_copies: Some(1),
+                n_replicas: Some(1),
             }]);
             std::future::pending::<()>().await;
         };

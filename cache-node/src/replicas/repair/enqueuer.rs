@@ -39,19 +39,19 @@ impl Enqueuer {
     pub(super) async fn enqueue(&self, missing: &[(Digest, u64)]) {
         for blobs in missing.chunks(QUESTION_MAX) {
             let digests: Vec<Digest> = blobs.iter().map(|(digest, _)| digest.clone()).collect();
-            let counts = self.count_copies(&digests).await;
+            let counts = self.count_replicas(&digests).await;
             let blobs = blobs.iter().zip(counts);
             self.queue
-                .add(blobs.map(|((digest, size_bytes), n_copies)| MissingBlob {
+                .add(blobs.map(|((digest, size_bytes), n_replicas)| MissingBlob {
                     digest: digest.clone(),
                     size_bytes: *size_bytes,
-                    n_copies: Some(n_copies),
+                    n_replicas: Some(n_replicas),
                 }));
         }
     }
 
     /// Returns how many other nodes have each blob. A node that does not respond counts as having no blobs.
-    async fn count_copies(&self, digests: &[Digest]) -> Vec<u32> {
+    async fn count_replicas(&self, digests: &[Digest]) -> Vec<u32> {
         let peers = self.peers.view();
         let up = peers.others().filter(|peer| peers.is_up(peer.ordinal));
         let answers = up.map(|peer| self.peers.have_blobs(peer.ordinal, digests));

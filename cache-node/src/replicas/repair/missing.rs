@@ -18,7 +18,7 @@ const BLOBS_MAX: usize = 20_000;
 /// available replica usually stays that way for a while.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
 /// The replica count that is assumed until the other nodes are asked: one of them has just recorded the blob.
-const COPIES_IF_UNKNOWN: u32 = 1;
+const REPLICAS_IF_UNKNOWN: u32 = 1;
 
 /// A blob that this node should have and does not.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) struct MissingBlob {
     pub(super) digest: Digest,
     pub(super) size_bytes: u64,
     /// The number of other nodes that have the blob. `None` if they were not asked.
-    pub(super) n_copies: Option<u32>,
+    pub(super) n_replicas: Option<u32>,
 }
 
 /// When the next transfer can start.
@@ -56,8 +56,8 @@ pub(super) struct MissingCopies {
 #[derive(Debug)]
 struct Entry {
     size_bytes: u64,
-    n_copies: Option<u32>,
-    /// Whether the set of nodes that share the blobs has changed since `n_copies` was counted.
+    n_replicas: Option<u32>,
+    /// Whether the set of nodes that share the blobs has changed since `n_replicas` was counted.
     is_outdated: bool,
     /// The pause after the last failure.
     pause: Duration,
@@ -77,8 +77,8 @@ struct Urgency(u32);
 
 impl Entry {
     fn urgency(&self) -> Urgency {
-        let n_copies = self.n_copies.unwrap_or(COPIES_IF_UNKNOWN);
-        Urgency(n_copies.checked_sub(1).unwrap_or(u32::MAX))
+        let n_replicas = self.n_replicas.unwrap_or(REPLICAS_IF_UNKNOWN);
+        Urgency(n_replicas.checked_sub(1).unwrap_or(u32::MAX))
     }
 }
 
@@ -102,7 +102,7 @@ impl MissingCopies {
     /// Whether a blob is listed with its current number of replicas.
     pub(super) fn is_counted(&self, digest: &Digest) -> bool {
         let entry = self.blobs.get(digest);
-        entry.is_some_and(|entry| entry.n_copies.is_some() && !entry.is_outdated)
+        entry.is_some_and(|entry| entry.n_replicas.is_some() && !entry.is_outdated)
     }
 
     /// Adds a blob, or notes its new number of replicas. At the limit, the least urgent blob is forgotten.
@@ -110,17 +110,17 @@ impl MissingCopies {
         let MissingBlob {
             digest,
             size_bytes,
-            n_copies,
+            n_replicas,
         } = blob;
         if self.blobs.contains_key(&digest) {
-            if n_copies.is_some() {
-                self.recount(&digest, n_copies);
+            if n_replicas.is_some() {
+                self.recount(&digest, n_replicas);
             }
             return;
         }
         let entry = Entry {
             size_bytes,
-            n_copies,
+            n_replicas,
             is_outdated: false,
             pause: Duration::ZERO,
             state: State::Ready,
@@ -137,12 +137,12 @@ impl MissingCopies {
         }
     }
 
-    fn recount(&mut self, digest: &Digest, n_copies: Option<u32>) {
+    fn recount(&mut self, digest: &Digest, n_replicas: Option<u32>) {
         let Some(entry) = self.blobs.get_mut(digest) else {
             return;
         };
         let before = entry.urgency();
-        (entry.n_copies, entry.is_outdated) = (n_copies, false);
+        (entry.n_replicas, entry.is_outdated) = (n_replicas, false);
         if entry.state == State::Ready {
             self.ready.remove(&(before, digest.clone()));
             self.ready.insert((entry.urgency(), digest.clone()));
@@ -171,18 +171,18 @@ impl MissingCopies {
     }
 
     /// Notes that a scan begins, which finds all missing replicas again.
-    pub(super) fn begin_sweep(&mut self) {
+    pub(super) fn begin_scan(&mut self) {
         let forgotten = std::mem::take(&mut self.forgotten);
         self.unlisted.count += forgotten.count;
         self.unlisted.bytes += forgotten.bytes;
     }
 
-    pub(super) fn end_sweep(&mut self) {
+    pub(super) fn end_scan(&mut self) {
         self.unlisted = BlobCount::default();
     }
 
     /// Whether a scan is due, because the list has capacity for the forgotten blobs again.
-    pub(super) fn needs_sweep(&self) -> bool {
+    pub(super) fn needs_scan(&self) -> bool {
         self.forgotten.count > 0 && self.blobs.len() < BLOBS_MAX / 2
     }
 
@@ -229,7 +229,7 @@ impl MissingCopies {
         Some(MissingBlob {
             digest,
             size_bytes: entry.size_bytes,
-            n_copies: entry.n_copies,
+            n_replicas: entry.n_replicas,
         })
     }
 

@@ -16,7 +16,7 @@ use super::enqueuer::Enqueuer;
 use super::missing::MissingBlob;
 use super::nodes::Nodes;
 use super::worker::{Comparison, Page};
-use super::{CopyParts, SweepResult};
+use super::{RepairParts, ScanResult};
 use crate::blob_store::BlobKey;
 use crate::peers::PeerView;
 use crate::replicas::delete::BlobStatus;
@@ -28,7 +28,7 @@ const PAGE: usize = 2000;
 
 /// The state of the scans and per-blob checks on this node.
 pub(super) struct NodeComparison {
-    parts: CopyParts,
+    parts: RepairParts,
     enqueuer: Enqueuer,
     changes: ChangeFollower,
     nodes: Nodes,
@@ -36,7 +36,7 @@ pub(super) struct NodeComparison {
     home: BlobHome,
     /// The scan under way.
     round: Round,
-    results: watch::Sender<SweepResult>,
+    results: watch::Sender<ScanResult>,
     /// Set by other tasks that need a scan.
     is_requested: Arc<AtomicBool>,
 }
@@ -46,7 +46,7 @@ pub(super) struct NodeComparison {
 struct Round {
     expected: Cursor<Digest>,
     stored: Cursor<BlobKey>,
-    result: SweepResult,
+    result: ScanResult,
 }
 
 /// A position in one of the two lists.
@@ -58,7 +58,7 @@ enum Cursor<K> {
 
 /// Whether this node has its replica of a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CopyState {
+enum ReplicaState {
     /// This node need not have a replica.
     Unneeded,
     Made,
@@ -81,9 +81,9 @@ impl<K> Cursor<K> {
 impl NodeComparison {
     /// Follows the changes from now on.
     pub(super) fn new(
-        parts: CopyParts,
+        parts: RepairParts,
         enqueuer: Enqueuer,
-        results: watch::Sender<SweepResult>,
+        results: watch::Sender<ScanResult>,
         is_requested: Arc<AtomicBool>,
     ) -> Self {
         Self {
@@ -106,11 +106,11 @@ impl NodeComparison {
         let before = std::mem::replace(&mut self.nodes, nodes);
         let home = view::blob_home(&self.parts.metadata.local())?;
         let has_changed = std::mem::replace(&mut self.home, home) != home || !self.nodes.share_as(&before);
-        let has_made_room = self.parts.extra_copies.has_made_room();
+        let has_reclaimed_space = self.parts.extra_copies.has_reclaimed_space();
         if has_changed {
             self.outdate_results();
             self.enqueuer.queue.nodes_changed();
-        } else if has_made_room || self.nodes.may_have_blobs_since(&before) {
+        } else if has_reclaimed_space || self.nodes.may_have_blobs_since(&before) {
             self.enqueuer.queue.retry_now();
         }
         Ok(has_changed)
@@ -122,7 +122,7 @@ impl NodeComparison {
         self.results.send_modify(|result| result.began_at = None);
     }
 
-    async fn copy_state(&self, digest: &Digest, record: &BlobRecord, peers: &PeerView) -> CopyState {
+    async fn replica_state(&self, digest: &Digest, record: &BlobRecord, peers: &PeerView) -> ReplicaState {
         let needs_copies = match record.object {
             // A view of the state for each of millions of records would slow the scan down.
             None => record.present().is_some(),
@@ -130,15 +130,15 @@ impl NodeComparison {
             Some(_) => view::record_needs_copies(&self.parts.metadata.local(), digest, record).unwrap_or(true),
         };
         if !needs_copies || !peers.is_replica_node(digest) {
-            return CopyState::Unneeded;
+            return ReplicaState::Unneeded;
         }
         match self.parts.blobs.find(digest).await {
-            Some(_) => CopyState::Made,
-            None => CopyState::Missing,
+            Some(_) => ReplicaState::Made,
+            None => ReplicaState::Missing,
         }
     }
 
-    async fn sweep_expected(&mut self) -> Result<usize, ReadError> {
+    async fn scan_expected(&mut self) -> Result<usize, ReadError> {
         let Cursor::After(after) = &self.round.expected else {
             return Ok(0);
         };
@@ -148,9 +148,9 @@ impl NodeComparison {
         let (peers, queue) = (self.parts.peers.view(), &self.enqueuer.queue);
         let mut missing = Vec::new();
         for (digest, record) in page {
-            let state = self.copy_state(&digest, &record, &peers).await;
-            self.round.result.n_expected += u64::from(state != CopyState::Unneeded);
-            if state != CopyState::Missing {
+            let state = self.replica_state(&digest, &record, &peers).await;
+            self.round.result.n_expected += u64::from(state != ReplicaState::Unneeded);
+            if state != ReplicaState::Missing {
                 queue.remove(&digest);
             } else if !queue.is_counted(&digest) {
                 missing.push((digest, record.size));
@@ -182,20 +182,23 @@ impl NodeComparison {
         if self.is_unneeded(digest)?
             && let Some(stat) = self.parts.blobs.find(digest).await
         {
-            self.parts.unneeded_copies.note_removed(stat);
+            self.parts.unneeded_replicas.note_removed(stat);
         }
         Ok(())
     }
 
-    async fn sweep_stored(&mut self) -> Result<usize, WorkerError> {
+    async fn scan_stored(&mut self) -> Result<usize, WorkerError> {
         let Cursor::After(after) = &self.round.stored else {
             return Ok(0);
         };
         let page = self.parts.store.list(after.as_ref(), PAGE).await?;
         let (n_records, last) = (page.len(), page.last().map(|stat| stat.key.clone()));
         let state = self.parts.metadata.local();
-        let (node, copies_max) = (self.parts.metadata.member().node, self.parts.peers.view().copies_max());
-        let placement = Placement::read(&state, node, copies_max)?;
+        let (node, replicas_max) = (
+            self.parts.metadata.member().node,
+            self.parts.peers.view().replicas_max(),
+        );
+        let placement = Placement::read(&state, node, replicas_max)?;
         for stat in &page {
             let digest = &stat.key.digest;
             let is_recorded = view::blob(&state, digest)?.is_some_and(|blob| blob.present().is_some());
@@ -210,7 +213,7 @@ impl NodeComparison {
                 let stored_at_ms = origin.map_or(0, |origin| origin.fetched_at_ms);
                 self.parts.extra_copies.note(stat.clone(), stored_at_ms);
             } else if self.is_unneeded(digest)? {
-                self.parts.unneeded_copies.note(stat.clone());
+                self.parts.unneeded_replicas.note(stat.clone());
             } else if let Some(repository) = origin.and_then(|origin| origin.repository.parse().ok()) {
                 self.parts
                     .blobs
@@ -222,14 +225,14 @@ impl NodeComparison {
         Ok(n_records)
     }
 
-    fn end_sweep(&mut self) -> Result<(), ReadError> {
+    fn end_scan(&mut self) -> Result<(), ReadError> {
         if !Nodes::read(&self.parts)?.share_as(&self.nodes) {
             self.outdate_results();
         }
-        self.enqueuer.queue.end_sweep();
-        self.parts.extra_copies.end_sweep();
+        self.enqueuer.queue.end_scan();
+        self.parts.extra_copies.end_scan();
         let result = std::mem::take(&mut self.round).result;
-        self.results.send_replace(SweepResult {
+        self.results.send_replace(ScanResult {
             is_known: true,
             ..result
         });
@@ -239,19 +242,19 @@ impl NodeComparison {
 
 #[async_trait]
 impl Comparison for NodeComparison {
-    fn needs_sweep(&mut self) -> Result<bool, WorkerError> {
+    fn needs_scan(&mut self) -> Result<bool, WorkerError> {
         let reasons = [
             self.notice_nodes()?,
             self.is_requested.swap(false, Ordering::Relaxed),
-            self.enqueuer.queue.needs_sweep(),
-            self.parts.extra_copies.needs_sweep(),
+            self.enqueuer.queue.needs_scan(),
+            self.parts.extra_copies.needs_scan(),
             self.parts.proposals.has_lost_blob(),
         ];
         Ok(reasons.contains(&true))
     }
 
     fn changed(&mut self) -> Option<BTreeSet<Digest>> {
-        let (changes, on_disk) = (self.changes.take(), self.parts.store.take_changed_copies());
+        let (changes, on_disk) = (self.changes.take(), self.parts.store.take_changed_replicas());
         let (Changes::Records(records), Some(mut changed)) = (changes, on_disk) else {
             self.outdate_results();
             return None;
@@ -273,13 +276,13 @@ impl Comparison for NodeComparison {
             None => self.note_unneeded(digest).await?,
         }
         if let Some(record) = record
-            && self.copy_state(digest, &record, &peers).await == CopyState::Missing
+            && self.replica_state(digest, &record, &peers).await == ReplicaState::Missing
         {
             // The other nodes are not asked for a replica count: usually this node is already fetching the blob.
             self.enqueuer.queue.add([MissingBlob {
                 digest: digest.clone(),
                 size_bytes: record.size,
-                n_copies: None,
+                n_replicas: None,
             }]);
         } else {
             self.enqueuer.queue.remove(digest);
@@ -290,17 +293,17 @@ impl Comparison for NodeComparison {
         Ok(())
     }
 
-    fn begin_sweep(&mut self) {
+    fn begin_scan(&mut self) {
         self.round = Round::default();
         self.round.result.began_at = Some(Instant::now());
-        self.enqueuer.queue.begin_sweep();
+        self.enqueuer.queue.begin_scan();
     }
 
     async fn read_page(&mut self) -> Result<Page, WorkerError> {
-        let n_records = self.sweep_expected().await? + self.sweep_stored().await?;
+        let n_records = self.scan_expected().await? + self.scan_stored().await?;
         let is_last = matches!((&self.round.expected, &self.round.stored), (Cursor::End, Cursor::End));
         if is_last {
-            self.end_sweep()?;
+            self.end_scan()?;
         }
         Ok(Page { n_records, is_last })
     }

@@ -7,7 +7,7 @@ use meta::view;
 use oci::Repository;
 use raft::MetaHandle;
 
-use super::CopyParts;
+use super::RepairParts;
 use super::copier::{Attempt, Copying};
 use super::missing::MissingBlob;
 use crate::blob_store::BlobStore;
@@ -26,7 +26,7 @@ pub(super) struct NodeCopying {
 }
 
 impl NodeCopying {
-    pub(super) fn new(parts: &CopyParts) -> Self {
+    pub(super) fn new(parts: &RepairParts) -> Self {
         Self {
             metadata: parts.metadata.clone(),
             peers: parts.peers.clone(),
@@ -67,7 +67,7 @@ impl Copying for NodeCopying {
             self.blobs
                 .fetch_if_missing(&repository, digest, Some(blob.size_bytes))
                 .await;
-        } else if blob.n_copies == Some(0) {
+        } else if blob.n_replicas == Some(0) {
             return Attempt::Blocked;
         }
         match self.store.space().await {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meta::ReadError;
 
-use super::CopyParts;
+use super::RepairParts;
 use crate::peers::{Ordinal, PeerView};
 use crate::replicas::placement::Placement;
 
@@ -22,9 +22,9 @@ impl Nodes {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub(super) fn read(parts: &CopyParts) -> Result<Self, ReadError> {
+    pub(super) fn read(parts: &RepairParts) -> Result<Self, ReadError> {
         let (metadata, peers) = (&parts.metadata, parts.peers.view());
-        let placement = Placement::read(&metadata.local(), metadata.member().node, peers.copies_max())?;
+        let placement = Placement::read(&metadata.local(), metadata.member().node, peers.replicas_max())?;
         Ok(Self::of(&peers, placement))
     }
 
@@ -62,7 +62,7 @@ mod tests {
     const GONE_AFTER: Duration = Duration::from_secs(15 * 60);
 
     #[tokio::test(start_paused = true)]
-    async fn copies_are_shared_anew_when_a_node_joins_is_gone_or_returns() {
+    async fn replicas_are_shared_anew_when_a_node_joins_is_gone_or_returns() {
         let (peers, before) = (test_view(0, 5), Nodes::of(&test_view(0, 5), None));
         assert!(Nodes::of(&peers, None).share_as(&before));
         assert!(!Nodes::of(&test_view(0, 4), None).share_as(&before));
@@ -75,13 +75,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn copies_are_shared_anew_when_this_node_is_listed() {
+    async fn replicas_are_shared_anew_when_this_node_is_listed() {
         let (without_this, with_this) = (test_view(2, 2), test_view(2, 3));
         assert!(!Nodes::of(&with_this, None).share_as(&Nodes::of(&without_this, None)));
     }
 
     #[tokio::test]
-    async fn copies_are_shared_anew_under_another_layout() {
+    async fn replicas_are_shared_anew_under_another_layout() {
         let nodes = |version| Nodes::of(&test_view(0, 3), Some(placement_of(1, 3, version, &[1, 2, 3])));
         assert!(nodes(1).share_as(&nodes(1)) && !nodes(2).share_as(&nodes(1)));
     }

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn sweep_that_is_requested_during_another_follows_it() {
+    fn scan_that_is_requested_during_another_follows_it() {
         let mut cache = Cache::swept(50);
         cache.pace.request();
         assert_eq!(cache.pages_read(20), 20);

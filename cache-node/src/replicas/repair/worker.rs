@@ -19,7 +19,7 @@ const PAGE_PAUSE: Duration = Duration::from_millis(100);
 #[async_trait]
 pub(super) trait Comparison: Send + 'static {
     /// Returns whether a replica may be missing, or a count wrong, for a reason other than changes to single blobs.
-    fn needs_sweep(&mut self) -> Result<bool, WorkerError>;
+    fn needs_scan(&mut self) -> Result<bool, WorkerError>;
 
     /// Returns the blobs whose record or replica was changed since the last call. `None` if that may be any blob.
     fn changed(&mut self) -> Option<BTreeSet<Digest>>;
@@ -28,7 +28,7 @@ pub(super) trait Comparison: Send + 'static {
     async fn check(&mut self, digest: &Digest) -> Result<(), WorkerError>;
 
     /// Begins to compare all blobs.
-    fn begin_sweep(&mut self);
+    fn begin_scan(&mut self);
 
     /// Compares the next page of blobs.
     async fn read_page(&mut self) -> Result<Page, WorkerError>;
@@ -60,7 +60,7 @@ impl<C: Comparison> Worker for Comparer<C> {
 
     async fn step(&mut self) -> Result<Next, WorkerError> {
         let Self { comparison, pace } = self;
-        if comparison.needs_sweep()? {
+        if comparison.needs_scan()? {
             pace.request();
         }
         match comparison.changed() {
@@ -76,7 +76,7 @@ impl<C: Comparison> Worker for Comparer<C> {
         }
         if pace.is_page_due(Instant::now()) {
             if pace.begin_page(Instant::now()) {
-                comparison.begin_sweep();
+                comparison.begin_scan();
             }
             let page = comparison.read_page().await?;
             pace.end_page(page.n_records, page.is_last);
@@ -119,7 +119,7 @@ mod tests {
 
     #[async_trait]
     impl Comparison for Arc<Mutex<Cache>> {
-        fn needs_sweep(&mut self) -> Result<bool, WorkerError> {
+        fn needs_scan(&mut self) -> Result<bool, WorkerError> {
             Ok(false)
         }
 
@@ -136,7 +136,7 @@ mod tests {
             }
         }
 
-        fn begin_sweep(&mut self) {
+        fn begin_scan(&mut self) {
             self.lock().unwrap().next_page = 0;
         }
 
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_changed_blobs_are_read_after_the_first_sweep() {
+    async fn only_changed_blobs_are_read_after_the_first_scan() {
         let cache = Arc::new(Mutex::new(Cache {
             n_pages: 100,
             ..Cache::default()

@@ -38,7 +38,7 @@ mod tests {
     const DAY_MS: u64 = FORGOTTEN_AFTER_MS / 7;
 
     #[test]
-    fn bad_copies_are_counted_until_none_was_found_for_a_week() {
+    fn bad_replicas_are_counted_until_none_was_found_for_a_week() {
         let mut bad = BadCopies::default();
         assert_eq!(bad.recent(0), None);
         bad.add(2, 100 * DAY_MS);

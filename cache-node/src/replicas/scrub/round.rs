@@ -14,7 +14,7 @@ use crate::blob_store::{BlobKey, BlobStat};
 
 /// The fixed cost of checking a replica, expressed in bytes: a hard disk could read about this much in the time that it
 /// takes to seek to a file.
-pub(super) const BYTES_PER_COPY: u64 = 64 << 10;
+pub(super) const BYTES_PER_REPLICA: u64 = 64 << 10;
 
 /// A round over all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +43,7 @@ impl Round {
 
     /// Notes that the next replica was checked.
     pub(super) fn pass(&mut self, copy: BlobStat) {
-        self.checked += copy.size_bytes + BYTES_PER_COPY;
+        self.checked += copy.size_bytes + BYTES_PER_REPLICA;
         self.after = Some(copy.key);
     }
 
@@ -87,7 +87,9 @@ impl Round {
 
     /// Returns how much was checked, from 0 to 1. Blobs may have been deleted since.
     fn share(&self, total: BlobCount) -> f64 {
-        let total = total.bytes.saturating_add(total.count.saturating_mul(BYTES_PER_COPY));
+        let total = total
+            .bytes
+            .saturating_add(total.count.saturating_mul(BYTES_PER_REPLICA));
         (self.checked as f64 / total.max(1) as f64).min(1.0)
     }
 }

@@ -41,7 +41,9 @@ impl SavedFile {
     pub(super) async fn read(&self) -> Option<State> {
         let text = tokio::fs::read(&self.0).await.ok()?;
         serde_json::from_slice(&text)
-            .inspect_err(|error| tracing::warn!(%error, "saved position of the blob checks unreadable, starting anew"))
+            .inspect_err(
+                |error| tracing::warn!(%error, "saved position of the scrub unreadable, starting from the beginning"),
+            )
             .ok()
     }
 

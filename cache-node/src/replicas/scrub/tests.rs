@@ -96,12 +96,12 @@ async fn corrupt_missing_and_mistaken_files_are_found() {
     let sums = |blob| node.file(blob).with_added_extension("sums");
     fs::copy(sums(5), sums(2)).unwrap();
     fs::remove_file(sums(3)).unwrap();
-    node.store.take_changed_copies();
+    node.store.take_changed_replicas();
 
     let scrub = node.scrub(node.dir.path().to_owned(), false);
     assert_eq!(node.found_after_a_minute().await, [4, 5]);
     let replaced = node.copies[..4].iter().map(|key| key.digest.clone()).collect();
-    assert_eq!(node.store.take_changed_copies(), Some(replaced));
+    assert_eq!(node.store.take_changed_replicas(), Some(replaced));
     let status = scrub.status();
     assert_eq!(status.bad_copies, 4);
     assert!(status.bad_copy_found_ms_ago.is_some());

@@ -10,11 +10,11 @@ use super::Completion;
 use crate::pull::completion_queue::ToComplete;
 
 /// Tags per page of a scan.
-const WALK_PAGE: usize = 500;
+const SCAN_PAGE: usize = 500;
 
 impl Completion {
     /// Reads the next page of tags, if a scan is running or due.
-    pub(super) fn continue_walk(&mut self) -> Result<(), ReadError> {
+    pub(super) fn continue_scan(&mut self) -> Result<(), ReadError> {
         let peers = self.parts.peers.view();
         let up = peers
             .others()
@@ -23,19 +23,19 @@ impl Completion {
         let owners = up.filter(|peer| !peers.is_leaving(*peer)).collect();
         if self.owners != owners {
             self.owners = owners;
-            self.walk.request();
+            self.scan.request();
         }
-        let Some(page) = self.walk.page(Instant::now()).cloned() else {
+        let Some(page) = self.scan.page(Instant::now()).cloned() else {
             return Ok(());
         };
         let state = self.parts.metadata.local();
-        let images = view::list_images(&state, page.after.as_ref(), WALK_PAGE)?;
+        let images = view::list_images(&state, page.after.as_ref(), SCAN_PAGE)?;
         let mut result = Ok(());
         for image in &images {
             result = result.and(self.add_unfinished(&state, image));
         }
-        let last = images.last().filter(|_| images.len() == WALK_PAGE);
-        self.walk
+        let last = images.last().filter(|_| images.len() == SCAN_PAGE);
+        self.scan
             .end_page(last.map(|image| image.cursor.clone()), Instant::now());
         result
     }
@@ -43,7 +43,7 @@ impl Completion {
     /// Adds the images of changed tags, and appends the manifests and blobs that were changed to `changed`.
     pub(super) fn note(&mut self, changes: Changes, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         let Changes::Records(records) = changes else {
-            self.walk.request();
+            self.scan.request();
             self.images.wake_all(Instant::now());
             self.tags.wake_all(Instant::now());
             return Ok(());
@@ -74,7 +74,7 @@ impl Completion {
     /// scan finds the degraded image.
     fn note_manifest(&mut self, state: &impl Read, digest: Digest, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         if view::manifest(state, &digest)?.is_some_and(|record| record.completeness == Completeness::Degraded) {
-            self.walk.request_later(Instant::now());
+            self.scan.request_later(Instant::now());
         }
         changed.push(digest);
         Ok(())
@@ -83,7 +83,7 @@ impl Completion {
     /// A lost blob makes images incomplete, and only a scan of the tags finds those images.
     fn note_blob(&mut self, state: &impl Read, digest: Digest, changed: &mut Vec<Digest>) -> Result<(), ReadError> {
         if view::blob(state, &digest)?.is_some_and(|blob| blob.present().is_none()) {
-            self.walk.request();
+            self.scan.request();
         }
         changed.push(digest);
         Ok(())

@@ -56,7 +56,7 @@ struct CountedBlob {
     n_images: usize,
     next_at: Instant,
     /// The replica nodes: the nodes that had the blob when they last responded.
-    holders: Vec<Ordinal>,
+    replica_nodes: Vec<Ordinal>,
     /// The number of replica nodes that respond.
     copies: usize,
     /// When the blob's replicas, or the nodes that could have a replica, last changed.
@@ -160,19 +160,19 @@ impl Counts {
         if changes.is_empty() && !is_other_number {
             return Vec::new();
         }
-        let may_have_new_copies = is_other_number || changes.values().any(|change| *change != NodeChange::Token);
+        let may_have_new_replicas = is_other_number || changes.values().any(|change| *change != NodeChange::Token);
         let mut changed = Vec::new();
         for (digest, known) in &mut self.blobs {
             let change_of = |holder: &Ordinal| changes.get(holder).copied();
             let may_be_gone = |holder| matches!(change_of(holder), Some(NodeChange::Token | NodeChange::Replaced));
-            let mut is_due = known.holders.iter().any(may_be_gone);
+            let mut is_due = known.replica_nodes.iter().any(may_be_gone);
             known
-                .holders
+                .replica_nodes
                 .retain(|holder| change_of(holder) != Some(NodeChange::Replaced));
-            if known.update_copies(&self.nodes, now) {
+            if known.update_replicas(&self.nodes, now) {
                 changed.push(digest.clone());
             }
-            if may_have_new_copies && known.lacks_copies(&self.nodes, copies_wanted) {
+            if may_have_new_replicas && known.lacks_replicas(&self.nodes, copies_wanted) {
                 known.changed_at = now;
                 is_due = true;
             }
@@ -211,17 +211,17 @@ impl Counts {
                 |(other, answer): (&Ordinal, &NodeAnswer)| other == node && matches!(answer, NodeAnswer::Stored(_));
             !self.nodes.is_up(*node) && !by_node().any(has_answered)
         };
-        let away = known.holders.iter().copied().filter(is_away);
+        let away = known.replica_nodes.iter().copied().filter(is_away);
         let has_blob = by_node().filter(|(_, answer)| answer.has_blob(index));
-        known.holders = away.chain(has_blob.map(|(node, _)| *node)).collect();
+        known.replica_nodes = away.chain(has_blob.map(|(node, _)| *node)).collect();
 
-        let has_other_copies = known.update_copies(&self.nodes, now);
+        let has_other_replicas = known.update_replicas(&self.nodes, now);
         let next_at = known.next_count(&self.nodes, self.copies_wanted, now);
         known.set_next(next_at, &mut self.schedule);
         Some(Counted {
             copies: known.copies,
             loss: known.confirmed_loss,
-            has_changed: has_other_copies || was_lost != known.is_lost(),
+            has_changed: has_other_replicas || was_lost != known.is_lost(),
         })
     }
 }
@@ -232,7 +232,7 @@ impl CountedBlob {
             blob,
             n_images: 1,
             next_at: now,
-            holders: Vec::new(),
+            replica_nodes: Vec::new(),
             copies: 0,
             changed_at: now,
             loss: Loss::No,
@@ -245,8 +245,8 @@ impl CountedBlob {
     }
 
     /// Counts the replica nodes that respond. Returns whether the number has changed.
-    fn update_copies(&mut self, nodes: &Nodes, now: Instant) -> bool {
-        let copies = self.holders.iter().filter(|holder| nodes.is_up(**holder)).count();
+    fn update_replicas(&mut self, nodes: &Nodes, now: Instant) -> bool {
+        let copies = self.replica_nodes.iter().filter(|holder| nodes.is_up(**holder)).count();
         let has_changed = copies != self.copies;
         if has_changed {
             (self.copies, self.changed_at) = (copies, now);
@@ -256,8 +256,8 @@ impl CountedBlob {
 
     /// Whether the blob is unavailable, or so short of replicas that other nodes create new replicas. The replicas of a
     /// node that may only be restarting are not replaced.
-    fn lacks_copies(&self, nodes: &Nodes, copies_wanted: usize) -> bool {
-        let staying = self.holders.iter().filter(|holder| !nodes.is_down(**holder));
+    fn lacks_replicas(&self, nodes: &Nodes, copies_wanted: usize) -> bool {
+        let staying = self.replica_nodes.iter().filter(|holder| !nodes.is_down(**holder));
         self.copies == 0 || staying.count() < copies_wanted
     }
 
@@ -266,11 +266,11 @@ impl CountedBlob {
         if self.loss == Loss::Certain || self.loss > self.confirmed_loss {
             return now + COUNT_MISSING_EVERY;
         }
-        if self.lacks_copies(nodes, copies_wanted) {
+        if self.lacks_replicas(nodes, copies_wanted) {
             let pause = now.duration_since(self.changed_at) / PAUSES_PER_WAIT;
             return now + pause.clamp(COUNT_MISSING_EVERY, COUNT_MISSING_EVERY_MAX);
         }
-        let report_losses = self.holders.iter().all(|holder| nodes.reports_losses(*holder));
+        let report_losses = self.replica_nodes.iter().all(|holder| nodes.reports_losses(*holder));
         now + if report_losses {
             recount_after(&self.blob.digest)
         } else {

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_stay_valid_while_the_token_of_their_node_is_the_same() {
+    fn replicas_stay_valid_while_the_token_of_their_node_is_the_same() {
         use NodeChange::{Availability, Replaced, Token};
         use NodeState::{Down, NoResponse};
         let up = |token| NodeState::Up { token: Some(token) };

@@ -6,7 +6,7 @@ const READY: bool = true;
 /// A cluster whose first node leads, and the table of that leader.
 struct Story {
     cluster: Cluster,
-    turns: Turns,
+    turns: Permits,
     now: Instant,
     keeps_disk: bool,
     /// When each start of a node asked first.
@@ -31,7 +31,7 @@ impl Story {
                 leader: 0,
                 copies: n.min(3) as usize,
             },
-            turns: Turns::default(),
+            turns: Permits::default(),
             now: Instant::now(),
             keeps_disk,
             told_at: BTreeMap::new(),
@@ -94,7 +94,7 @@ impl Story {
     /// The leader stops, and the node `leader` leads with an empty table.
     fn elect(&mut self, leader: Ordinal) {
         self.cluster.leader = leader;
-        self.turns = Turns::default();
+        self.turns = Permits::default();
     }
 
     fn restart(&mut self, ordinal: Ordinal, is_ready: bool) {
@@ -135,7 +135,7 @@ fn single_restart_does_not_wait() {
 }
 
 #[test]
-fn as_many_stop_at_once_as_the_quorum_and_the_copies_allow() {
+fn as_many_stop_at_once_as_the_quorum_and_the_replicas_allow() {
     for (n, n_voters, keeps_disk, expected) in [
         (2, 1, true, 1),
         (2, 1, false, 1),
@@ -155,7 +155,7 @@ fn as_many_stop_at_once_as_the_quorum_and_the_copies_allow() {
 }
 
 #[test]
-fn nodes_with_empty_disks_go_when_the_one_before_has_its_vote_and_copies() {
+fn nodes_with_empty_disks_go_when_the_one_before_has_its_vote_and_replicas() {
     let mut story = Story::empty_dirs(3);
     assert_eq!(
         [0, 1, 2].map(|node| story.ask(node)),
@@ -176,7 +176,7 @@ fn nodes_with_empty_disks_go_when_the_one_before_has_its_vote_and_copies() {
 }
 
 #[test]
-fn only_voter_of_two_nodes_waits_for_the_copies_of_the_other() {
+fn only_voter_of_two_nodes_waits_for_the_replicas_of_the_other() {
     let mut story = Story::new(2, 1, false);
     assert_eq!(story.ask(1), Answer::Go);
     story.restart(1, !READY);

@@ -2,11 +2,11 @@
 
 use super::*;
 
-fn blob(name: u32, n_copies: u32) -> MissingBlob {
+fn blob(name: u32, n_replicas: u32) -> MissingBlob {
     MissingBlob {
         digest: Digest::sha256(&name.to_be_bytes()),
         size_bytes: 1,
-        n_copies: Some(n_copies),
+        n_replicas: Some(n_replicas),
     }
 }
 
@@ -17,9 +17,9 @@ fn missing(blobs: impl IntoIterator<Item = MissingBlob>) -> MissingCopies {
 }
 
 #[test]
-fn blobs_with_the_fewest_copies_left_come_first() {
+fn blobs_with_the_fewest_replicas_left_come_first() {
     let new = MissingBlob {
-        n_copies: None,
+        n_replicas: None,
         ..blob(4, 0)
     };
     let blobs = [blob(0, 3), blob(1, 0), blob(2, 2), new, blob(3, 4)];
@@ -30,7 +30,7 @@ fn blobs_with_the_fewest_copies_left_come_first() {
 }
 
 #[test]
-fn failed_copies_are_retried_after_growing_pauses() {
+fn failed_replicas_are_retried_after_growing_pauses() {
     let (mut missing, start) = (missing([blob(0, 1)]), Instant::now());
     let mut attempts = Vec::new();
     let mut now = start;
@@ -50,7 +50,7 @@ fn failed_copies_are_retried_after_growing_pauses() {
 }
 
 #[test]
-fn failed_copies_are_retried_at_once_when_a_node_returns() {
+fn failed_replicas_are_retried_at_once_when_a_node_returns() {
     let (mut missing, now) = (missing([blob(0, 1)]), Instant::now());
     let taken = missing.take().unwrap();
     missing.end(&taken.digest, true, now);
@@ -91,38 +91,38 @@ fn blobs_in_memory_are_limited_to_the_most_urgent_and_all_are_counted() {
 }
 
 #[test]
-fn sweep_finds_forgotten_blobs_again_when_there_is_room() {
+fn scan_finds_forgotten_blobs_again_when_there_is_space() {
     let (n_blobs, now) = (BLOBS_MAX as u32 + 5, Instant::now());
     let mut missing = missing((0..n_blobs).map(|name| blob(name, 1)));
     let mut copied = BTreeSet::new();
-    while !missing.needs_sweep() {
+    while !missing.needs_scan() {
         let taken = missing.take().unwrap();
         missing.end(&taken.digest, false, now);
         copied.insert(taken.digest);
     }
     assert_eq!(copied.len(), BLOBS_MAX / 2 + 1, "not only when all are copied");
     let n_missing = u64::from(n_blobs) - copied.len() as u64;
-    missing.begin_sweep();
+    missing.begin_scan();
     let is_missing = |blob: &MissingBlob| !copied.contains(&blob.digest);
     for blob in (0..n_blobs).map(|name| blob(name, 1)).filter(is_missing) {
         assert_eq!(missing.total().count, n_missing);
         missing.add(blob);
     }
-    missing.end_sweep();
+    missing.end_scan();
     assert_eq!(
         (missing.total().count, missing.blobs.len() as u64),
         (n_missing, n_missing)
     );
-    assert!(!missing.needs_sweep());
+    assert!(!missing.needs_scan());
 }
 
 #[test]
-fn copies_are_counted_again_when_other_nodes_share_the_blobs() {
+fn replicas_are_counted_again_when_other_nodes_share_the_blobs() {
     let mut missing = missing([blob(0, 1), blob(1, 2)]);
     missing.outdate_counts();
     assert!(!missing.is_counted(&blob(0, 1).digest));
     missing.add(MissingBlob {
-        n_copies: None,
+        n_replicas: None,
         ..blob(0, 1)
     });
     assert!(!missing.is_counted(&blob(0, 1).digest), "nobody was asked");

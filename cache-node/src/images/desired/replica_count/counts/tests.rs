@@ -20,7 +20,7 @@ struct Node {
     blobs: BTreeSet<Digest>,
 }
 
-const COPIES: usize = 2;
+const REPLICAS: usize = 2;
 const HOUR: u64 = 3600;
 
 fn digest(number: u32) -> Digest {
@@ -77,7 +77,7 @@ impl Cluster {
         if self.nodes_queried_at.is_none_or(|at| self.now - at >= COUNT_EVERY) {
             self.nodes_queried_at = Some(self.now);
             let states = self.nodes.iter().map(|(ordinal, node)| (*ordinal, node.state));
-            self.counts.set_nodes(&states.collect(), COPIES, self.now);
+            self.counts.set_nodes(&states.collect(), REPLICAS, self.now);
         }
         let due = self.counts.due(usize::MAX, self.now);
         self.n_asked += due.len();
@@ -149,7 +149,7 @@ fn blobs_are_counted_again_when_a_node_reports_a_loss() {
 }
 
 #[test]
-fn copies_of_a_node_that_does_not_respond_count_again_when_it_returns_unchanged() {
+fn replicas_of_a_node_that_does_not_respond_count_again_when_it_returns_unchanged() {
     let mut cluster = Cluster::new(100, Some(1));
     cluster.run(60);
     cluster.set_state(1, NodeState::NoResponse);
@@ -168,7 +168,7 @@ fn copies_of_a_node_that_does_not_respond_count_again_when_it_returns_unchanged(
 }
 
 #[test]
-fn new_copies_are_noticed_soon_and_blobs_without_them_cost_little() {
+fn new_replicas_are_noticed_soon_and_blobs_without_them_cost_little() {
     let mut cluster = Cluster::new(1, Some(1));
     cluster.node(1).blobs.clear();
     assert!((8..20).contains(&cluster.run(16)));

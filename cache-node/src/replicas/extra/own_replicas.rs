@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 
 use crate::blob_store::{BlobKey, BlobStore};
 use crate::peers::Peers;
-use crate::proposals::StoredCopies;
+use crate::proposals::StoredReplicas;
 use crate::replicas::delete::{self, BlobStatus, Evidence};
 use crate::replicas::placement::{Confirmation, LayoutId, Placement};
 use crate::worker::WorkerError;
@@ -43,11 +43,11 @@ struct MemberState {
 }
 
 /// Confirms and deletes replicas on this node.
-pub(crate) struct OwnCopies {
+pub(crate) struct OwnReplicas {
     state: Box<dyn AppliedState>,
     store: Arc<dyn BlobStore>,
     /// The replicas that may be deleted because nobody seems to need them.
-    unneeded: Arc<dyn StoredCopies>,
+    unneeded: Arc<dyn StoredReplicas>,
     /// The blobs whose replicas may be deleted, because their replica nodes are being asked for confirmation. The lock
     /// is held while the layout is read and replicas are confirmed or deleted under that layout.
     candidates: Mutex<BTreeSet<Digest>>,
@@ -59,8 +59,8 @@ impl AppliedState for MemberState {
             return Ok(None);
         }
         let state = self.metadata.local();
-        let (node, copies_max) = (self.metadata.member().node, self.peers.view().copies_max());
-        let Some(placement) = Placement::read(&state, node, copies_max)? else {
+        let (node, replicas_max) = (self.metadata.member().node, self.peers.view().replicas_max());
+        let Some(placement) = Placement::read(&state, node, replicas_max)? else {
             return Ok(None);
         };
         let statuses = digests.iter().map(|digest| BlobStatus::of(&state, digest));
@@ -72,13 +72,13 @@ impl AppliedState for MemberState {
     }
 }
 
-impl OwnCopies {
+impl OwnReplicas {
     /// Confirms and deletes the replicas in `store` of the member with this `metadata`.
     pub(crate) fn new(
         metadata: MetaHandle,
         peers: Peers,
         store: Arc<dyn BlobStore>,
-        unneeded: Arc<dyn StoredCopies>,
+        unneeded: Arc<dyn StoredReplicas>,
     ) -> Self {
         Self::with_state(Box::new(MemberState { metadata, peers }), store, unneeded)
     }
@@ -86,7 +86,7 @@ impl OwnCopies {
     pub(super) fn with_state(
         state: Box<dyn AppliedState>,
         store: Arc<dyn BlobStore>,
-        unneeded: Arc<dyn StoredCopies>,
+        unneeded: Arc<dyn StoredReplicas>,
     ) -> Self {
         Self {
             state,
@@ -164,7 +164,7 @@ impl OwnCopies {
         if !is_confirmed || !candidates.contains(&copy.digest) {
             return Ok(false);
         }
-        Ok(delete::delete(&*self.store, copy, applied.statuses[0], Evidence::HoldersConfirmed).await?)
+        Ok(delete::delete(&*self.store, copy, applied.statuses[0], Evidence::ReplicaNodesConfirmed).await?)
     }
 
     /// Deletes a replica if its blob is in the object store and needs no replicas. Such a replica is never confirmed to
@@ -203,7 +203,7 @@ mod tests {
     use crate::blob_store::memory::MemoryBlobStore;
     use crate::blob_store::suite::{key_of, put};
     use crate::replicas::placement::tests::placement_of;
-    use crate::replicas::unneeded::UnneededCopies;
+    use crate::replicas::unneeded::UnneededReplicas;
 
     const CONTENT: &[u8] = b"blob";
 
@@ -220,7 +220,7 @@ mod tests {
     }
 
     struct Node {
-        copies: OwnCopies,
+        copies: OwnReplicas,
         store: MemoryBlobStore,
         state: State,
         key: BlobKey,
@@ -228,7 +228,7 @@ mod tests {
 
     impl Node {
         /// Node 1 has a replica of the blob. `layout` lists the nodes by ordinal, from 0.
-        async fn with_copy(layout: &[u64]) -> Self {
+        async fn with_replica(layout: &[u64]) -> Self {
             let (store, key) = (MemoryBlobStore::default(), key_of(CONTENT, 1));
             put(&store, &key, &Bytes::from_static(CONTENT)).await;
             let placement = placement_of(1, 1, 1, layout);
@@ -238,10 +238,10 @@ mod tests {
                 statuses: vec![BlobStatus::OnNodes],
             })));
             Self {
-                copies: OwnCopies::with_state(
+                copies: OwnReplicas::with_state(
                     Box::new(state.clone()),
                     Arc::new(store.clone()),
-                    Arc::new(UnneededCopies::new(Arc::new(store.clone()))),
+                    Arc::new(UnneededReplicas::new(Arc::new(store.clone()))),
                 ),
                 store,
                 state,
@@ -266,7 +266,7 @@ mod tests {
         fn confirmation(&self) -> Confirmation {
             Confirmation {
                 layout: self.layout(),
-                holders: (0..9).collect(),
+                replica_nodes: (0..9).collect(),
             }
         }
 
@@ -301,16 +301,16 @@ mod tests {
     #[tokio::test]
     async fn node_confirms_and_keeps_its_own_copy_and_deletes_an_extra_one() {
         let [holder, extra] = layouts();
-        let node = Node::with_copy(&holder).await;
+        let node = Node::with_replica(&holder).await;
         assert!(node.confirms().await && !node.deletes(&node.confirmation()).await);
-        let node = Node::with_copy(&extra).await;
+        let node = Node::with_replica(&extra).await;
         assert!(!node.confirms().await && node.deletes(&node.confirmation()).await);
     }
 
     #[tokio::test]
     async fn confirmations_are_void_after_a_change_of_the_layout() {
         let [_, extra] = layouts();
-        let node = Node::with_copy(&extra).await;
+        let node = Node::with_replica(&extra).await;
         let confirmation = node.confirmation();
         node.change(|applied| applied.placement = placement_of(1, 1, 2, &extra));
         assert!(!node.deletes(&confirmation).await);
@@ -320,7 +320,7 @@ mod tests {
     #[tokio::test]
     async fn leaving_node_may_count_on_a_copy_once_the_layout_without_it_is_applied() {
         let [_, extra] = layouts();
-        let node = Node::with_copy(&extra).await;
+        let node = Node::with_replica(&extra).await;
         let before = node.confirmation();
         assert!(!node.replaces(2).await);
         for version in [2, 3] {
@@ -334,7 +334,7 @@ mod tests {
 
     #[tokio::test]
     async fn leaving_node_does_not_count_on_a_copy_that_may_be_deleted() {
-        let node = Node::with_copy(&layouts()[1]).await;
+        let node = Node::with_replica(&layouts()[1]).await;
         assert!(node.replaces(1).await);
         node.copies.set_candidates([node.key.digest.clone()].into()).await;
         assert!(!node.replaces(1).await);
@@ -345,9 +345,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn copies_of_unrecorded_blobs_are_neither_confirmed_nor_deleted() {
+    async fn replicas_of_unrecorded_blobs_are_neither_confirmed_nor_deleted() {
         for layout in layouts() {
-            let node = Node::with_copy(&layout).await;
+            let node = Node::with_replica(&layout).await;
             node.change(|applied| applied.statuses = vec![BlobStatus::Missing]);
             assert!(!node.confirms().await && !node.deletes(&node.confirmation()).await);
             assert!(!node.replaces(1).await);
@@ -358,7 +358,7 @@ mod tests {
     async fn confirmations_are_void_after_another_collection() {
         let [holder, extra] = layouts();
         for layout in [holder, extra] {
-            let node = Node::with_copy(&layout).await;
+            let node = Node::with_replica(&layout).await;
             node.change(|applied| applied.collection = 2);
             assert!(!node.confirms().await && !node.deletes(&node.confirmation()).await);
         }
@@ -366,7 +366,7 @@ mod tests {
 
     #[tokio::test]
     async fn missing_copy_is_not_confirmed() {
-        let node = Node::with_copy(&layouts()[0]).await;
+        let node = Node::with_replica(&layouts()[0]).await;
         node.store.delete(&node.key).await.unwrap();
         assert!(!node.confirms().await);
     }

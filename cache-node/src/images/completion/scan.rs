@@ -14,7 +14,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(10 * 60);
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The schedule and progress of the scans of all tags.
-pub(super) struct Walk {
+pub(super) struct Scan {
     /// The page to read next; `None` between scans.
     next: Option<Page>,
     /// Whether a full scan is to begin now, or after the current scan.
@@ -28,7 +28,7 @@ pub(super) struct Page {
     pub(super) after: Option<ImageCursor>,
 }
 
-impl Walk {
+impl Scan {
     /// Creates a schedule in which the first scan is due immediately.
     pub(super) fn new() -> Self {
         Self {
@@ -85,20 +85,20 @@ mod tests {
 
     #[test]
     fn tags_are_read_once_and_again_for_a_reason() {
-        let (mut walk, now) = (Walk::new(), Instant::now());
+        let (mut scan, now) = (Scan::new(), Instant::now());
         let first = Page { after: None };
-        assert_eq!(walk.page(now), Some(&first));
-        assert_eq!(walk.page(now), Some(&first), "the page was not read");
-        walk.request();
-        walk.end_page(None, now);
-        assert_eq!(walk.page(now), Some(&first), "requested during the last walk");
-        walk.end_page(None, now);
-        assert_eq!(walk.page(now + INTERVAL / 2), None);
-        walk.request_later(now);
-        walk.request_later(now + AGAIN_AFTER / 2);
-        assert_eq!(walk.page(now + AGAIN_AFTER / 2), None);
-        assert_eq!(walk.page(now + AGAIN_AFTER), Some(&first));
-        walk.end_page(None, now);
-        assert_eq!(walk.page(now + INTERVAL), Some(&first), "once a day");
+        assert_eq!(scan.page(now), Some(&first));
+        assert_eq!(scan.page(now), Some(&first), "the page was not read");
+        scan.request();
+        scan.end_page(None, now);
+        assert_eq!(scan.page(now), Some(&first), "requested during the last scan");
+        scan.end_page(None, now);
+        assert_eq!(scan.page(now + INTERVAL / 2), None);
+        scan.request_later(now);
+        scan.request_later(now + AGAIN_AFTER / 2);
+        assert_eq!(scan.page(now + AGAIN_AFTER / 2), None);
+        assert_eq!(scan.page(now + AGAIN_AFTER), Some(&first));
+        scan.end_page(None, now);
+        assert_eq!(scan.page(now + INTERVAL), Some(&first), "once a day");
     }
 }

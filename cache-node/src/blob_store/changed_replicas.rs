@@ -10,7 +10,7 @@ const WAITING_MAX: usize = 50_000;
 
 /// Takes note of changed replicas.
 #[derive(Debug, Default)]
-pub(super) struct ChangedCopies {
+pub(super) struct ChangedReplicas {
     waiting: Mutex<Waiting>,
 }
 
@@ -20,7 +20,7 @@ struct Waiting {
     has_overflowed: bool,
 }
 
-impl ChangedCopies {
+impl ChangedReplicas {
     /// Must be called after the change is visible.
     pub(super) fn note(&self, digest: &Digest) {
         let mut waiting = self.lock();
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn each_blob_is_taken_once_and_too_many_count_as_all() {
-        let copies = ChangedCopies::default();
+        let copies = ChangedReplicas::default();
         let digest = |number: usize| Digest::sha256(&number.to_le_bytes());
         for number in [1, 2, 1] {
             copies.note(&digest(number));
