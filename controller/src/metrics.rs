@@ -21,7 +21,6 @@ const EVENTS_LEFT_OUT: &str = "kube_image_keeper_controller_events_left_out_tota
 const RESTORED: &str = "kube_image_keeper_controller_pods_restored_total";
 const IS_LEADER: &str = "kube_image_keeper_controller_is_leader";
 const WITHOUT_VOLUMES: &str = "kube_image_keeper_controller_cache_without_volumes";
-const VOLUME_LOST: &str = "kube_image_keeper_controller_cache_volume_lost";
 const UP: &str = "kube_image_keeper_controller_up";
 const BUILD_INFO: &str = "kube_image_keeper_controller_build_info";
 
@@ -46,12 +45,6 @@ pub(crate) fn leads(leads: bool) {
 /// Reports whether the cache nodes run without volumes although nobody chose that, for an alert.
 pub(crate) fn without_volumes(is_so: bool) {
     gauge!(WITHOUT_VOLUMES).set(f64::from(u8::from(is_so)));
-}
-
-/// Reports whether the volume of a cache node is on a machine that was removed from the cluster, for an alert. The
-/// labels name the volume.
-pub(crate) fn volume_lost(labels: [(&'static str, String); 4], is_lost: bool) {
-    gauge!(VOLUME_LOST, &labels).set(f64::from(u8::from(is_lost)));
 }
 
 /// Reports when the certificate in a Secret expires, for an alert.
@@ -119,12 +112,8 @@ pub(crate) fn state(state: &State) {
     for phase in PHASES {
         for (cached, expiring) in [(false, false), (false, true), (true, false), (true, true)] {
             let count = images.get(&(phase, cached, expiring)).copied().unwrap_or(0);
-            let labels = [
-                ("status", phase.to_owned()),
-                ("cached", cached.to_string()),
-                ("expiring", expiring.to_string()),
-            ];
-            gauge!(CACHED_IMAGES, &labels).set(count);
+            let (cached, expiring) = (cached.to_string(), expiring.to_string());
+            gauge!(CACHED_IMAGES, "status" => phase, "cached" => cached, "expiring" => expiring).set(count);
         }
     }
     containers(state);

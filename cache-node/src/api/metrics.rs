@@ -33,8 +33,8 @@ struct BySource {
 }
 
 impl BySource {
-    fn new(name: &'static str) -> Self {
-        let of = |source: Source| counter!(name, "source" => source.as_str());
+    fn new(counter: impl Fn(&'static str) -> Counter) -> Self {
+        let of = |source: Source| counter(source.as_str());
         Self {
             local: of(Source::Local),
             peer: of(Source::Peer),
@@ -56,8 +56,10 @@ impl Answers {
     /// Creates the counters. The metrics recorder must be installed by now.
     pub(crate) fn new() -> Self {
         Self {
-            manifests: BySource::new("kube_image_keeper_node_manifest_answers_total"),
-            blobs: BySource::new("kube_image_keeper_node_blob_answers_total"),
+            manifests: BySource::new(
+                |from| counter!("kube_image_keeper_node_manifest_answers_total", "source" => from),
+            ),
+            blobs: BySource::new(|from| counter!("kube_image_keeper_node_blob_answers_total", "source" => from)),
             stale: counter!("kube_image_keeper_node_stale_answers_total"),
             refused: counter!("kube_image_keeper_node_refused_requests_total"),
             failed: counter!("kube_image_keeper_node_failed_requests_total"),

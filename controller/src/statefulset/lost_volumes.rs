@@ -18,7 +18,6 @@ use super::problem::Problem;
 use crate::cache_nodes::CacheNodes;
 use crate::config::Install;
 use crate::kubernetes::events::{Events, Notice};
-use crate::metrics;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout of one check, which makes a few small requests per cache node.
@@ -157,8 +156,8 @@ impl Watch {
         let known = self.lost.by_claim.values().map(|known| &known.volume);
         known
             .filter(|known| !lost.contains(known))
-            .for_each(|found| metrics::volume_lost(found.labels(), false));
-        lost.iter().for_each(|lost| metrics::volume_lost(lost.labels(), true));
+            .for_each(|found| found.set_metric(false));
+        lost.iter().for_each(|lost| lost.set_metric(true));
         let now = Instant::now();
         let due = self.lost.observe(lost, now);
         self.publish(now);

@@ -32,15 +32,17 @@ pub(super) struct LostVolume {
 }
 
 impl LostVolume {
-    /// Returns the labels of the volume's metric. The pod's label is `cache_pod`, because `pod` is the pod that exports
-    /// the metric.
-    pub(super) fn labels(&self) -> [(&'static str, String); 4] {
-        [
-            ("cache_pod", self.pod.clone()),
-            ("claim", self.claim.clone()),
-            ("volume", self.volume.clone()),
-            ("machine", self.machine.clone()),
-        ]
+    /// Reports whether the volume is lost, for an alert. The pod's label is `cache_pod`, because `pod` is the pod that
+    /// exports the metric.
+    pub(super) fn set_metric(&self, is_lost: bool) {
+        let gauge = metrics::gauge!(
+            "kube_image_keeper_controller_cache_volume_lost",
+            "cache_pod" => self.pod.clone(),
+            "claim" => self.claim.clone(),
+            "volume" => self.volume.clone(),
+            "machine" => self.machine.clone(),
+        );
+        gauge.set(f64::from(u8::from(is_lost)));
     }
 }
 
