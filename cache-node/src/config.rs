@@ -105,13 +105,13 @@ pub struct Config {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
-    /// Registry port for registry clients, without TLS. Closed if absent.
+    /// For registry clients, without TLS. Chart: port 5002 with `ownImage.nodePort`.
     pub client: Option<SocketAddr>,
-    /// Registry port for proxies and other cache nodes.
+    /// For proxies and cache nodes. Chart: `listenAddress`, port 5000.
     pub registry: SocketAddr,
-    /// gRPC port for other cache nodes, the controller and the webhook.
+    /// For cache nodes, webhook and controller. Chart: `listenAddress`, port 5001.
     pub grpc: SocketAddr,
-    /// Port for health checks, metrics and reports, without TLS.
+    /// Health, metrics and reports, without TLS. Chart: `listenAddress`, port 8080.
     pub admin: SocketAddr,
 }
 
@@ -167,18 +167,28 @@ impl ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
+    /// Name in logs. Default: from `KUIK_NODE_NAME`, or `node-ORDINAL`.
     node_name: Option<String>,
+    /// This cache node's number. Default: the number that ends `KUIK_NODE_NAME`.
     ordinal: Option<u32>,
+    /// Directory for blobs, log and state. Chart: fixed.
     data_dir: PathBuf,
+    /// Replicas of each blob. Default: `3`. Chart: `registry.copies`.
     #[serde(default = "copies_default")]
     copies: u8,
+    /// Lets ordinal 0 bootstrap a cluster. Chart: fixed (true).
     #[serde(default)]
     allow_genesis: bool,
     listen: Listen,
+    /// The cache nodes, at most 99. Chart: `registry.replicas`.
     peers: Vec<PeerAddress>,
-    /// The address of this node if `peers` does not list it, with `{ordinal}` in place of the number.
+    /// URLs of this node if `peers` lacks it, with `{ordinal}` for its number. Chart: fixed.
     own_address: Option<AddressPattern>,
+    /// Time for decommissioning at shutdown. If unset, the node stops immediately.
+    /// Chart: `registry.terminationGracePeriodSeconds`.
     leave_seconds: Option<NonZeroU32>,
+    /// Whether the disk survives a restart. If unset, the node does not wait for other restarts.
+    /// Chart: `registry.persistence.enabled`.
     keeps_disk: Option<bool>,
     tls: Option<TlsFiles>,
     #[serde(default)]
@@ -237,14 +247,14 @@ impl Config {
     }
 
     /// Returns where a new cluster keeps its blobs; `None` without an object store.
-    pub(crate) fn first_home(&self) -> Option<BlobHome> {
+    pub fn first_home(&self) -> Option<BlobHome> {
         let settings = self.object_store.as_ref()?;
         Some(recorded_home(settings.home.unwrap_or(Home::Store)))
     }
 
     /// Returns the lease timeout: if this cluster writes nothing for this long, another cluster may take over its
     /// object store.
-    pub(crate) fn owner_timeout(&self) -> Duration {
+    pub fn owner_timeout(&self) -> Duration {
         let seconds = self.object_store.as_ref().and_then(|store| store.owner_timeout_seconds);
         seconds.map_or(OWNER_TIMEOUT_DEFAULT, |seconds| {
             Duration::from_secs(seconds.get().into())

@@ -92,9 +92,9 @@ impl Install {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeAddress {
-    /// Number of the node's pod in its StatefulSet.
+    /// Its number.
     pub ordinal: u32,
-    /// URL of its gRPC port.
+    /// Its gRPC URL.
     pub grpc: String,
 }
 
@@ -102,9 +102,9 @@ pub struct NodeAddress {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct OwnImage {
-    /// The image that proxies run from.
+    /// The proxies' image. Chart: `image`.
     pub image: String,
-    /// Port on every node at which the cache nodes serve it.
+    /// NodePort that serves it.
     pub node_port: u16,
 }
 
@@ -144,36 +144,56 @@ pub enum ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
+    /// For `/livez`, `/readyz` and `/metrics`. Default: `"0.0.0.0:8080"`. Chart: `listenAddress`, port 8080.
     admin: Option<SocketAddr>,
+    /// The release's namespace. Chart: fixed.
     namespace: String,
+    /// Prefix of object names. Chart: `fullnameOverride`.
     fullname: String,
+    /// The cluster's DNS domain. Default: `"cluster.local"`. Chart: `clusterDomain`.
     cluster_domain: Option<String>,
+    /// The proxies' namespace. Default: as `namespace`. Chart: `proxy.namespaceOverride`.
     proxy_namespace: Option<String>,
+    /// Port in rewritten images. Default: `7439`. Chart: `proxy.hostPort`.
     proxy_port: Option<u16>,
+    /// Known cache nodes. Chart: `registry.replicas`.
     #[serde(default)]
     nodes: Vec<NodeAddress>,
+    /// gRPC URLs of any cache node.
     #[serde(default)]
     seeds: Vec<String>,
+    /// Expiry of unused CachedImages, at most 36500. Default: `30`. Chart: `cachedImagesExpiryDelay`.
     expiry_delay_days: Option<u64>,
+    /// Platforms to cache: those of the nodes, or a list such as `["amd64", "linux/arm/v7"]`. Default: `["auto"]`.
+    /// Chart: `architectures`.
     architectures: Option<Vec<String>>,
+    /// Objects changed concurrently. Default: `3`. Chart: `controllers.maxConcurrentCachedImageReconciles`.
     max_concurrent_reconciles: Option<usize>,
+    /// Namespaces whose images get no CachedImage. Chart: `controllers.webhook.ignoredNamespaces`.
     #[serde(default)]
     ignored_namespaces: BTreeSet<String>,
+    /// With an object store, their images and those of DaemonSets stay on the disks.
+    /// Chart: `registry.persistence.bootstrapNamespaces`.
     bootstrap_namespaces: Option<Vec<String>>,
     #[serde(default)]
     certificates: RawCertificates,
     #[serde(default)]
     restore: RawRestore,
+    /// Replaces volumes on lost machines. Chart: `registry.persistence.replaceLost`.
     #[serde(default)]
     replace_lost_volumes: bool,
+    /// Lets proxy pods pull kuik's image from the cache. Chart: `ownImage.nodePort`.
     own_image: Option<OwnImage>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawCertificates {
+    /// `self` issues the certificates; `provided` uses `certificates.tls`. Default: `"self"`.
+    /// Chart: `certificates.mode`.
     #[serde(default)]
     mode: Mode,
+    /// Only with `provided`. Chart: fixed.
     tls: Option<TlsFiles>,
 }
 
@@ -189,6 +209,7 @@ enum Mode {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawRestore {
+    /// Restores original images, and falls back to the cache. Default: `true`. Chart: `controllers.restoreImages`.
     enabled: bool,
 }
 

@@ -62,7 +62,9 @@ pub struct LenientPolicies {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WrittenPolicies {
+    /// When tags are checked: `always`, `never` or `after: TIME`. Default: `"always"`. Chart: `freshness.default`.
     default: Option<String>,
+    /// Exceptions, at most 1000. Chart: `freshness.rules`.
     #[serde(default)]
     rules: Vec<WrittenRule>,
 }
@@ -70,7 +72,9 @@ struct WrittenPolicies {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WrittenRule {
+    /// Images that the rule matches.
     pattern: String,
+    /// Their policy.
     policy: String,
 }
 

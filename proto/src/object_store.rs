@@ -15,16 +15,17 @@ pub use url::{Provider, StoreUrl, StoreUrlError};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ObjectStoreSettings<Url = StoreUrl> {
-    /// The bucket, and the prefix in it.
+    /// URL of the bucket and prefix; `kuik up --blobs` overrides it. Chart: `registry.persistence.s3`, `gcs` or
+    /// `azure`.
     pub url: Url,
-    /// Where a new cluster keeps its blobs; by default in the object store. An existing cluster ignores it.
+    /// Where a new cluster keeps blobs: `store`, `both` or `nodes`. Default: `"store"`.
+    /// Chart: `registry.persistence.blobHome`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<Home>,
-    /// A directory with files that are named like environment variables with credentials, and take precedence over them.
-    /// Changes apply without a restart.
+    /// Files that override the credential variables of the same name. Reloaded. Chart: fixed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_dir: Option<PathBuf>,
-    /// Time without a write by this cluster after which a new cluster may take over the lease and the saved state.
+    /// Lease timeout, after which a new cluster may take over the state. Default: `120`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_timeout_seconds: Option<NonZeroU32>,
 }

@@ -25,10 +25,10 @@ pub const SCRUB_INTERVAL_SECONDS: RangeInclusive<u64> = 10..=365 * 24 * 3600;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct FillSettings {
-    /// Timeout for a source that sends no data.
+    /// Timeout for a layer download that receives nothing. Default: the `upstream` timeouts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_progress_seconds: Option<NonZeroU64>,
-    /// Maximum number of concurrent blob downloads.
+    /// Concurrent downloads; half are reserved for waiting clients. Default: `256`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_flight_max: Option<NonZeroUsize>,
 }
@@ -37,23 +37,24 @@ pub struct FillSettings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageSettings {
-    /// Maximum size of the data directory, at least [`QUOTA_BYTES_MIN`].
+    /// Maximum size of the data directory, at least 192 MiB. Chart: `registry.persistence.quota`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "quota")]
     pub quota_bytes: Option<u64>,
-    /// Rate at which a node creates missing replicas, at least [`COPY_BYTES_PER_SECOND_MIN`].
+    /// Rate of making missing replicas, at least 1000000. Small caches and awaited blobs go faster.
+    /// Default: `50000000`. Chart: `registry.copyBytesPerSecond`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "copy_rate")]
     pub copy_bytes_per_second: Option<NonZeroU64>,
-    /// The grace period of a removed image. An image that is used within that period stays cached.
+    /// Grace period of a removed image. Default: `3600`. Chart: `registry.unusedGrace`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unused_grace_seconds: Option<u64>,
-    /// How long an unused image stays cached. If unset, images stay as long as there is free space.
+    /// Expiry of images that are not used, pinned or desired. Chart: fixed (30 days).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unused_expiry_seconds: Option<NonZeroU64>,
-    /// Number of earlier versions of a tag that stay stored.
+    /// Earlier versions kept per tag. Default: `2`. Chart: `registry.versionsKept`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub versions_kept: Option<u32>,
-    /// Time in which a node scrubs all its blobs, within [`SCRUB_INTERVAL_SECONDS`]. With 0, it checks only the blobs
-    /// that it serves.
+    /// Time to check all blobs: 10 to 31536000, or 0 for never. Default: `1728000` (20 days).
+    /// Chart: `registry.scrubDays`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scrub_interval")]
     pub scrub_interval_seconds: Option<u64>,
 }

@@ -115,12 +115,19 @@ impl ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
+    /// Loopback only. Only the first address must exist. Default: `["127.0.0.1:7439", "[::1]:7439"]`.
+    /// Chart: `proxy.hostPort`.
     listen: Option<Vec<SocketAddr>>,
+    /// For `/livez`, `/readyz` and `/metrics`. Chart: `proxy.metricsPort`.
     admin: Option<SocketAddr>,
+    /// Lets another proxy of the same user take over the ports. Default: `true`. Chart: fixed (true).
     reuse_port: Option<bool>,
+    /// Socket for the readiness check, `kuik-proxy check`. Chart: fixed.
     check_socket: Option<PathBuf>,
+    /// Known cache nodes. Without these and `seeds`, the proxy pulls directly. Chart: `registry.replicas`.
     #[serde(default)]
     nodes: Vec<RawNode>,
+    /// Registry URLs of any cache node.
     #[serde(default)]
     seeds: Vec<String>,
     tls: Option<TlsFiles>,
@@ -133,15 +140,20 @@ struct RawConfig {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawNode {
+    /// Its number.
     ordinal: u32,
+    /// Its registry URL.
     registry: String,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawLimits {
+    /// Timeout of a mirror request (`?ns=`), whose client has a next host. Default: `3000`.
     next_host_after_ms: Option<u64>,
+    /// Connections per listener. Default: `1024`.
     connections_max: Option<usize>,
+    /// Time to finish responses at shutdown. Default: `300`. Chart: `proxy.terminationGracePeriodSeconds`.
     drain_seconds: Option<u64>,
 }
 

@@ -61,9 +61,9 @@ pub struct NodeAddress {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProxyDaemonSet {
-    /// Its namespace. The pods there are skipped as well.
+    /// The proxies' namespace, whose pods are skipped. Chart: `proxy.namespaceOverride`.
     pub namespace: String,
-    /// Name of the DaemonSet.
+    /// The proxies' DaemonSet. Chart: fixed.
     pub daemonset: String,
 }
 
@@ -86,16 +86,24 @@ pub enum ConfigError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
+    /// For the API server. Chart: `webhook.port`.
     listen: SocketAddr,
+    /// For `/livez`, `/readyz` and `/metrics`. Chart: `webhook.metricsPort`.
     admin: SocketAddr,
+    /// The release's namespace, whose pods are skipped. Chart: fixed.
     namespace: String,
+    /// Port in rewritten images. Default: `7439`. Chart: `proxy.hostPort`.
     proxy_port: Option<u16>,
+    /// Number of webhook pods, for loop detection. Default: `1`. Chart: `webhook.replicas`.
     replicas: Option<NonZeroUsize>,
+    /// The policy file. Chart: fixed.
     policy_file: PathBuf,
     serving: CertificateFiles,
     tls: Option<TlsFiles>,
+    /// Known cache nodes. This key or `seeds` is required. Chart: `registry.replicas`.
     #[serde(default)]
     nodes: Vec<RawNode>,
+    /// gRPC URLs of any cache node.
     #[serde(default)]
     seeds: Vec<String>,
     proxy: ProxyDaemonSet,
@@ -104,7 +112,9 @@ struct RawConfig {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawNode {
+    /// Its number.
     ordinal: u32,
+    /// Its gRPC URL.
     grpc: String,
 }
 

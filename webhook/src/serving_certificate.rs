@@ -27,9 +27,9 @@ const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateFiles {
-    /// PEM certificate chain, the webhook's own certificate first.
+    /// Certificate for the API server; may appear late, and is reloaded. Chart: fixed.
     pub cert: PathBuf,
-    /// PEM private key of that certificate.
+    /// Its key. Chart: fixed.
     pub key: PathBuf,
 }
 

@@ -11,14 +11,14 @@ use serde::{Deserialize, Deserializer};
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccessConfig {
-    /// Serve a private repository only to proxies of nodes that run an admitted pod.
+    /// Enforces access to private images; needs `tls`. Chart: fixed (true).
     #[serde(default)]
     pub enforce: bool,
-    /// Directory with the keys that encrypt stored credentials: one file per key, and a file `active` with the name of
-    /// the key in use. Without keys no credential is stored.
+    /// Keys that encrypt stored credentials, reloaded; the file `active` names the one in use. If unset, none are
+    /// stored. Chart: fixed.
     pub keys_dir: Option<PathBuf>,
-    /// Anonymous clients may read only the repositories of these images. If absent, they may read all public
-    /// repositories.
+    /// Repositories that clients without a certificate may pull, by digest. Default: all public images. Chart: kuik's
+    /// image with `ownImage.nodePort`.
     #[serde(default, deserialize_with = "repositories_of")]
     pub open_images: Option<BTreeSet<Repository>>,
 }

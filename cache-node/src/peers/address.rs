@@ -6,13 +6,13 @@ use serde::Deserialize;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerAddress {
-    /// The number of the node, from 0. It never changes.
+    /// Its number, from 0.
     pub ordinal: u32,
-    /// Base URL of its gRPC port.
+    /// Its gRPC URL.
     pub grpc: String,
-    /// Base URL of its registry port.
+    /// Its registry URL.
     pub registry: String,
-    /// Base URL of its admin port, for operators.
+    /// Its admin URL.
     #[serde(default)]
     pub admin: Option<String>,
 }
@@ -21,8 +21,11 @@ pub struct PeerAddress {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AddressPattern {
+    /// gRPC port.
     grpc: String,
+    /// Registry port.
     registry: String,
+    /// Admin port.
     admin: Option<String>,
 }
 

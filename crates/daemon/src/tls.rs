@@ -36,11 +36,11 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// The trusted CA certificates, in PEM.
+    /// CA of kuik's components. Chart: fixed.
     pub ca: PathBuf,
-    /// The certificate chain of this process in PEM, its own certificate first.
+    /// This component's PEM certificate chain. Chart: fixed.
     pub cert: PathBuf,
-    /// The private key of that certificate, in PEM.
+    /// Its key. Chart: fixed.
     pub key: PathBuf,
 }
 

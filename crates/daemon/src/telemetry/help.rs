@@ -1,4 +1,4 @@
-//! The help texts of all metrics, for `/metrics` and the table in `docs/reference/metrics.md`.
+//! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
 pub const HELP: [(&str, &str); 77] = [

@@ -20,19 +20,19 @@ const API_SERVER: [&str; 2] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PO
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RawUpstreamConfig {
-    /// The rules by source host, as in image references (`docker.io`, `registry.corp:5000`).
+    /// Settings by host, named as in image references (`registry.corp:5000`) or by URL. Chart: `upstream.hosts`.
     pub hosts: BTreeMap<String, RawHostRule>,
-    /// The path of a Docker `config.json`. The file may be replaced at any time.
+    /// A Docker `config.json`. Reloaded. Chart: `upstream.credentialsSecret`.
     pub credentials_file: Option<PathBuf>,
     /// Ignores `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
     pub ignore_proxy_environment: bool,
-    /// See [`crate::CONNECT_TIMEOUT`].
+    /// Timeout for connecting. Default: `30000`.
     pub connect_timeout_ms: Option<u64>,
-    /// See [`crate::HEADER_TIMEOUT`].
+    /// Timeout until a response begins, connecting included. Default: `240000`, or the longest other timeout.
     pub header_timeout_ms: Option<u64>,
-    /// See [`crate::NO_PROGRESS_TIMEOUT`].
+    /// Timeout for more data of a response. Default: `30000`.
     pub no_progress_timeout_ms: Option<u64>,
-    /// The `User-Agent` header; by default kuik's name and version.
+    /// The `User-Agent` header. Default: kube-image-keeper/VERSION.
     pub user_agent: Option<String>,
     /// The file of this section, for messages.
     #[serde(skip)]
@@ -63,17 +63,18 @@ impl UpstreamSection {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RawHostRule {
-    /// The address of its API; by default its own name, with https.
+    /// Address of its API; `kuik up --upstream` overrides it. Default: the host, with `https://`.
+    /// Chart: `upstream.hosts`, `insecureRegistries`.
     pub url: Option<String>,
-    /// Accepts any server certificate.
+    /// Accepts any certificate. Chart: `upstream.hosts`, `insecureRegistries`.
     pub insecure: bool,
-    /// Files with CA certificates that are trusted in addition to the system's.
+    /// CAs besides the system's.
     pub ca_files: Vec<PathBuf>,
-    /// The file with a client certificate and its chain.
+    /// Client certificate and chain.
     pub client_certificate: Option<PathBuf>,
-    /// The file with the key of the client certificate.
+    /// Its key.
     pub client_key: Option<PathBuf>,
-    /// Token servers in other domains that may receive its credentials.
+    /// Token servers in other domains that get its credentials: host, `host:port` or URL.
     pub realms: Vec<String>,
 }
 

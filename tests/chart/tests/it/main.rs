@@ -1,4 +1,6 @@
 //! Tests of the chart: they render it with Helm 3 and 4 and check the objects.
+//!
+//! `reference` generates the manual's pages for the configuration that the chart sets and the metrics that it monitors.
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
@@ -13,6 +15,7 @@ mod metrics;
 mod object_store;
 mod objects;
 mod platforms;
+mod reference;
 mod registries;
 mod releases;
 mod replicas;

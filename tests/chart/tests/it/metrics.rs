@@ -1,4 +1,4 @@
-//! Tests of the alerts, the dashboard and the documentation of metrics.
+//! Tests of the alerts and the dashboard.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,30 +20,9 @@ fn names_in(text: &str) -> BTreeSet<String> {
     starts.map(name).collect()
 }
 
-/// Returns the names of metrics in the programs' sources, without tests.
-fn names_in_sources() -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for part in ["cache-node", "raft", "proxy", "webhook", "controller", "crates/daemon"] {
-        collect(&workspace_root().join(part).join("src"), &mut names);
-    }
-    names
-}
-
-fn collect(directory: &Path, names: &mut BTreeSet<String>) {
-    for entry in std::fs::read_dir(directory).expect("sources") {
-        let path = entry.expect("entry").path();
-        if path.is_dir() {
-            collect(&path, names);
-        } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with("tests.rs") {
-            names.extend(names_in(&std::fs::read_to_string(path).expect("source")));
-        }
-    }
-}
-
 #[test]
 fn alerts_and_dashboard_use_existing_metrics() {
-    let sources = names_in_sources();
-    assert!(sources.contains("kube_image_keeper_raft_has_quorum"));
+    let metrics = BTreeSet::from(HELP.map(|(name, _)| name));
     let used = names_in(&(read("files/alerts.yaml") + &read("files/dashboards/kube-image-keeper.json")));
     assert!(used.len() > 10, "{used:?}");
     let known = |name: &&String| {
@@ -51,7 +30,7 @@ fn alerts_and_dashboard_use_existing_metrics() {
             .iter()
             .find_map(|suffix| name.strip_suffix(suffix))
             .unwrap_or(name);
-        sources.contains(bare) || sources.contains(name.as_str())
+        metrics.contains(bare) || metrics.contains(name.as_str())
     };
     let unknown: Vec<&String> = used.iter().filter(|name| !known(name)).collect();
     assert!(unknown.is_empty(), "unknown metrics: {unknown:?}");
@@ -122,9 +101,9 @@ fn alerts_fire_only_when_they_should() {
     }
 }
 
-/// The page that alerts link to needs a section for each alert, and the page of metrics a row for each metric.
+/// The page that alerts link to needs a section for each alert.
 #[test]
-fn alerts_have_a_runbook_and_metrics_a_reference_page() {
+fn alerts_have_a_runbook() {
     let page_of_alerts = std::fs::read_to_string(workspace_root().join("docs/runbooks/alerts.md")).unwrap();
     for alert in alerts() {
         let heading = format!("\n## {}\n", alert["alert"].as_str().unwrap());
@@ -133,24 +112,6 @@ fn alerts_have_a_runbook_and_metrics_a_reference_page() {
             "missing in docs/runbooks/alerts.md:{heading}"
         );
     }
-    let row = |(name, help): &(&str, &str)| format!("| `{name}` | {help} |\n");
-    let rows: String = HELP.iter().map(row).collect();
-    testkit::reference::assert_current(
-        "docs/reference/metrics.md",
-        &format!("| metric | meaning |\n|---|---|\n{rows}"),
-    );
-    let described: BTreeSet<String> = HELP.iter().map(|(name, _)| (*name).to_owned()).collect();
-    let is_metric = |name: &&String| !name.ends_with('_') && !name.starts_with("kube_image_keeper_test_");
-    let sources = names_in_sources();
-    let unknown: Vec<_> = sources
-        .iter()
-        .filter(is_metric)
-        .filter(|name| !described.contains(*name))
-        .collect();
-    assert!(
-        unknown.is_empty(),
-        "no help text in crates/daemon/src/telemetry/help.rs for {unknown:?}"
-    );
 }
 
 #[test]
