@@ -22,7 +22,11 @@ pub(crate) fn violations(workspace: &Path) -> Result<Vec<String>> {
         .context("the workspace has no members")?;
     let mut found = Vec::new();
     for member in members.iter().filter_map(toml::Value::as_str) {
-        if let Some(cycle) = find_cycle(&imports(&workspace.join(member).join("src"))?) {
+        let src = workspace.join(member).join("src");
+        // A crate may consist of tests only.
+        if src.exists()
+            && let Some(cycle) = find_cycle(&imports(&src)?)
+        {
             found.push(format!("{member}: modules import each other: {}", cycle.join(" -> ")));
         }
     }
