@@ -169,8 +169,8 @@ mod tests {
             let name = event["metadata"]["name"].as_str().unwrap().to_owned();
             let mut stored = stored.lock().unwrap();
             if stored.contains_key(&name) {
-                let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "message": "there is one event",
-                    "reason": "AlreadyExists", "code": 409});
+                let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure",
+                    "message": "there is one event", "reason": "AlreadyExists", "code": 409});
                 return (StatusCode::CONFLICT, Json(status));
             }
             stored.insert(name, event.clone());

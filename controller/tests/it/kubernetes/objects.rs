@@ -255,7 +255,7 @@ async fn v1_objects_are_adopted_unchanged() {
         let received = object
             .status
             .as_ref()
-            .is_some_and(|status| !status.conditions.is_empty());
+            .is_some_and(|status| !status.conditions.is_empty() && status.expires_at.is_some());
         object.finalizers().is_empty() && received && !object.owner_references().is_empty()
     })
     .await;
@@ -266,7 +266,6 @@ async fn v1_objects_are_adopted_unchanged() {
         (Some(false), None),
         "the status of v1 is not trusted"
     );
-    assert!(status.expires_at.is_some());
     let repository = cluster.until("the finalizer of the Repository is removed", async || {
         cluster
             .all::<Repository>()
