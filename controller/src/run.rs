@@ -6,7 +6,7 @@ use std::time::Duration;
 use daemon::readiness::Readiness;
 use daemon::shutdown::{Cause, Phase, Shutdown};
 use daemon::task::TaskSet;
-use daemon::tls::{RELOAD_INTERVAL, TlsFiles};
+use daemon::tls::{Protocol, Tls};
 use kube::Client;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -18,7 +18,7 @@ use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
 use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
-use crate::pki::{Identity, Keeper};
+use crate::pki::Keeper;
 use crate::plan::Policy;
 use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
@@ -146,17 +146,20 @@ fn start_stateful_set(
 
 /// Starts the certificates, and the connections to the cache nodes that use them.
 fn start_identity(config: &Config, client: &Client, tasks: &TaskSet) -> CacheNodes {
+    let nodes = connections::configured(&config.nodes, &config.seeds);
     let (identities_tx, identities) = watch::channel(None);
     let keeper = Keeper::new(client.clone(), config.install.clone());
     match &config.certificates {
         Certificates::Own => spawn(tasks, "certificates", keeper.run(identities_tx)),
         Certificates::Provided(files) => {
-            spawn(tasks, "certificates", read_identity(files.clone(), identities_tx));
+            let nodes = nodes.clone();
+            Tls::start_when_valid(files.clone(), tasks, move |tls| {
+                nodes.set_tls(tls.client_config(Protocol::Http2))
+            });
             // Nothing else creates the sealing key, and no cache node starts without it.
             spawn(tasks, "sealing-key", keeper.run_for_sealing_key());
         }
     }
-    let nodes = connections::configured(&config.nodes, &config.seeds);
     spawn(
         tasks,
         "cache-node-connections",
@@ -171,25 +174,4 @@ fn spawn<T>(tasks: &TaskSet, name: &'static str, work: impl Future<Output = T> +
     tasks.spawn_critical(name, async move {
         stop.run_until_cancelled_owned(work).await;
     });
-}
-
-/// Reads certificates from files that someone else renews, again every [`RELOAD_INTERVAL`].
-async fn read_identity(files: TlsFiles, identities: watch::Sender<Option<Identity>>) {
-    loop {
-        let read = |path: &std::path::Path| std::fs::read_to_string(path);
-        let identity = read(&files.ca).and_then(|ca| {
-            Ok(Identity {
-                ca,
-                cert: read(&files.cert)?,
-                key: read(&files.key)?,
-            })
-        });
-        match identity {
-            Ok(identity) => {
-                identities.send_if_modified(|held| held.replace(identity.clone()) != Some(identity));
-            }
-            Err(error) => tracing::warn!(%error, files = ?files, "certificate files not readable, retrying"),
-        }
-        tokio::time::sleep(RELOAD_INTERVAL).await;
-    }
 }

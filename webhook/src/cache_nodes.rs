@@ -5,7 +5,6 @@
 //! queried if a node is not ready or cannot reach a source registry, because another node may do better. The same image
 //! goes to the same node first, so that many pods of one rollout cost one request to the source registry.
 
-mod certificate;
 mod probe;
 
 use std::collections::BTreeMap;
@@ -14,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use daemon::task::TaskSet;
+use daemon::tls::{Protocol, Tls};
 use node_client::{ControlNode, ControlNodes, Failover, Timeouts};
 use proto::node_list::KnownNodes;
 use proto::v1::{Admission, AdmitReply, AdmitRequest};
@@ -95,7 +95,10 @@ impl CacheNodes {
         let known = KnownNodes::new(configured, config.seeds.clone());
         let nodes = ControlNodes::new(known, config.tls.is_some(), TIMEOUTS);
         if let Some(files) = config.tls.clone() {
-            certificate::start(files, nodes.clone(), tasks);
+            let nodes = nodes.clone();
+            Tls::start_when_valid(files, tasks, move |tls| {
+                nodes.set_tls(tls.client_config(Protocol::Http2))
+            });
         }
         Self {
             nodes,

@@ -219,8 +219,7 @@ impl Admissions {
         if health != Health::ProbeDue {
             return health == Health::Down;
         }
-        let patience = sources.response_timeout();
-        let answer = sources.head_tag(repository, &tag, Urgency::Background, patience);
+        let answer = sources.head_tag(repository, &tag, Urgency::Background, sources.response_timeout());
         answer.await.ok();
         sources.is_down(repository, &query)
     }

@@ -24,10 +24,13 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde::Deserialize;
 
 use crate::reload::{self, Reloader, Source};
+use crate::runtime::one_line;
 use crate::task::TaskSet;
 
 /// Interval between checks for replaced files. Certificates are renewed days before they expire.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between checks for the first certificate: a pod may start before its Secret exists.
+const FIRST_LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The paths of the certificates, from the `[tls]` section of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -145,6 +148,32 @@ impl Tls {
     /// Reloads the files every [`RELOAD_INTERVAL`] until `tasks` stop.
     pub fn start_reload(&self, tasks: &TaskSet) {
         Arc::clone(&self.reloader).start(None, tasks);
+    }
+
+    /// Waits in `tasks` for files that may not exist yet, passes them to `on_loaded`, and then keeps reloading them.
+    pub fn start_when_valid(files: TlsFiles, tasks: &TaskSet, on_loaded: impl FnOnce(&Self) + Send + 'static) {
+        let reloads = tasks.clone();
+        let wait = async move {
+            let mut last_error = String::new();
+            loop {
+                let files = files.clone();
+                match tokio::task::spawn_blocking(|| Self::load(files)).await {
+                    Ok(Ok(tls)) => {
+                        on_loaded(&tls);
+                        return tls.start_reload(&reloads);
+                    }
+                    Ok(Err(error)) if one_line(&error) != last_error => {
+                        last_error = one_line(&error);
+                        tracing::warn!(error = last_error, "{} not loaded, retrying", Files::NAME);
+                    }
+                    Ok(Err(_)) | Err(_) => tokio::time::sleep(FIRST_LOAD_INTERVAL).await,
+                }
+            }
+        };
+        let stop = tasks.stop_token();
+        tasks.spawn(Files::NAME, async move {
+            stop.run_until_cancelled_owned(wait).await;
+        });
     }
 }
 
