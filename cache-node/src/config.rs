@@ -15,7 +15,7 @@ use proto::object_store::{Home, ObjectStoreSettings};
 use proto::settings::{FillSettings, StorageSettings};
 use raft::NODES_SEARCHED;
 use serde::Deserialize;
-use upstream::{Patience, RawUpstreamConfig, UpstreamConfig};
+use upstream::{RawUpstreamConfig, Timeouts, UpstreamConfig};
 
 use crate::access::AccessConfig;
 use crate::fill::{FILLS_MAX, FillLimits};
@@ -230,11 +230,11 @@ impl Config {
 
     /// Returns the longest timeouts for a source, so that a node that fetches through this node does not time out
     /// first.
-    pub fn source_timeouts(&self) -> Patience {
-        self.upstream.patience.or_longer(&Patience {
+    pub fn source_timeouts(&self) -> Timeouts {
+        self.upstream.timeouts.or_longer(&Timeouts {
             headers: self.fill.first_byte,
             no_progress: self.fill.no_progress,
-            retry: self.upstream.patience.retry.clone(),
+            retry: self.upstream.timeouts.retry.clone(),
         })
     }
 
@@ -342,10 +342,10 @@ fn fill_limits(settings: FillSettings, upstream: &RawUpstreamConfig) -> Result<F
     let no_progress = settings
         .no_progress_seconds
         .map(|seconds| Duration::from_secs(seconds.get()));
-    let patience = upstream.fill_patience(no_progress).map_err(ConfigError::Upstream)?;
+    let timeouts = upstream.fill_timeouts(no_progress).map_err(ConfigError::Upstream)?;
     Ok(FillLimits {
         fills_max: settings.in_flight_max.map_or(FILLS_MAX, NonZeroUsize::get),
-        ..FillLimits::with_patience(&patience)
+        ..FillLimits::with_timeouts(&timeouts)
     })
 }
 

@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use daemon::task::TaskSet;
 use oci::{Digest, Repository, SourceHost};
 use tokio::sync::Semaphore;
-use upstream::Patience;
+use upstream::Timeouts;
 
 use self::deliveries::Deliveries;
 use self::flight::Flight;
@@ -65,11 +65,11 @@ pub struct FillLimits {
 
 impl FillLimits {
     /// Derives the timeouts from those of the upstream client.
-    pub fn with_patience(patience: &Patience) -> Self {
+    pub fn with_timeouts(timeouts: &Timeouts) -> Self {
         Self {
             fills_max: FILLS_MAX,
-            first_byte: patience.headers.max(patience.no_progress),
-            no_progress: patience.no_progress,
+            first_byte: timeouts.headers.max(timeouts.no_progress),
+            no_progress: timeouts.no_progress,
             not_found_cached_for: Duration::from_secs(1),
             slow_reader_timeout: Duration::from_secs(10),
         }
@@ -83,7 +83,7 @@ impl FillLimits {
 
 impl Default for FillLimits {
     fn default() -> Self {
-        Self::with_patience(&Patience::default())
+        Self::with_timeouts(&Timeouts::default())
     }
 }
 

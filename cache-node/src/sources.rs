@@ -64,7 +64,7 @@ impl Sources {
     /// The timeout for a response about content that is not cached. A direct pull would wait as long while a slow
     /// source makes progress; if the source makes none, the registry client times out sooner.
     pub(crate) fn response_timeout(&self) -> Duration {
-        self.client.patience().document()
+        self.client.timeouts().document()
     }
 
     /// Returns whether `query` is known to fail. When a probe is due, one caller gets [`Health::ProbeDue`] and must

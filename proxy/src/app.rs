@@ -77,7 +77,7 @@ pub fn start(
     let registries = RegistryClient::of(config.upstream);
     registries.start_reload(config.file, shutdown.tasks(Phase::Work));
     // The extra hop leaves a short time for the source registry after the cache nodes have timed out.
-    let answer_max = registries.patience().manifest_behind(NODES_TO_SOURCE + 1);
+    let answer_max = registries.timeouts().manifest_behind(NODES_TO_SOURCE + 1);
     let cache_nodes = Arc::new(CacheNodes::new(&config.nodes, &config.seeds, tls.is_some()));
     let has_cache_nodes = !cache_nodes.is_empty();
     let backends = NetworkBackends::new(
@@ -103,7 +103,7 @@ pub fn start(
         missed_manifests: MissedManifests::default(),
         metrics,
         next_host_limit: config.next_host_after,
-        source_timeouts: registries.patience().clone(),
+        source_timeouts: registries.timeouts().clone(),
         backends,
         cache_nodes,
     });

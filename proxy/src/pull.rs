@@ -51,7 +51,7 @@ pub(crate) struct Pull<S> {
     /// The timeout of a request whose client has a next host.
     pub(crate) next_host_limit: Duration,
     /// The timeouts that the cache nodes use for a source registry.
-    pub(crate) source_timeouts: upstream::Patience,
+    pub(crate) source_timeouts: upstream::Timeouts,
 }
 
 impl<S: BackendClient> Pull<S> {

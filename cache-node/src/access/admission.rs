@@ -18,7 +18,7 @@ use meta::{Command, Read, ReadError, SetVisibility, Visibility, view};
 use oci::{ImageReference, ManifestReference, Repository};
 use raft::MetaHandle;
 use tokio::time::{Instant, timeout};
-use upstream::{Identity, Patience, RegistryClient, RetryPolicy, UpstreamError};
+use upstream::{Identity, RegistryClient, RetryPolicy, Timeouts, UpstreamError};
 
 use super::controller_heartbeat::ControllerHeartbeat;
 use super::hosts::HostsWithPort;
@@ -71,14 +71,14 @@ pub(crate) struct AdmissionParts {
 impl Admissions {
     /// Creates the decider. Requests to sources run in `tasks`.
     pub(crate) fn new(parts: AdmissionParts, tasks: &TaskSet) -> Self {
-        let patience = Patience {
+        let timeouts = Timeouts {
             headers: SOURCE_TIMEOUT,
             no_progress: SOURCE_TIMEOUT,
             retry: RetryPolicy::NEVER,
         };
         // The client does not record its answers: anyone who can create pods could otherwise fill the state with names.
         // A repository is recorded as public when content is fetched from it.
-        let client = parts.sources.client().with_patience(patience).without_granted();
+        let client = parts.sources.client().with_timeouts(timeouts).without_granted();
         let answers = Coalescer::new("admission", tasks.clone(), ANSWERS_MAX);
         Self { parts, client, answers }
     }

@@ -16,7 +16,7 @@ use daemon::task::TaskSet;
 use meta::{ACCESS_AT_ONCE_MAX, Command, Outcome, RepositoryItem, RevokeGrants, view};
 use oci::{ImageReference, Repository};
 use raft::MetaHandle;
-use upstream::{Patience, RetryPolicy};
+use upstream::{RetryPolicy, Timeouts};
 
 pub(crate) use super::encryption::Login;
 use super::keys::KeyRing;
@@ -87,19 +87,19 @@ impl Granting {
     pub(crate) fn new(metadata: MetaHandle, keys: Arc<KeyRing>, sources: &Sources, tasks: &TaskSet) -> Self {
         // With the stored credentials, the grant of one namespace would make a repository look public.
         let client = sources.client().without_granted();
-        let configured = client.patience();
-        let login_checks = |patience: Patience, timeout| LoginChecks {
+        let configured = client.timeouts();
+        let login_checks = |timeouts: Timeouts, timeout| LoginChecks {
             metadata: metadata.clone(),
             keys: Arc::clone(&keys),
-            client: client.with_patience(patience),
+            client: client.with_timeouts(timeouts),
             timeout,
         };
-        let quick = Patience {
+        let quick = Timeouts {
             headers: CHECK_TIMEOUT,
             no_progress: CHECK_TIMEOUT,
             retry: RetryPolicy::NEVER,
         };
-        let patient = Patience {
+        let patient = Timeouts {
             retry: RetryPolicy::NEVER,
             ..configured.clone()
         };

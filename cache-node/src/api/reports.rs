@@ -269,7 +269,7 @@ impl Reports {
             asked_for: None,
             failed_ms_ago: None,
         });
-        let failed = client.troubles().into_iter().map(|trouble| SourceTrouble {
+        let failed = client.failures().into_iter().map(|trouble| SourceTrouble {
             registry: trouble.host.to_string(),
             repository: trouble.name.map(|name| format!("{}/{name}", trouble.host)),
             cause: trouble.cause.to_string(),

@@ -31,13 +31,13 @@ pub(super) struct SourceResponse<'a> {
 impl<'a> SourceResponse<'a> {
     /// Requests the bytes from `offset` on. The timeout for the first byte includes the time until the response.
     pub(super) async fn open(source: &'a dyn Source, offset: u64, limits: &FillLimits) -> Result<Self, PullError> {
-        let first_byte = source.patience().unwrap_or(limits.first_byte);
+        let first_byte = source.wait_max().unwrap_or(limits.first_byte);
         let requested_at = Instant::now();
         let SourceStream { total, stream } = within(source, first_byte, source.open(offset)).await??;
         Ok(Self {
             source,
             timeout_left: first_byte.saturating_sub(requested_at.elapsed()),
-            no_progress: source.patience().unwrap_or(limits.no_progress),
+            no_progress: source.wait_max().unwrap_or(limits.no_progress),
             stream: stream.fuse(),
             pending_error: None,
             total,

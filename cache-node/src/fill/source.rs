@@ -27,7 +27,7 @@ pub(crate) trait Source: Send + Sync {
     }
 
     /// Timeout for progress; `None` to use the timeouts of [`super::FillLimits`].
-    fn patience(&self) -> Option<Duration> {
+    fn wait_max(&self) -> Option<Duration> {
         None
     }
 

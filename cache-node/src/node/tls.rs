@@ -9,7 +9,7 @@ use node_client::NodeTransport;
 use raft::{BadAddress, Connect, endpoint};
 use rustls::ServerConfig;
 use tonic::transport::{Channel, Endpoint};
-use upstream::{Connector, Patience};
+use upstream::{Connector, Timeouts};
 
 use super::grpc;
 use crate::config::TlsFiles;
@@ -52,13 +52,13 @@ impl NodeTls {
     }
 }
 
-/// Returns the transport to the registry ports of other cache nodes. `patience` has the timeouts that those nodes use
+/// Returns the transport to the registry ports of other cache nodes. `timeouts` has the timeouts that those nodes use
 /// for source registries.
-pub(crate) fn node_transport(tls: Option<&NodeTls>, patience: &Patience) -> NodeTransport {
+pub(crate) fn node_transport(tls: Option<&NodeTls>, timeouts: &Timeouts) -> NodeTransport {
     NodeTransport {
         tls: tls.map(|tls| tls.tls.client_config(Protocol::Http1)),
         connect_timeout: CONNECT_TIMEOUT,
-        ..NodeTransport::behind(patience, 1)
+        ..NodeTransport::behind(timeouts, 1)
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn decide(policy: Freshness, cached: Option<CacheAge>, source_is_down
 /// Returns the timeout for a source whose last answer is cached; `None` if no request is sent.
 ///
 /// The request that probes a source waits briefly, so that no pull gets a stale answer once the source works again.
-pub(crate) fn patience(health: Health) -> Option<Duration> {
+pub(crate) fn wait_max(health: Health) -> Option<Duration> {
     match health {
         Health::Up => Some(CACHED_TIMEOUT),
         Health::ProbeDue => Some(PROBE_TIMEOUT),

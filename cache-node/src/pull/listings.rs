@@ -49,7 +49,7 @@ impl Listings {
             is_cached,
             self.sources.response_timeout(),
         ) {
-            Some(patience) => self.sources.list_tags(repository, limit, last, patience).await,
+            Some(wait_max) => self.sources.list_tags(repository, limit, last, wait_max).await,
             None => Err(PullError::unavailable(format!("{} is down", repository.host))),
         };
         match page {

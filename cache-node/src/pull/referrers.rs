@@ -10,7 +10,7 @@ use oci::{Digest, Repository};
 use tokio::time::timeout;
 
 use crate::error::PullError;
-use crate::pull::freshness::patience;
+use crate::pull::freshness::wait_max;
 use crate::pull::lookups::Lookups;
 use crate::request::RequestScope;
 use crate::sources::Sources;
@@ -59,8 +59,8 @@ impl Referrers {
             return self.fetch(request).await;
         };
         let query = Query::Referrers(request.subject.clone());
-        if let Some(patience) = patience(self.sources.health(&request.repository, &query))
-            && let Ok(Ok(answer)) = timeout(patience, self.fetch(request)).await
+        if let Some(wait_max) = wait_max(self.sources.health(&request.repository, &query))
+            && let Ok(Ok(answer)) = timeout(wait_max, self.fetch(request)).await
             && (answer.is_some() || cached == LookupAnswer::NotFound)
         {
             return Ok(answer);

@@ -26,7 +26,7 @@ use crate::error::PullError;
 use crate::peers::Peers;
 use crate::proposals::Proposals;
 use crate::pull::completion_queue::CompletionQueue;
-use crate::pull::freshness::{CacheAge, Freshness, FreshnessPolicies, TagDecision, decide, patience};
+use crate::pull::freshness::{CacheAge, Freshness, FreshnessPolicies, TagDecision, decide, wait_max};
 use crate::pull::lookups::Lookups;
 use crate::pull::manifests::Manifests;
 use crate::request::RequestScope;
@@ -177,7 +177,7 @@ impl Tags {
         health: Health,
     ) -> Result<TagAnswer, PullError> {
         let (repository, tag) = (tag_request.repository, tag_request.tag);
-        let deadline = Instant::now() + patience(health).unwrap_or_default();
+        let deadline = Instant::now() + wait_max(health).unwrap_or_default();
         match timeout_at(deadline, self.check(tag_request, Some(cached), deadline)).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use oci::{Digest, ManifestReference, Repository};
 use tokio::time::{Instant, timeout};
-use upstream::{Budget, Patience, RegistryClient};
+use upstream::{Budget, RegistryClient, Timeouts};
 
 use super::Sources;
 use crate::request::Urgency;
@@ -53,15 +53,15 @@ impl Sources {
     /// Returns a client that waits for rate limits to end, unless a cached answer can be served immediately. A caller
     /// that joins a request in flight waits as long as that request does.
     pub(super) fn client_for(&self, urgency: Urgency) -> RegistryClient {
-        let patience = self.client.patience();
+        let timeouts = self.client.timeouts();
         let retry = match urgency {
             Urgency::Needed | Urgency::Resumed => return self.client.clone(),
-            Urgency::Background => patience.retry.without_long_waits(),
-            Urgency::Fresher | Urgency::CachedOnly => patience.retry.without_rate_limits(),
+            Urgency::Background => timeouts.retry.without_long_waits(),
+            Urgency::Fresher | Urgency::CachedOnly => timeouts.retry.without_rate_limits(),
         };
-        self.client.with_patience(Patience {
+        self.client.with_timeouts(Timeouts {
             retry,
-            ..patience.clone()
+            ..timeouts.clone()
         })
     }
 }

@@ -22,7 +22,7 @@ const NOT_FOUND_TTL: Duration = Duration::from_secs(1);
 const SLOW_AFTER: Duration = Duration::from_millis(1700);
 
 impl Sources {
-    /// Checks what `tag` points to, with the timeout `patience`. Results are shared for a second.
+    /// Checks what `tag` points to, with the timeout `wait_max`. Results are shared for a second.
     ///
     /// The request itself continues after the timeout, so a late response still marks the source as up.
     ///
@@ -33,9 +33,9 @@ impl Sources {
         repository: &Repository,
         tag: &Tag,
         urgency: Urgency,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Result<ManifestHead, PullError> {
-        within(patience, &repository.host, self.send_head(repository, tag, urgency)).await
+        within(wait_max, &repository.host, self.send_head(repository, tag, urgency)).await
     }
 
     /// Probes a source that is down with a check of `tag`, in the background. No client gets the result, which updates
@@ -123,34 +123,34 @@ impl Sources {
     /// repository may read the blob.
     ///
     /// # Errors
-    /// The source's error, or [`PullError::Timeout`] after `patience`.
+    /// The source's error, or [`PullError::Timeout`] after `wait_max`.
     pub(crate) async fn head_blob(
         &self,
         repository: &Repository,
         digest: &Digest,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Result<BlobHead, PullError> {
         let (client, key) = (self.client.clone(), (repository.clone(), digest.clone()));
         let (repository, digest) = key.clone();
         let host = repository.host.clone();
         // Blobs are often served by another server, so the outcome says nothing about the registry's health.
         let fetch = async move { client.head_blob(&repository, &digest).await };
-        within(patience, &host, self.blob_heads.get(key, fetch, error_ttl)).await
+        within(wait_max, &host, self.blob_heads.get(key, fetch, error_ttl)).await
     }
 
     /// Returns one page of the tags of `repository` after `last`. All callers share one request, which continues after
-    /// the timeout `patience`.
+    /// the timeout `wait_max`.
     ///
     /// A long list takes time at a healthy source too, so a slow response does not count as being down here.
     ///
     /// # Errors
-    /// The source's error, or [`PullError::Timeout`] after `patience`.
+    /// The source's error, or [`PullError::Timeout`] after `wait_max`.
     pub(crate) async fn list_tags(
         &self,
         repository: &Repository,
         limit: Option<usize>,
         last: Option<&Tag>,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Result<TagsPage, PullError> {
         let (client, health) = (self.client.clone(), Arc::clone(&self.health));
         let key = (repository.clone(), limit, last.cloned());
@@ -161,7 +161,7 @@ impl Sources {
             update_health(&health, &repository, Some(&Query::TagList), result.as_ref().err());
             result
         };
-        within(patience, &host, self.tag_pages.get(key, fetch, error_ttl)).await
+        within(wait_max, &host, self.tag_pages.get(key, fetch, error_ttl)).await
     }
 
     /// Lists the referrers of `subject` that have the requested type, starting after `last`. `None` if the source does
@@ -184,19 +184,19 @@ impl Sources {
     }
 }
 
-/// Waits for a request, with the timeout `patience`. A request returns `None` if its task ended without a result.
+/// Waits for a request, with the timeout `wait_max`. A request returns `None` if its task ended without a result.
 async fn within<T>(
-    patience: Duration,
+    wait_max: Duration,
     host: &SourceHost,
     request: impl Future<Output = Option<Result<T, UpstreamError>>>,
 ) -> Result<T, PullError> {
-    match timeout(patience, request).await {
+    match timeout(wait_max, request).await {
         Ok(Some(result)) => result.map_err(PullError::from),
         Ok(None) => Err(PullError::Internal(
             "a request to a source ended without a result".into(),
         )),
         Err(_) => Err(PullError::Timeout(format!(
-            "{host} did not respond within {patience:?}"
+            "{host} did not respond within {wait_max:?}"
         ))),
     }
 }

@@ -23,9 +23,9 @@ use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGEN
 use rustls::ClientConfig;
 use upstream::liveness::{self, Silence, SilencePolicy};
 use upstream::low_level::{
-    Outgoing, Transport, Troubles, USER_AGENT_DEFAULT, body, content_length, found, range_headers, retry_after,
+    Outgoing, RegistryFailures, Transport, USER_AGENT_DEFAULT, body, content_length, found, range_headers, retry_after,
 };
-use upstream::{BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Patience, Shown, Target, UpstreamError};
+use upstream::{BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Shown, Target, Timeouts, UpstreamError};
 
 use notes::text;
 
@@ -87,13 +87,13 @@ pub struct NodeClient {
     silence: SilencePolicy,
     manifest_deadline: Duration,
     headers: HeaderMap,
-    failures: Arc<Troubles>,
+    failures: Arc<RegistryFailures>,
 }
 
 impl NodeTransport {
     /// Returns the settings for cache nodes without TLS that use these timeouts for sources, with `n_nodes` on the way
     /// to a source.
-    pub fn behind(timeouts: &Patience, n_nodes: u32) -> Self {
+    pub fn behind(timeouts: &Timeouts, n_nodes: u32) -> Self {
         Self {
             tls: None,
             connect_timeout: CONNECT_TIMEOUT,
@@ -106,7 +106,7 @@ impl NodeTransport {
 
 impl Default for NodeTransport {
     fn default() -> Self {
-        Self::behind(&Patience::default(), 1)
+        Self::behind(&Timeouts::default(), 1)
     }
 }
 

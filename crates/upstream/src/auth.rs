@@ -23,7 +23,7 @@ use crate::auth::challenge::Challenge;
 use crate::auth::shared_wait::SharedWait;
 use crate::config::credential_state::Access;
 use crate::config::realm;
-use crate::config::{Credential, Patience};
+use crate::config::{Credential, Timeouts};
 use crate::error::{Shown, UpstreamError};
 use crate::health::rate_limits::Account;
 use crate::transport::Transport;
@@ -138,12 +138,12 @@ impl Authenticator {
     pub(crate) async fn remembered(
         &self,
         access: &Access,
-        patience: &Patience,
+        timeouts: &Timeouts,
     ) -> Result<Option<Authorization>, UpstreamError> {
         let Some(scheme) = lock(&self.state).remembered.get(access).cloned() else {
             return Ok(None);
         };
-        let authorized = self.authorize(access, scheme, patience).await;
+        let authorized = self.authorize(access, scheme, timeouts).await;
         if authorized.is_err() {
             lock(&self.state).remembered.remove(access);
         }
@@ -160,12 +160,12 @@ impl Authenticator {
         access: &Access,
         challenges: &[Challenge],
         tried: &[Scheme],
-        patience: &Patience,
+        timeouts: &Timeouts,
     ) -> Result<Option<Authorization>, UpstreamError> {
         let Some(scheme) = choose(access, challenges).filter(|scheme| !tried.contains(scheme)) else {
             return Ok(None);
         };
-        let authorized = self.authorize(access, scheme, patience).await?;
+        let authorized = self.authorize(access, scheme, timeouts).await?;
         if let Some(authorization) = &authorized {
             let mut state = lock(&self.state);
             if state.remembered.len() >= REMEMBERED_MAX {
@@ -201,11 +201,11 @@ impl Authenticator {
         &self,
         access: &Access,
         scheme: Scheme,
-        patience: &Patience,
+        timeouts: &Timeouts,
     ) -> Result<Option<Authorization>, UpstreamError> {
         let (header, is_rejected, is_new) = match (&scheme, access.credential.as_deref()) {
             (Scheme::Bearer(key), _) => {
-                let (token, is_new) = self.token(key, patience).await?;
+                let (token, is_new) = self.token(key, timeouts).await?;
                 (Some(token.header), token.is_rejected, is_new)
             }
             (Scheme::Basic, Some(Credential::Basic { username, password })) => {
@@ -223,7 +223,7 @@ impl Authenticator {
     }
 
     /// Returns a token, and whether it had to be requested from the token server.
-    async fn token(&self, key: &TokenKey, patience: &Patience) -> Result<(Token, bool), UpstreamError> {
+    async fn token(&self, key: &TokenKey, timeouts: &Timeouts) -> Result<(Token, bool), UpstreamError> {
         let (running, fetch) = {
             let (mut state, now) = (lock(&self.state), Instant::now());
             let running = match state.tokens.get(key) {
@@ -233,16 +233,16 @@ impl Authenticator {
             };
             let mut wait = running.as_ref().map_or(SharedWait::since(now), |(_, wait)| *wait);
             let is_own = running.is_none() || wait.take_repeat(now);
-            let fetch = is_own.then(|| self.start_fetch(&mut state, key, patience, wait));
+            let fetch = is_own.then(|| self.start_fetch(&mut state, key, timeouts, wait));
             (running.map(|(fetch, _)| fetch), fetch)
         };
         let (token, ..) = select_all(running.into_iter().chain(fetch)).await;
         Ok((token?, true))
     }
 
-    fn start_fetch(&self, state: &mut State, key: &TokenKey, patience: &Patience, wait: SharedWait) -> Shared<Fetch> {
+    fn start_fetch(&self, state: &mut State, key: &TokenKey, timeouts: &Timeouts, wait: SharedWait) -> Shared<Fetch> {
         let (shared_state, cache_key) = (Arc::clone(&self.state), key.clone());
-        let fetching = token::fetch(self.transport.for_host(&key.host), key.clone(), patience.clone());
+        let fetching = token::fetch(self.transport.for_host(&key.host), key.clone(), timeouts.clone());
         let fetch: Fetch = Box::pin(async move {
             let fetched = fetching.await;
             lock(&shared_state).finish(cache_key, fetched.as_ref().ok());

@@ -1,6 +1,6 @@
 //! The client for source registries: manifests, blobs, tags, referrers.
 //!
-//! Every call is bounded by its [`Patience`] and safe to cancel: dropping the future ends the request and leaves
+//! Every call is bounded by its [`Timeouts`] and safe to cancel: dropping the future ends the request and leaves
 //! nothing behind. The retry policy covers failures before the first byte; if a body breaks later, the caller resumes
 //! it with an offset. The client caches only tokens, rate limits and the registries' links to the next page of a list.
 
@@ -30,11 +30,11 @@ use crate::address::origin::Origin;
 use crate::auth::Authenticator;
 use crate::client::retry::Verdict;
 use crate::config::credential_state::Access;
-use crate::config::{BaseUrl, ConfigError, Patience, UpstreamConfig};
+use crate::config::{BaseUrl, ConfigError, Timeouts, UpstreamConfig};
 use crate::connector::Connector;
 use crate::error::explanation::Diagnosis;
 use crate::error::{Phase, Shown, Target, UpstreamError};
-use crate::health::failures::{Met, Troubles};
+use crate::health::failures::{Failure, RegistryFailures};
 use crate::health::rate_limits::{Budget, Budgets};
 use crate::transport::Transport;
 use listing::{Cursors, NextTags, PageAddress};
@@ -55,7 +55,7 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 #[derive(Clone, Debug)]
 pub struct RegistryClient {
     shared: Arc<Shared>,
-    patience: Patience,
+    timeouts: Timeouts,
     delegated: Option<Arc<dyn DelegatedAuthorizations>>,
     identity: Identity,
     granted: Option<Arc<dyn GrantedCredentials>>,
@@ -78,7 +78,7 @@ struct Shared {
     budgets: Budgets,
     tag_cursors: Cursors<NextTags>,
     referrer_cursors: Cursors<PageAddress>,
-    troubles: Troubles,
+    failures: RegistryFailures,
 }
 
 impl Shared {
@@ -88,9 +88,9 @@ impl Shared {
     }
 
     /// Returns the problems that occurred with the current credentials.
-    fn current_troubles(&self) -> &Troubles {
-        self.troubles.follow(&self.config().credentials);
-        &self.troubles
+    fn current_failures(&self) -> &RegistryFailures {
+        self.failures.follow(&self.config().credentials);
+        &self.failures
     }
 }
 
@@ -123,7 +123,7 @@ impl RegistryClient {
         }
         let transport = Transport::new(Connector::guarded(&config), IDLE_CONNECTIONS_MAX, &config.user_agent);
         let authenticator = Authenticator::new(transport.clone());
-        let patience = config.patience.clone();
+        let timeouts = config.timeouts.clone();
         let shared = Shared {
             config: RwLock::new(Arc::new(config)),
             rejection: RwLock::default(),
@@ -132,11 +132,11 @@ impl RegistryClient {
             budgets: Budgets::default(),
             tag_cursors: Cursors::default(),
             referrer_cursors: Cursors::default(),
-            troubles: Troubles::default(),
+            failures: RegistryFailures::default(),
         };
         Self {
             shared: Arc::new(shared),
-            patience,
+            timeouts,
             delegated: None,
             identity: Identity::default(),
             granted: None,
@@ -144,9 +144,9 @@ impl RegistryClient {
     }
 
     /// Returns the client with other timeouts and retries, for callers that have a fallback.
-    pub fn with_patience(&self, patience: Patience) -> Self {
+    pub fn with_timeouts(&self, timeouts: Timeouts) -> Self {
         Self {
-            patience,
+            timeouts,
             ..self.clone()
         }
     }
@@ -183,9 +183,9 @@ impl RegistryClient {
         }
     }
 
-    /// Returns the timeouts and retries of this client, as a base for [`RegistryClient::with_patience`].
-    pub fn patience(&self) -> &Patience {
-        &self.patience
+    /// Returns the timeouts and retries of this client, as a base for [`RegistryClient::with_timeouts`].
+    pub fn timeouts(&self) -> &Timeouts {
+        &self.timeouts
     }
 
     /// Returns the rate limit that the registry of `repository` last reported for the account in use.
@@ -206,23 +206,23 @@ impl RegistryClient {
     }
 
     /// Returns why `repository` is unavailable at its registry now, as an explanation of the last failure.
-    pub fn trouble(&self, repository: &Repository) -> Option<Arc<str>> {
-        self.shared.current_troubles().of(repository)
+    pub fn last_failure(&self, repository: &Repository) -> Option<Arc<str>> {
+        self.shared.current_failures().of(repository)
     }
 
     /// Returns all registries and repositories that are unavailable now.
-    pub fn troubles(&self) -> Vec<Met> {
-        self.shared.current_troubles().all()
+    pub fn failures(&self) -> Vec<Failure> {
+        self.shared.current_failures().all()
     }
 
     /// Returns the registries that respond slowly, each with a description of the wait.
     pub fn slow(&self) -> BTreeMap<SourceHost, Diagnosis> {
-        self.shared.troubles.slow()
+        self.shared.failures.slow()
     }
 
     /// Returns the repositories with a recent response of their registry, and its age.
     pub fn answers(&self) -> Vec<(Repository, Duration)> {
-        self.shared.troubles.answers()
+        self.shared.failures.answers()
     }
 
     /// Returns the current problems with the settings and the files that they name, one line each. Contains no secret.
@@ -283,18 +283,18 @@ impl RegistryClient {
         let started = Instant::now();
         let mut n_attempts = 0;
         let mut was_rate_limited = false;
-        let wait = self.shared.troubles.start_wait(repository);
+        let wait = self.shared.failures.start_wait(repository);
         loop {
             let failure = match hedged(&attempt).await {
                 Ok(done) => {
-                    self.shared.troubles.answered(repository);
+                    self.shared.failures.answered(repository);
                     return Ok(done);
                 }
                 Err(failure) => failure,
             };
             n_attempts += 1;
             let verdict = self
-                .patience
+                .timeouts
                 .verdict(&failure, n_attempts, started.elapsed(), fastrand::f64());
             match verdict {
                 Verdict::GiveUp => {
@@ -345,7 +345,7 @@ impl RegistryClient {
         let is_own_identity = matches!(self.identity, Identity::Known);
         if is_own_identity || !matches!(failure, UpstreamError::Denied { .. }) {
             let config = self.shared.config();
-            self.shared.troubles.failed(repository, failure, &config.credentials);
+            self.shared.failures.failed(repository, failure, &config.credentials);
         }
     }
 }

@@ -32,7 +32,7 @@ pub use proxies::{ProxyError, ProxyRules};
 pub use raw::{RawHostRule, RawUpstreamConfig};
 pub use retry_policy::RetryPolicy;
 pub use shown::without_secrets;
-pub use timeouts::{CONNECT_TIMEOUT, HEADER_TIMEOUT, NO_PROGRESS_TIMEOUT, Patience};
+pub use timeouts::{CONNECT_TIMEOUT, HEADER_TIMEOUT, NO_PROGRESS_TIMEOUT, Timeouts};
 
 /// The default user agent.
 pub const USER_AGENT_DEFAULT: &str = concat!("kube-image-keeper/", env!("CARGO_PKG_VERSION"));
@@ -51,7 +51,7 @@ pub struct UpstreamConfig {
     /// The timeout for DNS, TCP, proxy tunnel and TLS together.
     pub connect_timeout: Duration,
     /// The default timeouts and retries of calls.
-    pub patience: Patience,
+    pub timeouts: Timeouts,
     /// The `User-Agent` header.
     pub user_agent: String,
     /// The configuration as written, to detect changes.
@@ -118,7 +118,7 @@ impl Default for UpstreamConfig {
             credentials: Credentials::default(),
             proxies: ProxyRules::default(),
             connect_timeout: CONNECT_TIMEOUT,
-            patience: Patience::default(),
+            timeouts: Timeouts::default(),
             user_agent: USER_AGENT_DEFAULT.to_owned(),
             written: RawUpstreamConfig::default(),
             warnings: Vec::new(),

@@ -38,13 +38,13 @@ pub use client::{
 };
 pub use config::{
     BaseUrl, BaseUrlError, CONNECT_TIMEOUT, ConfigError, Credential, Credentials, CredentialsError, HEADER_TIMEOUT,
-    HostRule, NO_PROGRESS_TIMEOUT, Patience, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy,
+    HostRule, NO_PROGRESS_TIMEOUT, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy, Timeouts,
     UpstreamConfig,
 };
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses};
 pub use error::explanation::Diagnosis;
 pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};
-pub use health::failures::Met;
+pub use health::failures::Failure;
 pub use health::rate_limits::Budget;
 pub use liveness::{Silence, SilencePolicy};
 pub use tls::ClientIdentity;
@@ -56,7 +56,7 @@ pub mod low_level {
     pub use crate::address::origin::Origin;
     pub use crate::client::{content_length, found, range_headers};
     pub use crate::config::{USER_AGENT_DEFAULT, without_secrets};
-    pub use crate::health::failures::Troubles;
+    pub use crate::health::failures::RegistryFailures;
     pub use crate::transport::retry_after::retry_after;
     pub use crate::transport::{Outgoing, Transport, body};
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::stream::{self, Stream, StreamExt};
 use tokio::time::{Instant, timeout};
 
-use crate::config::Patience;
+use crate::config::Timeouts;
 
 /// The timeouts for pings and for the complete wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl SilencePolicy {
 impl Default for SilencePolicy {
     /// Returns the policy for a cache node that waits for its source.
     fn default() -> Self {
-        Self::until(Patience::default().blob_behind(1))
+        Self::until(Timeouts::default().blob_behind(1))
     }
 }
 

@@ -54,7 +54,7 @@ impl NetworkBackends {
                 .map(|name| (HeaderName::from_static(NODE_HEADER), name))
                 .into_iter()
                 .collect(),
-            ..NodeTransport::behind(registries.patience(), NODES_TO_SOURCE)
+            ..NodeTransport::behind(registries.timeouts(), NODES_TO_SOURCE)
         });
         Self {
             cache_nodes,
@@ -178,7 +178,7 @@ impl BackendClient for NetworkBackends {
     fn failure_reasons(&self, repository: &Repository) -> FailureReasons {
         FailureReasons {
             nodes: self.client.failure_cause(repository),
-            upstream: self.registries.trouble(repository),
+            upstream: self.registries.last_failure(repository),
         }
     }
 

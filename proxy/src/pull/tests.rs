@@ -30,7 +30,7 @@ fn pull_over(backends: ScriptedBackends) -> Arc<Pull<ScriptedBackends>> {
         missed_manifests: MissedManifests::default(),
         metrics,
         next_host_limit: Duration::from_secs(3),
-        source_timeouts: upstream::Patience::default(),
+        source_timeouts: upstream::Timeouts::default(),
     })
 }
 

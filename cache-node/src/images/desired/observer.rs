@@ -244,7 +244,7 @@ impl Observer {
             copies: copies.unwrap_or(0),
             copies_wanted,
             private: matches!(visibility, Some(Visibility::Private { .. })),
-            source_error: self.parts.sources.client().trouble(&reference.repository),
+            source_error: self.parts.sources.client().last_failure(&reference.repository),
         });
         let is_cached = matches!(status.phase(), ImagePhase::Complete | ImagePhase::Ready);
         let look = Look {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meta::{Platform, Read, ReadError};
 use oci::{Repository, RepositoryName, SourceHost};
-use upstream::{Met, RegistryClient};
+use upstream::{Failure, RegistryClient};
 
 use super::images::DesiredImages;
 use super::platforms;
@@ -43,7 +43,7 @@ impl StatusInputs {
             copies_wanted: nodes.copies(),
             configured_hosts: sources.configured_hosts(),
             nodes: up.map(|ordinal| (ordinal, nodes.is_leaving(ordinal))).collect(),
-            troubles: Troubles::new(sources.troubles()),
+            troubles: Troubles::new(sources.failures()),
         })
     }
 
@@ -67,15 +67,15 @@ impl StatusInputs {
 }
 
 impl Troubles {
-    fn new(troubles: Vec<Met>) -> Self {
+    fn new(troubles: Vec<Failure>) -> Self {
         let mut current = Self::default();
-        let (registries, repositories): (Vec<Met>, Vec<Met>) =
+        let (registries, repositories): (Vec<Failure>, Vec<Failure>) =
             troubles.into_iter().partition(|trouble| trouble.name.is_none());
         let ages: BTreeMap<SourceHost, Duration> = registries
             .iter()
             .map(|trouble| (trouble.host.clone(), trouble.ago))
             .collect();
-        for Met {
+        for Failure {
             host, name, cause, ago, ..
         } in repositories
         {
@@ -143,8 +143,8 @@ mod tests {
         images.next_round().iter().map(ToString::to_string).collect()
     }
 
-    fn met(name: Option<&str>, cause: &str, ago: u64) -> Met {
-        Met {
+    fn met(name: Option<&str>, cause: &str, ago: u64) -> Failure {
+        Failure {
             host: "b.test".parse().unwrap(),
             name: name.map(|name| name.parse().unwrap()),
             cause: cause.into(),

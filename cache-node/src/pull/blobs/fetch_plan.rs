@@ -147,13 +147,13 @@ impl FetchPlan {
 
     fn source(&self, from: FetchFrom) -> Option<Box<dyn Source>> {
         let (repository, digest) = (self.parts.repository.clone(), self.parts.digest.clone());
-        let peer = |peer, hop, patience| PeerSource {
+        let peer = |peer, hop, wait_max| PeerSource {
             peers: self.parts.peers.clone(),
             peer,
             repository: repository.clone(),
             digest: digest.clone(),
             hop,
-            patience,
+            wait_max,
             limit: self.parts.limit.clone(),
         };
         Some(match from {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use oci::{Digest, Repository};
-use upstream::{Patience, UpstreamError};
+use upstream::{Timeouts, UpstreamError};
 
 use super::copy_rate::LimitedCopy;
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
@@ -27,7 +27,7 @@ pub(super) struct PeerSource {
     pub(super) digest: Digest,
     pub(super) hop: Hops,
     /// Timeout for progress; `None` to use the timeouts for source registries.
-    pub(super) patience: Option<Duration>,
+    pub(super) wait_max: Option<Duration>,
     /// The rate limit; `None` if a client waits for the blob.
     pub(super) limit: Option<LimitedCopy>,
 }
@@ -59,8 +59,8 @@ impl Source for PeerSource {
         })
     }
 
-    fn patience(&self) -> Option<Duration> {
-        self.patience
+    fn wait_max(&self) -> Option<Duration> {
+        self.wait_max
     }
 
     fn may_wait_for_registry(&self) -> bool {
@@ -76,10 +76,10 @@ impl Source for UpstreamSource {
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
         let client = self.sources.client();
-        let client = client.with_patience(Patience {
+        let client = client.with_timeouts(Timeouts {
             headers: self.limits.first_byte,
             no_progress: self.limits.no_progress,
-            retry: client.patience().retry.clone(),
+            retry: client.timeouts().retry.clone(),
         });
         let response = client.get_blob(&self.repository, &self.digest, offset).await?;
         Ok(SourceStream {

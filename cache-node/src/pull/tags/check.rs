@@ -55,8 +55,8 @@ impl Tags {
         if !sources.allows_head(repository, request.urgency) {
             return Err(PullError::reserved_for_pulls(&repository.host));
         }
-        let patience = deadline.saturating_duration_since(Instant::now());
-        let head = sources.head_tag(repository, tag, request.urgency, patience).await?;
+        let wait_max = deadline.saturating_duration_since(Instant::now());
+        let head = sources.head_tag(repository, tag, request.urgency, wait_max).await?;
         let has_moved = cached.is_some_and(|cached| cached.image != head.digest);
         if has_moved && self.stalled.has(repository, &head.digest) {
             let why = format!("{} does not send {}", repository.host, head.digest);

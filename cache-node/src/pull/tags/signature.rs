@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use super::check::TagRequest;
 use super::{TagAnswer, Tags};
 use crate::error::PullError;
-use crate::pull::freshness::patience;
+use crate::pull::freshness::wait_max;
 use crate::sources::health::Health;
 
 impl Tags {
@@ -40,7 +40,7 @@ impl Tags {
 
     /// Checks a tag that was missing, with the same timeout as for a cached tag.
     async fn check_missing(&self, tag_request: TagRequest<'_>, health: Health) -> Result<TagAnswer, PullError> {
-        let deadline = Instant::now() + patience(health).ok_or(PullError::LastSeenMissing)?;
+        let deadline = Instant::now() + wait_max(health).ok_or(PullError::LastSeenMissing)?;
         let request = tag_request.request.with_fallback();
         let check = self.check(TagRequest { request, ..tag_request }, None, deadline);
         match timeout_at(deadline, check).await {

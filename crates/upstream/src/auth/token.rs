@@ -16,7 +16,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use crate::config::{Credential, Patience};
+use crate::config::{Credential, Timeouts};
 use crate::error::{FailureStatus, Shown, Target, UpstreamError};
 use crate::transport::body;
 use crate::transport::encoding::document;
@@ -81,8 +81,8 @@ struct TokenResponse {
 ///
 /// If the server rejects the credentials, retries without them: so public images stay available with an outdated
 /// password.
-pub(super) async fn fetch(transport: Transport, key: TokenKey, patience: Patience) -> Result<Token, UpstreamError> {
-    match request_token(&transport, &key, &patience).await {
+pub(super) async fn fetch(transport: Transport, key: TokenKey, timeouts: Timeouts) -> Result<Token, UpstreamError> {
+    match request_token(&transport, &key, &timeouts).await {
         Err(UpstreamError::Denied { target, status, .. }) if key.credential.is_some() => {
             // The log omits the query, which may contain a key.
             let realm = key.realm.authority().map(Authority::as_str);
@@ -98,7 +98,7 @@ pub(super) async fn fetch(transport: Transport, key: TokenKey, patience: Patienc
                 credential: None,
                 ..key
             };
-            let token = request_token(&transport, &anonymous, &patience)
+            let token = request_token(&transport, &anonymous, &timeouts)
                 .await
                 .map_err(|_| denied)?;
             Ok(Token {
@@ -111,13 +111,13 @@ pub(super) async fn fetch(transport: Transport, key: TokenKey, patience: Patienc
     }
 }
 
-async fn request_token(transport: &Transport, key: &TokenKey, patience: &Patience) -> Result<Token, UpstreamError> {
+async fn request_token(transport: &Transport, key: &TokenKey, timeouts: &Timeouts) -> Result<Token, UpstreamError> {
     let target = Target::new(key.realm.host().unwrap_or_default(), format!("token for {}", key.scope));
     let outgoing = request(key).ok_or_else(|| UpstreamError::protocol(&target, "invalid token realm"))?;
     let response = if outgoing.method == Method::POST {
-        transport.send(&outgoing, &target, patience.headers).await?
+        transport.send(&outgoing, &target, timeouts.headers).await?
     } else {
-        transport.follow(outgoing, &target, patience.headers).await?.response
+        transport.follow(outgoing, &target, timeouts.headers).await?.response
     };
     let status = response.status();
     if !status.is_success() {
@@ -125,7 +125,7 @@ async fn request_token(transport: &Transport, key: &TokenKey, patience: &Patienc
         body::discard(response.into_body()).await;
         return Err(failure(target, status, after));
     }
-    let json = document(response, RESPONSE_BYTES_MAX, &target, patience.no_progress).await?;
+    let json = document(response, RESPONSE_BYTES_MAX, &target, timeouts.no_progress).await?;
     parse(&json, Instant::now(), SystemTime::now())
         .ok_or_else(|| UpstreamError::protocol(&target, "the response contains no token"))
 }

@@ -87,7 +87,7 @@ impl RegistryClient {
     ///
     /// # Errors
     /// [`UpstreamError`] until the headers arrive; then the stream's items, which end with an error if bytes are
-    /// missing or none arrive for [`crate::Patience::no_progress`].
+    /// missing or none arrive for [`crate::Timeouts::no_progress`].
     pub async fn get_blob(
         &self,
         repository: &Repository,
@@ -103,10 +103,10 @@ impl RegistryClient {
                 return Err(self.failure(answer, &request).await);
             };
             let encoding = encoding(answer.response.headers()).filter(|_| part.may_be_encoded(&answer.response));
-            let (incoming, patience) = (answer.response.into_body(), &self.patience);
+            let (incoming, timeouts) = (answer.response.into_body(), &self.timeouts);
             // Some registries send the headers immediately, and the first bytes much later.
-            let first = patience.headers.max(patience.no_progress);
-            let body = BodyStream::of_registry(incoming, target.clone(), first, patience.no_progress);
+            let first = timeouts.headers.max(timeouts.no_progress);
+            let body = BodyStream::of_registry(incoming, target.clone(), first, timeouts.no_progress);
             match encoding {
                 Some(encoding) => Ok(part.encoded(encoding::blob(body, &encoding, digest, &target).await?)),
                 None => Ok(part.stream(body)),

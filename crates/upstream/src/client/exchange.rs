@@ -132,7 +132,7 @@ impl RegistryClient {
         let authenticator = &self.shared.authenticator;
         let mut authorization = match known {
             Some(known) => Some(known),
-            None => authenticator.remembered(&remote.access, &self.patience).await?,
+            None => authenticator.remembered(&remote.access, &self.timeouts).await?,
         };
         let mut is_remembered = authorization.is_some();
         let mut tried: Vec<Scheme> = Vec::new();
@@ -147,7 +147,7 @@ impl RegistryClient {
                 authenticator.reject(&remote.access, refused);
             }
             let challenges = self.challenges(&answer, remote, target).await?;
-            let response = authenticator.respond(&remote.access, &challenges, &tried, &self.patience);
+            let response = authenticator.respond(&remote.access, &challenges, &tried, &self.timeouts);
             match response.await {
                 Ok(Some(next)) => {
                     tried.push(next.scheme.clone());
@@ -187,7 +187,7 @@ impl RegistryClient {
             .shared
             .transport
             .for_host(&request.repository.host)
-            .follow(outgoing, target, self.patience.headers)
+            .follow(outgoing, target, self.timeouts.headers)
             .await?;
         let (status, headers) = (answer.response.status(), answer.response.headers());
         if answer.from_requested_host || status == StatusCode::TOO_MANY_REQUESTS {
@@ -221,7 +221,7 @@ impl RegistryClient {
             .shared
             .transport
             .for_host(&remote.access.repository.host)
-            .send(&Outgoing::new(Method::GET, uri), target, self.patience.headers)
+            .send(&Outgoing::new(Method::GET, uri), target, self.timeouts.headers)
             .await?;
         let found = challenges(response.headers());
         body::discard(response.into_body()).await;

@@ -158,7 +158,7 @@ impl RegistryClient {
 
     /// Reads a response body that must be a manifest.
     pub(super) async fn read_manifest(&self, answer: Answer, target: &Target) -> Result<Bytes, UpstreamError> {
-        let no_progress = self.patience.no_progress;
+        let no_progress = self.timeouts.no_progress;
         document(answer.response, MANIFEST_SIZE_BYTES_MAX, target, no_progress).await
     }
 }

@@ -58,7 +58,7 @@ impl RegistryClient {
         self.shared.transport.follow_settings(&new, has_changed);
         *self.shared.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
         if has_changed {
-            self.shared.troubles.forget();
+            self.shared.failures.forget();
         }
         Ok(has_changed)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 
-use crate::config::{Patience, RetryPolicy};
+use crate::config::{RetryPolicy, Timeouts};
 use crate::error::UpstreamError;
 
 /// The pauses after a 429 without a `Retry-After`: some registries allow one request a second.
@@ -80,7 +80,7 @@ fn retry_after(failure: &UpstreamError) -> Option<Duration> {
     }
 }
 
-impl Patience {
+impl Timeouts {
     /// Returns [`RetryPolicy::verdict`], but waits for a rate limit with a known end up to the timeout for an
     /// unresponsive registry: to a client without a fallback, the two cases are the same.
     pub(crate) fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
@@ -252,8 +252,8 @@ mod tests {
             target: Target::new("quay.io", "blob x"),
             after: seconds.map(Duration::from_secs),
         };
-        let patient = Patience::default();
-        let with = |retry| Patience {
+        let patient = Timeouts::default();
+        let with = |retry| Timeouts {
             retry,
             ..patient.clone()
         };
@@ -272,8 +272,8 @@ mod tests {
             (&background, Some(31), 0, false),
             (&hasty, Some(1), 0, false),
         ];
-        for (patience, after, elapsed, waits) in table {
-            let verdict = patience.verdict(&limited(after), 1, Duration::from_secs(elapsed), 0.0);
+        for (timeouts, after, elapsed, waits) in table {
+            let verdict = timeouts.verdict(&limited(after), 1, Duration::from_secs(elapsed), 0.0);
             assert_eq!(verdict != Verdict::GiveUp, waits, "{after:?} {elapsed}");
         }
     }

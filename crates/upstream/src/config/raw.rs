@@ -162,7 +162,7 @@ impl RawUpstreamConfig {
             credentials,
             proxies,
             connect_timeout: duration("connect_timeout_ms", self.connect_timeout_ms, defaults.connect_timeout)?,
-            patience: self.patience()?,
+            timeouts: self.timeouts()?,
             user_agent: user_agent(self.user_agent.clone().unwrap_or(defaults.user_agent))?,
             written: self.clone(),
             warnings,

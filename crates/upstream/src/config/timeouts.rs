@@ -1,6 +1,6 @@
 //! Defines all timeouts for source registries.
 //!
-//! [`Patience`] comes from the configuration. All timeouts for a source, or for a cache node that waits for a source,
+//! [`Timeouts`] comes from the configuration. All timeouts for a source, or for a cache node that waits for a source,
 //! are derived from it.
 
 use std::time::Duration;
@@ -25,7 +25,7 @@ const RELAY_TIME: Duration = Duration::from_secs(5);
 
 /// Timeouts and retries for a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Patience {
+pub struct Timeouts {
     /// Timeout for the response headers of each request, including the connection, and for a blob's first bytes.
     pub headers: Duration,
     /// Timeout for more data of a response body.
@@ -34,7 +34,7 @@ pub struct Patience {
     pub retry: RetryPolicy,
 }
 
-impl Patience {
+impl Timeouts {
     /// Returns the timeout for a complete manifest or list.
     pub fn document(&self) -> Duration {
         self.headers.saturating_add(DOCUMENT_TIME)
@@ -78,7 +78,7 @@ impl Patience {
     }
 }
 
-impl Default for Patience {
+impl Default for Timeouts {
     fn default() -> Self {
         Self {
             headers: HEADER_TIMEOUT,
@@ -93,7 +93,7 @@ impl RawUpstreamConfig {
     ///
     /// # Errors
     /// [`ConfigError::Value`].
-    pub fn patience(&self) -> Result<Patience, ConfigError> {
+    pub fn timeouts(&self) -> Result<Timeouts, ConfigError> {
         let connect = duration("connect_timeout_ms", self.connect_timeout_ms, CONNECT_TIMEOUT)?;
         let no_progress = duration(
             "no_progress_timeout_ms",
@@ -101,7 +101,7 @@ impl RawUpstreamConfig {
             NO_PROGRESS_TIMEOUT,
         )?;
         let headers = HEADER_TIMEOUT.max(connect).max(no_progress);
-        Ok(Patience {
+        Ok(Timeouts {
             headers: duration("header_timeout_ms", self.header_timeout_ms, headers)?,
             no_progress,
             retry: RetryPolicy::default(),
@@ -113,19 +113,19 @@ impl RawUpstreamConfig {
     ///
     /// # Errors
     /// [`ConfigError::Value`].
-    pub fn fill_patience(&self, no_progress: Option<Duration>) -> Result<Patience, ConfigError> {
-        let patience = self.patience()?;
+    pub fn fill_timeouts(&self, no_progress: Option<Duration>) -> Result<Timeouts, ConfigError> {
+        let timeouts = self.timeouts()?;
         let Some(limit) = no_progress else {
-            return Ok(patience);
+            return Ok(timeouts);
         };
         for conflict in self.fill_conflicts(no_progress) {
             tracing::warn!("{conflict}");
         }
         let longer = |written: Option<u64>| written.map_or(limit, |ms| limit.max(Duration::from_millis(ms)));
-        Ok(Patience {
+        Ok(Timeouts {
             headers: longer(self.header_timeout_ms),
             no_progress: longer(self.no_progress_timeout_ms),
-            retry: patience.retry,
+            retry: timeouts.retry,
         })
     }
 
@@ -162,7 +162,7 @@ impl RawUpstreamConfig {
     #[must_use]
     pub fn before_fills(&self, no_progress: Option<Duration>) -> Self {
         // Values out of range are rejected when the settings are loaded.
-        let (Some(_), Ok(own), Ok(fills)) = (no_progress, self.patience(), self.fill_patience(no_progress)) else {
+        let (Some(_), Ok(own), Ok(fills)) = (no_progress, self.timeouts(), self.fill_timeouts(no_progress)) else {
             return self.clone();
         };
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).min(TIMEOUT_MS_MAX);
@@ -203,8 +203,8 @@ mod tests {
         ];
         for (headers, no_progress, fill, expected) in table {
             let raw = written(headers, no_progress);
-            let patience = raw.fill_patience(fill.map(|seconds| seconds * S)).unwrap();
-            let timeouts = (patience.headers.as_secs(), patience.no_progress.as_secs());
+            let timeouts = raw.fill_timeouts(fill.map(|seconds| seconds * S)).unwrap();
+            let timeouts = (timeouts.headers.as_secs(), timeouts.no_progress.as_secs());
             assert_eq!(timeouts, expected, "{headers:?} {no_progress:?} {fill:?}");
         }
     }
@@ -240,19 +240,19 @@ mod tests {
     fn a_proxy_waits_as_long_as_the_cache_nodes_behind_it() {
         for (fill, expected) in [(None, (240, 30)), (Some(10), (240, 10)), (Some(900), (900, 900))] {
             let before = written(None, None).before_fills(fill.map(|seconds| seconds * S));
-            let patience = before.patience().unwrap();
-            assert_eq!((patience.headers.as_secs(), patience.no_progress.as_secs()), expected);
+            let timeouts = before.timeouts().unwrap();
+            assert_eq!((timeouts.headers.as_secs(), timeouts.no_progress.as_secs()), expected);
         }
         let longest = written(None, None).before_fills(Some(Duration::MAX));
-        assert!(longest.patience().is_ok(), "{longest:?}");
+        assert!(longest.timeouts().is_ok(), "{longest:?}");
     }
 
     #[test]
     fn timeouts_grow_with_each_cache_node_on_the_way() {
-        let patience = Patience::default();
-        assert!(patience.blob_behind(1) > patience.headers && patience.blob_behind(2) > patience.blob_behind(1));
-        assert!(patience.manifest_behind(1) > 2 * patience.headers);
-        assert!(patience.is_used_up_by(29 * S) && !patience.is_used_up_by(20 * S));
-        assert_eq!(patience.rest_behind(2, 30 * S), 10 * S);
+        let timeouts = Timeouts::default();
+        assert!(timeouts.blob_behind(1) > timeouts.headers && timeouts.blob_behind(2) > timeouts.blob_behind(1));
+        assert!(timeouts.manifest_behind(1) > 2 * timeouts.headers);
+        assert!(timeouts.is_used_up_by(29 * S) && !timeouts.is_used_up_by(20 * S));
+        assert_eq!(timeouts.rest_behind(2, 30 * S), 10 * S);
     }
 }

@@ -32,8 +32,8 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 
 /// The problems that one client has seen. Its clones share them.
 #[derive(Debug, Default)]
-pub struct Troubles {
-    known: Mutex<HashMap<Subject, Trouble>>,
+pub struct RegistryFailures {
+    known: Mutex<HashMap<Subject, FailureRecord>>,
     /// Identifies the credentials that were in use at the last request.
     credential_states: Mutex<Option<Arc<CredentialStates>>>,
     answers: Answers,
@@ -42,7 +42,7 @@ pub struct Troubles {
 
 /// A current problem: a recent request failed, and none has succeeded since.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Met {
+pub struct Failure {
     pub host: SourceHost,
     /// The repository, if the rest of the registry may be healthy.
     pub name: Option<RepositoryName>,
@@ -64,7 +64,7 @@ struct Subject {
 }
 
 #[derive(Debug)]
-struct Trouble {
+struct FailureRecord {
     cause: Arc<str>,
     kind: Option<FailureKind>,
     /// The repository of the failed response. `None` if the registry did not respond.
@@ -75,7 +75,7 @@ struct Trouble {
     is_over: bool,
 }
 
-impl Troubles {
+impl RegistryFailures {
     /// Records that a request for `repository` failed, and logs the failure if it is new.
     ///
     /// If the request carried no credential, the log says why `credentials` had none.
@@ -141,17 +141,17 @@ impl Troubles {
             return;
         }
         let registry = Subject::registry(repository);
-        let other = known.get(&registry).filter(|trouble| !trouble.is_over);
-        let other = other.and_then(|trouble| trouble.asked_for.clone());
+        let other = known.get(&registry).filter(|record| !record.is_over);
+        let other = other.and_then(|record| record.asked_for.clone());
         if let Some(other) = other.filter(|other| other != repository) {
             // The registry is healthy, and fails only for that repository.
-            if let Some(trouble) = known.remove(&registry) {
-                known.insert(Subject::repository(&other), trouble);
+            if let Some(record) = known.remove(&registry) {
+                known.insert(Subject::repository(&other), record);
             }
         }
         for subject in [registry, Subject::repository(repository)] {
-            if let Some(trouble) = known.get_mut(&subject) {
-                trouble.is_over = true;
+            if let Some(record) = known.get_mut(&subject) {
+                record.is_over = true;
             }
         }
     }
@@ -175,33 +175,33 @@ impl Troubles {
     pub fn of(&self, repository: &Repository) -> Option<Arc<str>> {
         let (known, now) = (self.lock(), Instant::now());
         let subjects = [Subject::registry(repository), Subject::repository(repository)];
-        let troubles = subjects.iter().filter_map(|subject| known.get(subject));
-        let last = troubles
-            .filter(|trouble| trouble.holds(now))
-            .max_by_key(|trouble| trouble.last_failure);
-        last.map(|trouble| Arc::clone(&trouble.cause))
+        let failures = subjects.iter().filter_map(|subject| known.get(subject));
+        let last = failures
+            .filter(|record| record.holds(now))
+            .max_by_key(|record| record.last_failure);
+        last.map(|record| Arc::clone(&record.cause))
     }
 
     /// Returns all current problems, sorted by registry and repository.
-    pub(crate) fn all(&self) -> Vec<Met> {
+    pub(crate) fn all(&self) -> Vec<Failure> {
         let (known, now) = (self.lock(), Instant::now());
-        let current = known.iter().filter(|(_, trouble)| trouble.holds(now));
-        let problems = current.map(|(subject, trouble)| Met {
+        let current = known.iter().filter(|(_, record)| record.holds(now));
+        let problems = current.map(|(subject, record)| Failure {
             host: subject.host.clone(),
             name: subject.name.clone(),
-            cause: Arc::clone(&trouble.cause),
-            kind: trouble.kind,
-            asked_for: trouble.asked_for.clone().filter(|_| subject.name.is_none()),
-            ago: now.saturating_duration_since(trouble.last_failure),
+            cause: Arc::clone(&record.cause),
+            kind: record.kind,
+            asked_for: record.asked_for.clone().filter(|_| subject.name.is_none()),
+            ago: now.saturating_duration_since(record.last_failure),
         });
-        let mut all: Vec<Met> = problems.collect();
+        let mut all: Vec<Failure> = problems.collect();
         all.sort();
         all
     }
 
     fn holds(&self, subject: &Subject) -> bool {
         let now = Instant::now();
-        self.lock().get(subject).is_some_and(|trouble| trouble.holds(now))
+        self.lock().get(subject).is_some_and(|record| record.holds(now))
     }
 
     /// Remembers a cause. Returns true if it is new and needs a log line.
@@ -209,30 +209,30 @@ impl Troubles {
         let cause = diagnosis.text.as_str();
         let mut known = self.lock();
         if known.len() >= REMEMBERED_MAX && !known.contains_key(&subject) {
-            known.retain(|_, trouble| trouble.is_remembered(now));
+            known.retain(|_, record| record.is_remembered(now));
             if known.len() >= REMEMBERED_MAX {
                 return true;
             }
         }
-        let trouble = known.entry(subject).or_insert_with(|| Trouble::new(cause, now));
-        if trouble.is_over && !trouble.is_remembered(now) {
-            trouble.logged.clear();
+        let record = known.entry(subject).or_insert_with(|| FailureRecord::new(cause, now));
+        if record.is_over && !record.is_remembered(now) {
+            record.logged.clear();
         }
-        trouble.last_failure = now;
-        trouble.is_over = false;
-        trouble.kind = diagnosis.kind;
-        trouble.asked_for = asked_for.cloned();
-        if *trouble.cause != *cause {
-            trouble.cause = cause.into();
+        record.last_failure = now;
+        record.is_over = false;
+        record.kind = diagnosis.kind;
+        record.asked_for = asked_for.cloned();
+        if *record.cause != *cause {
+            record.cause = cause.into();
         }
-        let is_new = trouble.logged.len() < CAUSES_MAX && !trouble.logged.contains(&trouble.cause);
+        let is_new = record.logged.len() < CAUSES_MAX && !record.logged.contains(&record.cause);
         if is_new {
-            trouble.logged.push(Arc::clone(&trouble.cause));
+            record.logged.push(Arc::clone(&record.cause));
         }
         is_new
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Subject, Trouble>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Subject, FailureRecord>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -253,7 +253,7 @@ impl Subject {
     }
 }
 
-impl Trouble {
+impl FailureRecord {
     fn new(cause: &str, now: Instant) -> Self {
         Self {
             cause: cause.into(),
@@ -293,50 +293,50 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_cause_is_logged_once_per_outage() {
-        let (troubles, app) = (Troubles::default(), repository("reg.test/app"));
-        let note = |cause| troubles.remember(Subject::registry(&app), &Diagnosis::plain(cause), None, Instant::now());
+        let (failures, app) = (RegistryFailures::default(), repository("reg.test/app"));
+        let note = |cause| failures.remember(Subject::registry(&app), &Diagnosis::plain(cause), None, Instant::now());
         assert!(note("refused"));
         assert!(!note("refused"));
         assert!(note("expired"), "another cause");
         assert!(!note("refused"), "logged in this outage");
-        troubles.answered(&app);
+        failures.answered(&app);
         assert!(!note("refused"), "an unstable registry");
-        troubles.answered(&app);
+        failures.answered(&app);
         tokio::time::advance(REMEMBERED_FOR).await;
         assert!(note("refused"), "another outage");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_problem_is_reported_until_the_registry_responds() {
-        let (troubles, app, other) = (
-            Troubles::default(),
+        let (failures, app, other) = (
+            RegistryFailures::default(),
             repository("reg.test/app"),
             repository("reg.test/other"),
         );
-        troubles.remember(Subject::registry(&app), &Diagnosis::plain("down"), None, Instant::now());
-        assert_eq!(troubles.of(&other).as_deref(), Some("down"));
-        let met = |troubles: &Troubles| {
-            troubles
+        failures.remember(Subject::registry(&app), &Diagnosis::plain("down"), None, Instant::now());
+        assert_eq!(failures.of(&other).as_deref(), Some("down"));
+        let met = |failures: &RegistryFailures| {
+            failures
                 .all()
                 .into_iter()
                 .map(|met| met.name.is_some())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(met(&troubles), [false]);
-        troubles.answered(&other);
-        troubles.heard(&app, "refused");
+        assert_eq!(met(&failures), [false]);
+        failures.answered(&other);
+        failures.heard(&app, "refused");
         assert_eq!(
-            (troubles.of(&app).as_deref(), troubles.of(&other)),
+            (failures.of(&app).as_deref(), failures.of(&other)),
             (Some("refused"), None)
         );
-        assert_eq!(met(&troubles), [true]);
+        assert_eq!(met(&failures), [true]);
         tokio::time::advance(REMEMBERED_FOR).await;
-        assert_eq!(troubles.of(&app), None);
+        assert_eq!(failures.of(&app), None);
     }
 
     #[test]
     fn a_failing_repository_stays_reported_while_others_work() {
-        let troubles = Troubles::default();
+        let failures = RegistryFailures::default();
         let (broken, fine) = (repository("reg.test/broken"), repository("reg.test/fine"));
         let credentials = Credentials::default();
         let fails = || {
@@ -346,37 +346,37 @@ mod tests {
                 after: None,
                 source: Arc::new(crate::error::FailureStatus(500)),
             };
-            troubles.failed(&broken, &error, &credentials);
+            failures.failed(&broken, &error, &credentials);
         };
         let log = testkit::Log::start();
         fails();
-        assert!(troubles.of(&fine).is_some(), "the registry may be down");
+        assert!(failures.of(&fine).is_some(), "the registry may be down");
         for _ in 0..3 {
-            troubles.answered(&fine);
-            assert_eq!(troubles.of(&fine), None);
-            assert!(troubles.of(&broken).is_some());
+            failures.answered(&fine);
+            assert_eq!(failures.of(&fine), None);
+            assert!(failures.of(&broken).is_some());
             fails();
         }
         assert_eq!(log.text().matches("registry unavailable").count(), 1, "{}", log.text());
-        troubles.answered(&broken);
-        assert!(troubles.all().is_empty());
+        failures.answered(&broken);
+        assert!(failures.all().is_empty());
         fails();
-        troubles.follow(&credentials);
-        assert_eq!(troubles.all().len(), 1);
-        troubles.follow(&Credentials::default());
-        assert_eq!(troubles.all(), [], "no request has used the new credentials");
+        failures.follow(&credentials);
+        assert_eq!(failures.all().len(), 1);
+        failures.follow(&Credentials::default());
+        assert_eq!(failures.all(), [], "no request has used the new credentials");
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_age_of_a_problem_counts_from_the_last_failure() {
-        let (troubles, app) = (Troubles::default(), repository("reg.test/app"));
+        let (failures, app) = (RegistryFailures::default(), repository("reg.test/app"));
         let pause = Duration::from_secs(100);
         for _ in 0..2 {
             tokio::time::advance(pause).await;
-            troubles.heard(&app, "refused");
+            failures.heard(&app, "refused");
         }
         tokio::time::advance(pause).await;
-        assert_eq!(troubles.all()[0].ago, pause);
+        assert_eq!(failures.all()[0].ago, pause);
     }
 
     #[test]
@@ -390,7 +390,7 @@ mod tests {
             relayed: None,
         };
         let credentials = Credentials::load(Path::new("/nowhere/config.json"));
-        Troubles::default().failed(&repository("reg.test/app"), &denied, &credentials);
+        RegistryFailures::default().failed(&repository("reg.test/app"), &denied, &credentials);
         let text = log.text();
         let line = text
             .lines()
@@ -404,13 +404,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_number_of_remembered_problems_is_limited() {
-        let troubles = Troubles::default();
+        let failures = RegistryFailures::default();
         for n in 0..REMEMBERED_MAX + 10 {
-            troubles.heard(&repository(&format!("reg.test/app{n}")), "refused");
+            failures.heard(&repository(&format!("reg.test/app{n}")), "refused");
         }
-        assert_eq!(troubles.lock().len(), REMEMBERED_MAX);
+        assert_eq!(failures.lock().len(), REMEMBERED_MAX);
         tokio::time::advance(REMEMBERED_FOR).await;
-        troubles.heard(&repository("reg.test/new"), "refused");
-        assert_eq!(troubles.lock().len(), 1);
+        failures.heard(&repository("reg.test/new"), "refused");
+        assert_eq!(failures.lock().len(), 1);
     }
 }

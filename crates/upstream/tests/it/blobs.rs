@@ -9,7 +9,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::{StreamExt, TryStreamExt};
 use oci::Digest;
-use upstream::{BlobPart, BlobStream, Patience, Phase, RetryPolicy, UpstreamError};
+use upstream::{BlobPart, BlobStream, Phase, RetryPolicy, Timeouts, UpstreamError};
 
 const BLOB: &[u8] = b"0123456789";
 
@@ -139,7 +139,7 @@ async fn a_truncated_body_ends_with_an_error_after_its_bytes() {
 #[tokio::test]
 async fn headers_and_bodies_time_out_as_configured() {
     let short = Duration::from_millis(500);
-    let patience = Patience {
+    let timeouts = Timeouts {
         headers: short,
         no_progress: short,
         retry: RetryPolicy::NEVER,
@@ -152,7 +152,7 @@ async fn headers_and_bodies_time_out_as_configured() {
             .then_wait(Duration::from_secs(60)),
     })
     .await;
-    let client = client(&registry.url()).with_patience(patience);
+    let client = client(&registry.url()).with_timeouts(timeouts);
     let digest = Digest::sha256(BLOB);
     let error = client.get_blob(&repository(), &digest, 0).await.unwrap_err();
     assert!(

@@ -62,7 +62,7 @@ fn identity(names: &[&str], mutual: bool, change: impl FnOnce(&mut CertificatePa
 /// Returns a client for the registry at `url`, with a configuration that `change` adjusts.
 fn client(url: &str, change: impl FnOnce(&mut UpstreamConfig)) -> RegistryClient {
     let mut config = config(url);
-    config.patience.retry = RetryPolicy::NEVER;
+    config.timeouts.retry = RetryPolicy::NEVER;
     change(&mut config);
     RegistryClient::of(config)
 }
@@ -195,7 +195,7 @@ async fn a_refused_connection_is_explained() {
 async fn timeouts_failures_and_rate_limits_are_explained() {
     let hanging = Server::start(|_| hang()).await;
     let error = failure(&hanging.url(), |config| {
-        config.patience.headers = Duration::from_millis(50)
+        config.timeouts.headers = Duration::from_millis(50)
     })
     .await;
     assert_explains(&error, &["does not respond", "timed out after 50 ms"]);

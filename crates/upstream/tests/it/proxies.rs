@@ -89,7 +89,7 @@ async fn socks(client: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> String {
 }
 
 fn rule(config: &mut UpstreamConfig) -> &mut HostRule {
-    config.patience.retry = RetryPolicy::NEVER;
+    config.timeouts.retry = RetryPolicy::NEVER;
     config.hosts.get_mut(&"source.example".parse().unwrap()).unwrap()
 }
 

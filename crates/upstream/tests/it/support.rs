@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use oci::{ManifestReference, Repository};
-use upstream::{HostRule, Patience, RegistryClient, RetryPolicy, UpstreamConfig};
+use upstream::{HostRule, RegistryClient, RetryPolicy, Timeouts, UpstreamConfig};
 
 pub(crate) use testkit::scripted::{INDEX, MANIFEST, ReceivedRequest, Reply, Server, hang, manifest, reply};
 pub(crate) use testkit::{Authority, Leaf};
@@ -14,7 +14,7 @@ pub(crate) fn config(url: &str) -> UpstreamConfig {
     config
         .hosts
         .insert("source.example".parse().unwrap(), HostRule::at(url.parse().unwrap()));
-    config.patience = Patience {
+    config.timeouts = Timeouts {
         headers: Duration::from_secs(10),
         no_progress: Duration::from_secs(10),
         retry: RetryPolicy {

@@ -16,7 +16,7 @@ use upstream::{
 };
 
 fn rule(config: &mut UpstreamConfig) -> &mut HostRule {
-    config.patience.retry = RetryPolicy::NEVER;
+    config.timeouts.retry = RetryPolicy::NEVER;
     config.hosts.get_mut(&"source.example".parse().unwrap()).unwrap()
 }
 
@@ -245,7 +245,7 @@ async fn each_certificate_setting_takes_effect() {
         );
         let written: RawUpstreamConfig = serde_json::from_str(&written).unwrap();
         let mut config = written.load().unwrap();
-        config.patience.retry = RetryPolicy::NEVER;
+        config.timeouts.retry = RetryPolicy::NEVER;
         assert_eq!(head(config).await.is_ok(), expected, "{rule}");
     }
 }

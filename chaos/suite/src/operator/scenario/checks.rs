@@ -13,7 +13,7 @@ use crate::operator::item::{Image, Item, Part, list};
 use crate::operator::report::Rule;
 
 /// Time in which a pull must succeed. It covers an election, and the pause of a node after the source was down.
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_MAX: Duration = Duration::from_secs(40);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Most elections after which a pull is repeated. On a machine that is not overloaded, there is none.
 const N_ELECTIONS_MAX: usize = 3;
@@ -164,7 +164,7 @@ impl Scenario<'_> {
     fn pull_patiently(&mut self, items: &[Item], source: SourceIs) -> Result<Failures> {
         let mut failures = self.pull_once(items, source)?;
         let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < WAIT_MAX {
             let repeated = take_repeatable(&mut failures);
             if repeated.is_empty() {
                 break;

@@ -188,7 +188,7 @@ impl TagsList<'_> {
             if !answer.response.status().is_success() {
                 return Err(as_broken_link(client.failure(answer, &request).await, address));
             }
-            let no_progress = client.patience.no_progress;
+            let no_progress = client.timeouts.no_progress;
             let json = document(answer.response, TAGS_SIZE_BYTES_MAX, &target, no_progress).await?;
             read_page(&json, next).ok_or_else(|| UpstreamError::protocol(&target, "not a list of tags"))
         };

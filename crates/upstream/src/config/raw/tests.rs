@@ -41,7 +41,7 @@ fn unset_values_get_defaults() {
     let json = r#"{"ignore_proxy_environment": true, "header_timeout_ms": 1500,
         "hosts": {"docker.io": {"url": "http://127.0.0.1:5000"}, "registry.corp:5000": {"insecure": true}}}"#;
     let config = load(json).unwrap();
-    assert_eq!(config.patience.headers, Duration::from_millis(1500));
+    assert_eq!(config.timeouts.headers, Duration::from_millis(1500));
     assert_eq!(config.connect_timeout, crate::CONNECT_TIMEOUT);
     let hub = config.rule(&SourceHost::docker_hub()).unwrap();
     assert_eq!(hub.url.to_string(), "http://127.0.0.1:5000/v2/");

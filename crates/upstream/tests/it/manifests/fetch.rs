@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use http::Method;
 use oci::{Digest, ManifestReference};
-use upstream::{HostRule, Patience, RegistryClient, UpstreamError};
+use upstream::{HostRule, RegistryClient, Timeouts, UpstreamError};
 
 use crate::manifests::get;
 use crate::support::{INDEX, MANIFEST, Server, client, config, hang, manifest, reply, repository, tag};
@@ -65,7 +65,7 @@ async fn a_head_without_a_response_is_followed_by_a_get() {
     })
     .await;
     let mut config = config(&registry.url());
-    config.patience = Patience::default();
+    config.timeouts = Timeouts::default();
     let client = RegistryClient::of(config);
     let head = client.head_manifest(&repository(), &tag("v1")).await;
     assert_eq!(head.unwrap().digest, Digest::sha256(MANIFEST));

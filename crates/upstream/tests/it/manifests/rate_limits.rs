@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use upstream::{Patience, Phase, RegistryClient, UpstreamError};
+use upstream::{Phase, RegistryClient, Timeouts, UpstreamError};
 
 use crate::support::{MANIFEST, Server, client, config, manifest, reply, repository, tag};
 
@@ -42,10 +42,10 @@ async fn requests_wait_for_a_rate_limit_unless_the_caller_has_a_fallback() {
     let client = client(&registry.url());
     let found = client.get_manifest(&repository(), &tag("v1")).await.unwrap();
     assert_eq!((found.bytes().as_ref(), registry.requests().len()), (MANIFEST, 2));
-    let patience = client.patience();
-    let hasty = client.with_patience(Patience {
-        retry: patience.retry.without_rate_limits(),
-        ..patience.clone()
+    let timeouts = client.timeouts();
+    let hasty = client.with_timeouts(Timeouts {
+        retry: timeouts.retry.without_rate_limits(),
+        ..timeouts.clone()
     });
     let error = hasty.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
     assert!(
@@ -64,13 +64,13 @@ async fn requests_of_clients_wait_until_the_known_end_of_a_rate_limit() {
     })
     .await;
     let mut config = config(&registry.url());
-    config.patience.retry.rate_limit_max = Duration::from_millis(500);
+    config.timeouts.retry.rate_limit_max = Duration::from_millis(500);
     let client = RegistryClient::of(config);
     client.get_manifest(&repository(), &tag("v1")).await.unwrap();
-    let patience = client.patience();
-    let background = client.with_patience(Patience {
-        retry: patience.retry.without_long_waits(),
-        ..patience.clone()
+    let timeouts = client.timeouts();
+    let background = client.with_timeouts(Timeouts {
+        retry: timeouts.retry.without_long_waits(),
+        ..timeouts.clone()
     });
     let error = background.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
     assert!(matches!(error, UpstreamError::RateLimited { .. }), "{error}");
@@ -83,7 +83,7 @@ async fn a_lasting_rate_limit_is_a_timeout_and_a_long_one_fails_immediately() {
         let registry = Server::start(move |_| reply(429).header(name, value)).await;
         let mut config = config(&registry.url());
         // The first pause is up to a second, and the first request may take as long on a busy machine.
-        config.patience.retry.rate_limit_max = Duration::from_secs(3);
+        config.timeouts.retry.rate_limit_max = Duration::from_secs(3);
         let client = RegistryClient::of(config);
         let error = client.get_manifest(&repository(), &tag("v1")).await.unwrap_err();
         let is_timeout = matches!(
