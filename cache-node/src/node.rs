@@ -256,7 +256,9 @@ impl Starting {
         self.member.reports.set(redacted).ok();
         self.member.control.set(control).ok();
         base.peers.view().settle().await;
-        catch_up.run(&base.metadata, (inventory, &base.peers), &self.gate).await;
+        if let Some(catch_up) = catch_up {
+            catch_up.run(&base.metadata, (inventory, &base.peers), &self.gate).await;
+        }
         base.state.apply(Event::CaughtUp);
         self.gate.open();
         tracing::info!(node = self.config.node_name, "node ready");

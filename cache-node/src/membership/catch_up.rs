@@ -6,6 +6,7 @@
 //! A node that only restarts is ready immediately, even without a leader.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use daemon::readiness::Gate;
@@ -19,10 +20,13 @@ use super::wait::wait;
 use crate::peers::{PeerView, Peers};
 use crate::replicas::repair::{Inventory, ReplicaScans, has_no_node_any};
 
-/// File that exists while the disk is new.
+/// File that exists until the node has caught up, so that it continues after a restart.
 const FILE: &str = "new-disk";
 /// How long a node waits to become a voter. A leader of an earlier release never promotes it.
 const VOTE_MAX: Duration = Duration::from_secs(60);
+/// How long a returning node waits for its ordinal: enough for a second request to rejoin, for the controller to record
+/// the new number of nodes, and for the claim.
+const ORDINAL_MAX: Duration = Duration::from_secs(20);
 /// How long a node waits for the replicated state.
 const STATE_MAX: Duration = Duration::from_secs(30 * 60);
 /// A node stops waiting for its missing replicas if their number does not fall for this long.
@@ -41,35 +45,35 @@ fn mark(data_dir: &Path) {
     }
 }
 
-/// What a node must catch up on after its start.
+/// The work of a node that may lack its vote and its replicas.
 pub(crate) struct CatchUp {
-    data_dir: PathBuf,
-    /// Whether no node has been ready on this disk with its current identity.
-    is_new: bool,
+    marker: PathBuf,
     was_decommissioned: bool,
 }
 
 impl CatchUp {
-    /// Examines the node. Call it before the node claims its ordinal, which erases the record of a decommissioning.
-    pub(crate) fn find(data_dir: &Path, metadata: &MetaHandle) -> Self {
-        Self {
-            data_dir: data_dir.to_owned(),
-            is_new: metadata.boot_count() == 1 || data_dir.join(FILE).exists(),
-            was_decommissioned: is_decommissioned(metadata),
+    /// Returns `None` if the node only restarts. Call it before the node claims its ordinal, which erases the record of
+    /// a decommissioning.
+    pub(crate) fn find(data_dir: &Path, metadata: &MetaHandle) -> Option<Self> {
+        let (marker, was_decommissioned) = (data_dir.join(FILE), is_decommissioned(metadata));
+        let begins = metadata.boot_count() == 1 || was_decommissioned;
+        if begins {
+            mark(data_dir);
         }
+        (begins || marker.exists()).then_some(Self {
+            marker,
+            was_decommissioned,
+        })
     }
 
-    /// Waits until the node has its vote and its replicas, if it may lack them. `gate` reports what is missing.
+    /// Waits until the node has its vote and its replicas. `gate` reports what is missing.
     pub(crate) async fn run(self, metadata: &MetaHandle, (scans, peers): (ReplicaScans, &Peers), gate: &Gate) {
-        let returns = self.was_decommissioned && is_wanted(metadata, peers).await;
-        if !self.is_new && !returns {
-            return;
-        }
-        // If the node restarts before it is ready, it continues to catch up.
-        mark(&self.data_dir);
-        if returns {
+        if self.was_decommissioned {
             gate.close(format!("{NEW_DISK}: waiting for the ordinal of this node"));
-            timeout(VOTE_MAX, wait_for_ordinal(metadata, peers)).await.ok();
+            // A node that is not wanted, or has no quorum, can only serve its old replicas.
+            if !timeout(STATE_MAX, gets_ordinal(metadata, peers)).await.unwrap_or(false) {
+                return self.remove_marker().await;
+            }
         }
         let wait_for = async |missing: &str, condition: fn(&RaftStatus) -> bool| {
             let text = format!("{NEW_DISK}: waiting for {missing}");
@@ -90,7 +94,11 @@ impl CatchUp {
         if !has_state || !copy_all(metadata, &scans, peers, gate).await {
             tracing::warn!("replicas are still missing on this disk, ready without them");
         }
-        if let Err(error) = tokio::fs::remove_file(self.data_dir.join(FILE)).await {
+        self.remove_marker().await;
+    }
+
+    async fn remove_marker(self) {
+        if let Err(error) = tokio::fs::remove_file(self.marker).await {
             tracing::debug!(%error, "marker of the new disk not removed");
         }
     }
@@ -100,19 +108,22 @@ fn is_decommissioned(metadata: &MetaHandle) -> bool {
     view::layout(&metadata.local()).is_ok_and(|layout| layout.left.contains_key(&metadata.member().node))
 }
 
-/// Whether the current wanted number of nodes includes this node. Without a quorum the answer is no: the node cannot
-/// get its ordinal, and its old replicas should serve pulls.
-async fn is_wanted(metadata: &MetaHandle, peers: &Peers) -> bool {
-    metadata.linearizable().await.is_ok()
-        && view::layout(&metadata.local()).is_ok_and(|layout| !layout.is_surplus(peers.view().own()))
-}
-
-/// Waits until blobs are placed on this node again. Until then, the node would not know which replicas it lacks.
-async fn wait_for_ordinal(metadata: &MetaHandle, peers: &Peers) {
+/// Waits until blobs are placed on this node again, so that it knows which replicas it lacks. Returns false after
+/// [`ORDINAL_MAX`], not counting the time in which the node receives the state from a leader.
+async fn gets_ordinal(metadata: &MetaHandle, peers: &Peers) -> bool {
     let is_placed = |view: &PeerView| view.peer(view.own()).is_some() && !view.is_leaving(view.own());
+    let is_receiving = |status: &RaftStatus| status.leader.is_some() && status.behind() > 0;
+    let mut waited = Duration::ZERO;
     while is_decommissioned(metadata) || !is_placed(&peers.view()) {
+        if waited >= ORDINAL_MAX {
+            return false;
+        }
         sleep(POLL_INTERVAL).await;
+        if !is_receiving(&metadata.status().borrow()) {
+            waited += POLL_INTERVAL;
+        }
     }
+    true
 }
 
 /// Waits until this node has all replicas that it should have. Returns false if that makes no progress for a long time.
@@ -120,18 +131,20 @@ async fn copy_all(metadata: &MetaHandle, scans: &ReplicaScans, peers: &Peers, ga
     if view::list_blobs(&metadata.local(), None, 1).is_ok_and(|blobs| blobs.is_empty()) {
         return true;
     }
-    let mut n_missing = u64::MAX;
+    // The first period is compared with the highest count in it, because the count rises during the first scan.
+    let (most, mut n_missing) = (AtomicU64::new(0), None);
     loop {
         let progress = |inventory: &Inventory| {
             let CopyCount { expected, missing, .. } = inventory.copies;
+            most.fetch_max(missing, Ordering::Relaxed);
             gate.close(format!("{NEW_DISK}: {missing} of {expected} replicas are missing"));
         };
         let complete = scans.wait_complete(progress, |blobs| async move { has_no_node_any(peers, &blobs).await });
         if timeout(NO_PROGRESS_MAX, complete).await.is_ok() {
             return true;
         }
-        let before = std::mem::replace(&mut n_missing, scans.inventory().copies.missing);
-        if n_missing >= before {
+        let now = scans.inventory().copies.missing;
+        if now >= n_missing.replace(now).unwrap_or(most.load(Ordering::Relaxed)) {
             return false;
         }
     }

@@ -69,8 +69,10 @@ async fn node_that_returns_from_a_scale_down_is_ready_only_with_the_blobs_cached
     cluster.nodes[0].pull(&image).await;
     source.stop().await;
 
-    cluster.set_size(2).await;
+    // The pod may start before the controller has recorded the new number.
     cluster.start_again(1);
+    eventually(SOON, "the node has started", || cluster.nodes[1].status()).await;
+    cluster.set_size(2).await;
     cluster.wait_until_vote(1).await;
     let stored = cluster.nodes[1].status().await.unwrap().blobs;
     assert!(stored.bytes >= LAYER_BYTES as u64, "ready with {stored:?}");

@@ -40,8 +40,8 @@ pub(super) fn wipe_disks(nodes: &[usize], deadline: Duration, targets: &mut Targ
 /// Tells all nodes to stop at the same time, and starts each with an empty disk when it has ended. Without the source
 /// registry, the images only survive if the nodes stop in turn.
 pub(super) fn replace_all(targets: &mut Targets<'_, '_>) -> Result<Evidence> {
-    // A node without a volume is ready only with its replicas. Here a node may just have returned with its old disk, and be
-    // ready without them. Replicas of lost blobs stay missing, so the fault also begins after the deadline.
+    // A node without a volume is ready only with its replicas. Here a node may just have restarted with its old disk,
+    // and be ready without them. Replicas of lost blobs stay missing, so the fault also begins after the deadline.
     let n_replicas = targets.site.nodes.len().min(3) as u32;
     let _timeout = wait::until(COPIES_DEADLINE, "all nodes to have their replicas", || {
         for node in &targets.site.nodes {
