@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use meta::{ObjectName, ReadError, view};
-use oci::{Digest, Repository};
+use oci::Digest;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
@@ -39,18 +39,19 @@ impl Worker for Repair {
     const NAME: &'static str = "object repair";
     const INTERVAL: Duration = Duration::from_secs(2);
 
+    /// An unreadable record does not keep the step from repairing the other objects.
     async fn step(&mut self) -> Result<Next, WorkerError> {
-        let (objects, parts) = (&self.objects, &self.objects.parts);
-        for digest in parts.bucket.health.take_newly_bad() {
-            note_affected(objects, &digest)?;
+        let (objects, health) = (&self.objects, &self.objects.parts.bucket.health);
+        let mut result = Ok(());
+        for digest in health.take_newly_bad() {
+            result = result.and(note_affected(objects, &digest));
             yield_now().await;
         }
-        for ObjectName { digest, .. } in due(&parts.bucket.health, &mut self.retries, Instant::now()) {
-            note_affected(objects, &digest)?;
-            if let Some((repository, size)) = source_of(objects, &digest)? {
-                parts.blobs.fetch_if_missing(&repository, &digest, Some(size)).await;
-            }
+        for ObjectName { digest, .. } in due(health, &mut self.retries, Instant::now()) {
+            result = result.and(note_affected(objects, &digest));
+            result = result.and(fetch(objects, &digest).await);
         }
+        result?;
         Ok(Next::Interval)
     }
 }
@@ -78,11 +79,14 @@ fn note_affected(objects: &Objects, digest: &Digest) -> Result<(), ReadError> {
     Ok(())
 }
 
-/// Returns a repository with the blob, and the blob's size. Any repository may have lost it, so the choice is random.
-fn source_of(objects: &Objects, digest: &Digest) -> Result<Option<(Repository, u64)>, ReadError> {
-    let state = objects.parts.metadata.local();
+/// Starts to fetch a blob. Any of its repositories may have lost it, so the choice is random.
+async fn fetch(objects: &Objects, digest: &Digest) -> Result<(), ReadError> {
+    let (state, blobs) = (objects.parts.metadata.local(), &objects.parts.blobs);
     let repository = fastrand::choice(view::repositories_of_blob(&state, digest)?);
-    Ok(repository.zip(view::blob(&state, digest)?.map(|blob| blob.size)))
+    if let Some((repository, blob)) = repository.zip(view::blob(&state, digest)?) {
+        blobs.fetch_if_missing(&repository, digest, Some(blob.size)).await;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::args::ClusterArguments;
 use crate::local::binaries::Binaries;
 use crate::local::data_dir::DataDir;
 use crate::target::kubectl;
-use crate::target::query::{self, RunningCluster};
+use crate::target::query::{self, Answer, RunningCluster};
 
 /// Long enough for gigabytes through a slow API server.
 const TIMEOUT: Duration = Duration::from_secs(3600);
@@ -64,9 +64,13 @@ pub(crate) async fn run(
 /// If no node responds, or as [`run`].
 pub(crate) async fn run_on_any_node(arguments: &ClusterArguments, command_line: &[String]) -> Result<Ended, Failure> {
     let running = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
-    let answers = running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
-    let node = answers.iter().find(|answer| answer.is_reachable());
-    let node = &node.expect("an error if no node responds").node;
+    let node = match running.ask::<NodeStatus>("/status").await {
+        Ok(answers) => answers.into_iter().find(Answer::is_reachable).map(|answer| answer.node),
+        // The user may be allowed to run commands in pods, but not to forward their ports.
+        Err(_) if running.installation().is_some() => running.installation().and_then(|on| on.pods.first().cloned()),
+        Err(error) => return Err(Failure::failed(error)),
+    };
+    let node = &node.expect("an error if no node responds, or no pod exists");
     run(arguments, node, command_line, (Stdio::null(), Stdio::inherit())).await?;
     Ok(query::done())
 }

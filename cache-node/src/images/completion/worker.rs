@@ -180,6 +180,7 @@ impl Completion {
             match self.advance(&image).await {
                 Ok(parents) => due.extend(parents),
                 Err(error) => {
+                    tracing::warn!(digest = %image.digest, "image not completed, a record is unreadable");
                     result = Err(error);
                     self.images.wait(&image, Vec::new(), Instant::now() + RETRY_AFTER);
                 }
@@ -187,6 +188,7 @@ impl Completion {
         }
         for key in self.tags.due(changed, Instant::now()) {
             if let Err(error) = self.promote(&key).await {
+                tracing::warn!(repository = %key.repository, tag = %key.tag, "tag not updated, a record is unreadable");
                 result = Err(error);
                 self.tags.wait(&key, Vec::new(), Instant::now() + RETRY_AFTER);
             }

@@ -21,10 +21,14 @@ impl RegistryClient {
     /// Reloads the section `upstream` of the configuration `file`, and the files that it names, until `tasks` stop.
     /// Invalid settings are logged once, and the old settings stay in use.
     pub fn start_reload(&self, file: PathBuf, tasks: &TaskSet) {
+        // The credentials have a task of their own, so that a configuration file that hangs does not keep them in use.
+        let client = self.clone();
+        daemon::reload::every(RELOAD_INTERVAL, "credentials reload", tasks, move || {
+            client.shared.config().credentials.reload();
+        });
         let client = self.clone();
         let mut logged = self.shared.config().warnings.clone();
         daemon::reload::every(RELOAD_INTERVAL, "source settings reload", tasks, move || {
-            client.shared.config().credentials.reload();
             let problems = client.reload_file(&file);
             for problem in problems.iter().filter(|problem| !logged.contains(problem)) {
                 tracing::warn!("invalid registry settings: {problem}");
