@@ -37,7 +37,7 @@ use crate::blob_store::{BlobStat, BlobStore};
 use crate::error::PullError;
 
 pub(crate) use reader::FillReader;
-pub(crate) use source::{Source, SourceFailure, SourcePlan, SourceStream};
+pub(crate) use source::{Source, SourceFailure, SourceName, SourcePlan, SourceStream};
 
 /// Limit of remembered failures, see [`FillLimits::not_found_cached_for`].
 const REMEMBERED_MAX: usize = 1024;
@@ -101,8 +101,8 @@ pub(crate) trait CommittedSink: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Filled {
     pub blob: BlobStat,
-    /// Label of the source that sent the last byte.
-    pub source: String,
+    /// The source that sent the last byte.
+    pub source: Option<SourceName>,
     /// Repository of the plan with that source.
     pub repository: Repository,
 }
@@ -156,8 +156,8 @@ pub(crate) struct FillStatus {
     pub total_bytes: Option<u64>,
     /// Repository of the plan in use; `None` before the first.
     pub repository: Option<Repository>,
-    /// Label of the current source; empty before the first.
-    pub source: String,
+    /// The current source; `None` before the first.
+    pub source: Option<SourceName>,
     pub running_for: Duration,
     pub n_readers: usize,
     /// `false` if the blob cannot be stored and is only streamed.

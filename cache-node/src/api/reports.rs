@@ -115,7 +115,7 @@ impl Reports {
                 .unwrap_or_default(),
             bytes_done: fill.done_bytes,
             bytes_total: fill.total_bytes,
-            source: fill.source,
+            source: fill.source.map(|source| source.to_string()).unwrap_or_default(),
             started_ms_ago: milliseconds(fill.running_for),
         });
         let (mut problems, mut degraded): (Vec<_>, Vec<_>) = self.degraded(&raft, space).into_iter().unzip();

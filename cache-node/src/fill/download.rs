@@ -64,7 +64,7 @@ impl<'a> Download<'a> {
             biased;
             received = first => received?,
             (response, batch) = repeat(source, flight, limits, wait) => {
-                tracing::debug!(digest = %flight.key.digest, source = source.label(), "hanging download replaced");
+                tracing::debug!(digest = %flight.key.digest, source = %source.name(), "hanging download replaced");
                 Received::Batch(batch, self.response.insert(response).total)
             }
         };

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use self::state::{Phase, Position, State, UNSTORED_WINDOW_BYTES};
 use super::window::Window;
-use super::{FillKey, FillPlan, FillStatus};
+use super::{FillKey, FillPlan, FillStatus, SourceName};
 use crate::blob_store::BlobReader;
 use crate::error::PullError;
 use crate::fill::lagged;
@@ -119,7 +119,7 @@ impl Flight {
             done_bytes: state.window.end(),
             total_bytes: state.total,
             repository: state.repository.clone(),
-            source: state.source.clone(),
+            source: state.source,
             running_for: self.started.elapsed(),
             n_readers: state.readers.len(),
             is_storing: state.is_storing,
@@ -145,8 +145,8 @@ impl Flight {
         plan
     }
 
-    pub(super) fn set_source(&self, label: &str) {
-        self.change(|state| state.source = label.to_owned());
+    pub(super) fn set_source(&self, name: SourceName) {
+        self.change(|state| state.source = Some(name));
     }
 
     pub(super) fn total(&self) -> Option<u64> {

@@ -90,5 +90,5 @@ async fn within<T>(
     progress: impl Future<Output = T>,
 ) -> Result<T, PullError> {
     let progress = timeout(timeout_left, progress).await;
-    progress.map_err(|_| PullError::Timeout(format!("{} sent nothing for {timeout_left:?}", source.label())))
+    progress.map_err(|_| PullError::Timeout(format!("{} sent nothing for {timeout_left:?}", source.name())))
 }

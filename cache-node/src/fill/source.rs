@@ -8,11 +8,29 @@ use futures::stream::BoxStream;
 
 use crate::error::PullError;
 
+/// Names a [`Source`]. Its text appears in logs and reports, and in the file that records where blobs came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SourceName {
+    /// The cache node with this ordinal.
+    Node(u32),
+    ObjectStore,
+    Registry,
+}
+
+impl std::fmt::Display for SourceName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Node(ordinal) => write!(f, "node-{ordinal}"),
+            Self::ObjectStore => f.write_str("store"),
+            Self::Registry => f.write_str("upstream"),
+        }
+    }
+}
+
 /// Another cache node, the object store or a source registry that may have the blob.
 #[async_trait]
 pub(crate) trait Source: Send + Sync {
-    /// Name for logs and reports, such as `node-2`, or `upstream` for a source registry.
-    fn label(&self) -> String;
+    fn name(&self) -> SourceName;
 
     /// Requests the bytes from `offset` on.
     ///
@@ -70,7 +88,6 @@ pub(crate) trait SourcePlan: Send {
 /// The failure of the previous source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SourceFailure {
-    pub label: String,
     /// Bytes received until then, from all sources of the fill.
     pub received_bytes: u64,
     /// How long the fill has waited since the last byte, for this source and for earlier sources.

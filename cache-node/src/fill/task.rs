@@ -140,8 +140,8 @@ impl FillTask {
         let mut writer = self.start_writing().await?;
         let mut silent_for = Duration::ZERO;
         loop {
-            let label = source.label();
-            self.flight.set_source(&label);
+            let name = source.name();
+            self.flight.set_source(name);
             let error = match self.receive_from(&*source, &mut writer, &mut silent_for).await? {
                 Ok(()) => match writer.verify().inspect_err(|_| source.note_wrong_bytes()) {
                     Ok(verified) => return Ok(verified),
@@ -153,9 +153,8 @@ impl FillTask {
                 },
                 Err(error) => error,
             };
-            tracing::debug!(digest = %self.flight.key.digest, source = label, %error, "fill source failed, trying the next one");
+            tracing::debug!(digest = %self.flight.key.digest, source = %name, %error, "fill source failed, trying the next one");
             source = plans.next(Some(&SourceFailure {
-                label,
                 received_bytes: self.flight.received_bytes(),
                 silent_for,
                 error,

@@ -43,7 +43,7 @@ async fn fill_continues_after_its_reader_disconnects() {
     drop(stream);
     let filled = kit.committed().await;
     assert_eq!(filled.blob.size_bytes, content.len() as u64);
-    assert_eq!(filled.source, "source-0");
+    assert_eq!(filled.source, Some(SourceName::Node(0)));
     assert_eq!(filled.repository.to_string(), "reg.example/app");
     let stored = get(&kit.store, &filled.blob.key, 0..content.len() as u64)
         .await
@@ -190,7 +190,7 @@ async fn status_shows_the_progress_of_a_fill() {
         done_bytes: 1000,
         total_bytes: Some(MIB as u64),
         repository: Some("reg.example/app".parse().unwrap()),
-        source: "source-0".into(),
+        source: Some(SourceName::Node(0)),
         running_for: Duration::ZERO,
         n_readers: 1,
         is_storing: true,

@@ -30,7 +30,7 @@ use crate::blob_store::BlobStore;
 use crate::blob_store::generations::Generations;
 use crate::blob_store::read_times::ReadTimes;
 use crate::error::PullError;
-use crate::fill::{FillPlan, FillReader, FillStatus, Fills, Sharing};
+use crate::fill::{FillPlan, FillReader, FillStatus, Fills, Sharing, SourceName};
 use crate::object_store_client::Bucket;
 use crate::peers::Peers;
 use crate::proposals::{Proposals, StoredReplicas};
@@ -43,7 +43,6 @@ pub(crate) use background_fetch::FetchOutcome;
 use claims::Claims;
 pub(crate) use copy_rate::CopyRate;
 use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
-pub(crate) use fill_sources::UPSTREAM;
 use misses::Misses;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
 use recorded::RecordedBlob;
@@ -287,7 +286,7 @@ impl Blobs {
             // A fill without bytes may be waiting for the very node that sent this request.
             let fill = self
                 .fill_status(digest)
-                .filter(|fill| fill.done_bytes > 0 || fill.source == UPSTREAM);
+                .filter(|fill| fill.done_bytes > 0 || fill.source == Some(SourceName::Registry));
             let reader = fill.and_then(|_| self.parts.fills.attach_in_flight(digest));
             return reader.ok_or(PullError::NotFound);
         }

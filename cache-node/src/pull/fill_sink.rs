@@ -8,9 +8,8 @@ use meta::{Command, CommitBlob, Link};
 use oci::{Digest, Repository};
 
 use crate::blob_store::provenance::Provenance;
-use crate::fill::{CommittedSink, Filled};
+use crate::fill::{CommittedSink, Filled, SourceName};
 use crate::proposals::Proposals;
-use crate::pull::blobs::UPSTREAM;
 
 /// Receives each blob that this node has stored.
 pub(crate) struct StoredBlobs {
@@ -28,9 +27,10 @@ impl StoredBlobs {
 impl CommittedSink for StoredBlobs {
     async fn committed(&self, filled: Filled) {
         let digest = &filled.blob.key.digest;
-        self.provenance.note(digest, &filled.source, &filled.repository);
-        tracing::debug!(%digest, source = filled.source, size_bytes = filled.blob.size_bytes, "blob stored");
-        if filled.source != UPSTREAM {
+        let source = filled.source.as_ref().map(SourceName::to_string).unwrap_or_default();
+        self.provenance.note(digest, &source, &filled.repository);
+        tracing::debug!(%digest, source, size_bytes = filled.blob.size_bytes, "blob stored");
+        if filled.source != Some(SourceName::Registry) {
             // The node that fetched the blob from the source registry proposes it. If that proposal is lost, the next
             // scan of the disk proposes it again.
             return;

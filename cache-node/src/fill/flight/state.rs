@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use crate::blob_store::BlobReader;
 use crate::error::PullError;
-use crate::fill::FillPlan;
 use crate::fill::lagged;
 use crate::fill::window::Window;
+use crate::fill::{FillPlan, SourceName};
 
 /// Bytes at the end of a blob that no reader gets before the digest is verified.
 pub(in crate::fill) const TAIL_BYTES: u64 = 64 << 10;
@@ -41,7 +41,7 @@ pub(super) struct State {
     /// The repositories of all plans so far that include the source registry.
     pub(super) repositories: Vec<Repository>,
     pub(super) repository: Option<Repository>,
-    pub(super) source: String,
+    pub(super) source: Option<SourceName>,
 }
 
 pub(super) enum Phase {
@@ -87,7 +87,7 @@ impl State {
             repositories: Vec::from_iter(plan.sources.has_registry().then(|| plan.repository.clone())),
             plans: VecDeque::from([plan]),
             repository: None,
-            source: String::new(),
+            source: None,
         }
     }
 

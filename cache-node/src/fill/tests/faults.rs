@@ -14,7 +14,7 @@ async fn next_source_continues_after_the_last_received_byte() {
         [("source-0".into(), 0), ("source-1".into(), MIB as u64 + 17)]
     );
     assert_eq!(kit.failures()[0].received_bytes, MIB as u64 + 17);
-    assert_eq!(kit.committed().await.source, "source-1");
+    assert_eq!(kit.committed().await.source, Some(SourceName::Node(1)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -109,19 +109,22 @@ impl Script {
 type Opens = Arc<Mutex<Vec<(String, u64)>>>;
 
 struct ScriptedSource {
-    label: String,
+    number: u32,
     script: Script,
     opens: Opens,
 }
 
 #[async_trait]
 impl Source for ScriptedSource {
-    fn label(&self) -> String {
-        self.label.clone()
+    fn name(&self) -> SourceName {
+        SourceName::Node(self.number)
     }
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
-        self.opens.lock().unwrap().push((self.label.clone(), offset));
+        self.opens
+            .lock()
+            .unwrap()
+            .push((format!("source-{}", self.number), offset));
         if let Some(error) = &self.script.open_error {
             return Err(error.clone());
         }
@@ -265,8 +268,8 @@ impl Kit {
     }
 
     pub(super) fn sources(&self, scripts: impl IntoIterator<Item = Script>) -> Box<dyn SourcePlan> {
-        let source = |(n, script)| ScriptedSource {
-            label: format!("source-{n}"),
+        let source = |(n, script): (usize, Script)| ScriptedSource {
+            number: n.try_into().unwrap(),
             script,
             opens: Arc::clone(&self.opens),
         };

@@ -10,14 +10,11 @@ use upstream::{Timeouts, UpstreamError};
 
 use super::copy_rate::LimitedCopy;
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
-use crate::fill::{FillLimits, Source, SourceStream};
+use crate::fill::{FillLimits, Source, SourceName, SourceStream};
 use crate::peers::Ordinal;
 use crate::peers::Peers;
 use crate::request::Hops;
 use crate::sources::Sources;
-
-/// The label of every source registry.
-pub(crate) const UPSTREAM: &str = "upstream";
 
 /// Another cache node.
 pub(super) struct PeerSource {
@@ -42,8 +39,8 @@ pub(super) struct UpstreamSource {
 
 #[async_trait]
 impl Source for PeerSource {
-    fn label(&self) -> String {
-        format!("node-{}", self.peer)
+    fn name(&self) -> SourceName {
+        SourceName::Node(self.peer)
     }
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
@@ -70,8 +67,8 @@ impl Source for PeerSource {
 
 #[async_trait]
 impl Source for UpstreamSource {
-    fn label(&self) -> String {
-        UPSTREAM.to_owned()
+    fn name(&self) -> SourceName {
+        SourceName::Registry
     }
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {

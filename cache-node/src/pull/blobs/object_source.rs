@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::copy_rate::LimitedCopy;
 use crate::error::PullError;
-use crate::fill::{Source, SourceStream};
+use crate::fill::{Source, SourceName, SourceStream};
 use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind, ObjectStream, checksums};
 
 /// Timeout for each checksummed chunk from the object store, chosen so that no pull waits for three seconds.
@@ -150,8 +150,8 @@ impl Download {
 
 #[async_trait]
 impl Source for ObjectSource {
-    fn label(&self) -> String {
-        "store".to_owned()
+    fn name(&self) -> SourceName {
+        SourceName::ObjectStore
     }
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {

@@ -24,9 +24,8 @@ fn attempts() -> Attempts {
     Attempts::new(FillLimits::default())
 }
 
-fn failure(from: FetchFrom, received_bytes: u64, error: PullError) -> SourceFailure {
+fn failure(received_bytes: u64, error: PullError) -> SourceFailure {
     SourceFailure {
-        label: format!("{from:?}"),
         received_bytes,
         silent_for: Duration::ZERO,
         error,
@@ -57,11 +56,11 @@ async fn the_owner_fetches_from_the_source_registry_and_the_others_from_the_owne
 #[tokio::test(start_paused = true)]
 async fn the_next_node_in_the_ranking_replaces_an_owner_that_fails() {
     let ranking = view(0, 3).ranking(digest().as_str());
-    let (first, second, third) = (ranking[0], ranking[1], ranking[2]);
+    let (second, third) = (ranking[1], ranking[2]);
     for (own, expected) in [(second, FetchFrom::SourceRegistry), (third, FetchFrom::Owner(second))] {
         let mut attempts = attempts();
         attempts.last = attempts.choose_next(&view(own, 3), &digest(), UNCACHED);
-        assert!(attempts.record_failure(&failure(FetchFrom::Owner(first), 1000, connection_reset())));
+        assert!(attempts.record_failure(&failure(1000, connection_reset())));
         assert_eq!(
             attempts.choose_next(&view(own, 3), &digest(), UNCACHED),
             Some(expected),
@@ -79,7 +78,7 @@ async fn an_error_of_the_source_registry_through_the_owner_is_final() {
     ] {
         let mut attempts = attempts();
         attempts.last = Some(FetchFrom::Owner(1));
-        let failure = failure(FetchFrom::Owner(1), 0, error.clone());
+        let failure = failure(0, error.clone());
         assert!(!attempts.record_failure(&failure), "{error}");
     }
 }
@@ -102,7 +101,7 @@ async fn all_nodes_are_tried_for_a_copy_before_the_source_registry() {
         attempts.last = Some(next);
         let FetchFrom::Copy(peer) = next else { break };
         attempts.tried_peers.insert(peer);
-        assert!(attempts.record_failure(&failure(next, 0, PullError::NotFound)));
+        assert!(attempts.record_failure(&failure(0, PullError::NotFound)));
     }
     let expected = [
         FetchFrom::Copy(ranking[1]),
@@ -122,7 +121,7 @@ async fn an_owner_that_restarted_first_looks_for_ongoing_fetches_of_other_nodes(
         assert_eq!(next, Some(FetchFrom::OngoingFetch(peer)));
         attempts.last = next;
         attempts.tried_peers.insert(peer);
-        assert!(attempts.record_failure(&failure(FetchFrom::OngoingFetch(peer), 0, PullError::NotFound)));
+        assert!(attempts.record_failure(&failure(0, PullError::NotFound)));
     }
     let next = attempts.choose_next(&view, &digest(), AFTER_RESTART);
     assert_eq!(next, Some(FetchFrom::SourceRegistry));
@@ -136,7 +135,7 @@ async fn the_search_for_ongoing_fetches_ends_at_the_first_timeout() {
     attempts.last = attempts.choose_next(&view, &digest(), AFTER_RESTART);
     attempts.tried_peers.insert(ranking[1]);
     let timeout = PullError::Timeout("no response".into());
-    assert!(attempts.record_failure(&failure(FetchFrom::OngoingFetch(ranking[1]), 0, timeout)));
+    assert!(attempts.record_failure(&failure(0, timeout)));
     let next = attempts.choose_next(&view, &digest(), AFTER_RESTART);
     assert_eq!(next, Some(FetchFrom::SourceRegistry));
 }
@@ -159,7 +158,7 @@ async fn a_node_that_replaces_a_dead_owner_does_not_wait_for_other_nodes() {
     let mut attempts = attempts();
     attempts.last = attempts.choose_next(&view, &digest(), AFTER_RESTART);
     assert_eq!(attempts.last, Some(FetchFrom::Owner(ranking[0])));
-    assert!(attempts.record_failure(&failure(FetchFrom::Owner(ranking[0]), 1000, connection_reset())));
+    assert!(attempts.record_failure(&failure(1000, connection_reset())));
     let next = attempts.choose_next(&view, &digest(), AFTER_RESTART);
     assert_eq!(next, Some(FetchFrom::SourceRegistry));
 }
@@ -169,9 +168,9 @@ async fn a_failing_source_registry_is_retried_while_it_sends_new_bytes() {
     let mut attempts = attempts();
     attempts.last = Some(FetchFrom::SourceRegistry);
     for n in 1..10 {
-        assert!(attempts.record_failure(&failure(FetchFrom::SourceRegistry, n * 1000, connection_reset())));
+        assert!(attempts.record_failure(&failure(n * 1000, connection_reset())));
     }
-    let without_new_bytes = failure(FetchFrom::SourceRegistry, 9000, connection_reset());
+    let without_new_bytes = failure(9000, connection_reset());
     let retries = (0..).take_while(|_| attempts.record_failure(&without_new_bytes));
     assert_eq!(retries.count() as u32, REGISTRY_FAILURES_MAX - 2);
 }
@@ -191,7 +190,7 @@ async fn no_other_node_is_tried_after_one_has_used_up_the_timeout_for_source_reg
         attempts.last = Some(FetchFrom::Owner(1));
         let failure = SourceFailure {
             silent_for,
-            ..failure(FetchFrom::Owner(1), received_bytes, connection_reset())
+            ..failure(received_bytes, connection_reset())
         };
         assert_eq!(
             attempts.record_failure(&failure),
@@ -212,5 +211,5 @@ async fn only_the_owner_reads_the_object_store_and_before_the_source_registry() 
     assert_eq!(next(&attempts, ranking[1]), Some(FetchFrom::Owner(ranking[0])));
     assert_eq!(next(&attempts, ranking[0]), Some(FetchFrom::Store));
     attempts.last = Some(FetchFrom::Store);
-    assert!(attempts.record_failure(&failure(FetchFrom::Store, 0, connection_reset())));
+    assert!(attempts.record_failure(&failure(0, connection_reset())));
 }
