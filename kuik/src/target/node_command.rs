@@ -65,13 +65,19 @@ pub(crate) async fn run(
 pub(crate) async fn run_on_any_node(arguments: &ClusterArguments, command_line: &[String]) -> Result<Ended, Failure> {
     let running = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
     let node = match running.ask::<NodeStatus>("/status").await {
-        Ok(answers) => answers.into_iter().find(Answer::is_reachable).map(|answer| answer.node),
+        Ok(answers) => {
+            let reachable = answers.into_iter().find(Answer::is_reachable);
+            reachable.expect("an error if no node responds").node
+        }
         // The user may be allowed to run commands in pods, but not to forward their ports.
-        Err(_) if running.installation().is_some() => running.installation().and_then(|on| on.pods.first().cloned()),
-        Err(error) => return Err(Failure::failed(error)),
+        Err(error) => {
+            let first_pod = running
+                .installation()
+                .and_then(|installation| installation.pods.first());
+            first_pod.ok_or_else(|| Failure::failed(error))?.clone()
+        }
     };
-    let node = &node.expect("an error if no node responds, or no pod exists");
-    run(arguments, node, command_line, (Stdio::null(), Stdio::inherit())).await?;
+    run(arguments, &node, command_line, (Stdio::null(), Stdio::inherit())).await?;
     Ok(query::done())
 }
 
