@@ -29,7 +29,7 @@ openshift: auto
 listenAddress: "[::]"
 
 image:
-  # -- Registry of the image; one image contains all programs. `kuik.invalid` cannot exist: `make install` and published charts replace it. With another repository, it stands for `ghcr.io`
+  # -- Registry of the image; one image contains all components. `kuik.invalid` cannot exist: `make install` and published charts replace it. With another repository, it stands for `ghcr.io`
   registry: kuik.invalid
   # -- Repository of the image
   repository: kube-image-keeper/kube-image-keeper-ha
@@ -160,13 +160,13 @@ grafanaDashboard:
 extraObjects: []
 
 registry:
-  # -- Number of cache nodes; use an odd number, as an even one tolerates no more failures. It can be changed at any time, except during an upgrade from 0.1.0: no other pod restarts, and removed cache nodes hand over their copies first. `null` leaves it to an autoscaler, but only with Helm
+  # -- Number of cache nodes; use an odd number, as an even one tolerates no more failures. It can be changed at any time, except during an upgrade from 0.1.0: no other pod restarts, and removed cache nodes hand over their replicas first. `null` leaves it to an autoscaler, but only with Helm
   replicas: 3
-  # -- Number of copies of each blob, at most one per cache node
+  # -- Number of replicas of each blob, at most one per cache node
   copies: 3
-  # -- Maximum rate at which each cache node makes missing copies, in bytes per second, such as `50M` or `50Mi`; at least `1M`. Lower it if the copies after a change of the cache nodes take bandwidth from other traffic. A change of this value restarts them one after the other, and without volumes each one copies all its blobs again. Empty: 50 MB/s
+  # -- Maximum rate at which each cache node makes missing replicas, in bytes per second, such as `50M` or `50Mi`; at least `1M`. Lower it if copying after a change of the cache nodes takes bandwidth from other traffic. A change of this value restarts them one after the other, and without volumes each one copies all its blobs again. Empty: 50 MB/s
   copyBytesPerSecond: ""
-  # -- How long an image stays in the cache after its CachedImage was deleted or has expired, such as `30m`, `1h` or `7d`. If it is used until then, it stays for longer. If more than half of all images (and more than ten) are deleted at once, they stay for a day while there is room. A change of this value restarts the cache nodes, like that of `copyBytesPerSecond`
+  # -- How long an image stays in the cache after its CachedImage was deleted or has expired, such as `30m`, `1h` or `7d`. If it is used until then, it stays for longer. If more than half of all images (and more than ten) are deleted together, they stay for a day while there is free space. A change of this value restarts the cache nodes, like that of `copyBytesPerSecond`
   unusedGrace: 1h
   # -- Number of earlier versions of a tag that stay in the cache when the tag moves. A change of this value restarts the cache nodes, too
   versionsKept: 2
@@ -279,7 +279,7 @@ registry:
   topologySpreadConstraints: []
   # -- Priority class
   priorityClassName: system-cluster-critical
-  # -- Seconds that a removed cache node has for handing over its copies, and that a cache node without a volume may wait for others that are restarting. A single restart takes a few seconds, whatever the value
+  # -- Seconds that a removed cache node has for handing over its replicas, and that a cache node without a volume may wait for other nodes that are restarting. A single restart takes a few seconds, whatever the value
   terminationGracePeriodSeconds: 600
   # -- Update strategy
   updateStrategy: {type: RollingUpdate}

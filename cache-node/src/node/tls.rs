@@ -30,7 +30,7 @@ impl NodeTls {
         let TlsFiles { ca, cert, key } = files;
         let tls = Tls::load(daemon::tls::TlsFiles { ca, cert, key })?;
         // The channels have a shorter timeout of their own.
-        let grpc = Connector::to_one_part(tls.client_config(Protocol::Http2), CONNECT_TIMEOUT);
+        let grpc = Connector::to_one_component(tls.client_config(Protocol::Http2), CONNECT_TIMEOUT);
         Ok(Self { tls, grpc })
     }
 

@@ -59,7 +59,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- end -}}
 {{- /* No warning for the default, 3: it means at most one replica per cache node. */ -}}
 {{- if and (gt (int .Values.registry.copies) (int (include "kuik.replicas" .))) (ne (int .Values.registry.copies) 3) }}
-- registry.copies: {{ include "kuik.replicas" . }} copies are kept, because there are only {{ include "kuik.replicas" . }} cache nodes
+- registry.copies: {{ include "kuik.replicas" . }} replicas of each blob are kept, because there are only {{ include "kuik.replicas" . }} cache nodes
 {{- end -}}
 {{- range .Values.registry.env }}{{ if hasPrefix "REGISTRY_" .name }}
 - registry.env: not used: {{ .name }} was for v1's registry

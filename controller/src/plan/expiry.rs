@@ -1,4 +1,5 @@
-//! Decides when an unused image expires.
+//! Decides when the CachedImage of an unused image expires. The cache nodes then remove the image, in their
+//! `images/gc/expiry.rs`.
 
 use std::time::Duration;
 

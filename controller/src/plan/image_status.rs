@@ -186,7 +186,7 @@ fn findings(image: &Image, state: Option<&ImageState>, status: &CachedImageStatu
 }
 
 fn ready_reason(state: &ImageState) -> (&'static str, String) {
-    let copies = format!("{} of {} copies", state.copies, state.copies_wanted);
+    let copies = format!("{} of {} replicas", state.copies, state.copies_wanted);
     match state.phase() {
         ImagePhase::Unspecified | ImagePhase::Known => ("Synchronizing", "waiting to be pulled".to_owned()),
         ImagePhase::Filling => ("Pulling", "being pulled".to_owned()),

@@ -96,7 +96,7 @@ mod tests {
         let expected = [(60, "CopyingImages"), (660, "CopyingImages"), (1230, "ImagesCopied")];
         assert_eq!(reasons, expected);
         assert!(
-            events[0].2.starts_with("74.2 GiB of copies are missing (1900 blobs)"),
+            events[0].2.starts_with("74.2 GiB of replicas are missing (1900 blobs)"),
             "{}",
             events[0].2
         );

@@ -217,7 +217,7 @@ pub enum Rejected {
         version: u64,
     },
     /// A node has two ordinals, or there are too many ordinals.
-    #[error("the layout names a node twice or has too many slots")]
+    #[error("the layout names a node twice or has too many ordinals")]
     #[n(8)]
     LayoutInvalid,
     /// A field is longer than allowed.

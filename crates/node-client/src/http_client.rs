@@ -113,7 +113,7 @@ impl Default for NodeTransport {
 impl NodeClient {
     /// Creates a client, without opening a connection.
     pub fn new(transport: NodeTransport) -> Self {
-        let connector = Connector::between_parts(transport.tls, transport.connect_timeout);
+        let connector = Connector::between_components(transport.tls, transport.connect_timeout);
         // A node that is too busy for a quick TLS handshake is still alive.
         let ping_connector = connector.with_timeout(transport.silence.ping_deadline);
         Self {

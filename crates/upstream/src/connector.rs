@@ -157,13 +157,13 @@ impl Connector {
 
     /// Creates a connector for requests that any of kuik's own servers may answer. It allows any address, uses no
     /// proxy, and uses `tls`. `timeout` is for DNS, TCP and TLS together.
-    pub fn between_parts(tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Self {
+    pub fn between_components(tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Self {
         Self::to_components(tls, timeout, Some(DNS_TIMEOUT_INTERNAL))
     }
 
     /// Creates a connector for requests that must reach one particular server of kuik. It never tries an old address,
     /// which may belong to another server by now: the certificates of all servers may be valid for the same name.
-    pub fn to_one_part(tls: Arc<ClientConfig>, timeout: Duration) -> Self {
+    pub fn to_one_component(tls: Arc<ClientConfig>, timeout: Duration) -> Self {
         Self::to_components(Some(tls), timeout, None)
     }
 

@@ -1,4 +1,4 @@
-//! Parses requests into domain types, and turns errors into gRPC statuses.
+//! Parses requests into domain types, writes their commands to the log, and turns errors into gRPC statuses.
 
 use daemon::runtime::one_line;
 use meta::{Command, Outcome};

@@ -1,4 +1,6 @@
 //! Decides which images are removed. Pure.
+//!
+//! An image with a CachedImage stays until the controller lets that object expire, in its `plan/expiry.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -67,15 +67,15 @@ pub const HELP: [(&str, &str); 77] = [
     ("kube_image_keeper_node_blobs", "Blobs on this cache node"),
     (
         "kube_image_keeper_node_copies_expected",
-        "Blobs of which this cache node should have a copy",
+        "Blobs of which this cache node should have a replica",
     ),
     (
         "kube_image_keeper_node_copies_missing",
-        "Blobs of which this cache node should have a copy and does not",
+        "Blobs of which this cache node should have a replica and does not",
     ),
     (
         "kube_image_keeper_node_copies_missing_bytes",
-        "Size of the blobs of which this cache node should have a copy and does not",
+        "Size of the blobs of which this cache node should have a replica and does not",
     ),
     (
         "kube_image_keeper_node_degraded_reasons",
@@ -99,15 +99,15 @@ pub const HELP: [(&str, &str); 77] = [
     ),
     (
         "kube_image_keeper_node_evicted_bytes_total",
-        "Size of the copies that this cache node has deleted to make room, since their blobs are in the object store",
+        "Size of the replicas that this cache node has deleted to free space, since their blobs are in the object store",
     ),
     (
         "kube_image_keeper_node_extra_copies_bytes",
-        "Size of the copies that this cache node need not have; it deletes them when its disk is nearly full",
+        "Size of the replicas that this cache node need not have; it deletes them when its disk is nearly full",
     ),
     (
         "kube_image_keeper_node_extra_copies_deleted_bytes_total",
-        "Size of the extra copies that this cache node has deleted, in bytes",
+        "Size of the extra replicas that this cache node has deleted, in bytes",
     ),
     (
         "kube_image_keeper_node_failed_requests_total",
@@ -115,7 +115,7 @@ pub const HELP: [(&str, &str); 77] = [
     ),
     (
         "kube_image_keeper_node_failure_tolerance",
-        "Cache nodes that can still be lost before there is no quorum, or no copy of an image in use",
+        "Cache nodes that can still be lost before there is no quorum, or no replica of an image in use",
     ),
     (
         "kube_image_keeper_node_fills_in_flight",
@@ -173,7 +173,7 @@ pub const HELP: [(&str, &str); 77] = [
     ("kube_image_keeper_node_store_objects", "Blobs in the object store"),
     (
         "kube_image_keeper_node_store_objects_deleted_total",
-        "Objects that this cache node has deleted from the store as garbage",
+        "Objects that this cache node has deleted from the object store as garbage",
     ),
     (
         "kube_image_keeper_node_store_problem",

@@ -18,22 +18,22 @@ const GROWTH: u32 = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct SharedWait {
     since: Instant,
-    repeat_after: Duration,
+    hedge_delay: Duration,
 }
 
 impl SharedWait {
     /// Begins a wait.
     pub fn since(since: Instant) -> Self {
-        let repeat_after = FIRST_HEDGE_DELAY;
-        Self { since, repeat_after }
+        let hedge_delay = FIRST_HEDGE_DELAY;
+        Self { since, hedge_delay }
     }
 
     /// Returns true if a caller that arrives `now` should send a hedged request.
     pub fn take_repeat(&mut self, now: Instant) -> bool {
         let waited = now.saturating_duration_since(self.since);
-        let is_due = waited >= self.repeat_after;
-        while self.repeat_after <= waited {
-            self.repeat_after *= GROWTH;
+        let is_due = waited >= self.hedge_delay;
+        while self.hedge_delay <= waited {
+            self.hedge_delay *= GROWTH;
         }
         is_due
     }

@@ -159,7 +159,10 @@ async fn the_tcp_timeout_is_shorter_than_the_timeout_for_all_steps() {
         fillers.push(filler.unwrap());
     }
     let uri = format!("https://{address}/").parse().unwrap();
-    let error = Connector::between_parts(None, TIMEOUT).call(uri).await.unwrap_err();
+    let error = Connector::between_components(None, TIMEOUT)
+        .call(uri)
+        .await
+        .unwrap_err();
     assert!(matches!(error, ConnectError::Timeout(TCP_TIMEOUT_INTERNAL)), "{error}");
 }
 

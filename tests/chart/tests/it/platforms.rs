@@ -247,6 +247,6 @@ fn service_for_kuiks_own_image_exists_if_a_port_is_set() {
 fn notes_warn_about_more_copies_than_cache_nodes() {
     let chart = charts().next().unwrap();
     let warnings = |copies: u8| chart.clone().set(&format!("registry.copies={copies}")).warnings();
-    assert!(warnings(5).contains("registry.copies: 3 copies are kept"));
+    assert!(warnings(5).contains("registry.copies: 3 replicas of each blob are kept"));
     assert!(!warnings(3).contains("registry.copies") && !warnings(2).contains("registry.copies"));
 }
