@@ -24,9 +24,11 @@ use crate::replicas::repair::{Inventory, ReplicaScans, has_no_node_any};
 const FILE: &str = "new-disk";
 /// How long a node waits to become a voter. A leader of an earlier release never promotes it.
 const VOTE_MAX: Duration = Duration::from_secs(60);
-/// How long a returning node waits for its ordinal: enough for a second request to rejoin, for the controller to record
-/// the new number of nodes, and for the claim.
-const ORDINAL_MAX: Duration = Duration::from_secs(20);
+/// How long a returning node waits for its ordinal. The controller must record the new number of nodes first, and may
+/// just be failing over.
+const ORDINAL_MAX: Duration = Duration::from_secs(60);
+/// The same while the node knows no leader: enough for several requests to rejoin.
+const ORDINAL_MAX_WITHOUT_LEADER: Duration = Duration::from_secs(20);
 /// How long a node waits for the replicated state.
 const STATE_MAX: Duration = Duration::from_secs(30 * 60);
 /// A node stops waiting for its missing replicas if their number does not fall for this long.
@@ -72,6 +74,7 @@ impl CatchUp {
             gate.close(format!("{NEW_DISK}: waiting for the ordinal of this node"));
             // A node that is not wanted, or has no quorum, can only serve its old replicas.
             if !timeout(STATE_MAX, gets_ordinal(metadata, peers)).await.unwrap_or(false) {
+                tracing::warn!("this decommissioned node has no ordinal yet, ready with its old replicas only");
                 return self.remove_marker().await;
             }
         }
@@ -115,7 +118,8 @@ async fn gets_ordinal(metadata: &MetaHandle, peers: &Peers) -> bool {
     let is_receiving = |status: &RaftStatus| status.leader.is_some() && status.behind() > 0;
     let mut waited = Duration::ZERO;
     while is_decommissioned(metadata) || !is_placed(&peers.view()) {
-        if waited >= ORDINAL_MAX {
+        let has_leader = metadata.status().borrow().leader.is_some();
+        if waited >= ORDINAL_MAX || !has_leader && waited >= ORDINAL_MAX_WITHOUT_LEADER {
             return false;
         }
         sleep(POLL_INTERVAL).await;

@@ -1,10 +1,10 @@
 //! Deletes extra replicas when this node's disk is nearly full. A replica is extra if its blob is recorded and the
 //! layout assigns the blob only to other nodes.
 //!
-//! Extra replicas stay while there is free space, since they serve pulls and can replace lost replicas. [`placement`]
-//! decides which replicas are extra, and explains why one replica of each blob always remains. [`own_replicas`] confirms
-//! replicas to other nodes and is the only way to delete an extra replica. [`free_space`] decides when to delete, and
-//! how much. The scan in [`super::repair`] fills the [`list`].
+//! Extra replicas stay while there is free space, since they serve pulls and can replace lost replicas.
+//! [`super::placement`] decides which replicas are extra, and explains why one replica of each blob always remains.
+//! [`own_replicas`] confirms replicas to other nodes and is the only way to delete an extra replica. [`free_space`]
+//! decides when to delete, and how much. The scan in [`super::repair`] fills the [`list`].
 
 mod confirmations;
 mod free_space;

@@ -28,7 +28,7 @@ pub(super) struct DesiredImages {
     concerned: BTreeSet<ImageName>,
     unsettled: BTreeSet<ImageName>,
     /// The images whose status shows the current failure of their source registry.
-    showing_trouble: BTreeSet<ImageName>,
+    showing_failure: BTreeSet<ImageName>,
     /// The last unfinished image that the previous round rechecked.
     cursor: Option<ImageName>,
 }
@@ -52,7 +52,7 @@ pub(super) struct Look {
     /// Whether no work is left, so that the image's status can change only through an input that the observer follows.
     pub(super) is_settled: bool,
     /// Whether the status shows the current failure of the source registry.
-    pub(super) shows_trouble: bool,
+    pub(super) shows_failure: bool,
 }
 
 impl DesiredImages {
@@ -86,7 +86,7 @@ impl DesiredImages {
         for content in &image.last_look.contents {
             self.by_content.remove(&(*content, Arc::clone(&name)));
         }
-        for names in [&mut self.concerned, &mut self.unsettled, &mut self.showing_trouble] {
+        for names in [&mut self.concerned, &mut self.unsettled, &mut self.showing_failure] {
             names.remove(&name);
         }
         Some(image)
@@ -172,8 +172,8 @@ impl DesiredImages {
 
     /// Marks the images that show a failure of their source registry for a recheck, if `has_changed` is true for their
     /// repository.
-    pub(super) fn concern_showing_trouble(&mut self, has_changed: impl Fn(&Repository) -> bool) {
-        let showing = self.showing_trouble.iter();
+    pub(super) fn concern_showing_failure(&mut self, has_changed: impl Fn(&Repository) -> bool) {
+        let showing = self.showing_failure.iter();
         let changed = showing.filter(|name| {
             let image = self.images.get(*name);
             image.is_some_and(|image| has_changed(&image.reference.repository))
@@ -217,7 +217,7 @@ impl DesiredImages {
         self.by_content.extend(new.map(|content| (*content, Arc::clone(name))));
         for (names, is_member) in [
             (&mut self.unsettled, !look.is_settled),
-            (&mut self.showing_trouble, look.shows_trouble),
+            (&mut self.showing_failure, look.shows_failure),
         ] {
             match is_member {
                 true => names.insert(Arc::clone(name)),

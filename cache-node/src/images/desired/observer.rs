@@ -252,7 +252,7 @@ impl Observer {
             blobs: blobs.iter().map(|blob| blob.digest.clone()).collect(),
             is_own,
             is_settled: is_cached && !is_outdated && !has_work,
-            shows_trouble: status.stale && record.error.is_none(),
+            shows_failure: status.stale && record.error.is_none(),
         };
         Ok((look, blobs, status))
     }

@@ -22,12 +22,12 @@ pub(super) struct StatusInputs {
     pub(super) configured_hosts: BTreeSet<SourceHost>,
     /// The nodes that are up and so can own image names, each with whether it is being decommissioned.
     pub(super) nodes: BTreeMap<Ordinal, bool>,
-    pub(super) troubles: Troubles,
+    pub(super) failures: SourceFailures,
 }
 
 /// The current failures of source registries and their repositories.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Troubles {
+pub(super) struct SourceFailures {
     registries: BTreeMap<SourceHost, Arc<str>>,
     repositories: BTreeMap<(SourceHost, RepositoryName), Arc<str>>,
 }
@@ -43,7 +43,7 @@ impl StatusInputs {
             copies_wanted: nodes.copies(),
             configured_hosts: sources.configured_hosts(),
             nodes: up.map(|ordinal| (ordinal, nodes.is_leaving(ordinal))).collect(),
-            troubles: Troubles::new(sources.failures()),
+            failures: SourceFailures::new(sources.failures()),
         })
     }
 
@@ -60,17 +60,17 @@ impl StatusInputs {
         if self.nodes != before.nodes {
             images.concern_changed_owners(is_own);
         }
-        if self.troubles != before.troubles {
-            images.concern_showing_trouble(|repository| self.troubles.of(repository) != before.troubles.of(repository));
+        if self.failures != before.failures {
+            images.concern_showing_failure(|repository| self.failures.of(repository) != before.failures.of(repository));
         }
     }
 }
 
-impl Troubles {
-    fn new(troubles: Vec<Failure>) -> Self {
+impl SourceFailures {
+    fn new(failures: Vec<Failure>) -> Self {
         let mut current = Self::default();
         let (registries, repositories): (Vec<Failure>, Vec<Failure>) =
-            troubles.into_iter().partition(|trouble| trouble.name.is_none());
+            failures.into_iter().partition(|failure| failure.name.is_none());
         let ages: BTreeMap<SourceHost, Duration> = registries
             .iter()
             .map(|trouble| (trouble.host.clone(), trouble.ago))
@@ -79,7 +79,7 @@ impl Troubles {
             host, name, cause, ago, ..
         } in repositories
         {
-            // The most recent failure wins, as in [`RegistryClient::trouble`].
+            // The most recent failure wins, as in [`RegistryClient::last_failure`].
             if let Some(name) = name
                 && ages.get(&host).is_none_or(|of_registry| ago <= *of_registry)
             {
@@ -124,7 +124,7 @@ mod tests {
             let look = Look {
                 is_own: &*name == own,
                 is_settled: true,
-                shows_trouble: name.starts_with("b."),
+                shows_failure: name.starts_with("b."),
                 ..Look::default()
             };
             images.note(&name, look);
@@ -143,7 +143,7 @@ mod tests {
         images.next_round().iter().map(ToString::to_string).collect()
     }
 
-    fn met(name: Option<&str>, cause: &str, ago: u64) -> Failure {
+    fn failure(name: Option<&str>, cause: &str, ago: u64) -> Failure {
         Failure {
             host: "b.test".parse().unwrap(),
             name: name.map(|name| name.parse().unwrap()),
@@ -163,17 +163,21 @@ mod tests {
         let hosts = |now: &mut StatusInputs| now.configured_hosts = ["c.test".parse().unwrap()].into();
         assert_eq!(concerned(hosts), all);
         assert_eq!(concerned(|now| now.nodes = [(1, false)].into()), all[..2]);
-        let registry = |now: &mut StatusInputs| now.troubles = Troubles::new(vec![met(None, "refused", 1)]);
+        let registry = |now: &mut StatusInputs| now.failures = SourceFailures::new(vec![failure(None, "refused", 1)]);
         assert_eq!(concerned(registry), all[1..]);
-        let repository = |now: &mut StatusInputs| now.troubles = Troubles::new(vec![met(Some("app"), "denied", 1)]);
+        let repository =
+            |now: &mut StatusInputs| now.failures = SourceFailures::new(vec![failure(Some("app"), "denied", 1)]);
         assert_eq!(concerned(repository), all[1..2]);
     }
 
     #[test]
     fn last_failure_of_a_registry_or_its_repository_counts() {
         let cause = |of_repository| {
-            let troubles = Troubles::new(vec![met(None, "refused", 5), met(Some("app"), "denied", of_repository)]);
-            troubles.of(&"b.test/app".parse().unwrap()).unwrap().to_string()
+            let failures = SourceFailures::new(vec![
+                failure(None, "refused", 5),
+                failure(Some("app"), "denied", of_repository),
+            ]);
+            failures.of(&"b.test/app".parse().unwrap()).unwrap().to_string()
         };
         assert_eq!([cause(1), cause(9)], ["denied", "refused"]);
     }
