@@ -34,6 +34,9 @@ const MEMORY_MANIFESTS_MAX: NonZeroUsize = NonZeroUsize::new(512).expect("512 is
 const MEMORY_MANIFEST_BYTES_MAX: usize = 64 << 10;
 /// How often a manifest that is served from memory is looked up in the state. It may not be recorded yet, or not any more.
 const RECORD_CHECK_EVERY: Duration = Duration::from_secs(10);
+/// The same if the state has changed since the last lookup. A GC run may have deleted the manifest, and this pull may be
+/// the only one that would cache it again.
+const RECORD_CHECK_AFTER_CHANGES: Duration = Duration::from_millis(100);
 
 /// A manifest, and where this request found it.
 #[derive(Debug, Clone)]
@@ -45,16 +48,20 @@ pub(crate) struct FoundManifest {
 /// A manifest in memory.
 struct MemoryManifest {
     raw: RawManifest,
-    /// When it was last looked up in the replicated state.
-    checked_at: Instant,
+    /// When it was last looked up in the replicated state, and the applied log index at that time.
+    checked: (Instant, u64),
 }
 
 impl MemoryManifest {
     /// Whether the caller should look the manifest up in the state now.
-    fn take_due_check(&mut self, now: Instant) -> bool {
-        let is_due = now.duration_since(self.checked_at) >= RECORD_CHECK_EVERY;
+    fn take_due_check(&mut self, now: Instant, applied: u64) -> bool {
+        let interval = match applied == self.checked.1 {
+            true => RECORD_CHECK_EVERY,
+            false => RECORD_CHECK_AFTER_CHANGES,
+        };
+        let is_due = now.duration_since(self.checked.0) >= interval;
         if is_due {
-            self.checked_at = now;
+            self.checked = (now, applied);
         }
         is_due
     }
@@ -177,10 +184,11 @@ impl Manifests {
         source_error: Option<&PullError>,
     ) -> Result<Option<RawManifest>, PullError> {
         let key = (repository.clone(), digest.clone());
+        let applied = *self.metadata.applied().borrow();
         let cached = self
             .lock_memory()
             .get_mut(&key)
-            .map(|cached| (cached.raw.clone(), cached.take_due_check(Instant::now())));
+            .map(|cached| (cached.raw.clone(), cached.take_due_check(Instant::now(), applied)));
         if let Some((raw, is_check_due)) = cached {
             if is_check_due {
                 self.ensure_recorded(repository, &raw).await?;
@@ -332,7 +340,7 @@ impl Manifests {
         if raw.bytes().len() <= MEMORY_MANIFEST_BYTES_MAX {
             let cached = MemoryManifest {
                 raw: raw.clone(),
-                checked_at: Instant::now(),
+                checked: (Instant::now(), *self.metadata.applied().borrow()),
             };
             self.lock_memory()
                 .put((repository.clone(), raw.digest().clone()), cached);

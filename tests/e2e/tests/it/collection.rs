@@ -257,6 +257,20 @@ fn removed_tag_can_be_pulled_again_by_a_client_that_has_seen_it() {
 }
 
 #[test]
+fn index_that_is_pulled_right_after_its_deletion_is_cached_again() {
+    let world = World::start(Cluster::builder().nodes(1).short_timers());
+    let image = world.pull_new(make("team/app").random_layer(1000, 1).index().build());
+    world.cluster.wait_complete(&name(&image)).unwrap();
+    // The node now has the manifest of the platform in memory, and has just found it in the state.
+    world.pull(&image);
+    world.change("remove", &[&image]);
+    world.change("gc", &[]);
+    world.wait_removed(&image);
+    world.pull(&image);
+    world.cluster.wait_complete(&name(&image)).unwrap();
+}
+
+#[test]
 #[ignore = "long: 70 s"]
 fn image_that_is_pulled_all_the_time_outlives_a_short_expiry() {
     let cluster = Cluster::builder()
