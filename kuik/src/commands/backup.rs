@@ -71,7 +71,7 @@ async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64
     let written = node_command::run(cluster, node, &backup_command_line(), (Stdio::null(), output.into())).await;
     let verified = written.and_then(|()| verify(&unfinished).map_err(Failure::failed));
     let published = verified.and_then(|summary| {
-        keep_if_of_another_cluster(file, &summary)?;
+        keep_unless_own_backup(file, &summary)?;
         let renamed = fs::rename(&unfinished, file).map_err(|source| failed("write", file, source));
         renamed.map(|()| summary.n_records).map_err(Failure::failed)
     });
@@ -81,17 +81,22 @@ async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64
     })
 }
 
-/// Renames an existing backup if it is of another cluster than `new`. After the loss of all disks, that backup is all
-/// that is left of the old state.
-fn keep_if_of_another_cluster(file: &Path, new: &Summary) -> Result<(), Failure> {
+/// Renames an existing file unless it is a backup of the same cluster as `new`. After the loss of all disks, the backup
+/// of the old cluster is all that is left of its state.
+fn keep_unless_own_backup(file: &Path, new: &Summary) -> Result<(), Failure> {
     let id = |summary: &Summary| summary.cluster.as_ref().map(|cluster| cluster.cluster_id);
-    let old = File::open(file).map(|file| snapshot::summarize(&mut BufReader::new(file)));
-    if !matches!(old, Ok(Ok(old)) if id(&old) != id(new)) {
+    // An empty file is a placeholder, as from `mktemp`.
+    if !fs::metadata(file).is_ok_and(|old| old.is_file() && old.len() > 0) {
         return Ok(());
     }
+    let what = match File::open(file).map(|file| snapshot::summarize(&mut BufReader::new(file))) {
+        Ok(Ok(old)) if id(&old) == id(new) => return Ok(()),
+        Ok(Ok(_)) => "the earlier backup, which is of another cluster",
+        _ => "the earlier file, which is not a valid backup",
+    };
     let kept = unused_name(file);
     fs::rename(file, &kept).map_err(|source| Failure::failed(failed("write", &kept, source)))?;
-    let text = format!("{}: the earlier backup, which is of another cluster\n", kept.display());
+    let text = format!("{}: {what}\n", kept.display());
     console::print(&text).map_err(Failure::failed)
 }
 

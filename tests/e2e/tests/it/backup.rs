@@ -194,6 +194,10 @@ fn backup_of_an_empty_cluster_keeps_the_backup_of_the_lost_one() {
         2,
         "its own backup is replaced"
     );
+    std::fs::write(directory.path().join("kuik.backup"), "notes").unwrap();
+    back_up(&cluster, &directory);
+    let kept = std::fs::read_to_string(directory.path().join("kuik.backup.replaced-2"));
+    assert_eq!(kept.unwrap(), "notes");
 }
 
 #[test]
