@@ -35,7 +35,7 @@ pub enum LeaderRequestError {
     Refused(String),
     /// There is no leader, or it did not respond.
     #[error(
-        "no leader ({}): the cluster needs a quorum, so start the stopped nodes and try again",
+        "no leader ({}): the cluster needs a quorum, so check kuik status and try again",
         .0.as_deref().unwrap_or("no node is configured")
     )]
     NoLeader(Option<String>),

@@ -72,7 +72,9 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
             _ if is_kept => "stays, since it is pinned or used by the cluster; kuik unpin ends a pin",
             Change::Unpin if is_unknown => "was not pinned; kuik images shows pinned tags as desired",
             _ if is_unknown => "is not cached",
-            Change::Pin => "is pinned, and fetched in the background if it exists; kuik warm waits for that",
+            Change::Pin => {
+                "is pinned, and fetched in the background if it exists; to wait until it is cached, run kuik warm"
+            }
             Change::Unpin => "is not pinned any more",
             Change::Remove => {
                 "is removed after the grace period (an hour by default), unless this name is pulled before then; \

@@ -40,7 +40,7 @@ pub(super) enum RecoverError {
     #[error("node {0} did not confirm the recovery, but may still run it: check with kuik status ({1})")]
     Unconfirmed(String, String),
     /// The disks that were declared lost differ from the disks that are lost now.
-    #[error("the lost disks are now those of {}, not of {}: check them again", nodes(.found), nodes(.declared))]
+    #[error("the disks of {} are lost, not those of {}: check them again", nodes(.found), nodes(.declared))]
     Changed {
         /// The nodes that were declared lost.
         declared: Vec<String>,
@@ -233,7 +233,7 @@ impl fmt::Display for Plan {
             let disk = match node.disk() {
                 DiskState::Present if node.last_log.is_none() => "has an empty disk",
                 DiskState::Present => "has its disk",
-                DiskState::Replaced => "lost its disk, has another one",
+                DiskState::Replaced => "lost its disk, runs with a new disk",
                 DiskState::Unknown | DiskState::Unspecified => "does not respond",
             };
             let log = node.last_log.as_ref();
@@ -253,7 +253,7 @@ impl fmt::Display for Plan {
         match silent.is_empty() {
             true => writeln!(
                 f,
-                "It does so automatically after five minutes, in which a lost disk may return."
+                "The cluster recovers automatically after five minutes, in which a lost disk may return."
             )?,
             false => writeln!(
                 f,

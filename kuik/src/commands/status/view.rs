@@ -20,7 +20,7 @@ impl fmt::Display for ClusterStatus {
         };
         writeln!(f, "cluster {cluster}, leader {leader}{quorum}{}", self.losses_text())?;
         if !self.quorum {
-            writeln!(f, "quorum        start the stopped nodes; {RECOVER_ADVICE}")?;
+            writeln!(f, "quorum        start any stopped nodes; {RECOVER_ADVICE}")?;
         }
         let desired = self.desired_images;
         let images = if desired == 1 { "image" } else { "images" };
