@@ -13,7 +13,7 @@
 //!   out of date if a replica node has crashed since.
 //!
 //! This requires that a node checks the layout and confirms or deletes a replica in one atomic step: see
-//! [`super::extra::own_replicas`]. The tests try all orders of the steps.
+//! [`OwnReplicas`](super::extra::OwnReplicas). The tests try all orders of the steps.
 
 #[cfg(test)]
 pub(crate) mod tests;
