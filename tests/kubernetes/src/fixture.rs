@@ -12,7 +12,7 @@ use crate::access::{Access, KUBECONFIG_VARIABLE};
 use crate::cluster::Cluster;
 use crate::handover::Handover;
 use crate::infrastructure::{Infrastructure, Source};
-use crate::installer::Installer;
+use crate::installer::{Installer, wait_until_cache_nodes_stop};
 use crate::kuik::{Kuik, delete_volumes};
 use crate::report;
 
@@ -124,6 +124,8 @@ impl Fixture {
     pub fn remove_kuik(&mut self) {
         self.forget_kuik();
         self.must(Installer::Helm3.uninstall(self.cluster(), self.image(), &[]));
+        // A pod that is still stopping would delay its successor in the next installation.
+        self.must(wait_until_cache_nodes_stop(self.cluster()));
         self.must(delete_volumes(self.cluster()));
     }
 

@@ -62,15 +62,7 @@ impl Installer {
         if self == Self::PlainYaml {
             cluster.delete_manifests(&rendered(cluster, image, values)?)?;
             // Kubernetes puts off the deletion of a namespace by half the grace period of any pod that is still in it.
-            wait::until(DELETE_DEADLINE, "the cache nodes to stop", || {
-                let pods = [
-                    "pods",
-                    "--namespace",
-                    NAMESPACE,
-                    "--selector=app.kubernetes.io/component=registry",
-                ];
-                Ok(cluster.list(&pods)?.is_empty().then_some(()))
-            })?;
+            wait_until_cache_nodes_stop(cluster)?;
         } else {
             let command = ["uninstall", RELEASE, "--ignore-not-found", "--namespace", NAMESPACE];
             let wait = ["--wait", "--timeout", "100s"];
@@ -138,4 +130,14 @@ fn rendered(cluster: &Cluster, image: &str, values: &[&str]) -> Result<String> {
     let chart = ChartArguments::of(&checkout().join(CHART), image)?;
     let version = cluster.version()?;
     cluster.helm(&chart.after(&["template", "--kube-version", &version], values))
+}
+
+/// Waits until the pods of the cache nodes are gone, which Helm does not wait for.
+pub(crate) fn wait_until_cache_nodes_stop(cluster: &Cluster) -> Result<()> {
+    let selector = "--selector=app.kubernetes.io/component=registry";
+    wait::until(2 * DELETE_DEADLINE, "the cache nodes to stop", || {
+        let pods = cluster.list(&["pods", "--namespace", NAMESPACE, selector])?;
+        Ok(pods.is_empty().then_some(()))
+    })?;
+    Ok(())
 }
