@@ -166,8 +166,9 @@ impl Tls {
                         last_error = one_line(&error);
                         tracing::warn!(error = last_error, "{} not loaded, retrying", Files::NAME);
                     }
-                    Ok(Err(_)) | Err(_) => tokio::time::sleep(FIRST_LOAD_INTERVAL).await,
+                    Ok(Err(_)) | Err(_) => {}
                 }
+                tokio::time::sleep(FIRST_LOAD_INTERVAL).await;
             }
         };
         let stop = tasks.stop_token();
