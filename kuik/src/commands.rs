@@ -5,6 +5,7 @@
 
 mod backup;
 mod blobs;
+mod completions;
 mod explain;
 mod images;
 mod pin_and_remove;
@@ -14,7 +15,7 @@ mod up;
 mod warm;
 
 use admin_commands::{AdminCommand, Restore};
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 
@@ -52,6 +53,11 @@ pub(crate) enum Command {
     Backup(backup::BackupArguments),
     /// Add the images of a backup to a running cluster
     Restore(Restore<backup::BackupArguments>),
+    /// Print a completion script for a shell
+    Completions(completions::CompletionsArguments),
+    /// Write the man pages
+    #[command(hide = true)]
+    Man(completions::ManArguments),
     /// Serve the sample images of `kuik up --demo`
     #[command(hide = true)]
     DemoSource(up::args::DemoSourceArguments),
@@ -74,6 +80,8 @@ impl Command {
             Self::Blobs(command) => blobs::run(command).await,
             Self::Backup(arguments) => backup::backup(arguments).await,
             Self::Restore(arguments) => backup::restore(arguments).await,
+            Self::Completions(arguments) => completions::print(&arguments, Arguments::command()),
+            Self::Man(arguments) => completions::write_man_pages(&arguments, Arguments::command()),
             Self::DemoSource(arguments) => demo::serve(arguments.listen, arguments.exit_with_stdin).await,
         }
     }
@@ -81,8 +89,6 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     fn error_of(arguments: &[&str]) -> String {
