@@ -3,14 +3,15 @@
 //! | request | document |
 //! |---|---|
 //! | `GET /status` | [`NodeStatus`] |
-//! | `GET /images` | [`ImagesReport`] |
+//! | `GET /images?limit=N&after=IMAGE` | [`ImagesReport`]; earlier releases ignore the parameters |
+//! | `GET /removals` | a list of [`RemovedImage`] |
 //! | `GET /explain?image=IMAGE` | [`ExplainReport`]; 404 if the node does not know the image |
 //! | `GET /missing?image=IMAGE` | [`MissingReport`]; 404 unless the node knows why the image is missing |
 //!
 //! An absent field and `null` mean the same: unknown. Unknown fields are ignored, so that `kuik` can read reports of
 //! newer nodes. Digests, hosts and names are plain text, because they are only displayed.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod images;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,7 @@ pub use crate::object_store::BlobCount;
 use crate::object_store::ObjectStoreStatus;
 use crate::shortage::Shortage;
 use crate::worker::WorkerStatus;
+pub use images::{BlobHeld, ExplainReport, Image, ImagesReport, ManifestHeld, MissingReport, Removal, RemovedImage};
 
 /// The status of a node, and its view of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,163 +266,6 @@ pub struct DiskSpace {
     pub free_bytes: u64,
     /// Size of the volume in bytes.
     pub total_bytes: u64,
-}
-
-/// The images that a node can serve.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImagesReport {
-    /// Epoch of the cluster in the node's state, as in [`NodeStatus::epoch`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub epoch: Option<u64>,
-    /// Index of the last log entry that the node has applied. Of several reports, the newest is the report with the
-    /// highest index in the latest epoch.
-    pub applied_index: u64,
-    /// The tagged images, in order of repository and tag.
-    pub images: Vec<Image>,
-    /// The images that were pulled by digest, in no particular order. Their `tag` is empty.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub by_digest: Vec<Image>,
-    /// Whether the node has more images than this report lists.
-    #[serde(default)]
-    pub truncated: bool,
-    /// Desired images that cannot be fetched, and why. Empty where private images are protected.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub failed: BTreeMap<String, String>,
-    /// Some of the images with a blob that the node has found missing or corrupt in the object store, by [`Image::name`].
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub damaged: BTreeSet<String>,
-}
-
-/// A tag and the image that is served for it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Image {
-    /// Repository with its host: `docker.io/library/nginx`.
-    pub repository: String,
-    /// The tag, without the repository.
-    pub tag: String,
-    /// Digest of the manifest or index that is served for the tag.
-    pub digest: String,
-    /// Whether every requested blob is cached, according to the metadata.
-    pub complete: bool,
-    /// Total size of the image's known blobs.
-    pub size_bytes: u64,
-    /// Platforms whose blobs are cached, such as `linux/amd64`.
-    pub platforms: Vec<String>,
-    /// Whether the source failed to confirm the tag at the last check.
-    pub stale: bool,
-    /// Whether the image should stay cached. It is downloaded before the first pull, and again if parts are lost.
-    #[serde(default)]
-    pub desired: bool,
-    /// Whether only namespaces with a grant for the repository may use the image.
-    #[serde(default)]
-    pub private: bool,
-    /// Whether the image was removed, and only stays until its grace period ends.
-    #[serde(default)]
-    pub removed: bool,
-}
-
-impl Image {
-    /// Returns the repository with the tag, or else with the digest.
-    pub fn name(&self) -> String {
-        match self.tag.as_str() {
-            "" => format!("{}@{}", self.repository, self.digest),
-            tag => format!("{}:{tag}", self.repository),
-        }
-    }
-}
-
-/// The reasons that a node knows why an image is missing. At least one field is set.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MissingReport {
-    /// When the source last reported to the node that it has no such image, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub missing_at_ms: Option<u64>,
-    /// Why the node has passed the image's manifest on without caching it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub not_stored: Option<String>,
-    /// When and why the image was last removed from the cache.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub removal: Option<Removal>,
-}
-
-/// The removal of an image from the cache.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removal {
-    /// In milliseconds since 1970.
-    pub at_ms: u64,
-    /// `expired`, `removed` by name, or `evicted` to reclaim space.
-    pub reason: String,
-}
-
-/// One node's metadata about an image, and the parts that are really on its disk.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExplainReport {
-    /// The complete image reference, such as `docker.io/library/nginx:latest`.
-    pub image: String,
-    /// Index of the last log entry that the node has applied.
-    pub applied_index: u64,
-    /// Digest of the manifest or index that this node serves for the image.
-    pub digest: Option<String>,
-    /// When the source last reported the tag's digest to this node or to the cluster, in milliseconds since 1970;
-    /// `None` if the image is named by digest.
-    pub checked_at_ms: Option<u64>,
-    /// The digest that the source reported then, if it differs from `digest` because that image is not complete here
-    /// yet.
-    #[serde(default)]
-    pub source_digest: Option<String>,
-    /// Whether the source failed to confirm the tag at the last check.
-    #[serde(default)]
-    pub stale: bool,
-    /// Whether the image should stay cached. It is downloaded before the first pull, and again if parts are lost.
-    #[serde(default)]
-    pub desired: bool,
-    /// Whether only namespaces with a grant for the repository may use the image.
-    #[serde(default)]
-    pub private: bool,
-    /// The manifest itself, or the index followed by its known children.
-    pub manifests: Vec<ManifestHeld>,
-}
-
-/// One node's knowledge of a manifest or index.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ManifestHeld {
-    /// Digest of the manifest or index.
-    pub digest: String,
-    /// Media type of the manifest.
-    pub media_type: String,
-    /// Platform of the manifest, such as `linux/arm64/v8`; `None` for an index, and if the platform is unknown.
-    pub platform: Option<String>,
-    /// Whether it is an index, which lists other manifests instead of blobs.
-    #[serde(default)]
-    pub is_index: bool,
-    /// Whether this node has the manifest's bytes. `false` for a child of an index that nobody has requested.
-    pub here: bool,
-    /// Configuration and layers; empty for an index, and for a manifest that is not on this node.
-    pub blobs: Vec<BlobHeld>,
-}
-
-/// One node's replica of a blob.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BlobHeld {
-    /// Digest of the blob.
-    pub digest: String,
-    /// Size of the blob in bytes, according to the manifest.
-    pub size_bytes: u64,
-    /// Whether the file is on this node's disk. The node checks that for each report.
-    pub here: bool,
-    /// Whether the object store has the blob. Always false on a node that is not configured with the object store.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub in_store: bool,
-    /// Whether this node has found its object missing or corrupt.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_object_bad: bool,
-    /// The source from which this node downloaded the blob: `upstream`, `store` or `node-N`.
-    pub source: Option<String>,
-    /// When this node downloaded the blob, in milliseconds since 1970.
-    pub fetched_at_ms: Option<u64>,
-    /// The reason why the blob is on this node or not: "replica 2 of 3", "placed on node-0 and node-2", "fill in
-    /// progress".
-    pub reason: Option<String>,
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
                 "stays, since a tag has it, perhaps as an earlier version, or it is pinned: remove the tag, or unpin it"
             }
             _ if is_kept => "stays, since it is pinned or used by the cluster; kuik unpin ends a pin",
-            Change::Unpin if is_unknown => "was not pinned; kuik images shows pinned tags as desired",
+            Change::Unpin if is_unknown => "was not pinned; kuik images --only pinned lists the pinned images",
             _ if is_unknown => "is not cached",
             Change::Pin => {
                 "is pinned, and fetched in the background if it exists; to wait until it is cached, run kuik warm"

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use daemon::admin::AdminError;
 use meta::{Visibility, view};
 use oci::{ImageReference, Repository};
-use proto::report::{ExplainReport, Image, ImagesReport, MissingReport, NodeStatus};
+use proto::report::{ExplainReport, ImagesReport, MissingReport, NodeStatus, RemovedImage};
 use raft::MetaHandle;
 
 use crate::access::read_access::ReadAccess;
-use crate::api::reports::{Reports, unknown};
+use crate::api::reports::{Page, Reports, unknown};
 
 /// Replaces the name of a private repository.
 const HIDDEN: &str = "(private)";
@@ -70,17 +70,17 @@ impl RedactedReports {
     ///
     /// # Errors
     /// The same errors as the unredacted report.
-    pub(crate) fn images(&self) -> Result<ImagesReport, AdminError> {
-        let mut report = self.reports.images()?;
-        if self.read_access.is_enforced() {
-            report.images.retain(|image| !image.private);
-            report.by_digest.retain(|image| !image.private);
-            // It is not known yet whether the failed images are private.
-            report.failed.clear();
-            let public = report.images.iter().chain(&report.by_digest).map(Image::name);
-            report.damaged = public.filter(|name| report.damaged.contains(name)).collect();
-        }
-        Ok(report)
+    pub(crate) async fn images(&self, page: Page) -> Result<ImagesReport, AdminError> {
+        self.reports.images(page, self.read_access.is_enforced()).await
+    }
+
+    /// Returns [`Reports::removals`]. Where access is enforced, it lists only repositories that are known to be public.
+    ///
+    /// # Errors
+    /// The same errors as the unredacted report.
+    pub(crate) fn removals(&self) -> Result<Vec<RemovedImage>, AdminError> {
+        let is_listed = |repository: &Repository| !self.read_access.is_enforced() || self.is_public(repository);
+        self.reports.removals(is_listed)
     }
 
     /// Returns [`Reports::explain`].
@@ -104,13 +104,17 @@ impl RedactedReports {
         let Some(reference) = reference.filter(|_| self.read_access.is_enforced()) else {
             return self.reports.missing(image);
         };
-        let visibility = view::visibility(&self.metadata.local(), &reference.repository);
         let report = MissingReport {
             missing_at_ms: None,
             ..self.reports.missing(image)?
         };
-        let is_told = matches!(visibility, Ok(Some(Visibility::Public { .. }))) && report != MissingReport::default();
+        let is_told = self.is_public(&reference.repository) && report != MissingReport::default();
         is_told.then_some(report).ok_or_else(|| unknown(&reference))
+    }
+
+    fn is_public(&self, repository: &Repository) -> bool {
+        let visibility = view::visibility(&self.metadata.local(), repository);
+        matches!(visibility, Ok(Some(Visibility::Public { .. })))
     }
 
     /// Whether the report may describe this image. A digest is visible only in a repository that may serve it.

@@ -11,6 +11,7 @@ mod shortage;
 
 pub(crate) use degraded::Problem;
 pub(crate) use explain::unknown;
+pub(crate) use images::Page;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -147,7 +148,7 @@ impl Reports {
             learners: raft.learners.iter().map(|id| id.get()).collect(),
             blobs: inventory.blobs,
             copies: inventory.copies,
-            copies_per_blob: u32::try_from(self.parts.peers.view().copies()).ok(),
+            copies_per_blob: self.replicas_per_blob(),
             extra_copies: Some(inventory.extra_copies),
             is_counting: inventory.is_outdated,
             desired_images: view::wanted(&self.parts.metadata.local()).map_or(0, |wanted| wanted.n_desired),
@@ -248,6 +249,10 @@ impl Reports {
     /// every few seconds.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         self.shortage.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn replicas_per_blob(&self) -> Option<u32> {
+        u32::try_from(self.parts.peers.view().copies()).ok()
     }
 
     fn warnings(&self) -> Vec<String> {

@@ -29,6 +29,7 @@ use crate::access::role::role_of;
 use crate::api::Caller;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::Registry;
+use crate::api::reports::Page;
 use crate::api::{ControlApi, PeerApi};
 use crate::config::Listen;
 
@@ -80,15 +81,19 @@ pub(super) fn start_admin(
         member: member.clone(),
         readiness: readiness.clone(),
     };
-    let [status, images, explain, missing] = std::array::from_fn(|_| report.clone());
+    let [status, images, removals, explain, missing] = std::array::from_fn(|_| report.clone());
     Admin::new(readiness.clone(), metrics)
         .json("/status", move |_| {
             let reports = status.reports();
             async move { Ok(reports?.status().await) }
         })
-        .json("/images", move |_| {
+        .json("/images", move |parameters| {
             let reports = images.reports();
-            async move { reports?.images() }
+            async move { reports?.images(Page::parse(&parameters)?).await }
+        })
+        .json("/removals", move |_| {
+            let reports = removals.reports();
+            async move { reports?.removals() }
         })
         .json("/explain", move |parameters| {
             let reports = explain.reports();

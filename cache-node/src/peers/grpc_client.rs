@@ -75,13 +75,23 @@ impl Peers {
 
     /// Queries which blobs a node has. The results are in the order of the digests.
     pub(crate) async fn have_blobs(&self, ordinal: Ordinal, digests: &[Digest]) -> Result<Vec<bool>, PeerError> {
-        Ok(self.held(ordinal, digests, None).await?.held)
+        Ok(self.held(ordinal, digests, HeldRequest::default()).await?.held)
+    }
+
+    /// Does the same as [`have_blobs`](Self::have_blobs) for a report: the node does not touch its disk, so it misses
+    /// damage that it has not noticed yet.
+    pub(crate) async fn list_blobs(&self, ordinal: Ordinal, digests: &[Digest]) -> Result<Vec<bool>, PeerError> {
+        let options = HeldRequest {
+            from_index: true,
+            ..HeldRequest::default()
+        };
+        Ok(self.held(ordinal, digests, options).await?.held)
     }
 
     /// Queries a token that changes whenever a replica on the node may be gone. `None` from earlier versions, and while
     /// the node's disk does not respond.
     pub(crate) async fn copies_token(&self, ordinal: Ordinal) -> Result<Option<u64>, PeerError> {
-        Ok(self.held(ordinal, &[], None).await?.copies_token)
+        Ok(self.held(ordinal, &[], HeldRequest::default()).await?.copies_token)
     }
 
     /// Queries which blobs a node has, provided that it has applied the layout `applied`; otherwise it reports no
@@ -92,19 +102,18 @@ impl Peers {
         digests: &[Digest],
         applied: LayoutVersion,
     ) -> Result<Vec<bool>, PeerError> {
-        Ok(self.held(ordinal, digests, Some(applied)).await?.held)
+        let options = HeldRequest {
+            applied: Some(applied),
+            ..HeldRequest::default()
+        };
+        Ok(self.held(ordinal, digests, options).await?.held)
     }
 
-    async fn held(
-        &self,
-        ordinal: Ordinal,
-        digests: &[Digest],
-        applied: Option<LayoutVersion>,
-    ) -> Result<HeldReply, PeerError> {
+    async fn held(&self, ordinal: Ordinal, digests: &[Digest], options: HeldRequest) -> Result<HeldReply, PeerError> {
         let mut client = self.grpc(ordinal)?;
         let request = HeldRequest {
             digests: digests.iter().map(Digest::to_string).collect(),
-            applied,
+            ..options
         };
         let reply = client.held(Request::new(request)).await;
         let reply = reply.map_err(|status| failed(ordinal, status))?.into_inner();

@@ -30,7 +30,7 @@ pub use objects::{
 };
 pub use usage::{
     DigestImageCursor, DigestImages, Keeper, collection, images_of_blob, is_attached, is_blob_named, is_lone_blob,
-    keepers, keepers_of_blob, last_collection, last_removal, list_digest_images, repositories_of_blob, usage,
+    keepers, keepers_of_blob, last_collection, last_removal, list_digest_images, removals, repositories_of_blob, usage,
 };
 pub(crate) use usage::{can_be_image, uses_in};
 
@@ -52,6 +52,13 @@ pub struct Image {
 pub struct ImageCursor {
     repository: RepositoryId,
     tag: Tag,
+}
+
+impl ImageCursor {
+    /// Returns the position of a tag, whether or not it exists.
+    pub fn at(repository: RepositoryId, tag: Tag) -> Self {
+        Self { repository, tag }
+    }
 }
 
 /// Returns the cluster's identity and counters; `None` before the cluster is created.

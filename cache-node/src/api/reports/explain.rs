@@ -1,12 +1,13 @@
-//! `/explain` and `/missing`: whether this node has one image, and why not.
+//! `/explain`, `/missing` and `/removals`: whether this node has an image, and why not.
 
 use daemon::admin::AdminError;
 use daemon::runtime::one_line;
 use futures::future::join_all;
 use meta::{ChildReference, ManifestRecord, Read, TagRecord, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
-use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport, Removal};
+use proto::report::{BlobHeld, ExplainReport, ManifestHeld, MissingReport, Removal, RemovedImage};
 
+use super::images::used_at_ms;
 use super::{Reports, is_private, platform, unreadable};
 use crate::blob_store::Space;
 use crate::sources::last_answers::LastAnswer;
@@ -47,15 +48,26 @@ impl Reports {
         let not_stored = self.parts.manifests.why_not_stored(&reference);
         let removal = view::last_removal(&self.parts.metadata.local(), &canonical(&reference)).map_err(unreadable)?;
         let report = MissingReport {
-            removal: removal.map(|removal| Removal {
-                at_ms: removal.at_ms,
-                reason: removal.reason.name().to_owned(),
-            }),
+            removal: removal.as_ref().map(report_of_removal),
             missing_at_ms: tag.and_then(|tag| self.parts.sources.missing_at_ms(&reference.repository, tag)),
             not_stored: not_stored.map(|why| why.to_string()),
         };
         let is_known = report != MissingReport::default();
         is_known.then_some(report).ok_or_else(|| unknown(&reference))
+    }
+
+    /// Lists the remembered removals of the images for which `is_listed` is true.
+    ///
+    /// # Errors
+    /// [`AdminError::Unavailable`] if the state cannot be read.
+    pub(crate) fn removals(&self, is_listed: impl Fn(&Repository) -> bool) -> Result<Vec<RemovedImage>, AdminError> {
+        let removals = view::removals(&self.parts.metadata.local()).map_err(unreadable)?;
+        let listed = removals.iter().filter(|removal| is_listed(&removal.image.repository));
+        let report = |removal: &meta::Removal| RemovedImage {
+            image: removal.image.canonical(),
+            removal: report_of_removal(removal),
+        };
+        Ok(listed.map(report).collect())
     }
 
     fn explain_report(
@@ -74,7 +86,10 @@ impl Reports {
         let last_answer = tag.and_then(|record| last_answer(record, own_answer));
         let checked_at_ms = last_answer.as_ref().map(|answer| answer.at_ms);
         let stale_since_ms = tag.and_then(|record| record.stale_since_ms);
+        let desired = view::desired(&state, &canonical(reference))?;
+        let usage = view::usage(&state, &canonical(reference))?;
         Ok(ExplainReport {
+            epoch: view::cluster(&state)?.map(|cluster| cluster.epoch),
             image: full_name(&reference.repository, &reference.manifest()),
             applied_index: *self.parts.metadata.applied().borrow(),
             digest: Some(digest.to_string()),
@@ -83,7 +98,11 @@ impl Reports {
                 .filter(|answer| answer.digest != *digest)
                 .map(|answer| answer.digest.to_string()),
             stale: stale_since_ms.is_some_and(|since| Some(since) >= checked_at_ms),
-            desired: view::desired(&state, &canonical(reference))?.is_some(),
+            desired: desired.is_some(),
+            pinned: desired.is_some_and(|desired| desired.retain),
+            removed: usage.is_some_and(|usage| usage.released_at_s.is_some()),
+            used_at_ms: used_at_ms(&state, usage)?,
+            copies_per_blob: self.replicas_per_blob(),
             private: is_private(&state, &reference.repository)?,
             manifests,
         })
@@ -183,13 +202,20 @@ impl Reports {
     }
 }
 
-fn parse(image: &str) -> Result<ImageReference, AdminError> {
+fn report_of_removal(removal: &meta::Removal) -> Removal {
+    Removal {
+        at_ms: removal.at_ms,
+        reason: removal.reason.name().to_owned(),
+    }
+}
+
+pub(super) fn parse(image: &str) -> Result<ImageReference, AdminError> {
     let reference = image.parse();
     reference.map_err(|error: oci::ReferenceError| AdminError::BadRequest(one_line(&error)))
 }
 
 /// Returns the reference as the state has it: with either a tag or a digest.
-fn canonical(reference: &ImageReference) -> ImageReference {
+pub(super) fn canonical(reference: &ImageReference) -> ImageReference {
     let manifest = reference.manifest();
     ImageReference {
         repository: reference.repository.clone(),

@@ -1,164 +1,156 @@
-//! `/images`: every cached image that this node can serve.
+//! `/images`: the cached images that this node can serve, a page at a time.
 
-use std::collections::BTreeSet;
+mod listing;
 
-use daemon::admin::AdminError;
-use meta::view::{ImageCursor, completeness};
-use meta::{ManifestRecord, Read, view};
+use std::collections::{BTreeSet, HashMap};
+
+use daemon::admin::{AdminError, Parameters};
+use daemon::runtime::one_line;
+use futures::future::join_all;
+use meta::{Read, view};
 use oci::{Digest, ImageReference};
-use proto::report::{Image, ImagesReport};
+use proto::report::ImagesReport;
 use proto::v1::ImagePhase;
+use tokio::task::spawn_blocking;
 
-use super::{Reports, is_private, platform, unreadable};
+use super::explain::{canonical, parse, unknown};
+use super::{Reports, is_private, unreadable};
+pub(super) use listing::used_at_ms;
+use listing::{Listed, Listing};
 
-/// Maximum number of tags in one report. The same limit applies to images without a tag.
-const IMAGES_MAX: usize = 10_000;
+/// Maximum number of images in one report: a few megabytes.
+const IMAGES_MAX: usize = 20_000;
 /// Maximum number of bad objects whose images are looked up.
 const BAD_OBJECTS_MAX: usize = 1000;
-/// Records read at a time while listing.
-const PAGE: usize = 500;
+/// Blobs per query to another node.
+const QUERIED_AT_ONCE: usize = 2048;
 
-impl Reports {
-    /// Lists the images in this node's state.
+/// The requested part of the list.
+pub(crate) struct Page {
+    after: Option<ImageReference>,
+    /// `None` from clients of earlier releases, which know neither pages nor the number of replicas.
+    limit: Option<usize>,
+}
+
+impl Page {
+    /// Reads the parameters `after` and `limit`.
     ///
     /// # Errors
-    /// [`AdminError::Unavailable`] if the state cannot be read.
-    pub(crate) fn images(&self) -> Result<ImagesReport, AdminError> {
-        let applied_index = *self.parts.metadata.applied().borrow();
+    /// [`AdminError::BadRequest`] if one is malformed.
+    pub(crate) fn parse(parameters: &Parameters) -> Result<Self, AdminError> {
+        let limit = parameters.get("limit").map(str::parse).transpose();
+        Ok(Self {
+            after: parameters.get("after").map(parse).transpose()?.as_ref().map(canonical),
+            limit: limit.map_err(|_| AdminError::BadRequest("parameter limit is not a number".to_owned()))?,
+        })
+    }
+}
+
+impl Reports {
+    /// Lists a page of the images in this node's state; without the private images if `hides_private`.
+    ///
+    /// # Errors
+    /// [`AdminError::NotFound`] if the page begins in a repository that is not listed; [`AdminError::Unavailable`] if
+    /// the state cannot be read.
+    pub(crate) async fn images(&self, page: Page, hides_private: bool) -> Result<ImagesReport, AdminError> {
         let state = self.parts.metadata.local();
-        let cluster = view::cluster(&state).map_err(unreadable)?;
         let mut report = ImagesReport {
-            epoch: cluster.map(|cluster| cluster.epoch),
-            applied_index,
-            failed: self.parts.status_log.read_all(|images| {
-                let failed = images
-                    .filter(|image| image.phase() == ImagePhase::Failed)
-                    .take(IMAGES_MAX);
-                failed
-                    .map(|image| (image.reference.clone(), image.error.clone()))
-                    .collect()
-            }),
+            epoch: view::cluster(&state).map_err(unreadable)?.map(|cluster| cluster.epoch),
+            applied_index: *self.parts.metadata.applied().borrow(),
+            copies_per_blob: self.replicas_per_blob(),
             ..ImagesReport::default()
         };
-        add_tags(&state, &mut report).map_err(unreadable)?;
-        add_digests(&state, &mut report).map_err(unreadable)?;
-        let bad = self
-            .objects()
-            .map(|objects| objects.bucket().health.list_bad(None, BAD_OBJECTS_MAX));
-        let mut versions = BTreeSet::new();
-        for object in bad.unwrap_or_default() {
-            if !view::needs_copies(&state, &object.digest).map_err(unreadable)? {
-                let keepers = view::keepers_of_blob(&state, &object.digest).map_err(unreadable)?;
-                versions.extend(
-                    keepers
-                        .iter()
-                        .map(|keeper| (keeper.image.canonical(), keeper.root.to_string())),
-                );
+        let after = match page.after {
+            Some(after) => {
+                let is_hidden = hides_private && is_private(&state, &after.repository).map_err(unreadable)?;
+                let id = view::repository_id(&state, &after.repository).map_err(unreadable)?;
+                Some((
+                    id.filter(|_| !is_hidden).ok_or_else(|| unknown(&after))?,
+                    after.manifest(),
+                ))
             }
+            None => {
+                report.damaged = self.damaged_images(&state, hides_private).map_err(unreadable)?;
+                // It is not known yet whether the failed images are private.
+                if !hides_private {
+                    report.failed = self.failed_images().collect();
+                }
+                None
+            }
+        };
+        let listing = Listing {
+            after,
+            limit: page.limit.unwrap_or(IMAGES_MAX).min(IMAGES_MAX),
+            hides_private,
+            objects: self.parts.objects.clone(),
+        };
+        let listed = spawn_blocking(move || listing.read(&state)).await;
+        let listed = listed.map_err(|error| AdminError::Unavailable(one_line(&error)))?;
+        let (mut listed, has_more) = listed.map_err(unreadable)?;
+        if page.limit.is_some() {
+            self.count_replicas(&mut listed).await;
         }
-        // A tag also keeps its earlier versions, but does not serve them.
-        let images = report.images.iter().chain(&report.by_digest);
-        let served = images.map(|image| (image.name(), image.digest.clone()));
-        report.damaged = served
-            .filter(|image| versions.contains(image))
-            .map(|(name, _)| name)
-            .collect();
+        report.truncated = has_more;
+        report.next = listed.last().filter(|_| has_more).map(|last| last.image.name());
+        let images = listed.into_iter().map(|listed| listed.image);
+        (report.by_digest, report.images) = images.partition(|image| image.tag.is_empty());
         Ok(report)
     }
-}
 
-fn add_tags(state: &impl Read, report: &mut ImagesReport) -> Result<(), meta::ReadError> {
-    let mut cursor: Option<ImageCursor> = None;
-    loop {
-        let page = view::list_images(state, cursor.as_ref(), PAGE)?;
-        for image in &page {
-            report.images.extend(describe_tag(state, image)?);
-        }
-        let is_last = page.len() < PAGE;
-        cursor = page.last().map(|image| image.cursor.clone());
-        report.truncated = !is_last && report.images.len() >= IMAGES_MAX;
-        if is_last || report.truncated {
-            return Ok(());
-        }
+    fn failed_images(&self) -> impl Iterator<Item = (String, String)> {
+        let failed: Vec<_> = self.parts.status_log.read_all(|images| {
+            let failed = images.filter(|image| image.phase() == ImagePhase::Failed);
+            let errors = failed.map(|image| (image.reference.clone(), image.error.clone()));
+            errors.take(IMAGES_MAX).collect()
+        });
+        failed.into_iter()
     }
-}
 
-/// Adds the images that are kept because of their digest alone.
-fn add_digests(state: &impl Read, report: &mut ImagesReport) -> Result<(), meta::ReadError> {
-    let mut cursor = None;
-    while !report.truncated {
-        let page = view::list_digest_images(state, cursor.as_ref(), PAGE)?;
-        for (reference, usage) in &page.images {
-            let Some(digest) = &reference.digest else { continue };
-            // Anyone can name a digest, and it may be the digest of a blob rather than a manifest.
-            if view::Links::of(state, &reference.repository)?
-                .manifest(digest)?
-                .is_some()
-            {
-                report.by_digest.push(Image {
-                    removed: usage.released_at_s.is_some(),
-                    ..describe(state, reference, digest)?
-                });
+    /// Returns the names of images with a blob whose only copy is a bad object.
+    fn damaged_images(&self, state: &impl Read, hides_private: bool) -> Result<BTreeSet<String>, meta::ReadError> {
+        let health = self.objects().map(|objects| &objects.bucket().health);
+        let bad = health.map(|health| health.list_bad(None, BAD_OBJECTS_MAX));
+        let mut damaged = BTreeSet::new();
+        for object in bad.unwrap_or_default() {
+            if view::needs_copies(state, &object.digest)? {
+                continue;
+            }
+            for keeper in view::keepers_of_blob(state, &object.digest)? {
+                let is_hidden = hides_private && is_private(state, &keeper.image.repository)?;
+                // A tag also keeps its earlier versions, but does not serve them.
+                if !is_hidden && served_digest(state, &keeper.image)? == Some(keeper.root) {
+                    damaged.insert(keeper.image.canonical());
+                }
             }
         }
-        let Some(next) = page.next else { break };
-        cursor = Some(next);
-        report.truncated = report.by_digest.len() >= IMAGES_MAX;
+        Ok(damaged)
     }
-    Ok(())
-}
 
-/// Returns `None` if there is no image to serve for the tag.
-fn describe_tag(state: &impl Read, image: &view::Image) -> Result<Option<Image>, meta::ReadError> {
-    let Some(digest) = image.record.image_to_serve() else {
-        return Ok(None);
-    };
-    let reference = ImageReference {
-        repository: image.repository.clone(),
-        tag: Some(image.tag.clone()),
-        digest: None,
-    };
-    Ok(Some(Image {
-        stale: image.record.stale_since_ms.is_some(),
-        removed: image.record.usage.is_some_and(|usage| usage.released_at_s.is_some()),
-        ..describe(state, &reference, digest)?
-    }))
-}
-
-/// Describes the image `digest`, which is served for `reference`.
-fn describe(state: &impl Read, reference: &ImageReference, digest: &Digest) -> Result<Image, meta::ReadError> {
-    let repository = &reference.repository;
-    let links = view::Links::of(state, repository)?;
-    let (mut size_bytes, mut platforms) = (0, Vec::new());
-    if let Some(record) = &view::manifest(state, digest)? {
-        size_bytes += blob_bytes(record);
-        for child in &record.references.children {
-            if let Some(child_record) = links.manifest(&child.digest)? {
-                size_bytes += blob_bytes(&child_record);
-                platforms.extend(platform(child).filter(|_| child_record.is_complete()));
+    /// Asks all nodes that are up which of the blobs they have. A node that does not respond counts as having none.
+    async fn count_replicas(&self, listed: &mut [Listed]) {
+        let blobs = listed.iter().flat_map(|listed| &listed.blobs_on_nodes);
+        let digests: Vec<Digest> = blobs.cloned().collect::<BTreeSet<_>>().into_iter().collect();
+        let (peers, view) = (&self.parts.peers, self.parts.peers.view());
+        let mut counts: HashMap<&Digest, u32> = HashMap::new();
+        for batch in digests.chunks(QUERIED_AT_ONCE) {
+            let up = view.others().filter(|peer| view.is_up(peer.ordinal));
+            let others = join_all(up.map(|peer| peers.list_blobs(peer.ordinal, batch))).await;
+            let own = self.parts.blobs.are_indexed(batch).await;
+            for answer in others.into_iter().flatten().chain([own]) {
+                for (digest, is_held) in batch.iter().zip(answer) {
+                    *counts.entry(digest).or_default() += u32::from(is_held);
+                }
             }
         }
+        for Listed { image, blobs_on_nodes } in listed {
+            image.replicas = blobs_on_nodes.iter().filter_map(|blob| counts.get(blob).copied()).min();
+        }
     }
-    Ok(Image {
-        repository: repository.to_string(),
-        tag: reference.tag.as_ref().map(ToString::to_string).unwrap_or_default(),
-        complete: completeness::is_complete_in(state, repository, digest)?,
-        digest: digest.to_string(),
-        size_bytes,
-        platforms,
-        stale: false,
-        desired: view::desired(state, reference)?.is_some(),
-        private: is_private(state, repository)?,
-        removed: false,
-    })
 }
 
-fn blob_bytes(record: &ManifestRecord) -> u64 {
-    record
-        .references
-        .blobs
-        .iter()
-        .filter(|blob| blob.required)
-        .map(|blob| blob.size)
-        .sum()
+fn served_digest(state: &impl Read, image: &ImageReference) -> Result<Option<Digest>, meta::ReadError> {
+    match (&image.tag, view::repository_id(state, &image.repository)?) {
+        (Some(tag), Some(id)) => Ok(view::tag(state, id, tag)?.and_then(|tag| tag.image_to_serve().cloned())),
+        _ => Ok(image.digest.clone()),
+    }
 }

@@ -39,6 +39,15 @@ impl Blobs {
         }
     }
 
+    /// Returns which of these blobs are in the index of the disk, without touching the disk.
+    pub(crate) async fn are_indexed(&self, digests: &[Digest]) -> Vec<bool> {
+        let mut are_indexed = Vec::with_capacity(digests.len());
+        for digest in digests {
+            are_indexed.push(matches!(self.parts.store.find(digest).await, Ok(Some(_))));
+        }
+        are_indexed
+    }
+
     /// Checks on the disk which of these blobs are stored and readable. Returns `None` if the disk does not respond.
     pub(crate) async fn are_stored(&self, digests: &[Digest]) -> Option<Vec<bool>> {
         let mut are_stored = Vec::with_capacity(digests.len());

@@ -22,6 +22,13 @@ const ATTACHMENT_DEPTH_MAX: usize = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DigestImageCursor(Vec<u8>);
 
+impl DigestImageCursor {
+    /// Returns the position of an image, whether or not it exists.
+    pub fn at(repository: RepositoryId, digest: &Digest) -> Self {
+        Self(ManifestUse::prefix_in(digest, repository))
+    }
+}
+
 /// A page of images that were pulled by digest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DigestImages {
@@ -101,11 +108,17 @@ pub fn usage(state: &impl Read, image: &ImageReference) -> Result<Option<Usage>,
 /// # Errors
 /// [`ReadError`].
 pub fn last_removal(state: &impl Read, image: &ImageReference) -> Result<Option<Removal>, ReadError> {
-    let mut removals = Vec::new();
-    for (_, value) in state.scan(Family::Removals, b"", None, usize::MAX)? {
-        removals.extend(Some(Removal::from_value(&value)?).filter(|removal| removal.image == *image));
-    }
-    Ok(removals.into_iter().max_by_key(|removal| removal.at_ms))
+    let of_image = removals(state)?.into_iter().filter(|removal| removal.image == *image);
+    Ok(of_image.max_by_key(|removal| removal.at_ms))
+}
+
+/// Returns all removals that are still remembered, in no particular order.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn removals(state: &impl Read) -> Result<Vec<Removal>, ReadError> {
+    let records = state.scan(Family::Removals, b"", None, usize::MAX)?;
+    records.iter().map(|(_, value)| Removal::from_value(value)).collect()
 }
 
 /// Returns the reasons why a repository keeps a manifest: the manifest's own reasons, or else the reasons of the
