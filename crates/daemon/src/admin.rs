@@ -4,34 +4,20 @@
 //! that the last state of a process is visible. It reads no request bodies and changes nothing.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::net::TcpListener;
 
+use crate::http_server;
 use crate::readiness::Readiness;
 use crate::task::TaskSet;
 use crate::telemetry::Metrics;
-
-/// Maximum number of connections. A prober or scraper needs one; a leak must not exhaust the memory of the process.
-const CONNECTIONS_MAX: usize = 64;
-/// Timeout for receiving a request, after which the connection is closed. It also applies to idle connections.
-const REQUEST_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed `accept`. The usual cause, missing file descriptors, is temporary, and an immediate retry would
-/// only waste CPU time.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The error of a JSON document of the admin endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -102,52 +88,7 @@ impl Admin {
 
     /// Serves on `listener` until `tasks` stop; if the listener's task ends early, the process ends too.
     pub fn start(self, listener: TcpListener, tasks: &TaskSet) {
-        let connections = tasks.clone();
-        let service = TowerToHyperService::new(self.router);
-        tasks.spawn_critical("admin", async move {
-            let stop = connections.stop_token();
-            let accepting = accept(listener, service, connections);
-            stop.run_until_cancelled_owned(accepting).await;
-        });
-    }
-}
-
-async fn accept(listener: TcpListener, service: TowerToHyperService<Router>, tasks: TaskSet) -> Infallible {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    loop {
-        let slot = Arc::clone(&slots).acquire_owned().await;
-        match listener.accept().await {
-            Ok((stream, _peer)) => {
-                let serving = serve(stream, service.clone(), tasks.clone());
-                tasks.spawn_request(async move {
-                    let _slot = slot;
-                    serving.await;
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "admin endpoint accept failed");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
-        }
-    }
-}
-
-async fn serve(stream: TcpStream, service: TowerToHyperService<Router>, tasks: TaskSet) {
-    let stop = tasks.stop_token();
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(REQUEST_HEADER_TIMEOUT)
-        .serve_connection(TokioIo::new(stream), service);
-    tokio::pin!(connection);
-    let served = tokio::select! {
-        served = connection.as_mut() => served,
-        () = stop.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
-        }
-    };
-    if let Err(error) = served {
-        tracing::debug!(%error, "admin connection ended");
+        http_server::start("admin", self.router, listener, tasks);
     }
 }
 

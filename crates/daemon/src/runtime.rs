@@ -43,6 +43,9 @@ pub enum Failure {
     /// Anything else. Exit code 1.
     #[error(transparent)]
     Failed(Box<dyn Error + Send + Sync>),
+    /// A command has printed its result, and also reports it with this exit code.
+    #[error("exit code {0}")]
+    ExitCode(u8),
 }
 
 impl Failure {
@@ -127,6 +130,7 @@ fn exit_code(result: &Result<Ended, Failure>) -> ExitCode {
             let (code, error) = match failure {
                 Failure::BadStart(error) => (EXIT_BAD_START, error),
                 Failure::Failed(error) => (EXIT_FAILED, error),
+                Failure::ExitCode(code) => return ExitCode::from(*code),
             };
             eprintln!("error: {}", one_line(error.as_ref()));
             return ExitCode::from(code);

@@ -1,8 +1,10 @@
 //! Tests the admin endpoint over a real socket.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::*;
 use crate::shutdown::{Cause, Phase, Shutdown};
