@@ -8,6 +8,7 @@
 //! | [`admin`] | the commands for administrators: backup, restore, recover, pin, gc and so on |
 //! | [`node`] | starts and stops everything in order; ports and certificates |
 //! | [`api`], [`config`] | answers registry clients, other nodes, proxies and the controller; reads the configuration |
+//! | [`traffic`] | counts the hits and misses of clients by source registry, and keeps their history |
 //! | [`membership`], [`object_store`] | joining, restarting and decommissioning; uploads and deletes objects, and holds the lease |
 //! | [`replicas`] | makes, scrubs and deletes the replicas of blobs on this disk |
 //! | [`images`] | completes images, caches desired images, expires and evicts unused images |
@@ -37,6 +38,7 @@ mod replicas;
 mod request;
 mod retries;
 mod sources;
+mod traffic;
 mod worker;
 
 pub use admin::NodeCommand;

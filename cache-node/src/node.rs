@@ -38,6 +38,7 @@ use crate::replicas::extra::OwnReplicas;
 use crate::membership::catch_up::{self, CatchUp};
 use crate::membership::state_machine::Event;
 use crate::membership::wait::wait;
+use crate::traffic::TrafficMeter;
 use crate::worker::Workers;
 use assembly::{Base, Disk, Domain};
 use backup_service::BackupService;
@@ -102,6 +103,7 @@ struct Member {
     copies: Arc<OnceLock<Arc<OwnReplicas>>>,
     reports: Arc<OnceLock<Arc<RedactedReports>>>,
     control: Arc<OnceLock<Arc<ControlParts>>>,
+    traffic: Arc<OnceLock<Arc<TrafficMeter>>>,
 }
 
 /// Starts a cache node. Returns once its ports are open. The node then joins the cluster in the background, and becomes
@@ -238,6 +240,7 @@ impl Starting {
             let lifecycle = base.lifecycle(&disk, &self.config, time_max);
             self.shutdown.prepare_by(lifecycle.stop());
         }
+        let traffic = TrafficMeter::start(&self.config.data_dir, base.sources.client().clone(), &self.workers).await;
         let Domain {
             blobs,
             copies,
@@ -247,12 +250,13 @@ impl Starting {
             reports,
             redacted,
             inventory,
-        } = Domain::start(&self.config, &base, disk);
+        } = Domain::start(&self.config, &base, disk, &traffic);
         start_gauges(reports, &self.workers);
         self.serve(registry, routes, registry_listener, client_listener);
         // Setting them cannot fail: they are set only here.
         self.member.blobs.set(blobs).ok();
         self.member.copies.set(copies).ok();
+        self.member.traffic.set(traffic).ok();
         self.member.reports.set(redacted).ok();
         self.member.control.set(control).ok();
         base.peers.view().settle().await;

@@ -53,6 +53,11 @@ impl RequestScope {
         self.hops < Hops::Peer
     }
 
+    /// Whether the request comes from a proxy, which tries other cache nodes if this one fails.
+    pub(crate) fn is_from_proxy(&self) -> bool {
+        self.hops == Hops::Proxy
+    }
+
     /// Whether the repository in the request must be proven to have the requested blob. Requests from cache nodes for
     /// replicas need no proof: they are not made for a repository.
     pub(crate) fn needs_proof(&self) -> bool {

@@ -4,6 +4,7 @@
 //! A caller never waits for a source longer than its own timeout. A source that is known to be down gets only probes.
 
 pub(crate) mod coalesce;
+pub(crate) mod downloads;
 pub(crate) mod health;
 pub(crate) mod last_answers;
 mod rate_limit;
@@ -18,6 +19,7 @@ use tokio::time::Instant;
 use upstream::{BlobHead, ManifestHead, RegistryClient, TagsPage, UpstreamError};
 
 use crate::sources::coalesce::Coalescer;
+use crate::sources::downloads::Downloads;
 use crate::sources::health::{Health, Query, SourceHealth};
 use crate::sources::last_answers::{LastAnswer, LastAnswers};
 
@@ -34,6 +36,7 @@ pub(crate) struct Sources {
     client: RegistryClient,
     health: Arc<Mutex<SourceHealth>>,
     last_answers: Arc<LastAnswers>,
+    downloads: Arc<Downloads>,
     tag_heads: Coalescer<(Repository, Tag), HeadResult>,
     manifests: Coalescer<(Repository, Digest), ManifestResult>,
     tag_manifests: Coalescer<(Repository, Tag), ManifestResult>,
@@ -48,6 +51,7 @@ impl Sources {
             client,
             health: Arc::default(),
             last_answers: Arc::default(),
+            downloads: Arc::default(),
             tag_heads: Coalescer::new("tag check", tasks.clone(), REQUESTS_MAX),
             manifests: Coalescer::new("manifest fetch", tasks.clone(), REQUESTS_MAX),
             tag_manifests: Coalescer::new("tag fetch", tasks.clone(), REQUESTS_MAX),
@@ -59,6 +63,11 @@ impl Sources {
     /// Returns the client itself, for blobs and other requests that are not coalesced.
     pub(crate) fn client(&self) -> &RegistryClient {
         &self.client
+    }
+
+    /// Returns the recent downloads, which decide whether a request is a miss.
+    pub(crate) fn downloads(&self) -> &Downloads {
+        &self.downloads
     }
 
     /// The timeout for a response about content that is not cached. A direct pull would wait as long while a slow

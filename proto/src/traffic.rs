@@ -109,11 +109,11 @@ pub struct TrafficStep {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Traffic {
-    /// Requests that caused no download from the source registry.
+    /// Requests that needed no download from the source registry.
     pub hits: u64,
-    /// Requests that caused a download from the source registry.
+    /// Requests that needed a download from the source registry: the first request for the content of each download.
     pub misses: u64,
-    /// The hits for tags that were served although their source registry was unavailable. A direct pull would have failed.
+    /// The hits for tags that could not be checked at their source registry, as it was unavailable or slow.
     pub stale: u64,
     /// Requests that failed with a server error.
     pub failed: u64,

@@ -8,10 +8,10 @@ use meta::FeatureLevel;
 use oci::{Digest, Repository};
 use proto::v1::peer_server::Peer;
 use proto::v1::{
-    ChangeImagesReply, ChangeImagesRequest, ChangeObjectStoreReply, ChangeObjectStoreRequest, ConfirmCopiesReply,
-    ConfirmCopiesRequest, ControllerHeardReply, ControllerHeardRequest, GetBootReply, GetBootRequest, HeldReply,
-    HeldRequest, KeepReply, KeepRequest, MayStopReply, MayStopRequest, RequestRoomReply, RequestRoomRequest,
-    SettleReply, SettleRequest, WantedBlob,
+    ChangeImagesReply, ChangeImagesRequest, ChangeObjectStoreReply, ChangeObjectStoreRequest, ChargeDownloadReply,
+    ChargeDownloadRequest, ConfirmCopiesReply, ConfirmCopiesRequest, ControllerHeardReply, ControllerHeardRequest,
+    GetBootReply, GetBootRequest, HeldReply, HeldRequest, KeepReply, KeepRequest, MayStopReply, MayStopRequest,
+    RequestRoomReply, RequestRoomRequest, SettleReply, SettleRequest, WantedBlob,
 };
 use tonic::{Request, Response, Status};
 
@@ -23,6 +23,7 @@ use crate::membership::restart_order::{Answer, Boot, Question};
 use crate::pull::blobs::{Blobs, FetchOutcome};
 use crate::replicas::extra::OwnReplicas;
 use crate::replicas::placement::LayoutId;
+use crate::sources::downloads::Portion;
 
 /// Maximum number of blobs in one request. An image has some 130 layers at most.
 const BLOBS_MAX: usize = 2048;
@@ -109,6 +110,21 @@ impl Peer for PeerApi {
         }
         let confirmed = copies.confirm(&digests, layout, request.collection).await;
         Ok(Response::new(ConfirmCopiesReply { confirmed }))
+    }
+
+    async fn charge_download(
+        &self,
+        request: Request<ChargeDownloadRequest>,
+    ) -> Result<Response<ChargeDownloadReply>, Status> {
+        let request = request.into_inner();
+        let digest = request.digest.parse();
+        let digest: Digest = digest.map_err(|error| Status::invalid_argument(one_line(&error)))?;
+        let portion = Portion {
+            body_bytes: request.body_bytes,
+            size_bytes: request.size_bytes,
+        };
+        let is_charged = self.blobs()?.charge_download(&digest, portion);
+        Ok(Response::new(ChargeDownloadReply { is_charged }))
     }
 
     async fn controller_heard(

@@ -25,6 +25,7 @@ use crate::pull::manifests::Manifests;
 use crate::pull::referrers::{Referrers, ReferrersRequest};
 use crate::pull::tags::Tags;
 use crate::request::{NEXT_HOST_TIMEOUT, RequestScope, Urgency};
+use crate::traffic::requests::RequestCounter;
 
 /// The registry API of this cache node.
 pub(crate) struct Registry {
@@ -49,6 +50,8 @@ pub(crate) struct RegistryParts {
     pub referrers: Referrers,
     /// Takes note of the images that clients pull.
     pub usage: UsageLog,
+    /// Counts hits and misses.
+    pub traffic: RequestCounter,
 }
 
 impl Registry {
@@ -64,8 +67,7 @@ impl Registry {
         context: &RequestContext,
         by_digest: bool,
     ) -> Result<Repository, PullError> {
-        let repository = Repository::from_path(name, context.ns.as_ref(), |host| self.is_known_host(host))
-            .map_err(PullError::Name)?;
+        let repository = self.parse_name(name, context)?;
         // Blobs that are copied between nodes are recorded under this host. It would give clients access to blobs of
         // any repository.
         if repository.host.as_str() == RESERVED_HOST && self.scope(context).needs_proof() {
@@ -76,6 +78,10 @@ impl Registry {
             .authorize(&Reader::of(context), &repository, by_digest)
             .await?;
         Ok(repository)
+    }
+
+    fn parse_name(&self, name: &RepositoryName, context: &RequestContext) -> Result<Repository, PullError> {
+        Repository::from_path(name, context.ns.as_ref(), |host| self.is_known_host(host)).map_err(PullError::Name)
     }
 
     fn is_known_host(&self, host: &SourceHost) -> bool {
@@ -113,19 +119,30 @@ impl Registry {
         }
     }
 
+    /// Counts a request that has failed, unless the error is the client's.
+    fn count_failure(
+        &self,
+        name: &RepositoryName,
+        reference: &ManifestReference,
+        context: &RequestContext,
+        error: &RegistryError,
+    ) {
+        if error.status().0.is_server_error()
+            && let Ok(repository) = self.parse_name(name, context)
+        {
+            self.parts.traffic.failure(&repository, reference, self.scope(context));
+        }
+    }
+
     async fn find_manifest(&self, query: &ManifestQuery) -> Result<ManifestAnswer, PullError> {
         let by_digest = matches!(query.reference, ManifestReference::Digest(_));
         let repository = self.repository(&query.name, &query.context, by_digest).await?;
         let request = self.scope(&query.context);
-        match &query.reference {
+        let answer = match &query.reference {
             ManifestReference::Digest(digest) => {
                 let found = self.parts.manifests.by_digest(&repository, digest, request).await?;
                 self.note_use(&repository, query, digest, request);
-                Ok(manifest_answer(
-                    &found.raw,
-                    Notes::from_source(found.source),
-                    query.head,
-                ))
+                manifest_answer(&found.raw, Notes::from_source(found.source), query.head)
             }
             ManifestReference::Tag(tag) => {
                 let answer = self.parts.tags.by_tag(&repository, tag, request).await?;
@@ -135,9 +152,11 @@ impl Registry {
                     warning: answer.warning,
                     source: Some(answer.source),
                 };
-                Ok(manifest_answer(&answer.raw, notes, query.head))
+                manifest_answer(&answer.raw, notes, query.head)
             }
-        }
+        };
+        self.parts.traffic.manifest(&repository, query, &answer, request);
+        Ok(answer)
     }
 }
 
@@ -179,26 +198,28 @@ impl distribution::Registry for Registry {
             _ => error.into_registry_error(RequestedObject::Manifest),
         });
         self.metrics.manifest(answer.as_ref().map(|found| &found.notes));
-        answer
+        answer.inspect_err(|error| self.count_failure(&query.name, &query.reference, &query.context, error))
     }
 
     async fn blob(&self, query: BlobQuery) -> Result<BlobAnswer, RegistryError> {
         let request = self.scope(&query.context);
         let answer = async {
             let repository = self.repository(&query.name, &query.context, true).await?;
-            if query.head {
-                return self.parts.blobs.stat(&repository, &query.digest, request).await;
-            }
-            let answer = self.parts.blobs.answer(&repository, &query.digest, request).await?;
-            if is_pull(request) {
+            let answer = match query.head {
+                true => self.parts.blobs.stat(&repository, &query.digest, request).await?,
+                false => self.parts.blobs.answer(&repository, &query.digest, request).await?,
+            };
+            if !query.head && is_pull(request) {
                 self.parts.usage.note_blob(&repository, &query.digest);
             }
+            self.parts.traffic.blob(&repository, &query, &answer, request);
             Ok(answer)
         };
         let answer = within_client_timeout(request, answer).await;
         let answer = answer.map_err(|error| error.into_registry_error(RequestedObject::Blob));
         self.metrics.blob(answer.as_ref().map(|found| &found.notes));
-        answer
+        let reference = ManifestReference::Digest(query.digest);
+        answer.inspect_err(|error| self.count_failure(&query.name, &reference, &query.context, error))
     }
 
     async fn tags(&self, query: TagsQuery) -> Result<TagList, RegistryError> {

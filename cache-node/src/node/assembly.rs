@@ -40,6 +40,8 @@ use crate::pull::tags::{TagParts, Tags};
 use crate::replicas::extra::{self, ExtraReplicaParts, ExtraReplicas, OwnReplicas};
 use crate::replicas::repair::{self, RepairParts, ReplicaScans};
 use crate::replicas::unneeded::{UnneededDeletions, UnneededReplicas};
+use crate::traffic::TrafficMeter;
+use crate::traffic::requests::RequestCounter;
 
 /// The parts that answer requests.
 pub(super) struct Domain {
@@ -54,7 +56,7 @@ pub(super) struct Domain {
 }
 
 impl Domain {
-    pub(super) fn start(config: &Config, base: &Base, disk: Disk) -> Self {
+    pub(super) fn start(config: &Config, base: &Base, disk: Disk, traffic: &Arc<TrafficMeter>) -> Self {
         let Disk {
             state: disk,
             store,
@@ -164,6 +166,13 @@ impl Domain {
             listings: Listings::new(base.metadata.clone(), Arc::clone(&base.sources)),
             referrers: Referrers::new(Arc::clone(&base.sources), lookups, base.tasks.clone()),
             usage,
+            traffic: RequestCounter {
+                meter: Arc::clone(traffic),
+                metadata: base.metadata.clone(),
+                peers: base.peers.clone(),
+                sources: Arc::clone(&base.sources),
+                tasks: base.tasks.clone(),
+            },
         }));
         Self {
             control,

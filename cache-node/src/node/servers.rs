@@ -12,6 +12,7 @@ use daemon::task::TaskSet;
 use daemon::telemetry::Metrics;
 use distribution::{Routes, Server};
 use proto::access::Role;
+use proto::traffic::{Period, TrafficReport};
 use proto::v1::backup_server::BackupServer;
 use proto::v1::control_server::ControlServer;
 use proto::v1::peer_server::PeerServer;
@@ -98,7 +99,18 @@ pub(super) fn start_admin(
             let reports = missing.reports();
             async move { reports?.missing(parameters.require("image")?) }
         })
+        .json("/traffic", {
+            let member = member.clone();
+            move |parameters| std::future::ready(traffic(&member, parameters.get("period")))
+        })
         .start(listener, tasks);
+}
+
+fn traffic(member: &Member, period: Option<&str>) -> Result<TrafficReport, AdminError> {
+    let period = period.map_or(Ok(Period::default()), str::parse);
+    let period = period.map_err(|why| AdminError::BadRequest(why.to_owned()))?;
+    let not_a_member = || AdminError::Unavailable(NOT_A_MEMBER.to_owned());
+    Ok(member.traffic.get().ok_or_else(not_a_member)?.report(period))
 }
 
 /// The reports of this node, or the reason why there are none yet.

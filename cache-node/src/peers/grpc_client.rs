@@ -5,8 +5,8 @@ use std::time::Duration;
 use oci::{Digest, Repository};
 use proto::v1::peer_client::PeerClient;
 use proto::v1::{
-    ConfirmCopiesRequest, ControllerHeardRequest, GetBootReply, GetBootRequest, HeldReply, HeldRequest, KeepReply,
-    KeepRequest, LayoutVersion, MayStopReply, MayStopRequest, RequestRoomRequest, WantedBlob,
+    ChargeDownloadRequest, ConfirmCopiesRequest, ControllerHeardRequest, GetBootReply, GetBootRequest, HeldReply,
+    HeldRequest, KeepReply, KeepRequest, LayoutVersion, MayStopReply, MayStopRequest, RequestRoomRequest, WantedBlob,
 };
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
@@ -150,6 +150,25 @@ impl Peers {
         let reply = self.grpc(leader)?.request_room(Request::new(request)).await;
         let reply = reply.map_err(|status| failed(leader, status))?;
         Ok(!reply.into_inner().is_postponed)
+    }
+
+    /// Asks a node to charge its download of `digest` to a request for `body_bytes` of `size_bytes`. Returns `false` if
+    /// the node has made no such download, or has charged it to an earlier request.
+    pub(crate) async fn charge_download(
+        &self,
+        ordinal: Ordinal,
+        digest: &Digest,
+        body_bytes: Option<u64>,
+        size_bytes: u64,
+    ) -> Result<bool, PeerError> {
+        let request = ChargeDownloadRequest {
+            digest: digest.to_string(),
+            body_bytes,
+            size_bytes,
+        };
+        let reply = self.grpc(ordinal)?.charge_download(Request::new(request)).await;
+        let reply = reply.map_err(|status| failed(ordinal, status))?;
+        Ok(reply.into_inner().is_charged)
     }
 
     fn grpc(&self, ordinal: Ordinal) -> Result<PeerClient<Channel>, PeerError> {

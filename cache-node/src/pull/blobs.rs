@@ -36,6 +36,7 @@ use crate::peers::Peers;
 use crate::proposals::{Proposals, StoredReplicas};
 use crate::request::RequestScope;
 use crate::sources::Sources;
+use crate::sources::downloads::{Downloader, Portion};
 
 use announce::Announcer;
 use answer::{FillAnswer, PeerReplica, StoredAnswer};
@@ -251,6 +252,11 @@ impl Blobs {
         let stored_size = self.find(digest).await.map(|stat| stat.size_bytes);
         let size = stored_size.or(fill.and_then(|fill| fill.total_bytes));
         Ok(size.or(self.recorded(digest)?.cached_size))
+    }
+
+    /// Charges a download of this node to a client of another node. Returns `false` if there is none left to charge.
+    pub(crate) fn charge_download(&self, digest: &Digest, portion: Portion) -> bool {
+        self.parts.sources.downloads().charge(digest, portion) == Some(Downloader::ThisNode)
     }
 
     /// Returns the progress of all fills in flight.

@@ -26,6 +26,7 @@ use crate::pull::blobs::Blobs;
 use crate::pull::completion_queue::CompletionQueue;
 use crate::request::{RequestScope, Urgency};
 use crate::sources::Sources;
+use crate::sources::downloads::Downloader;
 
 /// Number of manifests cached in memory. The memory cache serves a manifest until the state has it, and saves reads of
 /// the state. Most manifests are under 10 KiB.
@@ -256,6 +257,7 @@ impl Manifests {
         let reference = ManifestReference::Digest(digest.clone());
         match self.peers.manifest(owner, repository, &reference, request).await {
             Ok((raw, _)) => {
+                self.sources.downloads().note(digest, Downloader::Peer(owner));
                 self.cache(repository, &raw);
                 Some(Ok(FoundManifest {
                     raw,

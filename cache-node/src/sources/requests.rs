@@ -9,6 +9,7 @@ use oci::{Digest, ManifestReference, RawManifest, Repository, SourceHost, Tag};
 use tokio::time::{Instant, timeout};
 use upstream::{BlobHead, ManifestHead, Phase, ReferrersPage, TagsPage, UpstreamError};
 
+use super::downloads::Downloader;
 use super::health::{Extent, Query, SourceHealth};
 use super::{HeadResult, ManifestResult, Sources, lock};
 use crate::error::PullError;
@@ -52,7 +53,7 @@ impl Sources {
 
     async fn send_head(&self, repository: &Repository, tag: &Tag, urgency: Urgency) -> Option<HeadResult> {
         let (client, health) = (self.client_for(urgency), Arc::clone(&self.health));
-        let last_answers = Arc::clone(&self.last_answers);
+        let (last_answers, downloads) = (Arc::clone(&self.last_answers), Arc::clone(&self.downloads));
         let key = (repository.clone(), tag.clone());
         let (repository, tag) = (repository.clone(), tag.clone());
         let reference = ManifestReference::Tag(tag.clone());
@@ -63,6 +64,10 @@ impl Sources {
                 Ok(head) => last_answers.record_digest(&repository, &tag, &head.digest),
                 Err(UpstreamError::NotFound { .. }) => last_answers.record_missing(&repository, &tag),
                 Err(_) => {}
+            }
+            // A source that does not answer `HEAD` has sent the manifest.
+            if let Some(raw) = result.as_ref().ok().and_then(|head| head.manifest.as_ref()) {
+                downloads.note(raw.digest(), Downloader::ThisNode);
             }
             result
         };
@@ -87,8 +92,10 @@ impl Sources {
         let key = (repository.clone(), digest.clone());
         let (repository, reference) = (repository.clone(), ManifestReference::Digest(digest.clone()));
         let host = repository.host.clone();
+        let downloads = Arc::clone(&self.downloads);
         let fetch = async move {
             let result = client.get_manifest(&repository, &reference).await;
+            let result = result.inspect(|raw| downloads.note(raw.digest(), Downloader::ThisNode));
             update_health(&health, &repository, None, result.as_ref().err());
             result
         };
@@ -110,7 +117,11 @@ impl Sources {
         let client = self.client_for(urgency);
         let key = (repository.clone(), tag.clone());
         let (source, reference) = (repository.clone(), ManifestReference::Tag(tag.clone()));
-        let fetch = async move { client.get_manifest(&source, &reference).await };
+        let downloads = Arc::clone(&self.downloads);
+        let fetch = async move {
+            let result = client.get_manifest(&source, &reference).await;
+            result.inspect(|raw| downloads.note(raw.digest(), Downloader::ThisNode))
+        };
         let ttl = |result: &ManifestResult| match result {
             Ok(_) => TAG_CHECK_TTL,
             Err(_) => Duration::ZERO,

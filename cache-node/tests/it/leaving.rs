@@ -1,6 +1,6 @@
 //! Cache nodes that are told to stop because fewer are wanted, each in a process of its own.
 
-mod cluster;
+pub(crate) mod cluster;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -25,3 +25,4 @@ mod room;
 mod secrets;
 mod support;
 mod timeouts;
+mod traffic;

@@ -205,6 +205,16 @@ impl RegistryClient {
         account.is_some_and(|account| self.shared.budgets.know(&account))
     }
 
+    /// Returns the rate limits of all accounts in use. A registry has one account for each credential.
+    pub fn budgets(&self) -> Vec<(SourceHost, Budget)> {
+        self.shared.budgets.all()
+    }
+
+    /// Returns true if `host` has responded to a request, with any status.
+    pub fn has_responded(&self, host: &SourceHost) -> bool {
+        self.shared.budgets.has_host(host)
+    }
+
     /// Returns why `repository` is unavailable at its registry now, as an explanation of the last failure.
     pub fn last_failure(&self, repository: &Repository) -> Option<Arc<str>> {
         self.shared.current_failures().of(repository)

@@ -37,7 +37,7 @@ pub(in crate::node) struct Base {
     pub(super) keys: Arc<KeyRing>,
     pub(in crate::node) metadata: MetaHandle,
     pub(in crate::node) peers: Peers,
-    pub(super) sources: Arc<Sources>,
+    pub(in crate::node) sources: Arc<Sources>,
     pub(super) proposals: Proposals,
     pub(super) hosts: Arc<HostsWithPort>,
     pub(in crate::node) state: StateMachine,

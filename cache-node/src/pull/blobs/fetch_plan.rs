@@ -149,6 +149,7 @@ impl FetchPlan {
         let (repository, digest) = (self.parts.repository.clone(), self.parts.digest.clone());
         let peer = |peer, hop, wait_max| PeerSource {
             peers: self.parts.peers.clone(),
+            sources: Arc::clone(&self.parts.sources),
             peer,
             repository: repository.clone(),
             digest: digest.clone(),

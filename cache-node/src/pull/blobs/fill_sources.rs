@@ -11,14 +11,15 @@ use upstream::{Timeouts, UpstreamError};
 use super::copy_rate::LimitedCopy;
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
 use crate::fill::{FillLimits, Source, SourceName, SourceStream};
-use crate::peers::Ordinal;
-use crate::peers::Peers;
+use crate::peers::{Ordinal, Owner, Peers};
 use crate::request::Hops;
 use crate::sources::Sources;
+use crate::sources::downloads::Downloader;
 
 /// Another cache node.
 pub(super) struct PeerSource {
     pub(super) peers: Peers,
+    pub(super) sources: Arc<Sources>,
     pub(super) peer: Ordinal,
     pub(super) repository: Repository,
     pub(super) digest: Digest,
@@ -46,6 +47,13 @@ impl Source for PeerSource {
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
         let (repository, digest) = (&self.repository, &self.digest);
         let response = self.peers.blob(self.peer, repository, digest, offset, self.hop).await?;
+        // A copy with a rate limit repairs a replica, and belongs to no pull.
+        if offset == 0
+            && self.limit.is_none()
+            && let Owner::Peer(owner) = self.peers.view().owner(digest.as_str())
+        {
+            self.sources.downloads().note(digest, Downloader::Peer(owner));
+        }
         let stream = response.blob.stream.map_err(interrupted).boxed();
         Ok(SourceStream {
             total: response.blob.total_bytes,
@@ -79,6 +87,9 @@ impl Source for UpstreamSource {
             retry: client.timeouts().retry.clone(),
         });
         let response = client.get_blob(&self.repository, &self.digest, offset).await?;
+        if offset == 0 {
+            self.sources.downloads().note(&self.digest, Downloader::ThisNode);
+        }
         Ok(SourceStream {
             total: response.total_bytes,
             stream: response.stream.map_err(PullError::from).boxed(),

@@ -17,6 +17,7 @@ use crate::peers::{Ordinal, Owner};
 use crate::pull::freshness::Freshness;
 use crate::pull::manifests::FoundManifest;
 use crate::request::RequestScope;
+use crate::sources::downloads::Downloader;
 
 /// Minimum time between records of checks that changed nothing.
 const CHECK_RECORDED_EVERY: Duration = Duration::from_secs(600);
@@ -119,12 +120,20 @@ impl Tags {
         } = tag_request;
         let reference = ManifestReference::Tag(tag.clone());
         match self.parts.peers.manifest(owner, repository, &reference, request).await {
-            Ok((raw, notes)) => Some(Ok(TagAnswer {
-                raw,
-                source: Source::Peer,
-                warning: notes.warning,
-                cache_index: notes.cache_index,
-            })),
+            Ok((raw, notes)) => {
+                if notes.source == Some(Source::Upstream) {
+                    self.parts
+                        .sources
+                        .downloads()
+                        .note(raw.digest(), Downloader::Peer(owner));
+                }
+                Some(Ok(TagAnswer {
+                    raw,
+                    source: Source::Peer,
+                    warning: notes.warning,
+                    cache_index: notes.cache_index,
+                }))
+            }
             Err(PullError::Unavailable { why, .. }) => {
                 tracing::debug!(peer = owner, %repository, %tag, why, "tag owner unavailable");
                 None

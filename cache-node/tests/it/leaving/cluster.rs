@@ -221,8 +221,12 @@ impl Node {
 
     pub(crate) async fn pull(&self, image: &Image) {
         let name = format!("source.example/{}", image.repository());
-        let pull = Pull::new(format!("http://{}", self.ports.client), &name, image.tag());
+        let pull = Pull::new(self.url(), &name, image.tag());
         pull.within(SOON).run().await.unwrap();
+    }
+
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.ports.client)
     }
 
     pub(crate) async fn status(&self) -> Option<NodeStatus> {

@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 77] = [
+pub const HELP: [(&str, &str); 86] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -139,6 +139,18 @@ pub const HELP: [(&str, &str); 77] = [
         "Current problems of this cache node by kind: disk, lag, peer, quorum, room, source, state, store",
     ),
     (
+        "kube_image_keeper_node_rate_limit_blocked",
+        "1 while the source registry refuses the requests of this cache node because of its rate limit",
+    ),
+    (
+        "kube_image_keeper_node_rate_limit_pulls",
+        "Pulls that the source registry allows in the window of its rate limit; NaN if unknown",
+    ),
+    (
+        "kube_image_keeper_node_rate_limit_remaining_pulls",
+        "Pulls that were left in the rate limit at the last response to this cache node; NaN if unknown",
+    ),
+    (
         "kube_image_keeper_node_refused_requests_total",
         "Requests that failed on this cache node with a client error (4xx)",
     ),
@@ -190,6 +202,30 @@ pub const HELP: [(&str, &str); 77] = [
     (
         "kube_image_keeper_node_store_uploads_waiting",
         "Blobs that wait for their upload on this cache node; several nodes count the same blob",
+    ),
+    (
+        "kube_image_keeper_node_traffic_failed_total",
+        "Requests of clients for manifests and blobs that failed with a server error",
+    ),
+    (
+        "kube_image_keeper_node_traffic_hits_total",
+        "Requests of clients for manifests and blobs that needed no download from the source registry",
+    ),
+    (
+        "kube_image_keeper_node_traffic_misses_total",
+        "Requests of clients for manifests and blobs that needed a download from the source registry",
+    ),
+    (
+        "kube_image_keeper_node_traffic_saved_bytes_total",
+        "Size of the responses that were hits, which the source registry did not have to send",
+    ),
+    (
+        "kube_image_keeper_node_traffic_served_bytes_total",
+        "Size of the manifests and blobs served to clients",
+    ),
+    (
+        "kube_image_keeper_node_traffic_stale_total",
+        "Hits for tags that could not be checked at their source registry",
     ),
     (
         "kube_image_keeper_node_unneeded_copies_deleted_bytes_total",

@@ -122,6 +122,19 @@ impl Budgets {
         accounts.get(account).is_some_and(|(_, budget)| budget.is_known)
     }
 
+    pub(crate) fn all(&self) -> Vec<(SourceHost, Budget)> {
+        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = accounts
+            .iter()
+            .map(|((host, _), (_, budget))| (host.clone(), budget.clone()));
+        all.collect()
+    }
+
+    pub(crate) fn has_host(&self, host: &SourceHost) -> bool {
+        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        accounts.keys().any(|(known, _)| known == host)
+    }
+
     pub(crate) fn update(&self, account: Account, change: impl FnOnce(&mut Budget, Instant)) {
         let now = Instant::now();
         let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,0 +1,147 @@
+//! Decides whether a request counts on this node, and as what.
+//!
+//! A request counts on the node that the client or its proxy has asked. It is a miss if a download from the source
+//! registry is charged to it ([`Downloads`](crate::sources::downloads::Downloads)), and a hit otherwise.
+
+use std::sync::Arc;
+
+use daemon::task::TaskSet;
+use distribution::{BlobAnswer, BlobQuery, ManifestAnswer, ManifestQuery, Source, Warning};
+use meta::view::Links;
+use oci::{Digest, ManifestReference, Repository, ResolvedRange};
+use proto::traffic::Traffic;
+use raft::MetaHandle;
+
+use super::TrafficMeter;
+use super::history::Place;
+use crate::peers::{Owner, Peers};
+use crate::request::{RequestScope, Urgency};
+use crate::sources::Sources;
+use crate::sources::downloads::{Downloader, Portion};
+
+/// Counts the requests for manifests and blobs.
+pub(crate) struct RequestCounter {
+    pub meter: Arc<TrafficMeter>,
+    pub metadata: MetaHandle,
+    pub peers: Peers,
+    pub sources: Arc<Sources>,
+    /// Runs the queries to the nodes that made a download.
+    pub tasks: TaskSet,
+}
+
+impl RequestCounter {
+    /// Counts a manifest that was served.
+    pub(crate) fn manifest(
+        &self,
+        repository: &Repository,
+        query: &ManifestQuery,
+        answer: &ManifestAnswer,
+        request: RequestScope,
+    ) {
+        if !counts(request) {
+            return;
+        }
+        let is_tag = matches!(query.reference, ManifestReference::Tag(_));
+        let exists = || is_tag || self.source_exists(repository, &answer.digest);
+        let place = self.meter.place(&repository.host, exists);
+        let portion = Portion {
+            body_bytes: (!query.head).then_some(answer.size),
+            size_bytes: answer.size,
+        };
+        match answer.notes.warning {
+            Some(Warning::Stale) => self.meter.add(
+                place,
+                Traffic {
+                    stale: 1,
+                    ..hit(portion)
+                },
+            ),
+            None => self.hit_or_miss(place, &answer.digest, portion),
+        }
+    }
+
+    /// Counts a blob whose response begins.
+    pub(crate) fn blob(&self, repository: &Repository, query: &BlobQuery, answer: &BlobAnswer, request: RequestScope) {
+        if !counts(request) {
+            return;
+        }
+        let exists = || self.source_exists(repository, &answer.digest);
+        let place = self.meter.place(&repository.host, exists);
+        let size_bytes = answer.size.unwrap_or(0);
+        let body_bytes = (!query.head).then(|| match query.range.map(|range| range.resolve(size_bytes)) {
+            Some(ResolvedRange::Partial(range)) => range.len_bytes(),
+            Some(ResolvedRange::Unsatisfiable) => 0,
+            Some(ResolvedRange::Full) | None => size_bytes,
+        });
+        let portion = Portion { body_bytes, size_bytes };
+        match query.head && answer.notes.source == Some(Source::Upstream) {
+            true => self.meter.add(place, miss(portion)),
+            false => self.hit_or_miss(place, &answer.digest, portion),
+        }
+    }
+
+    /// Counts a request that failed with a server error. A proxy tries one node after the other, so its request counts
+    /// only on the first node, which owns the tag or the digest.
+    pub(crate) fn failure(&self, repository: &Repository, reference: &ManifestReference, request: RequestScope) {
+        let key = match reference {
+            ManifestReference::Tag(tag) => format!("{repository}:{tag}"),
+            ManifestReference::Digest(digest) => digest.to_string(),
+        };
+        if !counts(request) || (request.is_from_proxy() && self.peers.view().owner(&key) != Owner::ThisNode) {
+            return;
+        }
+        let failed = Traffic {
+            failed: 1,
+            ..Traffic::default()
+        };
+        self.meter.add(self.meter.place(&repository.host, || false), failed);
+    }
+
+    /// No client waits for the query to another node. If that node cannot tell, the request counts as a miss.
+    fn hit_or_miss(&self, place: Place, digest: &Digest, portion: Portion) {
+        match self.sources.downloads().charge(digest, portion) {
+            None => self.meter.add(place, hit(portion)),
+            Some(Downloader::ThisNode) => self.meter.add(place, miss(portion)),
+            Some(Downloader::Peer(peer)) => {
+                let (meter, peers, digest) = (Arc::clone(&self.meter), self.peers.clone(), digest.clone());
+                self.tasks.spawn_request(async move {
+                    let charged = peers.charge_download(peer, &digest, portion.body_bytes, portion.size_bytes);
+                    let is_charged = charged.await.unwrap_or(true);
+                    meter.add(place, if is_charged { miss(portion) } else { hit(portion) });
+                });
+            }
+        }
+    }
+
+    /// Whether the source of `repository` has responded to this node, or has sent `digest` to any node. That a digest
+    /// was served shows nothing, since a public manifest is served under any name.
+    fn source_exists(&self, repository: &Repository, digest: &Digest) -> bool {
+        let state = self.metadata.local();
+        let is_proven = || Links::of(&state, repository)?.is_proven(digest);
+        self.sources.client().has_responded(&repository.host) || is_proven().unwrap_or(false)
+    }
+}
+
+/// Requests of other cache nodes and background requests do not count. A proxy that resumes a blob has been counted
+/// by the node that began it.
+fn counts(request: RequestScope) -> bool {
+    request.may_ask_owner() && !matches!(request.urgency, Urgency::Background | Urgency::Resumed)
+}
+
+fn hit(portion: Portion) -> Traffic {
+    let bytes = portion.body_bytes.unwrap_or(0);
+    Traffic {
+        hits: 1,
+        served_bytes: bytes,
+        saved_bytes: bytes,
+        ..Traffic::default()
+    }
+}
+
+fn miss(portion: Portion) -> Traffic {
+    Traffic {
+        misses: 1,
+        served_bytes: portion.body_bytes.unwrap_or(0),
+        ..Traffic::default()
+    }
+}
