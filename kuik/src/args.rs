@@ -1,6 +1,8 @@
 //! The arguments that several commands of `kuik` have in common: the cluster, and the output format.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
@@ -19,6 +21,9 @@ pub(crate) struct ClusterArguments {
     /// On Kubernetes: kubeconfig file
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
+    /// Whether `kubectl` must keep off the terminal, because a view stays open. Its messages are then part of errors.
+    #[arg(skip)]
+    pub(crate) is_quiet: bool,
 }
 
 impl ClusterArguments {
@@ -41,7 +46,7 @@ pub(crate) struct QueryArguments {
     #[command(flatten)]
     pub(crate) cluster: ClusterArguments,
     /// Output format
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long, short, value_enum, default_value_t)]
     pub(crate) output: Output,
 }
 
@@ -53,4 +58,20 @@ pub(crate) enum Output {
     Text,
     /// JSON for scripts
     Json,
+}
+
+/// Parses a duration.
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
+    proto::units::parse_duration(text).ok_or("write whole numbers with units, such as 90s, 10m or 1h30m")
+}
+
+/// Parses an address with a port. `localhost` means 127.0.0.1. The error shows `example`.
+pub(crate) fn address(text: &str, example: &str) -> Result<SocketAddr, String> {
+    let numeric = match text.strip_prefix("localhost:") {
+        Some(port) => format!("127.0.0.1:{port}"),
+        None => text.to_owned(),
+    };
+    numeric
+        .parse()
+        .map_err(|_| format!("not an address and a port, such as {example}"))
 }

@@ -8,9 +8,11 @@ mod blobs;
 mod completions;
 mod explain;
 mod images;
+mod page;
 mod pin_and_remove;
 mod recover;
-pub(crate) mod status;
+mod status;
+mod top;
 mod up;
 mod warm;
 
@@ -19,7 +21,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 
-use crate::args::{ClusterArguments, QueryArguments};
+use crate::args::ClusterArguments;
 use crate::local::demo;
 use crate::target::node_command;
 use pin_and_remove::Change;
@@ -39,7 +41,11 @@ pub(crate) enum Command {
     /// Show the nodes, the leader, missing replicas and current downloads of a running cluster
     Status(status::StatusArguments),
     /// List the cached images of a running cluster
-    Images(QueryArguments),
+    Images(images::ImagesArguments),
+    /// Watch a running cluster in the terminal: what is at risk, the hit rate, images, nodes and source registries
+    Top(top::TopArguments),
+    /// Serve the web page of a running cluster on this machine
+    Page(page::PageArguments),
     /// Show whether an image is cached, on which nodes, where each blob came from, and why
     Explain(explain::ExplainArguments),
     /// Fetch images now, and wait until they are cached; they then stay like any image that was pulled
@@ -69,6 +75,8 @@ impl Command {
             Self::Up(arguments) => up::run(arguments).await,
             Self::Status(arguments) => status::run(arguments).await,
             Self::Images(arguments) => images::run(arguments).await,
+            Self::Top(arguments) => top::run(arguments).await,
+            Self::Page(arguments) => page::run(arguments).await,
             Self::Explain(arguments) => explain::run(arguments).await,
             Self::Warm(arguments) => warm::run(arguments).await,
             Self::Admin(AdminCommand::Pin(images)) => pin_and_remove::run(Change::Pin, images).await,

@@ -3,7 +3,6 @@
 //! `kuik` starts the cache nodes and the proxy as separate processes and talks to them over their admin ports.
 //! It links neither RocksDB nor Raft.
 
-mod admin_client;
 mod args;
 mod commands;
 mod local;

@@ -8,6 +8,7 @@ pub(crate) mod child_log;
 pub(crate) mod cluster;
 pub(crate) mod config_files;
 pub(crate) mod config_reload;
+pub(crate) mod control;
 pub(crate) mod data_dir;
 pub(crate) mod demo;
 pub(crate) mod port_owner;

@@ -1,4 +1,3 @@
-//! Writes to the terminal: results, notes, tables and advice.
+//! Output for the user. The texts of reports come from the crate `reports`.
 
 pub(crate) mod console;
-pub(crate) mod text;

@@ -7,17 +7,19 @@ use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 
 /// Timeout of a request on this machine. A node that takes longer counts as unreachable.
-pub(crate) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+pub const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an answer: more than the list of images of a large cluster.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+const ANY_TYPE: &str = "*/*";
 
 /// Why a request to an admin port failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RequestError {
+pub enum RequestError {
     /// No connection, no response in time, or no HTTP server.
     #[error("{0}")]
     Unreachable(String),
@@ -30,17 +32,17 @@ pub(crate) enum RequestError {
 }
 
 /// Requests the JSON document at `path`.
-pub(crate) async fn ask<T: DeserializeOwned>(admin: SocketAddr, path: &str) -> Result<T, RequestError> {
+pub async fn ask<T: DeserializeOwned>(admin: SocketAddr, path: &str) -> Result<T, RequestError> {
     ask_within(ASK_TIMEOUT, admin, path).await
 }
 
 /// [`ask`] with another timeout.
-pub(crate) async fn ask_within<T: DeserializeOwned>(
+pub async fn ask_within<T: DeserializeOwned>(
     timeout: Duration,
     admin: SocketAddr,
     path: &str,
 ) -> Result<T, RequestError> {
-    let (status, body) = get(timeout, admin, path).await?;
+    let (status, body) = get(timeout, admin, path, ANY_TYPE).await?;
     match status {
         StatusCode::OK => serde_json::from_slice(&body)
             .map_err(|error| RequestError::Refused(format!("answered {path} with something else: {error}"))),
@@ -53,8 +55,8 @@ pub(crate) async fn ask_within<T: DeserializeOwned>(
 ///
 /// # Errors
 /// [`RequestError::Refused`] with its reasons if it is not.
-pub(crate) async fn readiness(admin: SocketAddr) -> Result<(), RequestError> {
-    let (status, body) = get(ASK_TIMEOUT, admin, "/readyz").await?;
+pub async fn readiness(admin: SocketAddr) -> Result<(), RequestError> {
+    let (status, body) = get(ASK_TIMEOUT, admin, "/readyz", ANY_TYPE).await?;
     if status == StatusCode::OK {
         return Ok(());
     }
@@ -62,16 +64,26 @@ pub(crate) async fn readiness(admin: SocketAddr) -> Result<(), RequestError> {
     Err(RequestError::Refused(reasons.join(", ")))
 }
 
-/// Requests a manifest from the registry port of a proxy.
-pub(crate) async fn manifest(timeout: Duration, proxy: SocketAddr, path: &str) -> Result<Bytes, RequestError> {
-    match get(timeout, proxy, path).await? {
+/// Requests a document of one of the media types in `accept`, such as a manifest from the registry port of a proxy.
+pub async fn fetch(timeout: Duration, server: SocketAddr, path: &str, accept: &str) -> Result<Bytes, RequestError> {
+    match get(timeout, server, path, accept).await? {
         (StatusCode::OK, body) => Ok(body),
         (status, body) => Err(RequestError::Refused(error_text(status, &body))),
     }
 }
 
-async fn get(timeout: Duration, admin: SocketAddr, path: &str) -> Result<(StatusCode, Bytes), RequestError> {
-    match tokio::time::timeout(timeout, exchange(admin, path)).await {
+/// Returns `path` with an image as the value of its last parameter, which `path` ends with.
+pub(crate) fn with_image(path: &str, image: &str) -> String {
+    format!("{path}={}", utf8_percent_encode(image, NON_ALPHANUMERIC))
+}
+
+async fn get(
+    timeout: Duration,
+    admin: SocketAddr,
+    path: &str,
+    accept: &str,
+) -> Result<(StatusCode, Bytes), RequestError> {
+    match tokio::time::timeout(timeout, exchange(admin, path, accept)).await {
         Ok(exchanged) => exchanged.map_err(|error| RequestError::Unreachable(error.to_string())),
         Err(_elapsed) => Err(RequestError::Unreachable(format!("no response in {timeout:?}"))),
     }
@@ -79,12 +91,12 @@ async fn get(timeout: Duration, admin: SocketAddr, path: &str) -> Result<(Status
 
 type ExchangeError = Box<dyn std::error::Error + Send + Sync>;
 
-async fn exchange(admin: SocketAddr, path: &str) -> Result<(StatusCode, Bytes), ExchangeError> {
+async fn exchange(admin: SocketAddr, path: &str, accept: &str) -> Result<(StatusCode, Bytes), ExchangeError> {
     let stream = TcpStream::connect(admin).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let request = Request::get(path)
         .header(header::HOST, admin.to_string())
-        .header(header::ACCEPT, upstream::ACCEPT_ANY)
+        .header(header::ACCEPT, accept)
         .header(header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())?;
     let response = async {

@@ -1,187 +1,167 @@
-//! `kuik explain`: whether an image is cached, on which nodes, where each blob came from, and why.
+//! Whether an image is cached, on which nodes, where each blob came from, and why.
 //!
 //! The verdict is based on the files that the nodes find on their disks, never on the metadata. An image counts as
 //! cached only if reachable nodes have each of its blobs and the manifests above them. Private images on Kubernetes are the
 //! exception: the nodes do not report them, so their CachedImage decides.
 
-mod digest;
+pub mod digest;
 mod merge;
 mod near;
-pub(crate) mod platform;
+mod platform;
 mod view;
 
-use admin_commands::ImageArgument;
-use clap::Args;
-use daemon::runtime::Failure;
-use daemon::shutdown::Ended;
-use oci::{ImageReference, ManifestReference};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use proto::report::{FailureKind, MissingReport, Removal};
+use oci::{ImageReference, ManifestReference, Repository};
+use proto::report::{FailureKind, MissingReport, Removal, SourceTrouble};
 use serde::Serialize;
 
-use crate::args::{ClusterArguments, QueryArguments};
-use crate::commands::images;
-use crate::output::text::Environment;
-use crate::target::cached_images::{CachedImage, CachedImages};
-use crate::target::kubectl;
-use crate::target::proxy_name;
-use crate::target::query::{self, QueryError, RunningCluster};
-use platform::PlatformFilter;
+use crate::cached_images::{CachedImage, CachedImages};
+use crate::client::with_image;
+use crate::cluster::{Cluster, Environment, ReportError};
+use crate::images::{self, Catalog};
+use crate::proxy_name;
+pub use platform::{PlatformError, PlatformFilter};
 
-#[derive(Debug, Args)]
-pub(crate) struct ExplainArguments {
-    /// Image as in a pod's spec, or as it is pulled through the proxy; also a digest, or the URL of a manifest
-    image: ImageArgument,
-    /// Platform to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this
-    /// machine]
-    #[arg(long)]
-    platform: Option<String>,
-    #[command(flatten)]
-    query: QueryArguments,
+/// Similar names are searched among this many images.
+const SEARCHED_MAX: usize = 10_000;
+
+/// How much of an image is cached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// Everything that belongs to the requested platform.
+    All,
+    /// A manifest or blob of the requested platform, but not all.
+    Part,
+    Nothing,
 }
 
 /// The cached parts of an image. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Explanation {
+pub struct Explanation {
     /// The image's full name, with registry and tag or digest.
-    pub(crate) image: String,
+    pub image: String,
     /// The requested platform, or `all`.
-    pub(crate) platform: String,
+    pub platform: String,
     /// Whether reachable nodes have everything that belongs to the requested platform.
-    pub(crate) cached: bool,
+    pub cached: bool,
     /// The reason for `cached`, in one sentence.
-    pub(crate) reason: String,
+    pub reason: String,
     /// The manifest or index the image resolves to.
-    pub(crate) digest: Option<String>,
+    pub digest: Option<String>,
     /// When the source registry last resolved the tag, in milliseconds since 1970.
-    pub(crate) checked_at_ms: Option<u64>,
+    pub checked_at_ms: Option<u64>,
     /// The digest that the source registry returned then, if it is not `digest`.
-    pub(crate) source_digest: Option<String>,
+    pub source_digest: Option<String>,
     /// When the source registry last reported that the image does not exist, in milliseconds since 1970.
-    pub(crate) missing_at_ms: Option<u64>,
+    pub missing_at_ms: Option<u64>,
     /// When and why the image was removed from the cache, if it is not cached.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) removal: Option<Removal>,
+    pub removal: Option<Removal>,
     /// Whether the source registry was unavailable when the tag was last requested.
-    pub(crate) stale: bool,
+    pub stale: bool,
     /// Whether the controllers keep the image cached: it is fetched before the first pull, and again if it is lost.
-    pub(crate) desired: bool,
+    pub desired: bool,
     /// Only namespaces with a grant for its repository may use it.
-    pub(crate) private: bool,
+    pub private: bool,
+    /// Whether the image never expires and is never evicted.
+    pub pinned: bool,
+    /// Whether the image was removed, and only stays until its grace period ends.
+    pub removed: bool,
+    /// When the image was last pulled or desired, in milliseconds since 1970.
+    pub used_at_ms: Option<u64>,
+    /// Number of nodes that should have a replica of each blob.
+    pub copies_per_blob: Option<u32>,
     /// All known manifests, including manifests for other platforms. An index comes first.
-    pub(crate) manifests: Vec<ManifestExplained>,
+    pub manifests: Vec<ManifestExplained>,
     /// Why the last request to its source registry failed.
     #[serde(rename = "source_trouble")]
-    pub(crate) source_failure: Option<String>,
+    pub source_failure: Option<String>,
     /// Selects the advice for that failure.
     #[serde(skip)]
-    pub(crate) source_failure_kind: Option<FailureKind>,
+    pub source_failure_kind: Option<FailureKind>,
     /// How long ago that was, in milliseconds.
-    pub(crate) source_failed_ms_ago: Option<u64>,
+    pub source_failed_ms_ago: Option<u64>,
     /// Cached images with similar names, if this one is unknown and may be misspelt.
-    pub(crate) did_you_mean: Vec<String>,
+    pub did_you_mean: Vec<String>,
     /// Names of nodes that did not respond.
-    pub(crate) unreachable: Vec<String>,
+    pub unreachable: Vec<String>,
     #[serde(skip)]
-    pub(crate) environment: Environment,
+    pub environment: Environment,
+    /// Whether the nodes know why the image is missing.
+    #[serde(skip)]
+    has_reason: bool,
 }
 
 /// A manifest or index, and where it is cached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct ManifestExplained {
-    pub(crate) digest: String,
-    pub(crate) media_type: String,
-    pub(crate) platform: Option<String>,
-    pub(crate) is_index: bool,
+pub struct ManifestExplained {
+    pub digest: String,
+    pub media_type: String,
+    pub platform: Option<String>,
+    pub is_index: bool,
     /// Whether it belongs to the requested platform.
-    pub(crate) asked: bool,
+    pub asked: bool,
     /// Whether reachable nodes have the manifest and all its blobs.
-    pub(crate) cached: bool,
+    pub cached: bool,
     /// Names of nodes that can serve its bytes.
-    pub(crate) held_by: Vec<String>,
-    pub(crate) blobs: Vec<BlobExplained>,
+    pub held_by: Vec<String>,
+    pub blobs: Vec<BlobExplained>,
 }
 
 /// A configuration or a layer, and where it is cached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct BlobExplained {
-    pub(crate) digest: String,
-    pub(crate) size_bytes: u64,
+pub struct BlobExplained {
+    pub digest: String,
+    pub size_bytes: u64,
     /// Names of nodes that have the file, and `store` for the object store.
-    pub(crate) held_by: Vec<String>,
+    pub held_by: Vec<String>,
     /// The report of each reachable node.
-    pub(crate) nodes: Vec<BlobOnNode>,
+    pub nodes: Vec<BlobOnNode>,
 }
 
 /// The report of one node about a blob.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct BlobOnNode {
-    pub(crate) node: String,
+pub struct BlobOnNode {
+    pub node: String,
     /// Whether the node has the file.
-    pub(crate) here: bool,
+    pub here: bool,
     /// `upstream`, `store` for the object store, or the node that the blob was copied from.
-    pub(crate) source: Option<String>,
+    pub source: Option<String>,
     /// In milliseconds since 1970.
-    pub(crate) fetched_at_ms: Option<u64>,
-    pub(crate) reason: Option<String>,
+    pub fetched_at_ms: Option<u64>,
+    pub reason: Option<String>,
 }
 
-pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
-    let platform = match &arguments.platform {
-        Some(text) => text.parse().map_err(Failure::bad_start)?,
-        None => platform_of_clients(&arguments.query.cluster).await,
-    };
-    let cluster = RunningCluster::find(&arguments.query.cluster)
-        .await
-        .map_err(Failure::failed)?;
-    let objects = CachedImages::if_readable(&arguments.query.cluster).await;
-    let objects = objects.as_ref();
-    let mut explained = match arguments.image {
-        ImageArgument::Image(image) => {
-            let image = proxy_name::without_proxy(image, cluster.proxy());
-            explain(&cluster, objects, image, &platform)
-                .await
-                .map_err(Failure::failed)?
-        }
-        ImageArgument::Digest(digest) => {
-            let explained = digest::explain(&cluster, objects, &digest, &platform).await;
-            explained.map_err(Failure::failed)?
-        }
-        ImageArgument::ShortDigest(prefix) => {
-            let image = digest::find(&cluster, objects, &prefix)
-                .await
-                .map_err(Failure::failed)?;
-            explain(&cluster, objects, image, &platform)
-                .await
-                .map_err(Failure::failed)?
-        }
-    };
-    explained.environment = cluster.environment();
-    if !explained.is_known() && cluster.installation().is_some() && objects.is_none() {
-        explained.reason += ", or it is private: that shows only with permission to list CachedImages";
-    }
-    query::print(&explained, arguments.query.output)
-}
-
-/// Returns the platform of the machines that pull through the cache.
-async fn platform_of_clients(cluster: &ClusterArguments) -> PlatformFilter {
-    let architecture = match cluster.is_on_kubernetes() {
-        true => kubectl::Installation::architecture(cluster).await,
-        false => None,
-    };
-    architecture.map_or_else(PlatformFilter::of_this_machine, |architecture| {
-        PlatformFilter::One(format!("linux/{architecture}"))
-    })
-}
-
-async fn explain(
-    cluster: &RunningCluster,
-    objects: Option<&CachedImages<'_>>,
+/// Explains an image. If no node knows it, it also lists the images to suggest similar names.
+///
+/// # Errors
+/// If no node responds, as for all functions here.
+pub async fn explain(
+    cluster: &Cluster,
+    objects: Option<&CachedImages>,
     image: ImageReference,
     platform: &PlatformFilter,
-) -> Result<Explanation, QueryError> {
-    let mut explained = explain_replicas(cluster, &image, platform).await?;
-    let as_pulled = proxy_name::from_proxy_path(&image);
+) -> Result<Explanation, ReportError> {
+    let mut explained = explain_known(cluster, objects, &image, platform).await?;
+    if explained.may_be_misspelt() {
+        let catalog = images::list(cluster, None, SEARCHED_MAX).await?;
+        let is_cached_meanwhile = catalog.known().any(|known| known.name() == with_tag(&image));
+        if is_cached_meanwhile {
+            return explain_replicas(cluster, &image, platform).await;
+        }
+        explained.suggest(&image, &catalog);
+    }
+    Ok(explained)
+}
+
+/// Explains an image without suggestions.
+pub(crate) async fn explain_known(
+    cluster: &Cluster,
+    objects: Option<&CachedImages>,
+    image: &ImageReference,
+    platform: &PlatformFilter,
+) -> Result<Explanation, ReportError> {
+    let mut explained = explain_replicas(cluster, image, platform).await?;
+    let as_pulled = proxy_name::from_proxy_path(image);
     if !explained.is_known()
         && let Some(image) = &as_pulled
     {
@@ -190,62 +170,55 @@ async fn explain(
     }
     if !explained.is_known()
         && let Some(objects) = objects
-        && let Some(object) = [&image]
+        && let Some(object) = [image]
             .into_iter()
             .chain(&as_pulled)
             .find_map(|image| objects.of(image).pop())
     {
         explained.describe_by(&object);
     }
-    let mut has_reason = false;
     if !explained.is_known() || explained.stale {
-        let reports = missing(cluster, as_pulled.as_ref().unwrap_or(&image)).await?;
+        let reports = missing(cluster, as_pulled.as_ref().unwrap_or(image)).await?;
         explained.add_missing(&reports);
-        has_reason = reports
-            .iter()
-            .any(|report| report.not_stored.is_some() || report.removal.is_some());
     }
     if !explained.cached || explained.stale {
         let statuses = cluster.ask("/status").await?;
-        let mut meant = as_pulled.iter().chain([&image]);
+        let mut meant = as_pulled.iter().chain([image]);
         if let Some(failure) = meant.find_map(|image| merge::failure(&image.repository, &statuses)) {
             explained.source_failure = Some(failure.cause);
             explained.source_failure_kind = failure.kind;
             explained.source_failed_ms_ago = failure.failed_ms_ago;
         }
     }
-    if !explained.is_known() && !has_reason {
-        let images = images::merge(cluster.ask("/images").await?).images;
-        let near = near::near(&image, &images);
-        let is_cached_meanwhile = near.contains(&with_tag(&image));
-        if is_cached_meanwhile {
-            return explain_replicas(cluster, &image, platform).await;
-        }
-        // A new tag of a known repository is no typo, unless the registry reports that the tag does not exist.
-        let repository = image.repository.to_string();
-        let is_known = images.iter().any(|known| known.repository == repository);
-        if explained.missing_at_ms.is_some() || !is_known {
-            explained.did_you_mean = near;
-        }
+    if !explained.is_known() && cluster.api().is_some() && objects.is_none() {
+        explained.reason += ", or it is private: that shows only with permission to list CachedImages";
     }
     Ok(explained)
 }
 
 /// Asks all nodes which parts of `image` they have.
-pub(crate) async fn explain_replicas(
-    cluster: &RunningCluster,
+pub async fn explain_replicas(
+    cluster: &Cluster,
     image: &ImageReference,
     platform: &PlatformFilter,
-) -> Result<Explanation, QueryError> {
+) -> Result<Explanation, ReportError> {
     let image = with_tag(image);
-    let answers = cluster.ask(&path("/explain", &image)).await?;
-    Ok(merge::merge(&image, platform, &answers))
+    let answers = cluster.ask(&with_image("/explain?image", &image)).await?;
+    Ok(Explanation {
+        environment: cluster.environment(),
+        ..merge::merge(&image, platform, &answers)
+    })
+}
+
+/// Returns why the last request for `repository` at its source registry failed, if it did.
+pub async fn source_failure(cluster: &Cluster, repository: &Repository) -> Result<Option<SourceTrouble>, ReportError> {
+    Ok(merge::failure(repository, &cluster.ask("/status").await?))
 }
 
 /// Returns the reasons that the nodes know why an image is missing.
-async fn missing(cluster: &RunningCluster, image: &ImageReference) -> Result<Vec<MissingReport>, QueryError> {
+async fn missing(cluster: &Cluster, image: &ImageReference) -> Result<Vec<MissingReport>, ReportError> {
     let answers = cluster
-        .ask::<MissingReport>(&path("/missing", &with_tag(image)))
+        .ask::<MissingReport>(&with_image("/missing?image", &with_tag(image)))
         .await?;
     Ok(answers.into_iter().filter_map(|answer| answer.result.ok()).collect())
 }
@@ -258,19 +231,43 @@ fn with_tag(image: &ImageReference) -> String {
     image.to_string()
 }
 
-fn path(document: &str, image: &str) -> String {
-    format!("{document}?image={}", utf8_percent_encode(image, NON_ALPHANUMERIC))
-}
-
 impl Explanation {
+    /// Returns how much of the image is cached.
+    pub fn coverage(&self) -> Coverage {
+        let is_held =
+            |manifest: &ManifestExplained| manifest.asked && !manifest.is_index && !manifest.held_by.is_empty();
+        // Nodes do not report the manifests of private images.
+        let has_part = self.manifests.iter().any(is_held) || (self.is_known() && self.manifests.is_empty());
+        match (self.cached, has_part) {
+            (true, _) => Coverage::All,
+            (false, true) => Coverage::Part,
+            (false, false) => Coverage::Nothing,
+        }
+    }
+
+    fn may_be_misspelt(&self) -> bool {
+        !self.is_known() && !self.has_reason
+    }
+
+    /// Adds the images with similar names, if this one may be misspelt.
+    pub(crate) fn suggest(&mut self, image: &ImageReference, catalog: &Catalog) {
+        let tagged = || catalog.known().filter(|known| !known.tag.is_empty()).take(SEARCHED_MAX);
+        // A new tag of a known repository is no typo, unless the registry reports that the tag does not exist.
+        let repository = image.repository.to_string();
+        let is_new_tag = || self.missing_at_ms.is_none() && tagged().any(|known| known.repository == repository);
+        if self.may_be_misspelt() && !is_new_tag() {
+            self.did_you_mean = near::near(image, tagged());
+        }
+    }
+
     /// Describes an image from its CachedImage, because no node reports the image.
-    fn describe_by(&mut self, object: &CachedImage) {
-        self.desired = true;
+    pub(crate) fn describe_by(&mut self, object: &CachedImage) {
+        (self.desired, self.pinned) = (true, object.is_retained());
         self.source_failure = object.error().map(str::to_owned);
         self.source_failure_kind = object.lacks_credentials().then_some(FailureKind::MissingCredentials);
         let Some(image) = object.as_private() else { return };
         let state = match (image.complete, object.replicas()) {
-            (true, Some(replicas)) => format!("complete, with {replicas} replicas"),
+            (true, Some((replicas, wanted))) => format!("complete, with {replicas}/{wanted} replicas"),
             (true, None) => "complete".to_owned(),
             (false, _) => "incomplete".to_owned(),
         };
@@ -286,6 +283,9 @@ impl Explanation {
         if self.is_known() {
             return;
         }
+        self.has_reason = reports
+            .iter()
+            .any(|report| report.not_stored.is_some() || report.removal.is_some());
         if let Some(why) = reports.iter().find_map(|report| report.not_stored.as_ref()) {
             self.reason.clone_from(why);
         }
@@ -294,7 +294,7 @@ impl Explanation {
     }
 
     /// Whether any node knows the image.
-    fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.digest.is_some()
     }
 }

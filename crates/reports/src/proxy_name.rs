@@ -10,7 +10,7 @@ const PROXY_PORT_DEFAULT: u16 = 7439;
 const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
 
 /// Removes an address of the `proxy` from the start of `image`, if there is one.
-pub(crate) fn without_proxy(image: ImageReference, proxy: &[SocketAddr]) -> ImageReference {
+pub fn without_proxy(image: ImageReference, proxy: &[SocketAddr]) -> ImageReference {
     if !is_proxy(&image.repository.host, proxy) {
         return image;
     }
@@ -22,7 +22,7 @@ pub(crate) fn without_proxy(image: ImageReference, proxy: &[SocketAddr]) -> Imag
 
 /// Returns the image that the proxy serves at the path `image`, if it is another one: `reg.io-5000/a` means
 /// `reg.io:5000/a` there.
-pub(crate) fn from_proxy_path(image: &ImageReference) -> Option<ImageReference> {
+pub fn from_proxy_path(image: &ImageReference) -> Option<ImageReference> {
     let path = image.repository.to_string().parse().ok()?;
     let repository = of_path(&path).filter(|repository| *repository != image.repository)?;
     Some(ImageReference {
@@ -45,7 +45,6 @@ fn is_proxy(host: &SourceHost, proxy: &[SocketAddr]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::cluster::tests::cluster_of;
 
     #[test]
     fn proxy_path_without_the_proxys_address_is_parsed() {
@@ -86,7 +85,7 @@ mod tests {
             ("reg.io:7439/a:1", "reg.io:7439/a:1"),
         ];
         for (name, expected) in table {
-            let image = without_proxy(name.parse().unwrap(), &cluster_of(3).proxy.listen);
+            let image = without_proxy(name.parse().unwrap(), &[]);
             assert_eq!(image.canonical(), expected, "{name}");
         }
     }

@@ -1,14 +1,13 @@
-//! `kuik status`: members, leader, lag, replicas and running fills, merged from the reports of all reachable nodes.
+//! The status of a cluster: members, leader, lag, replicas and running fills, merged from the reports of all reachable nodes.
 
+mod backlog;
 mod jobs;
 mod object_store;
+mod stopping;
 mod view;
 
 use std::collections::BTreeSet;
 
-use clap::Args;
-use daemon::runtime::Failure;
-use daemon::shutdown::Ended;
 use proto::object_store::ObjectStoreStatus;
 use proto::report::{
     CopyCount, FillProgress, LostVolume, NodeStatus, Role, SourceAnswer, SourceTrouble, source_of_reason,
@@ -16,90 +15,85 @@ use proto::report::{
 use proto::shared_machine::SharedMachine;
 use serde::Serialize;
 
-use crate::args::QueryArguments;
-use crate::local::cluster::Cluster;
-use crate::local::port_owner::PortOwner;
-use crate::output::text::Environment;
-use crate::target::query::{self, Answer, RunningCluster};
-
-/// The arguments of `kuik status`.
-#[derive(Debug, Args)]
-pub(crate) struct StatusArguments {
-    #[command(flatten)]
-    query: QueryArguments,
-    /// List all background jobs of the cache nodes, not only the failing jobs
-    #[arg(long)]
-    jobs: bool,
-}
+use crate::cluster::{Answer, Cluster, Environment, ReportError, is_latest_epoch};
+pub use backlog::Backlog;
+pub use object_store::text as object_store_text;
+pub use stopping::MayStop;
+pub use view::role as role_name;
 
 /// The merged status of the cluster. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct ClusterStatus {
-    pub(crate) cluster_id: Option<String>,
+pub struct ClusterStatus {
+    pub cluster_id: Option<String>,
     /// Node id of the leader, if a reachable node is or follows one in the newest term.
-    pub(crate) leader: Option<u64>,
-    pub(crate) term: Option<u64>,
+    pub leader: Option<u64>,
+    pub term: Option<u64>,
     /// Whether the leader and a majority of the voters respond, so that new metadata can be written.
-    pub(crate) quorum: bool,
-    pub(crate) voters: Vec<u64>,
-    pub(crate) learners: Vec<u64>,
+    pub quorum: bool,
+    pub voters: Vec<u64>,
+    pub learners: Vec<u64>,
     #[serde(rename = "copies")]
-    pub(crate) replicas: ReplicaStatus,
+    pub replicas: ReplicaStatus,
     /// The object store, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) object_store: Option<ObjectStoreStatus>,
+    pub object_store: Option<ObjectStoreStatus>,
     /// Number of images that the controllers keep cached: fetched before the first pull, and again if they are lost.
-    pub(crate) desired_images: u64,
+    pub desired_images: u64,
     /// Number of nodes that can still be lost before there is no quorum, or no replica of an image in use. It is 0 if
     /// there is a `shared_machine`.
-    pub(crate) failure_tolerance: Option<u32>,
+    pub failure_tolerance: Option<u32>,
     /// A Kubernetes node that runs more cache nodes than can be lost.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) shared_machine: Option<SharedMachine>,
-    pub(crate) nodes: Vec<MemberStatus>,
-    pub(crate) fills: Vec<FillStatus>,
+    pub shared_machine: Option<SharedMachine>,
+    /// The work that is under way after a resize, a failure or a move of the blobs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<Backlog>,
+    pub nodes: Vec<MemberStatus>,
+    pub fills: Vec<FillStatus>,
     /// Registries and repositories whose last request from a node failed, and why.
-    pub(crate) sources: Vec<SourceTrouble>,
+    pub sources: Vec<SourceTrouble>,
     /// Problems with the settings for source registries and the files that they name.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     #[serde(skip)]
-    pub(crate) environment: Environment,
+    pub environment: Environment,
     #[serde(skip)]
-    pub(crate) lists_all_jobs: bool,
+    pub lists_all_jobs: bool,
 }
 
 /// Sums of the replicas on all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct ReplicaStatus {
-    pub(crate) expected: u64,
-    pub(crate) missing: u64,
+pub struct ReplicaStatus {
+    pub expected: u64,
+    pub missing: u64,
     /// Total size of the missing replicas.
-    pub(crate) missing_bytes: u64,
+    pub missing_bytes: u64,
     /// Whether every node responded, has counted its replicas, and misses none.
-    pub(crate) complete: bool,
+    pub complete: bool,
 }
 
 /// The status of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct MemberStatus {
-    pub(crate) name: String,
+pub struct MemberStatus {
+    pub name: String,
     /// Process id, if the node runs on this machine and this user may see it.
-    pub(crate) pid: Option<u32>,
-    pub(crate) state: MemberState,
+    pub pid: Option<u32>,
+    pub state: MemberState,
     /// Why the node sent no status.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// The lost volume that keeps the node from starting, if the controllers have reported it to the other nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) lost_volume: Option<LostVolume>,
+    pub lost_volume: Option<LostVolume>,
     /// Number of log entries that the node has not applied yet, compared to the longest log of any node.
-    pub(crate) lag: Option<u64>,
+    pub lag: Option<u64>,
+    /// Whether the node, or its machine, may be stopped now, as in a drain.
+    pub may_stop: MayStop,
     /// The node's own report.
-    pub(crate) status: Option<NodeStatus>,
+    pub status: Option<NodeStatus>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum MemberState {
+pub enum MemberState {
     Ok,
     /// The node serves, but reports problems.
     Degraded,
@@ -110,36 +104,21 @@ pub(crate) enum MemberState {
 
 /// A fill in progress and the node that fetches the blob.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct FillStatus {
-    pub(crate) node: String,
+pub struct FillStatus {
+    pub node: String,
     #[serde(flatten)]
-    pub(crate) progress: FillProgress,
+    pub progress: FillProgress,
 }
 
-pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
-    let (arguments, lists_all_jobs) = (arguments.query, arguments.jobs);
-    let cluster = RunningCluster::find(&arguments.cluster)
-        .await
-        .map_err(Failure::failed)?;
-    let mut status = merge(cluster.ask("/status").await.map_err(Failure::failed)?);
+/// Asks all nodes for their status.
+///
+/// # Errors
+/// If no node responds.
+pub async fn fetch(cluster: &Cluster) -> Result<ClusterStatus, ReportError> {
+    let mut status = merge(cluster.ask("/status").await?);
     status.environment = cluster.environment();
-    status.lists_all_jobs = lists_all_jobs;
-    if let Some(cluster) = cluster.local() {
-        status.find_processes(cluster);
-    }
-    if let Some(installation) = cluster.installation() {
-        match installation.machines(&arguments.cluster).await {
-            Some(machines) => status.check_machines(&machines, &installation.namespace),
-            None => status
-                .warnings
-                .push("cache nodes may share a machine: kubectl get pods failed".to_owned()),
-        }
-    }
-    let restores = cluster.prepared_restores();
-    // A running node reports its own prepared restore, so remove the duplicate.
-    status.warnings.retain(|warning| !restores.contains(warning));
-    status.warnings.extend(restores.into_iter().chain(cluster.warning()));
-    query::print(&status, arguments.output)
+    cluster.nodes().complete(&mut status).await;
+    Ok(status)
 }
 
 impl MemberStatus {
@@ -155,40 +134,42 @@ impl MemberStatus {
 impl ClusterStatus {
     /// Takes into account that cache nodes on the same machine are lost together. `machines` pairs each pod with its
     /// machine.
-    fn check_machines(&mut self, machines: &[(String, String)], namespace: &str) {
+    pub fn check_machines(&mut self, machines: &[(String, String)], namespace: &str) {
         let pods = machines.iter().map(|(pod, machine)| (pod.as_str(), machine.as_str()));
         self.shared_machine = SharedMachine::find(pods, self.failure_tolerance.unwrap_or(0));
         if let Some(shared) = &self.shared_machine {
             self.failure_tolerance = Some(0);
             self.warnings.push(shared.advice(namespace));
-        }
-    }
-
-    /// Adds the process ids, which the nodes do not report. Both lists are in the order of ordinals.
-    fn find_processes(&mut self, cluster: &Cluster) {
-        for (member, node) in self.nodes.iter_mut().zip(&cluster.nodes) {
-            member.pid = PortOwner::of(node.listen.admin.port()).child_pid();
+            for node in self.nodes.iter_mut().filter(|node| shared.pods.contains(&node.name)) {
+                node.may_stop = MayStop::on_shared_machine(shared);
+            }
         }
     }
 }
 
 /// Merges the nodes' answers into one status. Pure.
-pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
+pub fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
     let statuses: Vec<&NodeStatus> = answers
         .iter()
         .filter_map(|answer| answer.result.as_ref().ok())
         .collect();
-    let newest = newest_view(&statuses);
+    let is_current = is_latest_epoch(&mut statuses.iter().map(|status| status.epoch));
+    let current: Vec<&NodeStatus> = statuses
+        .iter()
+        .filter(|status| is_current(status.epoch))
+        .copied()
+        .collect();
+    let newest = newest_view(&current);
     let leader = newest.and_then(|status| status.leader);
     let voters = newest.map_or_else(Vec::new, |status| status.voters.clone());
-    let last_log_index = statuses.iter().map(|status| status.last_log_index).max().unwrap_or(0);
+    let last_log_index = current.iter().map(|status| status.last_log_index).max().unwrap_or(0);
     let sources = source_failures(&answers);
     let lost_volumes: Vec<LostVolume> = statuses.iter().flat_map(|status| status.lost_volumes.clone()).collect();
-    ClusterStatus {
+    let mut status = ClusterStatus {
         cluster_id: statuses.iter().find_map(|status| status.cluster_id.clone()),
         leader,
         term: newest.map(|status| status.term),
-        quorum: has_quorum(&statuses, leader, &voters),
+        quorum: has_quorum(&current, leader, &voters),
         learners: newest.map_or_else(Vec::new, |status| status.learners.clone()),
         voters,
         replicas: replicas(&statuses, answers.len()),
@@ -196,6 +177,7 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
         desired_images: newest.map_or(0, |status| status.desired_images),
         failure_tolerance: newest.and_then(|status| failure_tolerance(status, &statuses, answers.len())),
         shared_machine: None,
+        backlog: None,
         fills: fills(&answers),
         warnings: warnings(&statuses),
         environment: Environment::default(),
@@ -205,7 +187,13 @@ pub(crate) fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
             .map(|answer| member(answer, last_log_index).with_volume(&lost_volumes))
             .collect(),
         sources,
+    };
+    let verdicts: Vec<MayStop> = status.nodes.iter().map(|node| MayStop::of(node, &status)).collect();
+    for (node, verdict) in status.nodes.iter_mut().zip(verdicts) {
+        node.may_stop = verdict;
     }
+    status.backlog = Backlog::of(&status);
+    status
 }
 
 /// Returns the most recent view: the newest term first, then a node that knows a leader, then the leader itself.
@@ -263,7 +251,7 @@ fn fills(answers: &[Answer<NodeStatus>]) -> Vec<FillStatus> {
 
 /// Returns the current problems with source registries. Each is listed once, with the time of its last failure, even if
 /// several nodes report it.
-pub(crate) fn source_failures(answers: &[Answer<NodeStatus>]) -> Vec<SourceTrouble> {
+pub fn source_failures(answers: &[Answer<NodeStatus>]) -> Vec<SourceTrouble> {
     let statuses = || answers.iter().filter_map(|answer| answer.result.as_ref().ok());
     let answered: Vec<&SourceAnswer> = statuses().flat_map(|status| &status.answered).collect();
     let reported = statuses().flat_map(|status| &status.sources);
@@ -336,6 +324,7 @@ fn member(answer: Answer<NodeStatus>, last_log_index: u64) -> MemberStatus {
         state,
         error,
         lost_volume: None,
+        may_stop: MayStop::default(),
         lag: status
             .as_ref()
             .map(|status| last_log_index.saturating_sub(status.applied_index)),
@@ -344,4 +333,4 @@ fn member(answer: Answer<NodeStatus>, last_log_index: u64) -> MemberStatus {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

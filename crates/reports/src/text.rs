@@ -1,10 +1,12 @@
 //! Formats numbers, tables and advice for the terminal.
 
 use std::fmt::{self, Write};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::report::FailureKind;
-pub(crate) use proto::units::size;
+pub use proto::units::size;
+
+use crate::cluster::Environment;
 
 /// The width of a terminal that output should fit.
 const WIDTH_MAX: usize = 120;
@@ -14,13 +16,13 @@ const GAP: usize = 2;
 const INDENT: usize = 9;
 
 /// Rows under a header, each column as wide as its widest cell. A column that has only `-` is left out.
-pub(crate) struct Table {
+pub struct Table {
     rows: Vec<Vec<String>>,
     width_max: usize,
 }
 
 impl Table {
-    pub(crate) fn new<const N: usize>(header: [&str; N]) -> Self {
+    pub fn new<const N: usize>(header: [&str; N]) -> Self {
         Self {
             rows: vec![header.map(str::to_owned).to_vec()],
             width_max: usize::MAX,
@@ -28,14 +30,14 @@ impl Table {
     }
 
     /// Creates a table that fits a terminal: cells continue on the next line if needed.
-    pub(crate) fn folded<const N: usize>(header: [&str; N]) -> Self {
+    pub fn folded<const N: usize>(header: [&str; N]) -> Self {
         Self {
             width_max: WIDTH_MAX,
             ..Self::new(header)
         }
     }
 
-    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
+    pub fn row<const N: usize>(&mut self, cells: [String; N]) {
         self.rows.push(cells.to_vec());
     }
 
@@ -88,7 +90,7 @@ impl fmt::Display for Table {
 }
 
 /// Returns `text` with its long lines continued on indented ones, so that it fits a terminal.
-pub(crate) fn fold(text: &str) -> String {
+pub fn fold(text: &str) -> String {
     let fold_line = |line: &str| match line.chars().count() > WIDTH_MAX {
         true => wrap(line, WIDTH_MAX - INDENT).join(&format!("\n{:INDENT$}", "")) + "\n",
         false => format!("{line}\n"),
@@ -122,7 +124,7 @@ fn widest<'a>(texts: impl Iterator<Item = &'a str>) -> usize {
 }
 
 /// `42 s`, `3 min`, `5 h`, `2 d`.
-pub(crate) fn age(age: Duration) -> String {
+pub fn age(age: Duration) -> String {
     match age.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7200 => format!("{} min", seconds / 60),
@@ -131,11 +133,27 @@ pub(crate) fn age(age: Duration) -> String {
     }
 }
 
+/// Returns the [`age`] of a time in milliseconds since 1970. A time in the future is shown as now.
+pub fn since(at_ms: u64) -> String {
+    age(Duration::from_millis(now_ms().saturating_sub(at_ms)))
+}
+
+/// Returns the milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// `1 pod`, `3 pods`.
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// Advice for a cluster without a quorum. Only `kuik recover` can tell a lost disk from a node that is stopped.
-pub(crate) const RECOVER_ADVICE: &str = "if a majority of the disks is lost, run kuik recover";
+pub const RECOVER_ADVICE: &str = "if a majority of the disks is lost, run kuik recover";
 
 /// Returns advice on where to change the settings that fix failures of these kinds, one line per kind.
-pub(crate) fn advice(kinds: &[FailureKind], environment: Environment) -> Vec<&'static str> {
+pub fn advice(kinds: &[FailureKind], environment: Environment) -> Vec<&'static str> {
     let [hosts, credentials] = match environment {
         Environment::Machine => [
             "(change settings below [upstream.hosts.\"HOST\"] in the file of kuik up --config; they apply without a restart)",
@@ -155,7 +173,7 @@ pub(crate) fn advice(kinds: &[FailureKind], environment: Environment) -> Vec<&'s
 }
 
 /// Returns `failed 2 min ago: registry.corp cannot be reached: ...`. The registry may have recovered since then.
-pub(crate) fn failure(cause: &str, failed_ms_ago: Option<u64>) -> String {
+pub fn failure(cause: &str, failed_ms_ago: Option<u64>) -> String {
     match failed_ms_ago {
         Some(ago) => format!("failed {} ago: {cause}", age(Duration::from_millis(ago))),
         None => cause.to_owned(),
@@ -163,36 +181,30 @@ pub(crate) fn failure(cause: &str, failed_ms_ago: Option<u64>) -> String {
 }
 
 /// Returns the algorithm and the first 12 characters: enough to tell digests apart on a screen.
-pub(crate) fn short_digest(digest: &str) -> &str {
+pub fn short_digest(digest: &str) -> &str {
     const SHOWN: usize = 12;
     let start = digest.find(':').map_or(0, |colon| colon + 1);
     digest.get(..start + SHOWN).unwrap_or(digest)
 }
 
 /// The name of the object store in reports and JSON, where it stands beside the names of nodes.
-pub(crate) const OBJECT_STORE: &str = "store";
+pub const OBJECT_STORE: &str = "store";
 
 /// Returns the name of a blob's source for people.
-pub(crate) fn source_name(source: &str) -> &str {
-    if source == OBJECT_STORE { "object store" } else { source }
+pub fn source_name(source: &str) -> &str {
+    match source {
+        OBJECT_STORE => "object store",
+        "upstream" => "source registry",
+        node => node,
+    }
 }
 
 /// Joins the items with commas; returns `-` if there are none.
-pub(crate) fn list<T: AsRef<str>>(items: &[T]) -> String {
+pub fn list<T: AsRef<str>>(items: &[T]) -> String {
     if items.is_empty() {
         return "-".to_owned();
     }
     items.iter().map(AsRef::as_ref).collect::<Vec<_>>().join(",")
-}
-
-/// Where the cluster runs, which decides what advice is printed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Environment {
-    /// Processes of `kuik up`.
-    #[default]
-    Machine,
-    /// Pods of the chart.
-    Kubernetes,
 }
 
 #[cfg(test)]

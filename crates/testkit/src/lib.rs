@@ -11,6 +11,7 @@ mod fake_registry;
 mod image;
 mod installed;
 mod log;
+mod node_status;
 mod port;
 mod program;
 pub mod pull;
@@ -25,6 +26,7 @@ pub use fake_registry::{Auth, Builder, ConnectHang, FakeRegistry, Fault, FaultHa
 pub use image::{Image, ImageBuilder, image, random_bytes};
 pub use installed::installed;
 pub use log::Log;
+pub use node_status::node_status;
 pub use port::{PortRange, free_port};
 pub use program::Program;
 pub use pull::{Pull, PullError, Pulled};

@@ -2,7 +2,7 @@
 //! output or input to a file.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Seek};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -14,11 +14,13 @@ use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use meta::snapshot::{self, SnapshotError, Summary};
 use proto::report::NodeStatus;
+use reports::Answer;
+use reports::text::size;
 
 use crate::args::ClusterArguments;
-use crate::output::console;
+use crate::output::console::{self, Console};
 use crate::target::node_command;
-use crate::target::query::{self, Answer, RunningCluster};
+use crate::target::query::{self, RunningCluster};
 
 /// A pod restarts within a minute, unless it has failed repeatedly before.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
@@ -68,7 +70,14 @@ pub(crate) async fn backup(arguments: BackupArguments) -> Result<Ended, Failure>
 async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64, Failure> {
     let unfinished = with_suffix(file, ".tmp");
     let output = create(&unfinished).map_err(Failure::failed)?;
-    let written = node_command::run(cluster, node, &backup_command_line(), (Stdio::null(), output.into())).await;
+    let (console, command_line) = (Console::new(), backup_command_line());
+    // A node does not know the size of its backup in advance.
+    let update = || async {
+        let written = fs::metadata(&unfinished).map_or(0, |file| file.len());
+        console.awaiting(&format!("saving the state of {node}: {}", size(written)));
+    };
+    let writing = node_command::run(cluster, node, &command_line, (Stdio::null(), output.into()));
+    let written = console.during(writing, update).await;
     let verified = written.and_then(|()| verify(&unfinished).map_err(Failure::failed));
     let published = verified.and_then(|summary| {
         keep_unless_own_backup(file, &summary)?;
@@ -116,9 +125,23 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;
-    node_command::run(&cluster, &node, &command_line, (input.into(), Stdio::inherit())).await?;
+    // The copy has the same position in the file as the node's input.
+    let sent = input
+        .try_clone()
+        .map_err(|source| Failure::failed(failed("read", &file, source)))?;
+    let (console, total) = (Console::new(), sent.metadata().map_or(0, |file| file.len()));
+    let update = || async {
+        match (&sent).stream_position().unwrap_or(total) {
+            position if position < total => console.transferring("sending the backup", position, total),
+            _ => console.awaiting(&format!("{node} restores the backup")),
+        }
+    };
+    let restoring = node_command::output_of(&cluster, &node, &command_line, input.into());
+    console::print(&console.during(restoring, update).await?).map_err(Failure::failed)?;
     if arguments.force {
-        wait_for_epoch_after(&cluster, epoch).await?;
+        let console = Console::new();
+        let update = || async { console.awaiting(&format!("waiting until {node} has restarted")) };
+        console.during(wait_for_epoch_after(&cluster, epoch), update).await?;
     }
     Ok(query::done())
 }
@@ -199,9 +222,10 @@ fn failed(action: &'static str, path: &Path, source: io::Error) -> BackupError {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use reports::client::RequestError;
+    use testkit::node_status;
+
     use super::*;
-    use crate::admin_client::RequestError;
-    use crate::commands::status::tests::node_status;
 
     #[test]
     fn backup_is_that_of_the_node_with_the_latest_state() {

@@ -1,6 +1,7 @@
 //! `kuik blobs`: checks an object store, and changes how a cluster uses it. The cache node binary does the work.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use admin_commands::{CheckStore, MoveBlobs, TakeOverStore};
 use clap::Subcommand;
@@ -9,7 +10,9 @@ use daemon::shutdown::Ended;
 use tokio::process::Command;
 
 use crate::args::ClusterArguments;
+use crate::commands::status;
 use crate::local::binaries::Binaries;
+use crate::output::console;
 use crate::target::{node_command, query};
 
 #[derive(Debug, Subcommand)]
@@ -29,10 +32,21 @@ pub(crate) async fn run(command: BlobsCommand) -> Result<Ended, Failure> {
             eprintln!("note: this uses the variables of your shell, and the nodes use those of kuik up");
             (check.command_line(), check.target)
         }
-        BlobsCommand::Move(arguments) => (arguments.command_line(), arguments.target),
+        BlobsCommand::Move(arguments) => return move_blobs(&arguments).await,
         BlobsCommand::TakeOver(arguments) => (arguments.command_line(), arguments.target),
     };
     node_command::run_on_any_node(&cluster, &command_line).await
+}
+
+/// Starts a move, and shows its progress if a person is watching.
+async fn move_blobs(arguments: &MoveBlobs<ClusterArguments>) -> Result<Ended, Failure> {
+    let started = node_command::run_on_any_node(&arguments.target, &arguments.command_line()).await?;
+    if console::is_watched() {
+        eprintln!("Ctrl-C ends only this progress bar; kuik status --wait shows it again");
+        status::wait_until_settled(&arguments.target, Duration::MAX).await?;
+        eprintln!("the blobs are moved");
+    }
+    Ok(started)
 }
 
 /// Checks an object store without a cluster, with the environment of this process.

@@ -9,10 +9,11 @@ use admin_commands::{AdminCommand, Recover};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use proto::report::NodeStatus;
+use reports::Answer;
 
 use crate::args::ClusterArguments;
 use crate::target::node_command;
-use crate::target::query::{self, Answer, RunningCluster};
+use crate::target::query::{self, RunningCluster};
 
 pub(crate) async fn run(mut arguments: Recover<ClusterArguments>) -> Result<Ended, Failure> {
     let node = running_node(&arguments.target).await?;
@@ -50,10 +51,10 @@ fn choose(answers: &[Answer<NodeStatus>]) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use proto::report::NO_QUORUM;
+    use reports::client::RequestError;
+    use testkit::node_status;
 
     use super::*;
-    use crate::admin_client::RequestError;
-    use crate::commands::status::tests::node_status;
 
     #[test]
     fn lost_nodes_may_be_given_by_name() {

@@ -6,6 +6,7 @@
 
 pub(crate) mod args;
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::{Cause, Ended, Phase, Shutdown};
 
 use crate::args::Output;
+use crate::commands::page::{self, PageError, PageListener};
 use crate::local::banner;
 use crate::local::binaries::{Binaries, BinaryError};
 use crate::local::child_config::NodeOptions;
@@ -29,7 +31,8 @@ use crate::local::settings::{Settings, SettingsError};
 use crate::local::size::Size;
 use crate::local::supervisor::{self, ChildCommand, Restart, Supervised};
 use crate::output::console::{self, Console};
-use args::{NODES_DEFAULT, UpArguments};
+use crate::target::query::RunningCluster;
+use args::{NODES_DEFAULT, PageAddress, UpArguments};
 
 /// Timeout of the shutdown: the children stop in two phases, each with the supervisor's own timeout.
 const STOP_GRACE: Duration = Duration::from_secs(60);
@@ -57,6 +60,8 @@ pub(crate) enum UpError {
     #[error(transparent)]
     Ports(#[from] PortError),
     #[error(transparent)]
+    Page(#[from] PageError),
+    #[error(transparent)]
     Demo(#[from] DemoError),
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
@@ -72,6 +77,7 @@ struct Prepared {
     n_staying: usize,
     configurations: Configurations,
     demo: Option<Demo>,
+    page_url: Option<String>,
     followed: Option<FollowedFile>,
 }
 
@@ -81,7 +87,11 @@ pub(crate) async fn run(arguments: UpArguments) -> Result<Ended, Failure> {
     shutdown.begin_on_signals().map_err(Failure::failed)?;
     let data = DataDir::find(arguments.data.clone()).map_err(Failure::bad_start)?;
     let _lock = data.open().map_err(Failure::bad_start)?;
-    let mut prepared = prepare(&arguments, data).await.map_err(Failure::bad_start)?;
+    let (mut prepared, page) = prepare(&arguments, data).await.map_err(Failure::bad_start)?;
+    if let Some(page) = page {
+        let running = RunningCluster::in_directory(prepared.data.clone()).map_err(Failure::failed)?;
+        page.serve(running, shutdown.tasks(Phase::Serve));
+    }
     let console = Console::new();
     let mut children = start(&prepared, &arguments, &shutdown, &console);
     let forming = form(&mut prepared, &mut children, arguments.force, &shutdown, &console);
@@ -180,7 +190,7 @@ impl Prepared {
     }
 }
 
-async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpError> {
+async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<(Prepared, Option<PageListener>), UpError> {
     if let Some(stale) = &arguments.ready_file {
         remove_if_there(stale)?;
     }
@@ -209,6 +219,12 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
     if let Some(before) = &before {
         ports::check_moved(before, &cluster, |node| data.node_data(&node.name()).exists())?;
     }
+    let is_planned = |address: SocketAddr| ports::is_planned(&cluster, address);
+    let page = match arguments.page {
+        Some(PageAddress::Off) => None,
+        Some(PageAddress::At(address)) => Some(page::listen(Some(address), is_planned, "--page")?),
+        None => Some(page::listen(None, is_planned, "--page")?),
+    };
     let demo = arguments
         .demo
         .then(|| Demo::plan(&cluster, arguments.ports.clone(), &mut settings))
@@ -237,7 +253,8 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
         data: data.clone(),
         writing: Writing::Done,
     });
-    Ok(Prepared {
+    let prepared = Prepared {
+        page_url: page.as_ref().map(PageListener::url),
         data,
         binaries,
         cluster,
@@ -245,7 +262,8 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<Prepared, UpE
         configurations,
         demo,
         followed,
-    })
+    };
+    Ok((prepared, page))
 }
 
 /// Returns the number of replicas. It is remembered, since a forgotten flag would fill the disks with more replicas.
@@ -319,6 +337,7 @@ async fn serve(
         None => None,
     };
     let mut ready = Ready::new(&prepared.cluster, &prepared.data, &formed.members);
+    ready.page = prepared.page_url;
     update_pids(&mut ready, &children);
     let file = arguments.ready_file.as_deref();
     file.map_or(Ok(()), |file| ready.write(file)).map_err(Failure::failed)?;

@@ -3,6 +3,8 @@
 //! On one machine it pulls their manifests through the proxy, after which the cache nodes fetch the blobs. On Kubernetes it
 //! creates CachedImages. Nothing has to be undone if it is interrupted.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use admin_commands::Images;
@@ -10,20 +12,20 @@ use clap::Args;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::Ended;
 use futures::{StreamExt, stream};
+use indicatif::MultiProgress;
 use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::report::NodeStatus;
+use reports::cached_images::{CachedImage, CachedImages};
+use reports::client::{self, RequestError};
+use reports::explain::{PlatformFilter, explain_replicas};
+use reports::{ReportError, proxy_name};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::admin_client::{self, RequestError};
-use crate::args::ClusterArguments;
-use crate::commands::explain::explain_replicas;
-use crate::commands::explain::platform::PlatformFilter;
-use crate::output::console;
-use crate::target::cached_images::{CachedImage, CachedImages};
-use crate::target::kubectl::KubectlError;
-use crate::target::proxy_name;
-use crate::target::query::{self, QueryError, RunningCluster};
+use crate::args::{ClusterArguments, duration};
+use crate::output::console::{self, Console};
+use crate::target::cached_images::KubectlApi;
+use crate::target::query::{self, RunningCluster};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of the request for a manifest; longer than the proxy waits for a source registry.
@@ -44,17 +46,11 @@ pub(crate) struct WarmArguments {
     images: Images<ClusterArguments>,
 }
 
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    proto::units::parse_duration(text).ok_or("write whole numbers with units, such as 90s, 10m or 1h30m")
-}
-
 /// Why an image is not cached.
 #[derive(Debug, thiserror::Error)]
-enum WarmError {
+pub(crate) enum WarmError {
     #[error(transparent)]
-    Query(#[from] QueryError),
-    #[error(transparent)]
-    Kubectl(#[from] KubectlError),
+    Report(#[from] ReportError),
     #[error(transparent)]
     Proxy(#[from] RequestError),
     #[error("{0}")]
@@ -74,37 +70,50 @@ pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
         running.ask::<NodeStatus>("/status").await.map_err(Failure::failed)?;
         let images = images
             .into_iter()
-            .map(|image| proxy_name::without_proxy(image, running.proxy()));
-        return report(
-            images.map(|image| (image.clone(), pull(&running, image))),
-            arguments.timeout,
-        )
-        .await;
+            .map(|image| proxy_name::without_proxy(image, running.nodes().proxy()));
+        let waits = images.map(|image| (image.clone(), pull(&running, image)));
+        return report(waits, Some(&running), arguments.timeout).await;
     }
-    let mut all = CachedImages::list(&cluster).await.map_err(Failure::failed)?;
-    let mut objects = Vec::new();
+    let listed = CachedImages::list(Arc::new(KubectlApi(cluster.clone()))).await;
+    let (mut all, mut objects) = (listed.map_err(Failure::failed)?, Vec::new());
     for image in images.into_iter().map(|image| proxy_name::without_proxy(image, &[])) {
-        let object = match all.of(&image).pop() {
-            Some(object) => all.renew(&object).await.map_err(Failure::failed)?,
-            None => all.create(&image, false).await.map_err(Failure::failed)?,
-        };
+        let object = all.warm(&image).await.map_err(Failure::failed)?;
         objects.push((image, object));
     }
+    // Only the progress bars need the cache nodes, and the caller may not be allowed to reach them.
+    let quiet = ClusterArguments {
+        is_quiet: true,
+        ..cluster
+    };
+    let running = match console::is_watched() {
+        true => RunningCluster::find(&quiet).await.ok(),
+        false => None,
+    };
     let waits = objects
         .into_iter()
         .map(|(image, object)| (image, wait_cached(&all, object)));
-    report(waits, arguments.timeout).await
+    report(waits, running.as_ref(), arguments.timeout).await
 }
 
-/// Prints a line for each image as soon as its result is known. Fails if any is not cached.
+/// Shows a progress bar for each image, and prints a line as soon as its result is known. Fails if any is not cached.
 async fn report(
     waits: impl ExactSizeIterator<Item = (ImageReference, impl Future<Output = Result<(), WarmError>>)>,
+    cluster: Option<&RunningCluster>,
     time_max: Duration,
 ) -> Result<Ended, Failure> {
     let (began_at, n_images, mut n_failed) = (Instant::now(), waits.len(), 0);
+    let bars = &MultiProgress::new();
     let results = stream::iter(waits).map(|(image, wait)| async move {
-        let result = timeout(time_max.saturating_sub(began_at.elapsed()).max(CHECK_MIN), wait).await;
-        (image.canonical(), result.unwrap_or(Err(WarmError::Timeout)))
+        let (console, name) = (Console::beside(bars), image.canonical());
+        console.awaiting(&name);
+        let update = || async {
+            if let Some((done, total @ 1..)) = progress(cluster, &image).await {
+                console.transferring(&name, done, total);
+            }
+        };
+        let wait = timeout(time_max.saturating_sub(began_at.elapsed()).max(CHECK_MIN), wait);
+        let result = console.during(wait, update).await;
+        (name, result.unwrap_or(Err(WarmError::Timeout)))
     });
     let mut results = results.buffer_unordered(CONCURRENT_MAX);
     while let Some((image, result)) = results.next().await {
@@ -113,7 +122,7 @@ async fn report(
             Ok(()) => format!("{image} is cached\n"),
             Err(error) => format!("{image} is not cached: {}\n", one_line(&error)),
         };
-        console::print(&line).map_err(Failure::failed)?;
+        bars.suspend(|| console::print(&line)).map_err(Failure::failed)?;
     }
     match n_failed {
         0 => Ok(query::done()),
@@ -121,7 +130,40 @@ async fn report(
     }
 }
 
-async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<(), WarmError> {
+/// Returns how many bytes of an image are cached or downloaded, and its size. Nodes on Kubernetes report neither for a
+/// private image.
+async fn progress(cluster: Option<&RunningCluster>, image: &ImageReference) -> Option<(u64, u64)> {
+    let cluster = cluster?;
+    let statuses = cluster.ask::<NodeStatus>("/status").await.ok()?;
+    let mut explained = explain_replicas(cluster, image, &PlatformFilter::Pulled).await.ok()?;
+    if let Some(newer) = &explained.source_digest {
+        let newer = by_digest(&image.repository, newer.parse().ok()?);
+        explained = explain_replicas(cluster, &newer, &PlatformFilter::Pulled).await.ok()?;
+    }
+    let fills = || {
+        statuses
+            .iter()
+            .flat_map(|answer| &answer.result)
+            .flat_map(|status| &status.fills)
+    };
+    let mut blobs = BTreeMap::new();
+    for blob in explained.manifests.iter().flat_map(|manifest| &manifest.blobs) {
+        let downloaded = fills()
+            .filter(|fill| fill.digest == blob.digest)
+            .map(|fill| fill.bytes_done)
+            .max();
+        let done = if blob.held_by.is_empty() {
+            downloaded.unwrap_or(0)
+        } else {
+            blob.size_bytes
+        };
+        blobs.insert(&blob.digest, (done, blob.size_bytes));
+    }
+    let add = |sum: (u64, u64), blob: (u64, u64)| (sum.0.saturating_add(blob.0), sum.1.saturating_add(blob.1));
+    Some(blobs.into_values().fold((0, 0), add))
+}
+
+async fn wait_cached(all: &CachedImages, mut object: CachedImage) -> Result<(), WarmError> {
     while object.is_being_checked() {
         sleep(POLL_INTERVAL).await;
         object = all.reload(&object).await?;
@@ -144,19 +186,40 @@ async fn wait_cached(all: &CachedImages<'_>, mut object: CachedImage) -> Result<
     Ok(())
 }
 
-/// Requests the manifests of an image for this machine's platform, and waits until the nodes have their blobs.
 async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), WarmError> {
-    let platform = PlatformFilter::of_this_machine();
-    let received = request_manifest(cluster, &image, &image.manifest().to_string()).await?;
-    // The tag may still serve its previous image.
-    let exact = ImageReference {
-        repository: image.repository.clone(),
+    let exact = request_image(cluster, &image).await?;
+    wait_for_blobs(cluster, &image, &exact).await
+}
+
+/// Requests the manifest or index of an image, after which the nodes fetch its blobs. Returns the image by digest, since
+/// the tag may still serve its previous image.
+pub(crate) async fn request_image(
+    cluster: &RunningCluster,
+    image: &ImageReference,
+) -> Result<ImageReference, WarmError> {
+    let received = request_manifest(cluster, image, &image.manifest().to_string()).await?;
+    Ok(by_digest(&image.repository, image.digest.clone().unwrap_or(received)))
+}
+
+fn by_digest(repository: &Repository, digest: Digest) -> ImageReference {
+    ImageReference {
+        repository: repository.clone(),
         tag: None,
-        digest: image.digest.clone().or(Some(received)),
-    };
+        digest: Some(digest),
+    }
+}
+
+/// Waits until the nodes have the blobs of `exact` for this machine's platform, and serve it for `image`. Requests the
+/// manifest for that platform if `exact` is an index.
+pub(crate) async fn wait_for_blobs(
+    cluster: &RunningCluster,
+    image: &ImageReference,
+    exact: &ImageReference,
+) -> Result<(), WarmError> {
+    let platform = PlatformFilter::of_this_machine();
     loop {
-        let explained = explain_replicas(cluster, &exact, &platform).await?;
-        if explained.cached && explain_replicas(cluster, &image, &platform).await?.cached {
+        let explained = explain_replicas(cluster, exact, &platform).await?;
+        if explained.cached && explain_replicas(cluster, image, &platform).await?.cached {
             return Ok(());
         }
         let needed = || explained.manifests.iter().filter(|manifest| manifest.asked);
@@ -164,7 +227,7 @@ async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), War
             return Err(WarmError::Failed(explained.reason));
         }
         for manifest in needed().filter(|manifest| manifest.held_by.is_empty()) {
-            request_manifest(cluster, &image, &manifest.digest).await?;
+            request_manifest(cluster, image, &manifest.digest).await?;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -176,11 +239,11 @@ async fn request_manifest(
     image: &ImageReference,
     reference: &str,
 ) -> Result<Digest, WarmError> {
-    let proxy = cluster.proxy().first();
+    let proxy = cluster.nodes().proxy().first();
     let proxy = proxy.ok_or_else(|| WarmError::Failed("the proxy has no address".to_owned()))?;
     let path = manifest_path(&image.repository, reference);
     Ok(Digest::sha256(
-        &admin_client::manifest(MANIFEST_TIMEOUT, *proxy, &path).await?,
+        &client::fetch(MANIFEST_TIMEOUT, *proxy, &path, upstream::ACCEPT_ANY).await?,
     ))
 }
 

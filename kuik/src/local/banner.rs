@@ -48,10 +48,12 @@ pub(crate) fn text(
     for (host, path) in paths.filter(|(_, path)| path.parse::<RepositoryName>().is_ok()) {
         let _infallible = writeln!(text, "  docker pull {proxy}/{path}/IMAGE    for images of {host}");
     }
+    let page = ready.page.as_ref().map(|url| format!("  {url}    the web page\n"));
     let _infallible = write!(
         text,
-        "\nInspect it:\n  {binary} status {of}\n  {binary} images {of}\n  {binary} explain {of} {image}\n\n\
+        "\nInspect it:\n{page}  {binary} top {of}\n  {binary} status {of}\n  {binary} images {of}\n  {binary} explain {of} {image}\n\n\
          Ctrl-C stops it; its data stays in {dir}. Logs, also of failed pulls: {logs}\n",
+        page = page.unwrap_or_default(),
         dir = data.root().display(),
         logs = data.log_dir().display(),
     );

@@ -100,6 +100,11 @@ pub(crate) fn has_orphans(cluster: &Cluster) -> bool {
     taken.any(|address| PortOwner::of(address.port()).is_child())
 }
 
+/// Whether a process of `cluster` will listen on this port.
+pub(crate) fn is_planned(cluster: &Cluster, address: SocketAddr) -> bool {
+    addresses(cluster).any(|planned| planned.port() == address.port())
+}
+
 fn is_free(address: SocketAddr) -> bool {
     TcpListener::bind(address).is_ok()
 }

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::report::{NEW_DISK, NodeStatus};
+use reports::client::{RequestError, ask, readiness};
+use reports::text::RECOVER_ADVICE;
 use tokio::time::Instant;
 
-use crate::admin_client::{RequestError, ask, readiness};
 use crate::local::cluster::{Cluster, ClusterError, node_name};
 use crate::local::data_dir::DataDir;
 use crate::local::ready_file::Members;
 use crate::local::supervisor::{ChildState, Supervised};
 use crate::output::console::Console;
-use crate::output::text::RECOVER_ADVICE;
 
 /// Timeout for a new cluster to form. Opening the databases after a crash and electing a leader take only seconds.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(120);
@@ -154,9 +154,28 @@ async fn wait_for_all(
             hinted = true;
             console.note(&format!("no {lacking} yet, still waiting: {missing}"));
         }
-        console.awaiting(&format!("waiting for {missing}"));
+        match missing.contains(NEW_DISK) {
+            true => console.counting_down("filling new disks", missing_bytes(cluster).await, &missing),
+            false => console.awaiting(&format!("waiting for {missing}")),
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the size of the replicas that the nodes lack.
+async fn missing_bytes(cluster: &Cluster) -> u64 {
+    let statuses = join_all(
+        cluster
+            .nodes
+            .iter()
+            .map(|node| ask::<NodeStatus>(node.listen.admin, "/status")),
+    )
+    .await;
+    statuses
+        .iter()
+        .flatten()
+        .map(|status| status.copies.missing_bytes)
+        .sum()
 }
 
 /// The supervised parts of a cluster, nodes in the order of ordinals.
@@ -287,9 +306,9 @@ impl Observation {
 #[cfg(test)]
 mod tests {
     use proto::report::NO_QUORUM;
+    use testkit::node_status;
 
     use super::*;
-    use crate::commands::status::tests::node_status;
     use crate::local::cluster::tests::cluster_of;
 
     fn ready(ordinal: u32) -> Result<NodeStatus, String> {

@@ -15,6 +15,9 @@ pub(crate) struct Ready {
     pub(crate) proxy: ReadyProxy,
     /// In the order of ordinals.
     pub(crate) nodes: Vec<ReadyNode>,
+    /// URL of the web page, unless it is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) page: Option<String>,
 }
 
 /// The proxy. URLs are plain HTTP on loopback, without a slash at the end.
@@ -62,6 +65,7 @@ impl Ready {
                 admin: url(cluster.proxy.admin),
             },
             nodes: cluster.nodes.iter().zip(&members.node_ids).map(node).collect(),
+            page: None,
         }
     }
 

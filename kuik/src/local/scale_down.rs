@@ -10,15 +10,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::object_store::Home;
 use proto::report::NodeStatus;
+use reports::client::{RequestError, ask};
+use reports::text;
 use tokio::time::Instant;
 
-use crate::admin_client::{RequestError, ask};
 use crate::local::cluster::{Cluster, NodeAddresses};
 use crate::local::readiness::{Children, FormedCluster};
 use crate::local::size::{Size, SizeError};
 use crate::local::supervisor::{ChildState, Supervised};
 use crate::output::console::Console;
-use crate::output::text;
 
 /// Replication runs at 50 MB/s, so this is enough for 180 GB. After a timeout, the next run resumes the work.
 const DECOMMISSION_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -159,10 +159,8 @@ impl Decommission<'_> {
             if have_stopped && staying.as_ref().is_ok_and(|staying| have_all_votes(staying)) {
                 return Ok(());
             }
-            let (names, progress) = (
-                self.names(),
-                staying.map(|staying| progress(&staying)).unwrap_or_default(),
-            );
+            let staying = staying.unwrap_or_default();
+            let (names, progress) = (self.names(), progress(&staying));
             if started.elapsed() >= DECOMMISSION_TIMEOUT {
                 return Err(DecommissionError::Timeout {
                     names,
@@ -176,7 +174,14 @@ impl Decommission<'_> {
                 noted = Instant::now();
                 self.console.note(&format!("still {message}"));
             }
-            self.console.awaiting(&message);
+            match staying.iter().map(|node| node.copies.missing_bytes).sum() {
+                0 => self.console.awaiting(&message),
+                left => {
+                    let detail = format!("{} left to replicate", text::size(left));
+                    self.console
+                        .counting_down(&format!("decommissioning {names}"), left, &detail);
+                }
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -241,8 +246,9 @@ fn progress(staying: &[NodeStatus]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use testkit::node_status;
+
     use super::*;
-    use crate::commands::status::tests::node_status;
 
     #[test]
     fn nodes_are_removed_once_all_others_know_that_their_votes_are_gone() {

@@ -8,11 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use daemon::task::TaskSet;
 use proto::v1::SetSizeRequest;
 use proto::v1::control_client::ControlClient;
-use tonic::transport::{ClientTlsConfig, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::local::certificates::{CertificateAuthority, CertificateError};
+use crate::local::certificates::CertificateError;
 use crate::local::cluster::Cluster;
+use crate::local::control::Control;
 use crate::local::data_dir::DataDir;
 
 /// Timeout of one call. It is answered once the change is committed.
@@ -34,19 +35,13 @@ pub(crate) struct SizeError {
 /// The wanted number of nodes, and the nodes that can record it.
 pub(crate) struct Size {
     n_nodes: u32,
-    /// The gRPC ports of all nodes.
-    urls: Vec<String>,
-    tls: ClientTlsConfig,
+    control: Control,
 }
 
 impl Size {
     pub(crate) fn new(n_nodes: u32, cluster: &Cluster, data: &DataDir) -> Result<Self, CertificateError> {
-        let url = |node: &crate::local::cluster::NodeAddresses| format!("https://{}", node.listen.grpc);
-        Ok(Self {
-            n_nodes,
-            urls: cluster.nodes.iter().map(url).collect(),
-            tls: CertificateAuthority::open(&data.tls_dir())?.controller()?,
-        })
+        let control = Control::new(cluster, data)?;
+        Ok(Self { n_nodes, control })
     }
 
     /// Records the number.
@@ -87,26 +82,9 @@ impl Size {
 
     /// Asks each node once. Only the leader can record a smaller number during an upgrade.
     async fn record_once(&self) -> Result<(), Status> {
-        let mut refused = Status::unavailable("no nodes");
-        for url in &self.urls {
-            match self.record_at(url).await {
-                Ok(()) => return Ok(()),
-                // An error from a node that is up is more informative than an error from a node that is down.
-                Err(status) if refused.code() != Code::FailedPrecondition => refused = status,
-                Err(_) => {}
-            }
-        }
-        Err(refused)
-    }
-
-    async fn record_at(&self, url: &str) -> Result<(), Status> {
-        let unreachable = |error: tonic::transport::Error| Status::unavailable(daemon::runtime::one_line(&error));
-        let endpoint = Endpoint::from_shared(url.to_owned()).map_err(unreachable)?;
-        let endpoint = endpoint.tls_config(self.tls.clone()).map_err(unreachable)?;
-        let endpoint = endpoint.connect_timeout(CALL_TIMEOUT).timeout(CALL_TIMEOUT);
-        let channel = endpoint.connect().await.map_err(unreachable)?;
-        ControlClient::new(channel).set_size(self.request_now()).await?;
-        Ok(())
+        let set_size =
+            |mut node: ControlClient<Channel>| async move { node.set_size(self.request_now()).await.map(drop) };
+        self.control.call_any(CALL_TIMEOUT, set_size).await
     }
 
     /// The cluster keeps the newest number, so each request has the current time.

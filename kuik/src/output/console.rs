@@ -1,12 +1,18 @@
-//! Output for the user: results on standard output, notes on standard error, and a spinner on standard error during
-//! waits, if it is a terminal.
+//! Output for the user: results on standard output, notes on standard error, and a spinner or a progress bar on
+//! standard error during waits, if it is a terminal.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressDrawTarget};
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use reports::text::size;
 
 const SPINNER_INTERVAL: Duration = Duration::from_millis(120);
+/// Interval between two measurements for a progress bar.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(400);
+/// The templates of indicatif. A message is cut at the end of the line.
+const SPINNER: &str = "{spinner} {wide_msg}";
+const BAR: &str = "{spinner} {prefix} [{bar:24}] {percent:>3} %  {wide_msg}";
 
 /// Prints to standard output. A closed pipe (`kuik status | head`) is no failure.
 ///
@@ -20,6 +26,16 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
     }
 }
 
+/// Whether a person sees progress bars.
+pub(crate) fn is_watched() -> bool {
+    io::stderr().is_terminal()
+}
+
+fn style(template: &str) -> ProgressStyle {
+    let style = ProgressStyle::with_template(template).expect("the templates are valid");
+    style.progress_chars("=> ")
+}
+
 /// Prints notes and the spinner, which clones share.
 #[derive(Clone)]
 pub(crate) struct Console {
@@ -29,9 +45,49 @@ pub(crate) struct Console {
 impl Console {
     pub(crate) fn new() -> Self {
         // indicatif hides the spinner if standard error is not a terminal.
-        let spinner = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+        Self::of(ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr()))
+    }
+
+    /// Creates a console whose spinner is one line of several.
+    pub(crate) fn beside(others: &MultiProgress) -> Self {
+        Self::of(others.add(ProgressBar::no_length()))
+    }
+
+    fn of(spinner: ProgressBar) -> Self {
+        spinner.set_style(style(SPINNER));
         spinner.enable_steady_tick(SPINNER_INTERVAL);
         Self { spinner }
+    }
+
+    /// Shows that `done` of `total` bytes of `work` are done.
+    pub(crate) fn transferring(&self, work: &str, done: u64, total: u64) {
+        self.spinner.set_style(style(BAR));
+        self.spinner.set_prefix(work.to_owned());
+        self.spinner.set_length(total);
+        self.spinner.set_position(done);
+        self.spinner.set_message(format!("{} of {}", size(done), size(total)));
+    }
+
+    /// Runs `work`, and calls `update` a few times a second meanwhile if somebody sees the result. Then removes the
+    /// spinner.
+    pub(crate) async fn during<T, Update: Future<Output = ()>>(
+        &self,
+        work: impl Future<Output = T>,
+        update: impl Fn() -> Update,
+    ) -> T {
+        let updating = async {
+            while is_watched() {
+                update().await;
+                tokio::time::sleep(UPDATE_INTERVAL).await;
+            }
+            std::future::pending().await
+        };
+        let result = tokio::select! {
+            result = work => result,
+            never = updating => never,
+        };
+        self.clear_spinner();
+        result
     }
 
     /// Prints a line that stays.
@@ -41,7 +97,27 @@ impl Console {
 
     /// Sets the message of the spinner.
     pub(crate) fn awaiting(&self, message: &str) {
+        self.spinner.set_style(style(SPINNER));
+        self.spinner.set_prefix("");
         self.spinner.set_message(message.to_owned());
+    }
+
+    /// Shows the progress of `work`, of which only the amount that is `left` is known. The largest amount so far is the
+    /// total. Without an amount it shows the spinner.
+    pub(crate) fn counting_down(&self, work: &str, left: u64, detail: &str) {
+        if left == 0 {
+            return self.awaiting(&format!("{work}: {detail}"));
+        }
+        if self.spinner.prefix() != work {
+            self.spinner.set_prefix(work.to_owned());
+            self.spinner.set_length(left);
+            self.spinner.reset();
+            self.spinner.set_style(style(BAR));
+        }
+        let total = self.spinner.length().unwrap_or(0).max(left);
+        self.spinner.set_length(total);
+        self.spinner.set_position(total - left);
+        self.spinner.set_message(detail.to_owned());
     }
 
     /// Removes the spinner.

@@ -9,14 +9,14 @@ use std::net::SocketAddr;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::FutureExt;
 use proto::chart::ANNOTATION_NO_VOLUMES;
+use reports::client::RequestError;
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
-use crate::admin_client::RequestError;
 use crate::args::ClusterArguments;
 
 /// Long enough to log in first.
@@ -41,8 +41,8 @@ pub(crate) enum KubectlError {
         "kubectl cannot list StatefulSets, see its message above; with access to one namespace only, use --namespace NAME"
     )]
     Failed,
-    #[error("kubectl {0} failed, see its message above")]
-    Command(String),
+    #[error("kubectl {command} failed{detail}")]
+    Command { command: String, detail: String },
     #[error("unexpected output of kubectl get")]
     Form(#[from] serde_json::Error),
     #[error(
@@ -68,9 +68,20 @@ pub(crate) struct Installation {
 #[derive(Debug)]
 pub(crate) struct Forward {
     pub(crate) address: SocketAddr,
-    _kubectl: Child,
+    kubectl: Child,
     /// `kubectl` writes a line for each connection, and exits if this end of the pipe is closed.
-    _output: Lines<BufReader<ChildStdout>>,
+    output: Lines<BufReader<ChildStdout>>,
+}
+
+impl Forward {
+    /// Whether `kubectl` has exited. Also discards its output so far, since it stops working when a pipe is full.
+    pub(crate) fn has_ended(&mut self) -> bool {
+        while let Some(Ok(Some(_))) = self.output.next_line().now_or_never() {}
+        if let Some(messages) = &mut self.kubectl.stderr {
+            while let Some(Ok(1..)) = messages.read(&mut [0; 4096]).now_or_never() {}
+        }
+        !matches!(self.kubectl.try_wait(), Ok(None))
+    }
 }
 
 impl Installation {
@@ -82,8 +93,7 @@ impl Installation {
             Some(namespace) => command.args(["--namespace", namespace]),
             None => command.arg("--all-namespaces"),
         };
-        // `kubectl` may prompt for a login on standard error.
-        let running = command.stderr(Stdio::inherit()).output();
+        let running = async { command.stdout(Stdio::piped()).spawn()?.wait_with_output().await };
         let output: Output = timeout(FIND_TIMEOUT, running)
             .await
             .map_err(|_elapsed| KubectlError::Timeout)?
@@ -133,12 +143,8 @@ impl Installation {
         Some(machines.filter(|(_, machine)| machine != "<none>").collect())
     }
 
-    /// Forwards the admin port of every cache node; the result has the order of `pods`.
-    pub(crate) async fn forward(&self, arguments: &ClusterArguments) -> Vec<Result<Forward, RequestError>> {
-        join_all(self.pods.iter().map(|pod| self.forward_to(pod, arguments))).await
-    }
-
-    async fn forward_to(&self, pod: &str, arguments: &ClusterArguments) -> Result<Forward, RequestError> {
+    /// Forwards the admin port of a cache node.
+    pub(crate) async fn forward_to(&self, pod: &str, arguments: &ClusterArguments) -> Result<Forward, RequestError> {
         let mut command = kubectl(arguments);
         command
             .args(["port-forward", "--address", "127.0.0.1", "--namespace", &self.namespace])
@@ -160,8 +166,8 @@ impl Installation {
         match timeout(FORWARD_TIMEOUT, forwarding).await {
             Ok(Some(address)) => Ok(Forward {
                 address,
-                _kubectl: kubectl,
-                _output: output,
+                kubectl,
+                output,
             }),
             Ok(None) => Err(unreachable(last_message(&mut kubectl).await)),
             Err(_elapsed) => Err(unreachable(format!(
@@ -198,8 +204,17 @@ pub(crate) async fn run(arguments: &ClusterArguments, words: &[&str], input: &st
         .await
         .map_err(|_elapsed| KubectlError::Timeout)?;
     let output = output.map_err(KubectlError::Start)?;
-    let failed = || KubectlError::Command(words.first().copied().unwrap_or_default().to_owned());
-    output.status.success().then_some(output.stdout).ok_or_else(failed)
+    if output.status.success() {
+        return Ok(output.stdout);
+    }
+    let message = last_line(&String::from_utf8_lossy(&output.stderr));
+    Err(KubectlError::Command {
+        command: words.first().copied().unwrap_or_default().to_owned(),
+        detail: message.map_or_else(
+            || ", see its message above".to_owned(),
+            |message| format!(": {message}"),
+        ),
+    })
 }
 
 fn kubectl(arguments: &ClusterArguments) -> Command {
@@ -209,6 +224,10 @@ fn kubectl(arguments: &ClusterArguments) -> Command {
     }
     if let Some(kubeconfig) = &arguments.kubeconfig {
         command.arg("--kubeconfig").arg(kubeconfig);
+    }
+    // Otherwise `kubectl` may prompt for a login on the terminal.
+    if arguments.is_quiet {
+        command.stdin(Stdio::null()).stderr(Stdio::piped());
     }
     command.kill_on_drop(true);
     command
@@ -237,9 +256,13 @@ async fn last_message(kubectl: &mut Child) -> String {
     if let Some(messages) = &mut kubectl.stderr {
         let _partial = messages.take(MESSAGE_BYTES_MAX).read_to_string(&mut text).await;
     }
-    let last = text.lines().map(str::trim).rfind(|line| !line.is_empty());
-    let last = last.unwrap_or("kubectl port-forward failed");
-    last.trim_start_matches("error: ").to_owned()
+    last_line(&text).unwrap_or_else(|| "kubectl port-forward failed".to_owned())
+}
+
+/// Returns the last line of a program's error output, without the word that marks it as an error.
+pub(crate) fn last_line(text: &str) -> Option<String> {
+    let last = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
+    Some(last.trim_start_matches("error: ").to_owned())
 }
 
 /// The fields of a list of StatefulSets that `kuik` needs.

@@ -7,13 +7,14 @@ use std::time::Duration;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use proto::report::NodeStatus;
+use reports::Answer;
 use tokio::process::Command;
 
 use crate::args::ClusterArguments;
 use crate::local::binaries::Binaries;
 use crate::local::data_dir::DataDir;
 use crate::target::kubectl;
-use crate::target::query::{self, Answer, RunningCluster};
+use crate::target::query::{self, RunningCluster};
 
 /// Long enough for gigabytes through a slow API server.
 const TIMEOUT: Duration = Duration::from_secs(3600);
@@ -40,22 +41,9 @@ pub(crate) async fn run(
     command_line: &[String],
     (input, output): (Stdio, Stdio),
 ) -> Result<(), Failure> {
-    let mut command = match arguments.is_on_kubernetes() {
-        true => {
-            let installation = kubectl::Installation::find(arguments).await.map_err(Failure::failed)?;
-            let mut command = installation.exec(arguments, node, "kuik-cache-node");
-            command.args(command_line).args(["--config", CONFIG_IN_POD]);
-            command
-        }
-        false => {
-            let data = DataDir::find(arguments.data.clone()).map_err(Failure::failed)?;
-            let mut command = Command::new(Binaries::find().map_err(Failure::failed)?.cache_node);
-            command.args(command_line).arg("--config").arg(data.config_file(node));
-            command
-        }
-    };
+    let mut command = command(arguments, node, command_line).await?;
     command.stdin(input).stdout(output);
-    wait_for(command, node).await
+    wait_for(command, node).await.map(drop)
 }
 
 /// Runs a command line on a node that responds, and shows its output.
@@ -64,35 +52,75 @@ pub(crate) async fn run(
 /// If no node responds, or as [`run`].
 pub(crate) async fn run_on_any_node(arguments: &ClusterArguments, command_line: &[String]) -> Result<Ended, Failure> {
     let running = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
-    let node = match running.ask::<NodeStatus>("/status").await {
-        Ok(answers) => {
-            let reachable = answers.into_iter().find(Answer::is_reachable);
-            reachable.expect("an error if no node responds").node
-        }
-        // The user may be allowed to run commands in pods, but not to forward their ports.
-        Err(error) => {
-            let first_pod = running
-                .installation()
-                .and_then(|installation| installation.pods.first());
-            first_pod.ok_or_else(|| Failure::failed(error))?.clone()
-        }
-    };
-    run(arguments, &node, command_line, (Stdio::null(), Stdio::inherit())).await?;
+    let streams = (Stdio::null(), Stdio::inherit());
+    run(arguments, &any_node(&running).await?, command_line, streams).await?;
     Ok(query::done())
 }
 
-/// Runs `command` to its end. `node` says where it runs.
+/// Runs a command line as `node`, and returns its output. If it fails, it has printed the reason; if the arguments are
+/// quiet, the error has the reason instead.
+///
+/// # Errors
+/// If it cannot be started or fails.
+pub(crate) async fn output_of(
+    arguments: &ClusterArguments,
+    node: &str,
+    command_line: &[String],
+    input: Stdio,
+) -> Result<String, Failure> {
+    let mut command = command(arguments, node, command_line).await?;
+    command.stdin(input).stdout(Stdio::piped());
+    if arguments.is_quiet {
+        command.stderr(Stdio::piped());
+    }
+    wait_for(command, node).await
+}
+
+async fn command(arguments: &ClusterArguments, node: &str, command_line: &[String]) -> Result<Command, Failure> {
+    if arguments.is_on_kubernetes() {
+        let installation = kubectl::Installation::find(arguments).await.map_err(Failure::failed)?;
+        let mut command = installation.exec(arguments, node, "kuik-cache-node");
+        command.args(command_line).args(["--config", CONFIG_IN_POD]);
+        return Ok(command);
+    }
+    let data = DataDir::find(arguments.data.clone()).map_err(Failure::failed)?;
+    let mut command = Command::new(Binaries::find().map_err(Failure::failed)?.cache_node);
+    command.args(command_line).arg("--config").arg(data.config_file(node));
+    Ok(command)
+}
+
+/// Returns the name of a node that responds.
+pub(crate) async fn any_node(running: &RunningCluster) -> Result<String, Failure> {
+    match running.ask::<NodeStatus>("/status").await {
+        Ok(answers) => {
+            let reachable = answers.into_iter().find(Answer::is_reachable);
+            Ok(reachable.expect("an error if no node responds").node)
+        }
+        // The user may be allowed to run commands in pods, but not to forward their ports.
+        Err(error) => {
+            let pods = running.installation().map(|installation| installation.pods);
+            pods.into_iter().flatten().next().ok_or_else(|| Failure::failed(error))
+        }
+    }
+}
+
+/// Runs `command` to its end, and returns its output if that is piped. `node` says where it runs.
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) async fn wait_for(mut command: Command, node: &str) -> Result<(), Failure> {
+pub(crate) async fn wait_for(mut command: Command, node: &str) -> Result<String, Failure> {
     let name = command.as_std().get_program().display().to_string();
-    let status = command.kill_on_drop(true).status();
-    let status = tokio::time::timeout(TIMEOUT, status).await;
-    let status = status.map_err(|_elapsed| Failure::failed(NodeCommandError::Timeout))?;
-    let status = status.map_err(|source| Failure::failed(NodeCommandError::Start { binary: name, source }))?;
-    let node = node.to_owned();
-    // The binary has printed its error.
-    let failed = || Failure::failed(NodeCommandError::Failed { node });
-    status.success().then_some(()).ok_or_else(failed)
+    let running = async { command.kill_on_drop(true).spawn()?.wait_with_output().await };
+    let output = tokio::time::timeout(TIMEOUT, running).await;
+    let output = output.map_err(|_elapsed| Failure::failed(NodeCommandError::Timeout))?;
+    let output = output.map_err(|source| Failure::failed(NodeCommandError::Start { binary: name, source }))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    // Unless its messages are piped, the binary has printed its error.
+    let (node, message) = (
+        node.to_owned(),
+        kubectl::last_line(&String::from_utf8_lossy(&output.stderr)),
+    );
+    Err(message.map_or_else(|| Failure::failed(NodeCommandError::Failed { node }), Failure::failed))
 }

@@ -1,22 +1,22 @@
-//! `kuik explain` for a digest without an image name.
+//! Explains a digest without an image name.
 
 use oci::{Digest, ImageReference, Repository};
 use proto::report::Image;
 
 use super::platform::PlatformFilter;
 use super::{Explanation, explain_replicas};
-use crate::commands::images;
-use crate::target::cached_images::CachedImages;
-use crate::target::query::{QueryError, RunningCluster};
+use crate::cached_images::CachedImages;
+use crate::cluster::{Cluster, ReportError};
+use crate::images::{self, IMAGES_MAX};
 
 /// Nodes look a digest up in all repositories, so the name in the request does not matter.
 const ANY_REPOSITORY: &str = "docker.io/library/any";
 
 /// Why a short digest matches no image.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FindError {
+pub enum FindError {
     #[error(transparent)]
-    Ask(#[from] QueryError),
+    Ask(#[from] ReportError),
     #[error("no digest in kuik images starts with {0}: write the complete digest, or name the image")]
     None(String),
     #[error("several digests start with {prefix}: {}; write more of it", digests.join(", "))]
@@ -24,14 +24,14 @@ pub(super) enum FindError {
 }
 
 /// Explains the image in `kuik images` that has `digest`, or the bare digest if there is no such image.
-pub(super) async fn explain(
-    cluster: &RunningCluster,
-    objects: Option<&CachedImages<'_>>,
+pub async fn explain(
+    cluster: &Cluster,
+    objects: Option<&CachedImages>,
     digest: &Digest,
     platform: &PlatformFilter,
-) -> Result<Explanation, QueryError> {
-    let images = images::list_all(cluster, objects).await?;
-    if let Some(image) = images.all().find(|image| image.digest == digest.as_str())
+) -> Result<Explanation, ReportError> {
+    let images = images::list(cluster, objects, IMAGES_MAX).await?;
+    if let Some(image) = images.known().find(|image| image.digest == digest.as_str())
         && let Some(image) = reference(image)
     {
         return super::explain(cluster, objects, image, platform).await;
@@ -53,13 +53,13 @@ pub(super) async fn explain(
 }
 
 /// Returns the image in `kuik images` whose digest starts with `prefix`.
-pub(super) async fn find(
-    cluster: &RunningCluster,
-    objects: Option<&CachedImages<'_>>,
+pub async fn find(
+    cluster: &Cluster,
+    objects: Option<&CachedImages>,
     prefix: &str,
 ) -> Result<ImageReference, FindError> {
-    let images = images::list_all(cluster, objects).await?;
-    choose(&images.all().cloned().collect::<Vec<_>>(), prefix)
+    let images = images::list(cluster, objects, IMAGES_MAX).await?;
+    choose(&images.known().cloned().collect::<Vec<_>>(), prefix)
 }
 
 fn choose(images: &[Image], prefix: &str) -> Result<ImageReference, FindError> {
@@ -100,13 +100,7 @@ mod tests {
             repository: "docker.io/library/nginx".to_owned(),
             tag: tag.to_owned(),
             digest: digest.to_owned(),
-            complete: true,
-            size_bytes: 0,
-            platforms: Vec::new(),
-            stale: false,
-            desired: false,
-            private: false,
-            removed: false,
+            ..Image::default()
         }
     }
 

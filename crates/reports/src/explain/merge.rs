@@ -7,9 +7,9 @@ use proto::report::{ExplainReport, ManifestHeld, NodeStatus, SourceTrouble};
 
 use super::platform::PlatformFilter;
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
-use crate::commands::status;
-use crate::output::text::{Environment, OBJECT_STORE};
-use crate::target::query::Answer;
+use crate::cluster::{Answer, Environment, is_latest_epoch};
+use crate::status;
+use crate::text::OBJECT_STORE;
 
 /// A report and the name of the node it is from.
 #[derive(Clone, Copy)]
@@ -23,8 +23,9 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
     let reports: Vec<Report<'_>> = answers.iter().filter_map(Report::of).collect();
     // A node that lags behind may still report the previous image of the tag.
     let named = reports.iter().filter(|report| report.report.digest.is_some());
+    let is_latest = is_latest_epoch(&mut reports.iter().map(|report| report.report.epoch));
     let newest = named
-        .max_by_key(|report| report.report.applied_index)
+        .max_by_key(|report| (is_latest(report.report.epoch), report.report.applied_index))
         .map(|report| report.report);
     let manifests = newest.map_or_else(Vec::new, |newest| explain_manifests(newest, platform, &reports));
     let (cached, reason) = verdict(&manifests, platform);
@@ -47,6 +48,11 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
         stale: newest.is_some_and(|newest| newest.stale) && checked.is_none_or(|checked| checked.stale),
         desired: newest.is_some_and(|newest| newest.desired),
         private: newest.is_some_and(|newest| newest.private),
+        pinned: newest.is_some_and(|newest| newest.pinned),
+        removed: newest.is_some_and(|newest| newest.removed),
+        used_at_ms: newest.and_then(|newest| newest.used_at_ms),
+        copies_per_blob: reports.iter().find_map(|report| report.report.copies_per_blob),
+        has_reason: false,
         manifests,
         source_failure: None,
         source_failure_kind: None,
@@ -99,6 +105,7 @@ fn explain_manifests(
     let single = !newest.manifests.iter().any(|manifest| manifest.is_index);
     let is_asked = |manifest: &ManifestHeld| match &manifest.platform {
         _ if single || manifest.is_index => true,
+        _ if *requested == PlatformFilter::Pulled => manifest.here,
         Some(platform) => requested.matches(platform),
         None => *requested == PlatformFilter::All,
     };

@@ -11,7 +11,7 @@ const TYPING_ERRORS_MAX: usize = 2;
 const NAME_WEIGHT: usize = 100;
 
 /// Returns the known images whose names are closest to `image`.
-pub(super) fn near(image: &ImageReference, known: &[Image]) -> Vec<String> {
+pub(super) fn near<'known>(image: &ImageReference, known: impl Iterator<Item = &'known Image>) -> Vec<String> {
     let repository = image.repository.to_string();
     let tag = match image.manifest() {
         ManifestReference::Tag(tag) => tag.to_string(),
@@ -23,7 +23,6 @@ pub(super) fn near(image: &ImageReference, known: &[Image]) -> Vec<String> {
         Some(between_names * NAME_WEIGHT + between_tags)
     };
     let mut near: Vec<_> = known
-        .iter()
         .filter_map(|image| Some((distance_of(image)?, format!("{}:{}", image.repository, image.tag))))
         .collect();
     near.sort();
@@ -66,14 +65,7 @@ mod tests {
         Image {
             repository: repository.to_owned(),
             tag: tag.to_owned(),
-            digest: String::new(),
-            complete: true,
-            size_bytes: 0,
-            platforms: Vec::new(),
-            stale: false,
-            desired: false,
-            private: false,
-            removed: false,
+            ..Image::default()
         }
     }
 
@@ -86,7 +78,7 @@ mod tests {
             "reg.test:5000/team/app:1",
         ];
         let known: Vec<Image> = known.into_iter().map(image).collect();
-        let near = |name: &str| near(&name.parse().unwrap(), &known);
+        let near = |name: &str| near(&name.parse().unwrap(), known.iter());
         assert_eq!(
             near("nginx:1.28"),
             ["docker.io/library/nginx:1.27", "docker.io/library/nginx:1.9"]

@@ -1,24 +1,26 @@
-//! The platform argument of `kuik explain`.
+//! The platforms of an image that are explained.
 
 use std::fmt;
 use std::str::FromStr;
 
 /// The platform to check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum PlatformFilter {
+pub enum PlatformFilter {
     /// `os/architecture`, with a variant or without.
     One(String),
     All,
+    /// The platforms whose manifests were pulled.
+    Pulled,
 }
 
-/// An argument that is not a platform.
+/// A text that is not a platform.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write os/architecture, such as linux/arm64, or all")]
-pub(crate) struct PlatformError;
+pub struct PlatformError;
 
 impl PlatformFilter {
     /// Returns the platform of containers on this machine.
-    pub(crate) fn of_this_machine() -> Self {
+    pub fn of_this_machine() -> Self {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
@@ -30,9 +32,9 @@ impl PlatformFilter {
     }
 
     /// Whether an image for `platform` matches. `linux/arm64` also matches its variants, such as `linux/arm64/v8`.
-    pub(crate) fn matches(&self, platform: &str) -> bool {
+    pub fn matches(&self, platform: &str) -> bool {
         match self {
-            Self::All => true,
+            Self::All | Self::Pulled => true,
             Self::One(requested) => {
                 let rest = platform.strip_prefix(requested.as_str());
                 rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -59,6 +61,7 @@ impl fmt::Display for PlatformFilter {
         match self {
             Self::One(platform) => f.write_str(platform),
             Self::All => f.write_str("all"),
+            Self::Pulled => f.write_str("the platforms that were pulled"),
         }
     }
 }

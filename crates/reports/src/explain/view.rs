@@ -1,10 +1,10 @@
 //! The text output of `kuik explain`.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
-use crate::output::text::{OBJECT_STORE, Table, advice, age, failure, fold, list, short_digest, size, source_name};
+use crate::removals;
+use crate::text::{OBJECT_STORE, Table, advice, failure, fold, list, short_digest, since, size, source_name};
 
 impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -24,12 +24,7 @@ impl Explanation {
         let verdict = if self.cached { "is cached" } else { "is NOT cached" };
         writeln!(f, "{image} {verdict} for {}: {}", self.platform, self.reason)?;
         if let Some(removal) = &self.removal {
-            let why = match removal.reason.as_str() {
-                "expired" => "it expired, as nobody had used it",
-                "removed" => "it was removed by name, or its CachedImage was deleted",
-                "evicted" => "it was evicted to free space for other images",
-                other => other,
-            };
+            let why = removals::explanation(&removal.reason);
             writeln!(f, "removed  {} ago: {why}", since(removal.at_ms))?;
         }
         if let Some(failed) = &self.source_failure {
@@ -68,7 +63,18 @@ impl Explanation {
                 moved.unwrap_or_default()
             )?;
         }
-        if self.desired {
+        if let Some(used_at_ms) = self.used_at_ms.filter(|_| !self.desired) {
+            writeln!(f, "used     {} ago", since(used_at_ms))?;
+        }
+        if self.removed {
+            writeln!(
+                f,
+                "removed  it is deleted after the grace period, unless it is pulled before then"
+            )?;
+        }
+        if self.pinned {
+            writeln!(f, "pinned   it never expires, and is never evicted")?;
+        } else if self.desired {
             writeln!(
                 f,
                 "desired  it stays cached: fetched before the first pull, and again if it is lost"
@@ -146,9 +152,4 @@ fn node_name(name: &str) -> String {
 
 fn node_list(names: &[String]) -> String {
     list(&names.iter().map(|name| node_name(name)).collect::<Vec<_>>())
-}
-
-fn since(ms_since_1970: u64) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    age(now.saturating_sub(Duration::from_millis(ms_since_1970)))
 }

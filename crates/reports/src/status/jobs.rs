@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::worker::{WorkerState, WorkerStatus};
 
 use super::MemberStatus;
-use crate::output::text::{Table, age};
+use crate::text::{Table, age};
 
 /// A job counts as failing once its steps have failed for this long. Single steps fail during every election.
 const FAILING_AFTER: Duration = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::object_store::{Home, ObjectStoreStatus};
 use proto::report::NodeStatus;
 
-use crate::output::text::{age, size};
+use crate::text::{age, size};
 
 /// Merges the reports of all nodes. Pure.
 pub(super) fn merge(statuses: &[&NodeStatus]) -> Option<ObjectStoreStatus> {
@@ -21,7 +21,8 @@ pub(super) fn merge(statuses: &[&NodeStatus]) -> Option<ObjectStoreStatus> {
     })
 }
 
-pub(super) fn text(report: &ObjectStoreStatus) -> String {
+/// Describes the object store in one line.
+pub fn text(report: &ObjectStoreStatus) -> String {
     let url = report.url.as_deref().unwrap_or("not configured");
     let blobs = if report.objects.count == 1 { "blob" } else { "blobs" };
     let stored = format!("{} {blobs}, {}", report.objects.count, size(report.objects.bytes));
@@ -57,8 +58,8 @@ pub(super) fn text(report: &ObjectStoreStatus) -> String {
 #[cfg(test)]
 mod tests {
     use proto::report::BlobCount;
+    use testkit::node_status;
 
-    use super::super::tests::node_status;
     use super::*;
 
     fn shown(home: Home, counts: [u64; 2], waiting: [u64; 2]) -> String {

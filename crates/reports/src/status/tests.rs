@@ -1,54 +1,11 @@
 //! Tests of how the reports of several nodes are merged.
 
-use proto::report::{BlobCount, DiskSpace, ScrubStatus};
+use proto::report::ScrubStatus;
 use proto::worker::{WorkerFailure, WorkerState, WorkerStatus};
+use testkit::node_status;
 
 use super::*;
-use crate::admin_client::RequestError;
-
-/// The report of a healthy node: node id `ordinal + 1`, node 1 is the leader, three voters.
-pub(crate) fn node_status(ordinal: u32) -> NodeStatus {
-    let node_id = u64::from(ordinal) + 1;
-    NodeStatus {
-        node_id: Some(node_id),
-        ordinal,
-        cluster_id: Some("c1".to_owned()),
-        epoch: Some(1),
-        role: if node_id == 1 { Role::Leader } else { Role::Follower },
-        leader: Some(1),
-        term: 4,
-        last_log_index: 90,
-        applied_index: 90,
-        voters: vec![1, 2, 3],
-        learners: Vec::new(),
-        blobs: BlobCount { count: 4, bytes: 4000 },
-        copies: CopyCount {
-            expected: 4,
-            missing: 0,
-            missing_bytes: 0,
-        },
-        copies_per_blob: Some(3),
-        extra_copies: None,
-        is_counting: false,
-        desired_images: 7,
-        fills: Vec::new(),
-        disk: DiskSpace {
-            free_bytes: 1 << 30,
-            total_bytes: 1 << 32,
-        },
-        failure_tolerance: Some(1),
-        degraded: Vec::new(),
-        sources: Vec::new(),
-        answered: Vec::new(),
-        warnings: Vec::new(),
-        lost_volumes: Vec::new(),
-        scrub: None,
-        shortage: None,
-        kept_removed_images: None,
-        object_store: None,
-        workers: Vec::new(),
-    }
-}
+use crate::client::RequestError;
 
 fn answer(status: NodeStatus) -> Answer<NodeStatus> {
     let node = format!("node-{}", status.ordinal);
@@ -350,7 +307,7 @@ fn fills_are_listed_with_their_node_and_progress() {
 
 #[test]
 fn json_form_is_stable() {
-    let json = serde_json::to_value(merge(healthy(0..1))).unwrap();
+    let json = serde_json::to_value(merge(healthy(0..3))).unwrap();
     let keys: Vec<_> = json.as_object().unwrap().keys().map(String::as_str).collect();
     let promised = [
         "cluster_id",
@@ -530,4 +487,89 @@ fn job_that_keeps_failing_is_listed_and_the_others_only_on_request() {
         !merge(vec![answer(node_status(0))]).to_string().contains("jobs"),
         "an earlier release"
     );
+}
+
+#[test]
+fn view_of_a_recovered_cluster_counts_although_its_term_is_lower() {
+    let recovered = NodeStatus {
+        epoch: Some(2),
+        term: 1,
+        leader: Some(2),
+        voters: vec![2],
+        ..node_status(1)
+    };
+    let status = merge(vec![answer(node_status(0)), answer(recovered)]);
+    assert_eq!((status.leader, status.quorum), (Some(2), true));
+}
+
+#[test]
+fn node_may_stop_only_if_the_other_nodes_are_enough() {
+    let verdicts = |answers: Vec<Answer<NodeStatus>>, failure_tolerance| {
+        let answers = answers.into_iter().map(|mut answer| {
+            answer
+                .result
+                .iter_mut()
+                .for_each(|status| status.failure_tolerance = Some(failure_tolerance));
+            answer
+        });
+        let nodes = merge(answers.collect()).nodes.into_iter();
+        nodes
+            .map(|node| (node.may_stop.safe, node.may_stop.reason))
+            .collect::<Vec<_>>()
+    };
+    assert!(verdicts(healthy(0..3), 1).iter().all(|(safe, _)| *safe));
+    let lacking = verdicts(healthy(0..3), 0);
+    assert!(
+        lacking.iter().all(|(safe, why)| !safe && why.contains("only replica")),
+        "{lacking:?}"
+    );
+
+    let one_down = verdicts([healthy(0..2), vec![unreachable(2)]].concat(), 0);
+    assert_eq!(one_down[0], (false, "the other nodes would have no quorum".to_owned()));
+    assert!(one_down[2].0, "{one_down:?}");
+    let two_down = verdicts(vec![answer(node_status(0)), unreachable(1), unreachable(2)], 0);
+    assert!(two_down.iter().all(|(safe, _)| !safe), "{two_down:?}");
+
+    let mut shared = merge(healthy(0..3));
+    let machines = [("node-0", "a"), ("node-1", "b"), ("node-2", "a")];
+    shared.check_machines(
+        &machines.map(|(pod, machine)| (pod.to_owned(), machine.to_owned())),
+        "kuik",
+    );
+    let safe: Vec<bool> = shared.nodes.iter().map(|node| node.may_stop.safe).collect();
+    assert_eq!(safe, [false, true, false]);
+}
+
+#[test]
+fn backlog_names_the_work_that_is_left() {
+    let backlog = |change: &dyn Fn(&mut NodeStatus)| {
+        let mut answers = healthy(0..3);
+        change(answers[0].result.as_mut().unwrap());
+        merge(answers)
+            .backlog
+            .map(|backlog| format!("{}: {}", backlog.work, backlog.detail))
+    };
+    let with_store = |home: &str, waiting: u64| {
+        let store = serde_json::json!({
+            "home": home, "objects": {"count": 7, "bytes": 70}, "bootstrap": 0, "has_loose_objects": false, "waiting": waiting,
+        });
+        backlog(&|status| status.object_store = serde_json::from_value(store.clone()).unwrap())
+    };
+    assert_eq!(backlog(&|_| ()), None);
+    let missing = backlog(&|status| (status.copies.missing, status.copies.missing_bytes) = (2, 2048));
+    assert_eq!(missing.unwrap(), "replicating blobs: 2 replicas (2.0 KiB) left");
+    assert_eq!(
+        backlog(&|status| status.is_counting = true).unwrap(),
+        "waiting for nodes: node-0"
+    );
+    assert_eq!(
+        backlog(&|status| status.learners = vec![4]).unwrap(),
+        "removing nodes: 4 members, 3 wanted"
+    );
+    assert_eq!(with_store("store", 1).unwrap(), "uploading blobs: 1 blob left");
+    assert_eq!(
+        with_store("nodes", 0).unwrap(),
+        "moving blobs to the nodes: 7 blobs left"
+    );
+    assert_eq!(with_store("store", 0), None);
 }

@@ -6,13 +6,15 @@ use std::time::Duration;
 use proto::report::{LostVolume, NO_QUORUM, NodeStatus, Role};
 
 use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, jobs, object_store};
-use crate::output::text::{RECOVER_ADVICE, Table, advice, age, failure, short_digest, size, source_name};
+use crate::text::{RECOVER_ADVICE, Table, advice, age, failure, short_digest, size, source_name};
 
 impl fmt::Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let unknown = || "unknown".to_owned();
         let cluster = self.cluster_id.clone().unwrap_or_else(unknown);
-        let leader = self.leader.map_or_else(unknown, |id| self.name_of(id));
+        // Without a quorum, the nodes may still name the leader that they have lost.
+        let leader = self.leader.filter(|_| self.quorum);
+        let leader = leader.map_or_else(unknown, |id| self.name_of(id));
         let quorum = if self.quorum {
             String::new()
         } else {
@@ -160,22 +162,33 @@ impl ClusterStatus {
     }
 }
 
+impl MemberState {
+    /// Returns its name, which is the same as in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Degraded => "degraded",
+            Self::Failing => "failing",
+            Self::Unreachable => "unreachable",
+        }
+    }
+}
+
 impl MemberStatus {
-    fn add_to(&self, table: &mut Table) {
-        let state = match self.state {
-            MemberState::Ok => "ok",
-            MemberState::Degraded => "degraded",
-            MemberState::Failing => "failing",
-            MemberState::Unreachable => "unreachable",
-        };
-        let cell = |of: &dyn Fn(&NodeStatus) -> String| self.status.as_ref().map_or_else(|| "-".to_owned(), of);
+    /// Returns the node's problems in one line; empty if it has none.
+    pub fn remarks(&self) -> String {
         let volume = self.lost_volume.as_ref().map(lost_volume);
         let remarks = volume.or_else(|| self.status.as_ref().map(|status| status.degraded.join("; ")));
+        remarks.or_else(|| self.error.clone()).unwrap_or_default()
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let cell = |of: &dyn Fn(&NodeStatus) -> String| self.status.as_ref().map_or_else(|| "-".to_owned(), of);
         table.row([
             self.name.clone(),
             self.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
             cell(&|status| status.node_id.map_or_else(|| "-".to_owned(), |id| id.to_string())),
-            state.to_owned(),
+            self.state.name().to_owned(),
             cell(&|status| role(status.role).to_owned()),
             self.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
             cell(&|status| status.blobs.count.to_string()),
@@ -197,7 +210,7 @@ impl MemberStatus {
                     .scrub
                     .map_or_else(|| "-".to_owned(), |scrub| format!("{} %", scrub.percent))
             }),
-            remarks.or_else(|| self.error.clone()).unwrap_or_default(),
+            self.remarks(),
         ]);
     }
 }
@@ -235,7 +248,8 @@ fn lost_volume(lost: &LostVolume) -> String {
     )
 }
 
-fn role(role: Role) -> &'static str {
+/// Returns the name of a role.
+pub fn role(role: Role) -> &'static str {
     match role {
         Role::Leader => "leader",
         Role::Follower => "follower",

@@ -12,6 +12,7 @@ use clap::{Arg, Args};
 use proto::object_store::StoreUrl;
 
 use crate::args::Output;
+use crate::commands::page;
 use crate::local::settings::UpstreamRule;
 
 /// Address at which container runtimes expect the proxy, as in kube-image-keeper v1.
@@ -35,6 +36,9 @@ pub(crate) struct UpArguments {
     /// Loopback address of the proxy; port 0 picks a free one
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = address)]
     pub(crate) listen: SocketAddr,
+    /// Loopback address of the web page, or off [default: 127.0.0.1:7450, or a free port if that is taken]
+    #[arg(long, value_name = "ADDRESS", value_parser = page_address)]
+    pub(crate) page: Option<PageAddress>,
     /// Range from which all other loopback ports are chosen; a cluster keeps the ports of its last run
     #[arg(long, env = "KUIK_PORTS", value_name = "FIRST-LAST")]
     #[arg(default_value = PORTS_DEFAULT, value_parser = port_range)]
@@ -66,7 +70,7 @@ pub(crate) struct UpArguments {
     #[arg(long)]
     pub(crate) no_restart: bool,
     /// Output format
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long, short, value_enum, default_value_t)]
     pub(crate) output: Output,
 }
 
@@ -96,15 +100,22 @@ pub(crate) struct DemoSourceArguments {
     pub(crate) exit_with_stdin: bool,
 }
 
-/// Parses an address with a port. `localhost` means 127.0.0.1, as in the default.
 fn address(text: &str) -> Result<SocketAddr, String> {
-    let numeric = match text.strip_prefix("localhost:") {
-        Some(port) => format!("127.0.0.1:{port}"),
-        None => text.to_owned(),
-    };
-    numeric
-        .parse()
-        .map_err(|_| format!("not an address and a port, such as {LISTEN_DEFAULT}"))
+    crate::args::address(text, LISTEN_DEFAULT)
+}
+
+/// Where `kuik up` serves the page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PageAddress {
+    Off,
+    At(SocketAddr),
+}
+
+fn page_address(text: &str) -> Result<PageAddress, String> {
+    match text {
+        "off" => Ok(PageAddress::Off),
+        _ => page::loopback_address(text).map(PageAddress::At),
+    }
 }
 
 fn port_range(text: &str) -> Result<RangeInclusive<u16>, String> {

@@ -1,10 +1,10 @@
 //! Tests that an image only counts as cached if reachable nodes have all of it.
 
 use proto::report::BlobHeld;
+use testkit::node_status;
 
 use super::*;
-use crate::admin_client::RequestError;
-use crate::commands::status::tests::node_status;
+use crate::client::RequestError;
 
 const INDEX: &str = "sha256:index";
 const AMD64: &str = "sha256:amd64";
@@ -41,16 +41,12 @@ fn node(name: &str, has_config: bool, has_layer: bool) -> Answer<ExplainReport> 
         image: "docker.io/library/nginx:1".to_owned(),
         applied_index: 5,
         digest: Some(INDEX.to_owned()),
-        checked_at_ms: None,
-        source_digest: None,
-        stale: false,
-        desired: false,
-        private: false,
         manifests: vec![
             manifest(INDEX, None, true, Vec::new()),
             manifest(AMD64, Some("linux/amd64"), true, blobs),
             manifest(ARM64, Some("linux/arm64/v8"), false, Vec::new()),
         ],
+        ..ExplainReport::default()
     };
     Answer {
         node: name.to_owned(),
@@ -270,4 +266,23 @@ fn text_has_one_name_for_a_node_and_fits_a_terminal() {
     let text = explain(&pods, "linux/amd64").to_string();
     assert!(text.contains("node-4") && !text.contains("registry-4"), "{text}");
     assert!(text.lines().all(|line| line.len() <= 120), "{text}");
+}
+
+#[test]
+fn coverage_counts_only_the_requested_platform() {
+    use crate::explain::Coverage;
+    let coverage = |has_layer, platform| explain(&[node("node-0", true, has_layer)], platform).coverage();
+    assert_eq!(coverage(true, "linux/amd64"), Coverage::All);
+    assert_eq!(coverage(false, "linux/amd64"), Coverage::Part);
+    assert_eq!(coverage(true, "linux/arm64"), Coverage::Nothing);
+    assert_eq!(explain(&[unreachable("node-0")], "all").coverage(), Coverage::Nothing);
+    assert!(merge("nginx:1", &PlatformFilter::Pulled, &[node("node-0", true, true)]).cached);
+}
+
+#[test]
+fn removed_image_is_marked_until_it_is_deleted() {
+    let mut answer = node("node-0", true, true);
+    report_of(&mut answer).removed = true;
+    let text = explain(&[answer], "linux/amd64").to_string();
+    assert!(text.contains("removed  it is deleted after the grace period"), "{text}");
 }

@@ -1,0 +1,258 @@
+//! The fields of a CachedImage that reports use. All are optional, since the controllers may be of another release.
+
+use std::collections::BTreeMap;
+
+use oci::ImageReference;
+use proto::object_names::ANNOTATION_FORCE_UPDATE;
+use proto::report::{Image, NO_CREDENTIALS, NO_USABLE_CREDENTIALS};
+use proto::shortage::NO_SPACE;
+use serde::{Deserialize, Serialize};
+
+use crate::proxy_name;
+
+/// One object, read from its JSON form.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct CachedImage {
+    metadata: Metadata,
+    spec: Spec,
+    status: Status,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Metadata {
+    name: String,
+    annotations: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    source_image: String,
+    retain: Option<bool>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Status {
+    phase: Option<String>,
+    is_cached: Option<bool>,
+    digest: Option<String>,
+    up_to_date: Option<bool>,
+    available_upstream: Option<bool>,
+    copies: Option<String>,
+    unused_since: Option<String>,
+    expires_at: Option<String>,
+    used_by: UsedBy,
+    not_rewritten: NotRewritten,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    message: String,
+}
+
+/// The users of an image.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UsedBy {
+    /// Number of pods.
+    pub count: u64,
+    /// The first few pods.
+    pub pods: Vec<Named>,
+    /// The first few workloads.
+    pub workloads: Vec<Named>,
+}
+
+/// A pod or a workload.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Named {
+    /// The kind of a workload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// `namespace/name`.
+    #[serde(rename(deserialize = "namespacedName"))]
+    pub name: String,
+}
+
+/// The pods that use an image, but pull it directly from its source registry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NotRewritten {
+    /// Number of pods.
+    pub count: u64,
+    pub reasons: Vec<NotRewrittenReason>,
+}
+
+/// The pods that are not rewritten for one reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NotRewrittenReason {
+    /// The reason in one word, such as `NoGrant`.
+    pub reason: String,
+    /// The reason for people.
+    pub message: String,
+    /// Number of pods.
+    pub count: u64,
+    /// The first few pods.
+    pub pods: Vec<Named>,
+}
+
+impl CachedImage {
+    pub fn name(&self) -> &str {
+        &self.metadata.name
+    }
+
+    /// Returns the image of the object; `None` if it is malformed.
+    pub fn image(&self) -> Option<ImageReference> {
+        Some(proxy_name::without_proxy(self.spec.source_image.parse().ok()?, &[]))
+    }
+
+    pub(super) fn is_of(&self, image: &ImageReference) -> bool {
+        self.image().is_some_and(|own| own.canonical() == image.canonical())
+    }
+
+    /// Describes the image as a private one, of unknown size. `None` if the cache serves nothing for it.
+    pub(crate) fn as_private(&self) -> Option<Image> {
+        let (image, served) = (self.image()?, self.status.digest.as_ref()?);
+        Some(Image {
+            repository: image.repository.to_string(),
+            tag: image.manifest().tag().map(ToString::to_string).unwrap_or_default(),
+            digest: image
+                .digest
+                .map_or_else(|| format!("sha256:{served}"), |digest| digest.to_string()),
+            complete: self.status.is_cached == Some(true),
+            stale: self.status.available_upstream == Some(false),
+            desired: true,
+            private: true,
+            pinned: self.is_retained(),
+            outdated: self.status.up_to_date == Some(false),
+            // An image in the object store needs no replicas.
+            replicas: self
+                .replicas()
+                .map(|(replicas, _)| replicas)
+                .filter(|replicas| *replicas > 0),
+            ..Image::default()
+        })
+    }
+
+    /// Returns how many replicas there are, and how many there should be.
+    pub(crate) fn replicas(&self) -> Option<(u32, u32)> {
+        let (replicas, wanted) = self.status.copies.as_ref()?.split_once('/')?;
+        Some((replicas.parse().ok()?, wanted.parse().ok()?))
+    }
+
+    pub fn is_retained(&self) -> bool {
+        self.spec.retain == Some(true)
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.status.unused_since.is_some()
+    }
+
+    /// Returns when the image expires unless it is used, in the format of RFC 3339.
+    pub fn expires_at(&self) -> Option<&str> {
+        self.status.expires_at.as_deref()
+    }
+
+    pub fn used_by(&self) -> &UsedBy {
+        &self.status.used_by
+    }
+
+    pub fn not_rewritten(&self) -> &NotRewritten {
+        &self.status.not_rewritten
+    }
+
+    /// Whether a check at the source registry is pending.
+    pub fn is_being_checked(&self) -> bool {
+        let value = self.metadata.annotations.get(ANNOTATION_FORCE_UPDATE);
+        value.is_some_and(|value| value == "true")
+    }
+
+    /// Whether the newest image that is known is cached.
+    pub fn is_current(&self) -> bool {
+        self.status.is_cached == Some(true) && self.status.up_to_date != Some(false)
+    }
+
+    /// Returns why the image cannot be removed, if so: `stays, since Deployment shop/web uses it`.
+    pub fn why_it_stays(&self) -> Option<String> {
+        let users = self.used_by();
+        if let Some(user) = users.workloads.first().or(users.pods.first()) {
+            let kind = user.kind.as_deref().unwrap_or("Pod");
+            return Some(format!("stays, since {kind} {} uses it", user.name));
+        }
+        let pinned = || {
+            format!(
+                "stays, since it is pinned by CachedImage {}: unpin it first",
+                self.name()
+            )
+        };
+        self.is_retained().then(pinned)
+    }
+
+    /// Returns why the image cannot be fetched, if so.
+    pub fn error(&self) -> Option<&str> {
+        let ready = self
+            .status
+            .conditions
+            .iter()
+            .find(|condition| condition.r#type == "Ready")?;
+        (self.status.phase.as_deref() == Some("ErrImagePull")).then_some(ready.message.as_str())
+    }
+
+    /// Whether the error is a lack of free space. The status has only a message, which the nodes build from the same
+    /// constant.
+    pub fn lacks_space(&self) -> bool {
+        self.error().is_some_and(|error| error.contains(NO_SPACE))
+    }
+
+    /// Whether the error is a lack of credentials. Nodes on Kubernetes do not report that in their status.
+    pub(crate) fn lacks_credentials(&self) -> bool {
+        let error = self.error().unwrap_or_default();
+        error.contains(NO_CREDENTIALS) || error.contains(NO_USABLE_CREDENTIALS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn object(json: Value) -> CachedImage {
+        serde_json::from_value(json).unwrap()
+    }
+
+    #[test]
+    fn object_is_found_however_its_image_is_written() {
+        let image = "docker.io/library/nginx:latest".parse().unwrap();
+        let is_of = |written: &str| object(json!({"spec": {"sourceImage": written}})).is_of(&image);
+        assert!(
+            ["nginx", "docker.io/nginx:latest", "localhost:7439/nginx"]
+                .into_iter()
+                .all(is_of)
+        );
+        assert!(!["nginx:1", "registry.test/nginx", "No Image"].into_iter().any(is_of));
+    }
+
+    #[test]
+    fn workload_is_named_before_its_pods() {
+        let why = |used_by: Value| object(json!({"status": {"usedBy": used_by}})).why_it_stays();
+        let pods = json!([{"namespacedName": "shop/web-1"}]);
+        let workloads = json!([{"kind": "Deployment", "namespacedName": "shop/web"}]);
+        assert_eq!(
+            why(json!({"pods": pods, "workloads": workloads})).unwrap(),
+            "stays, since Deployment shop/web uses it"
+        );
+        assert_eq!(
+            why(json!({"pods": pods})).unwrap(),
+            "stays, since Pod shop/web-1 uses it"
+        );
+        assert_eq!(why(json!({})), None);
+    }
+}

@@ -1,0 +1,226 @@
+//! Joins the nodes' list of images with the CachedImages. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::AddAssign;
+
+use oci::ImageReference;
+use proto::report::Image;
+use serde::Serialize;
+
+use super::{Facts, Listing, Outlook};
+use crate::cached_images::{CachedImage, CachedImages};
+use crate::cluster::Environment;
+
+/// All images of a cluster at one time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    /// The images, in order of repository and tag. Images that should be cached and are not have an empty digest.
+    pub rows: Vec<ImageRow>,
+    /// The number of images by outlook, for each source registry.
+    pub by_registry: BTreeMap<String, Tally>,
+    /// Whether there are more images.
+    pub is_truncated: bool,
+    /// Desired images that cannot be fetched, and why.
+    pub failed: BTreeMap<String, String>,
+    /// Names of nodes that did not respond.
+    pub unreachable: Vec<String>,
+    /// Whether the list lacks the private images.
+    pub without_private: bool,
+}
+
+/// An image in a list.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ImageRow {
+    /// The repository with the tag, or else with the digest.
+    pub name: String,
+    #[serde(flatten)]
+    pub image: Image,
+    /// What would happen to its pulls if its source registry failed now.
+    pub outlook: Outlook,
+    /// The reason for the outlook, unless that is [`Outlook::Served`].
+    pub outlook_reason: Option<String>,
+    /// Number of pods that use the image; `None` without Kubernetes.
+    pub pods: Option<u64>,
+    /// Number of pods that do not pull it through the cache.
+    pub direct_pods: u64,
+}
+
+/// Sums over images.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Tally {
+    /// Number of images.
+    pub images: u64,
+    /// The numbers of images by [`Outlook`].
+    pub fails: u64,
+    pub bypassed: u64,
+    pub older: u64,
+    pub one_replica: u64,
+    pub served: u64,
+    /// Number of pods that could not pull an image. A pod counts once for each such image.
+    pub pods_at_risk: u64,
+}
+
+impl Listing {
+    pub(crate) fn into_catalog(mut self, objects: Option<&CachedImages>) -> Catalog {
+        self.join(objects.map(CachedImages::all))
+    }
+
+    pub(super) fn join(&mut self, objects: Option<&[CachedImage]>) -> Catalog {
+        let named = objects.into_iter().flatten();
+        let by_name: BTreeMap<String, &CachedImage> = named
+            .filter_map(|object| Some((object.image()?.canonical(), object)))
+            .collect();
+        let errors = by_name
+            .iter()
+            .filter_map(|(name, object)| Some((name.clone(), object.error()?.to_owned())));
+        self.failed.extend(errors);
+        let images = std::mem::take(&mut self.images);
+        let unlisted = match self.is_truncated {
+            true => Vec::new(),
+            false => self.unlisted(&images, &by_name),
+        };
+        let named = images.into_iter().map(|image| (image.name(), image)).chain(unlisted);
+        let row = |(name, image)| self.row(name, image, objects.map(|_| &by_name));
+        let mut rows: Vec<ImageRow> = named.map(row).collect();
+        rows.sort_unstable_by(|one, other| one.position().cmp(&other.position()));
+        let mut by_registry: BTreeMap<&str, Tally> = BTreeMap::new();
+        for row in &rows {
+            *by_registry.entry(row.registry()).or_default() += Tally::of(row);
+        }
+        let by_registry = by_registry
+            .into_iter()
+            .map(|(registry, tally)| (registry.to_owned(), tally));
+        Catalog {
+            by_registry: by_registry.collect(),
+            rows,
+            is_truncated: self.is_truncated,
+            failed: self.failed.clone(),
+            unreachable: self.unreachable.clone(),
+            without_private: self.environment == Environment::Kubernetes && (objects.is_none() || self.is_truncated),
+        }
+    }
+
+    /// Returns the images that the nodes do not list: private images, and desired images of which nothing is cached.
+    fn unlisted(&self, listed: &[Image], objects: &BTreeMap<String, &CachedImage>) -> Vec<(String, Image)> {
+        let mut names: BTreeSet<&String> = objects.keys().chain(self.failed.keys()).collect();
+        if !names.is_empty() {
+            for image in listed {
+                names.remove(&image.name());
+            }
+        }
+        // The nodes list every image of a public repository, and no image of a private repository.
+        let public: BTreeSet<&str> = listed.iter().map(|image| image.repository.as_str()).collect();
+        let describe = |name: &String| {
+            let image = match objects.get(name).and_then(|object| object.as_private()) {
+                Some(image) if !public.contains(image.repository.as_str()) => image,
+                // A digest is not listed by itself while a tag has it.
+                Some(image) if image.tag.is_empty() => Image {
+                    private: false,
+                    ..image
+                },
+                _ => {
+                    let image: ImageReference = name.parse().ok()?;
+                    Image {
+                        repository: image.repository.to_string(),
+                        tag: image.tag.map(|tag| tag.to_string()).unwrap_or_default(),
+                        desired: true,
+                        ..Image::default()
+                    }
+                }
+            };
+            Some((name.clone(), image))
+        };
+        names.into_iter().filter_map(describe).collect()
+    }
+
+    fn row(&self, name: String, mut image: Image, objects: Option<&BTreeMap<String, &CachedImage>>) -> ImageRow {
+        let object = objects.and_then(|objects| objects.get(&name));
+        let is_lost = image.complete && (image.replicas == Some(0) || self.damaged.contains(&name));
+        image.complete &= !is_lost;
+        image.pinned |= object.is_some_and(|object| object.is_retained());
+        let facts = Facts {
+            is_known: !image.digest.is_empty(),
+            is_complete: image.complete,
+            is_lost,
+            error: self.failed.get(&name).map(String::as_str),
+            is_outdated: image.outdated,
+            direct_pods: object.map_or(0, |object| object.not_rewritten().count),
+            replicas: image.replicas,
+            replicas_wanted: self.replicas_wanted,
+        };
+        let (outlook, outlook_reason) = facts.outlook();
+        ImageRow {
+            pods: objects.map(|_| object.map_or(0, |object| object.used_by().count)),
+            direct_pods: facts.direct_pods,
+            name,
+            image,
+            outlook,
+            outlook_reason,
+        }
+    }
+}
+
+impl Catalog {
+    /// Returns the sums over all images.
+    pub fn tally(&self) -> Tally {
+        let mut sum = Tally::default();
+        self.by_registry.values().for_each(|tally| sum += *tally);
+        sum
+    }
+
+    /// Returns the images of which the cache has at least a manifest.
+    pub fn known(&self) -> impl Iterator<Item = &Image> {
+        self.rows.iter().filter(|row| row.is_known()).map(|row| &row.image)
+    }
+}
+
+impl ImageRow {
+    /// Returns the host of the image's source registry.
+    pub fn registry(&self) -> &str {
+        self.image.repository.split('/').next().unwrap_or_default()
+    }
+
+    pub(super) fn is_known(&self) -> bool {
+        !self.image.digest.is_empty()
+    }
+
+    /// Within a repository, tags come before digests.
+    fn position(&self) -> (&str, bool, &str) {
+        (&self.image.repository, self.image.tag.is_empty(), &self.name)
+    }
+}
+
+impl Tally {
+    fn of(row: &ImageRow) -> Self {
+        let is = |outlook| u64::from(row.outlook == outlook);
+        Self {
+            images: 1,
+            fails: is(Outlook::Fails),
+            bypassed: is(Outlook::Bypassed),
+            older: is(Outlook::Older),
+            one_replica: is(Outlook::OneReplica),
+            served: is(Outlook::Served),
+            pods_at_risk: match row.outlook {
+                Outlook::Fails => row.pods.unwrap_or(0),
+                _ => row.direct_pods,
+            },
+        }
+    }
+
+    /// Returns the number of images for which some pulls would fail.
+    pub fn at_risk(&self) -> u64 {
+        self.fails + self.bypassed
+    }
+}
+
+impl AddAssign for Tally {
+    fn add_assign(&mut self, other: Self) {
+        self.images += other.images;
+        self.fails += other.fails;
+        self.bypassed += other.bypassed;
+        self.older += other.older;
+        self.one_replica += other.one_replica;
+        self.served += other.served;
+        self.pods_at_risk += other.pods_at_risk;
+    }
+}

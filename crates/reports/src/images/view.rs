@@ -1,0 +1,144 @@
+//! The output of `kuik images`.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+
+use serde::Serialize;
+
+use super::{Catalog, ImageRow, Outlook, Query};
+use crate::text::{Table, fold, list, short_digest, since, size};
+
+/// The selected images. The JSON output has the same fields, which must stay stable.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Images<'catalog> {
+    images: Vec<&'catalog ImageRow>,
+    /// The images that are used by digest. Their `tag` is empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    by_digest: Vec<&'catalog ImageRow>,
+    /// Desired images of which nothing is cached. Their `digest` is empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    not_cached: Vec<&'catalog ImageRow>,
+    /// Whether the list was cut because it is too long.
+    truncated: bool,
+    /// Desired images that cannot be fetched, and why.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    failed: BTreeMap<&'catalog str, &'catalog str>,
+    /// Names of nodes that did not respond.
+    unreachable: &'catalog [String],
+    /// Whether the list lacks the private images.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    without_private: bool,
+    /// All selected images, in the requested order.
+    #[serde(skip)]
+    rows: Vec<&'catalog ImageRow>,
+}
+
+impl<'catalog> Images<'catalog> {
+    /// Selects the first `limit` images that match `query`.
+    pub fn select(catalog: &'catalog Catalog, query: &Query, limit: usize) -> Self {
+        let (total, rows) = catalog.select(query, 0, limit);
+        let (known, not_cached): (Vec<_>, _) = rows.iter().copied().partition(|row| row.is_known());
+        let (by_digest, images) = known.into_iter().partition(|row| row.image.tag.is_empty());
+        let failed = rows.iter().filter_map(|row| catalog.failed.get_key_value(&row.name));
+        Self {
+            images,
+            by_digest,
+            not_cached,
+            truncated: catalog.is_truncated || total > rows.len(),
+            failed: failed.map(|(name, error)| (name.as_str(), error.as_str())).collect(),
+            unreachable: &catalog.unreachable,
+            without_private: catalog.without_private,
+            rows,
+        }
+    }
+}
+
+impl fmt::Display for Images<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::folded([
+            "REPOSITORY",
+            "TAG",
+            "DIGEST",
+            "SIZE",
+            "PLATFORMS",
+            "PODS",
+            "LAST USE",
+            "STATE",
+        ]);
+        let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
+        for row in &self.rows {
+            let image = &row.image;
+            table.row([
+                image.repository.clone(),
+                or_dash(&image.tag),
+                or_dash(short_digest(&image.digest)),
+                row.size_text(),
+                match image.complete && image.size_bytes > 0 && image.platforms.is_empty() {
+                    // Only an index names platforms.
+                    true => "single".to_owned(),
+                    false => list(&image.platforms),
+                },
+                row.pods.map_or_else(|| or_dash(""), |pods| pods.to_string()),
+                row.last_use_text(),
+                row.state_text(),
+            ]);
+        }
+        let mut text = table.to_string();
+        if self.truncated {
+            writeln!(text, "the list is cut: there are more images")?;
+        }
+        for (image, error) in &self.failed {
+            writeln!(text, "{image} is desired, but cannot be fetched: {error}")?;
+        }
+        if self.without_private {
+            writeln!(text, "private images are not listed: see kubectl get cachedimages")?;
+        }
+        if !self.unreachable.is_empty() {
+            writeln!(text, "nodes that did not respond: {}", list(self.unreachable))?;
+        }
+        f.write_str(&fold(&text))
+    }
+}
+
+impl ImageRow {
+    /// Returns the size, or `-` if it is unknown.
+    pub fn size_text(&self) -> String {
+        match self.image.size_bytes {
+            0 => "-".to_owned(),
+            bytes => size(bytes),
+        }
+    }
+
+    /// Returns `in use`, `5 min ago`, or `-` if the last use is unknown.
+    pub fn last_use_text(&self) -> String {
+        match self.image.used_at_ms {
+            _ if self.pods > Some(0) => "in use".to_owned(),
+            Some(at_ms) => format!("{} ago", since(at_ms)),
+            None => "-".to_owned(),
+        }
+    }
+
+    /// Returns the words that apply to the image besides its outlook, such as `pinned`.
+    pub fn marks(&self) -> impl Iterator<Item = &'static str> {
+        let image = &self.image;
+        let marks = [
+            (image.stale, "stale"),
+            (image.pinned, "pinned"),
+            (image.desired && !image.pinned, "desired"),
+            (image.private, "private"),
+            (image.removed, "removed"),
+        ];
+        marks.into_iter().filter_map(|(applies, mark)| applies.then_some(mark))
+    }
+
+    fn state_text(&self) -> String {
+        let completeness = match self.image.complete {
+            true => "complete",
+            false if self.is_known() => "partial",
+            false => "not cached",
+        };
+        let warning = (![Outlook::Fails, Outlook::Served].contains(&self.outlook)).then(|| self.outlook.label());
+        let words: Vec<&str> = [completeness].into_iter().chain(self.marks()).chain(warning).collect();
+        words.join(", ")
+    }
+}

@@ -1,0 +1,30 @@
+//! Merges the reports of the cache nodes into documents about the whole cluster. The command line, `kuik top` and the
+//! web page all show these documents. Their JSON form must stay stable, and their `Display` is the text for a terminal.
+//!
+//! A caller finds the cache nodes ([`Nodes`]) and, on Kubernetes, reaches the CachedImages ([`cached_images::Api`]).
+//! Both make a [`Cluster`].
+//!
+//! | module | document |
+//! |---|---|
+//! | [`status`] | the nodes, the quorum, the replicas and the object store |
+//! | [`images`] | all images, each with its outlook if its source registry failed now |
+//! | [`explain`] | one image, and where its blobs are |
+//! | [`traffic`] | hits and saved bytes over time |
+//! | [`sources`] | the source registries |
+//! | [`removals`] | the images that were removed, and why |
+//! | [`monitor`] | all of these for a view that stays open |
+
+pub mod cached_images;
+pub mod client;
+mod cluster;
+pub mod explain;
+pub mod images;
+pub mod monitor;
+pub mod proxy_name;
+pub mod removals;
+pub mod sources;
+pub mod status;
+pub mod text;
+pub mod traffic;
+
+pub use cluster::{Answer, Cluster, Environment, Node, Nodes, ReportError};

@@ -1,0 +1,128 @@
+//! Everything about one image: its explanation, its outlook, and its CachedImage.
+
+use std::collections::BTreeMap;
+
+use oci::ImageReference;
+use serde::Serialize;
+
+use super::Monitor;
+use crate::cached_images::{CachedImage, NotRewritten, UsedBy};
+use crate::cluster::ReportError;
+use crate::explain::{Explanation, PlatformFilter, explain_known};
+use crate::images::{Facts, Outlook};
+use crate::text::{OBJECT_STORE, advice};
+use crate::{proxy_name, removals};
+
+/// One image, as it is now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ImageDetails {
+    /// The same as `kuik explain` prints, for the platforms that were pulled.
+    #[serde(flatten)]
+    pub explanation: Explanation,
+    /// What would happen to its pulls if its source registry failed now.
+    pub outlook: Outlook,
+    /// The reason for the outlook, unless that is [`Outlook::Served`].
+    pub outlook_reason: Option<String>,
+    /// Total size of its blobs; 0 if it is unknown.
+    pub size_bytes: u64,
+    /// The reason of its last removal, for people.
+    pub removal_explanation: Option<String>,
+    /// Where to change the settings that mend the failure of its source registry.
+    pub advice: Option<&'static str>,
+    /// Why the image cannot be removed now, as the rest of a sentence that begins with its name.
+    pub why_it_stays: Option<String>,
+    /// `None` without Kubernetes, and if the image has no CachedImage.
+    pub cached_image: Option<ObjectDetails>,
+}
+
+/// The CachedImage of an image.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ObjectDetails {
+    pub name: String,
+    pub used_by: UsedBy,
+    pub not_rewritten: NotRewritten,
+    /// When the image expires unless it is used, in the format of RFC 3339.
+    pub expires_at: Option<String>,
+}
+
+impl Monitor {
+    /// Describes an image, whether or not it is cached.
+    ///
+    /// # Errors
+    /// If no node responds.
+    pub async fn image(&self, image: ImageReference) -> Result<ImageDetails, ReportError> {
+        let image = proxy_name::without_proxy(image, self.cluster.nodes().proxy());
+        let snapshot = self.images().await?;
+        let objects = snapshot.objects.as_ref();
+        let mut object = objects.and_then(|objects| objects.of(&image).pop());
+        if let (Some(objects), Some(listed)) = (objects, &object) {
+            // The list may be a minute old. The object may also have been deleted since.
+            object = objects.reload(listed).await.ok().or(object);
+        }
+        let mut explanation = explain_known(&self.cluster, objects, &image, &PlatformFilter::Pulled).await?;
+        if let Some(object) = object.as_ref().filter(|_| explanation.manifests.is_empty()) {
+            explanation.describe_by(object);
+        }
+        explanation.suggest(&image, &snapshot.catalog);
+        let error = snapshot.catalog.failed.get(&image.canonical());
+        Ok(ImageDetails::new(
+            explanation,
+            object.as_ref(),
+            error.map(String::as_str),
+        ))
+    }
+}
+
+impl ImageDetails {
+    fn new(mut explanation: Explanation, object: Option<&CachedImage>, error: Option<&str>) -> Self {
+        let manifests = explanation.manifests.iter().filter(|manifest| manifest.asked);
+        let blobs: BTreeMap<_, _> = manifests
+            .flat_map(|manifest| &manifest.blobs)
+            .map(|blob| (&blob.digest, blob))
+            .collect();
+        let on_nodes = blobs
+            .values()
+            .filter(|blob| !blob.held_by.iter().any(|name| name == OBJECT_STORE));
+        let replicas = on_nodes
+            .map(|blob| u32::try_from(blob.held_by.len()).unwrap_or(u32::MAX))
+            .min();
+        let private = object.and_then(CachedImage::replicas).filter(|_| blobs.is_empty());
+        let facts = Facts {
+            is_known: explanation.is_known(),
+            is_complete: explanation.cached,
+            is_lost: !explanation.cached && !explanation.unreachable.is_empty(),
+            error: object.and_then(CachedImage::error).or(error),
+            is_outdated: explanation.source_digest.is_some()
+                || object.is_some_and(|object| !object.is_current() && explanation.private),
+            direct_pods: object.map_or(0, |object| object.not_rewritten().count),
+            replicas: replicas.or(private.map(|(replicas, _)| replicas)),
+            replicas_wanted: explanation.copies_per_blob.or(private.map(|(_, wanted)| wanted)),
+        };
+        let (outlook, outlook_reason) = facts.outlook();
+        let size_bytes = blobs.values().map(|blob| blob.size_bytes).fold(0, u64::saturating_add);
+        if let Some(object) = object {
+            explanation.pinned = object.is_retained();
+        }
+        let pinned = || {
+            explanation
+                .pinned
+                .then(|| "stays, since it is pinned: unpin it first".to_owned())
+        };
+        let removal = explanation.removal.as_ref();
+        Self {
+            outlook,
+            outlook_reason,
+            size_bytes,
+            removal_explanation: removal.map(|removal| removals::explanation(&removal.reason).to_owned()),
+            advice: advice(explanation.source_failure_kind.as_slice(), explanation.environment).pop(),
+            why_it_stays: object.and_then(CachedImage::why_it_stays).or_else(pinned),
+            cached_image: object.map(|object| ObjectDetails {
+                name: object.name().to_owned(),
+                used_by: object.used_by().clone(),
+                not_rewritten: object.not_rewritten().clone(),
+                expires_at: object.expires_at().map(str::to_owned),
+            }),
+            explanation,
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! `kuik status`: members, leader, lag, replicas and running fills.
+
+use std::time::Duration;
+
+use clap::Args;
+use daemon::runtime::Failure;
+use daemon::shutdown::{Ended, Phase, Shutdown};
+use reports::status;
+use tokio::time::{Instant, sleep};
+
+use crate::args::{ClusterArguments, QueryArguments, duration};
+use crate::local::port_owner::PortOwner;
+use crate::output::console::Console;
+use crate::target::query::{self, RunningCluster};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The nodes begin their work within a second or two of a change, so an empty backlog counts only after this long.
+const SETTLED_AFTER: Duration = Duration::from_secs(4);
+
+/// The arguments of `kuik status`.
+#[derive(Debug, Args)]
+pub(crate) struct StatusArguments {
+    #[command(flatten)]
+    query: QueryArguments,
+    /// List all background jobs of the cache nodes, not only the failing jobs
+    #[arg(long)]
+    jobs: bool,
+    /// First wait, with a progress bar, until all nodes have their replicas and all blobs are moved
+    #[arg(long)]
+    wait: bool,
+    /// How long --wait waits, such as 90s or 2h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration, requires = "wait")]
+    timeout: Duration,
+}
+
+pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
+    if arguments.wait {
+        wait_until_settled(&arguments.query.cluster, arguments.timeout).await?;
+    }
+    let running = RunningCluster::find(&arguments.query.cluster)
+        .await
+        .map_err(Failure::failed)?;
+    let mut status = status::fetch(&running).await.map_err(Failure::failed)?;
+    status.lists_all_jobs = arguments.jobs;
+    if let Some((cluster, _)) = running.local() {
+        // The nodes do not report their process ids. Both lists are in the order of ordinals.
+        for (member, node) in status.nodes.iter_mut().zip(&cluster.nodes) {
+            member.pid = PortOwner::of(node.listen.admin.port()).child_pid();
+        }
+    }
+    query::print(&status, arguments.query.output)
+}
+
+/// Shows the progress of the cluster's backlog until there is none.
+pub(crate) async fn wait_until_settled(arguments: &ClusterArguments, time_max: Duration) -> Result<(), Failure> {
+    let shutdown = Shutdown::new();
+    let following = RunningCluster::follow(arguments, shutdown.tasks(Phase::Work));
+    let (running, console) = (following.await.map_err(Failure::failed)?, Console::new());
+    let (began_at, mut busy_at) = (Instant::now(), Instant::now());
+    let result = loop {
+        let status = status::fetch(&running).await;
+        let (work, left, detail) = match status.map(|status| status.backlog) {
+            Ok(None) if busy_at.elapsed() >= SETTLED_AFTER => break Ok(()),
+            Ok(None) => {
+                console.awaiting("checking that nothing is left");
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            Ok(Some(backlog)) => (backlog.work, backlog.left, backlog.detail),
+            Err(error) => ("waiting for nodes", 0, error.to_string()),
+        };
+        if began_at.elapsed() >= time_max {
+            break Err(Failure::failed(format!(
+                "timed out while {work}: {detail}; the cluster continues"
+            )));
+        }
+        console.counting_down(work, left, &detail);
+        busy_at = Instant::now();
+        sleep(POLL_INTERVAL).await;
+    };
+    console.clear_spinner();
+    shutdown.abort();
+    result
+}

@@ -1,0 +1,43 @@
+//! The reports that `kuik top` shows.
+
+use std::sync::Arc;
+
+use reports::ReportError;
+use reports::monitor::{ImageDetails, Monitor, Snapshot};
+use reports::sources::{self, Source};
+use reports::status::{self, ClusterStatus};
+use reports::traffic::{self, ClusterTraffic};
+
+use super::controls::Subject;
+
+/// The result of the last refresh; `None` before the first.
+pub(super) type Latest = Option<Result<Data, ReportError>>;
+
+pub(super) struct Data {
+    pub(super) status: ClusterStatus,
+    pub(super) traffic: ClusterTraffic,
+    pub(super) images: Arc<Snapshot>,
+    pub(super) sources: Vec<Source>,
+    /// The opened image, with the name that it was opened by.
+    pub(super) image: Option<(String, ImageDetails)>,
+}
+
+impl Data {
+    pub(super) async fn fetch(monitor: &Monitor, subject: Subject) -> Result<Self, ReportError> {
+        let image = async {
+            let Some(name) = subject.image else { return Ok(None) };
+            let details = monitor.image(name.parse().map_err(ReportError::new)?).await?;
+            Ok(Some((name, details)))
+        };
+        let cluster = monitor.cluster();
+        let (status, traffic) = (status::fetch(cluster), traffic::fetch(cluster, subject.period));
+        let (status, traffic, images, image) = tokio::try_join!(status, traffic, monitor.images(), image)?;
+        Ok(Self {
+            sources: sources::list(&status.sources, &traffic, &images.catalog),
+            status,
+            traffic,
+            images,
+            image,
+        })
+    }
+}

@@ -1,0 +1,120 @@
+//! The frame of `kuik top`: the line of views, the selected view, and the line of keys. Pure.
+//!
+//! It uses only the terminal's own colours, and every colour also has a word.
+
+use clap::ValueEnum;
+use daemon::runtime::one_line;
+use ratatui::Frame;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::Stylize;
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Paragraph, Wrap};
+use reports::monitor::ImageDetails;
+use reports::status::ClusterStatus;
+use reports::text::count;
+
+use super::controls::{Controls, View};
+use super::data::Latest;
+use super::{overview, tables};
+
+/// Draws everything, and limits the positions in `controls` to what there is.
+pub(super) fn draw(frame: &mut Frame<'_>, controls: &mut Controls, latest: &Latest) {
+    let lines = [Constraint::Length(2), Constraint::Fill(1), Constraint::Length(1)];
+    let [top, body, bottom] = Layout::vertical(lines).areas(frame.area());
+    frame.render_widget(keys(controls), bottom);
+    let status = latest.iter().flatten().map(|data| &data.status).next();
+    frame.render_widget(header(controls.view, status), top);
+    let data = match latest {
+        None => return frame.render_widget("asking the cache nodes", body),
+        Some(Err(error)) => {
+            return frame.render_widget(Paragraph::new(one_line(error)).red().wrap(Wrap::default()), body);
+        }
+        Some(Ok(data)) => data,
+    };
+    match (controls.view, &controls.opened) {
+        (_, Some(opened)) => match data.image.as_ref().filter(|(name, _)| name == opened) {
+            Some((_, details)) => draw_details(frame, body, details, &mut controls.scroll),
+            None => frame.render_widget("asking the cache nodes", body),
+        },
+        (View::Overview, _) => overview::draw(frame, body, data),
+        (View::Images, _) => tables::draw_images(frame, body, &data.images, controls),
+        (View::Nodes, _) => tables::draw_nodes(frame, body, &data.status),
+        (View::Sources, _) => tables::draw_sources(frame, body, data),
+    }
+}
+
+fn header(current: View, status: Option<&ClusterStatus>) -> Line<'static> {
+    let mut line = Line::from(" kuik ".bold().reversed());
+    for (number, view) in (1..).zip(View::value_variants()) {
+        line.push_span(match *view == current {
+            true => format!(" [{number} {view:?}]").bold().cyan(),
+            false => format!("  {number} {view:?} ").into(),
+        });
+    }
+    if let Some(status) = status {
+        line.push_span("   ");
+        line.push_span(health(status));
+    }
+    line
+}
+
+fn health(status: &ClusterStatus) -> Span<'static> {
+    let n_up = status.nodes.iter().filter(|node| node.status.is_some()).count();
+    let nodes = format!("{n_up} of {} up", count(status.nodes.len() as u64, "node"));
+    match status.failure_tolerance {
+        _ if !status.quorum => format!("{nodes}, no quorum").red().bold(),
+        Some(tolerance @ 1..) => format!("{nodes}, can lose {tolerance}").green(),
+        _ => format!("{nodes}, cannot lose one").yellow(),
+    }
+}
+
+fn keys(controls: &Controls) -> Line<'static> {
+    if controls.is_searching {
+        return Line::from(vec![
+            format!("/{}_", controls.query.search).bold(),
+            "   Enter keeps it  Esc clears it".dim(),
+        ]);
+    }
+    let own = match controls.view {
+        _ if controls.opened.is_some() => "j/k scroll  Esc back",
+        View::Images => "j/k select  Enter details  s sort",
+        View::Overview | View::Sources => "p period",
+        View::Nodes => "Tab next",
+    };
+    Line::from(format!("1-4 views  / search  {own}  q quit")).dim()
+}
+
+fn draw_details(frame: &mut Frame<'_>, area: Rect, details: &ImageDetails, scroll: &mut usize) {
+    let reason = details.outlook_reason.as_ref().map(|reason| format!(": {reason}"));
+    let outlook = [
+        "If its registry failed now: ".into(),
+        tables::outlook(details.outlook).bold(),
+        reason.unwrap_or_default().into(),
+    ];
+    let mut lines = vec![Line::from_iter(outlook), Line::default()];
+    if let Some(object) = &details.cached_image {
+        let users = object.used_by.workloads.iter().chain(&object.used_by.pods);
+        let users: Vec<&str> = users.map(|user| user.name.as_str()).collect();
+        lines.push(format!("used by  {}  {}", count(object.used_by.count, "pod"), users.join(" ")).into());
+        for reason in &object.not_rewritten.reasons {
+            let pods = count(reason.count, "pod");
+            lines.push(
+                format!("not rewritten in {pods}: {}: {}", reason.reason, reason.message)
+                    .yellow()
+                    .into(),
+            );
+        }
+    }
+    lines.extend(
+        details
+            .explanation
+            .to_string()
+            .lines()
+            .map(|line| Line::from(line.to_owned())),
+    );
+    *scroll = (*scroll).min(lines.len().saturating_sub(1));
+    frame.render_widget(
+        Paragraph::new(lines.split_off(*scroll)).wrap(Wrap { trim: false }),
+        area,
+    );
+}

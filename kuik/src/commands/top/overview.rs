@@ -1,0 +1,142 @@
+//! The first view of `kuik top`: what is at risk, what the cache saves, and what it is doing. Pure.
+
+use ratatui::Frame;
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Style, Stylize};
+use ratatui::text::Line;
+use ratatui::widgets::{Paragraph, Sparkline};
+use reports::images::{Filter, Query, Sort};
+use reports::monitor::Snapshot;
+use reports::status::{ClusterStatus, object_store_text};
+use reports::text::{count, failure, short_digest, size, source_name};
+use reports::traffic::{ClusterTraffic, hit_percent};
+
+use super::data::Data;
+use super::tables::{gauge, outlook};
+
+/// Number of images at risk that are named.
+const NAMED_MAX: usize = 5;
+const CHART_LINES: u16 = 4;
+
+pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, data: &Data) {
+    let risks = risks(&data.images);
+    let n_lines = u16::try_from(risks.len()).unwrap_or(u16::MAX);
+    let heights = [n_lines + 1, 2, CHART_LINES, 2].map(Constraint::Length);
+    let [top, savings, chart, axis, rest] =
+        Layout::vertical(heights.into_iter().chain([Constraint::Fill(1)])).areas(area);
+    frame.render_widget(Paragraph::new(risks), top);
+    frame.render_widget(savings_line(&data.traffic), savings);
+    // Each step gets the same number of columns.
+    let steps = &data.traffic.steps;
+    let columns = (usize::from(chart.width) / steps.len().max(1)).max(1);
+    let shown = &steps[steps.len().saturating_sub(chart.width.into())..];
+    let saved = shown
+        .iter()
+        .flat_map(|step| std::iter::repeat_n(step.traffic.saved_bytes, columns));
+    frame.render_widget(
+        Sparkline::default()
+            .data(saved.collect::<Vec<_>>())
+            .style(Style::new().cyan()),
+        chart,
+    );
+    let highest = steps.iter().map(|step| step.traffic.saved_bytes).max().unwrap_or(0);
+    let legend = format!(" bytes saved over time, up to {} a step ", size(highest));
+    frame.render_widget(Line::from(format!("{legend:─^0$}", shown.len() * columns)).dim(), axis);
+    frame.render_widget(Paragraph::new(activity(&data.status)), rest);
+}
+
+fn risks(images: &Snapshot) -> Vec<Line<'static>> {
+    let tally = images.catalog.tally();
+    let all = count(tally.images, "image");
+    let verdict = match tally.at_risk() {
+        _ if images.is_loading => format!("checking, {all} so far").into(),
+        _ if tally.images == 0 => "nothing is cached yet".into(),
+        0 => format!("all would be served, {all}").green(),
+        n_at_risk if tally.pods_at_risk == 0 => format!("{n_at_risk} of {all} would break").red(),
+        n_at_risk => format!(
+            "{n_at_risk} of {all} would break, in {}",
+            count(tally.pods_at_risk, "pod")
+        )
+        .red(),
+    };
+    let mut lines = vec![Line::from(vec!["If every registry failed now: ".into(), verdict]).bold()];
+    let query = Query {
+        only: vec![Filter::Attention],
+        sort: Sort::Outlook,
+        ..Query::default()
+    };
+    let (total, rows) = images.catalog.select(&query, 0, NAMED_MAX);
+    for row in rows {
+        let reason = row.outlook_reason.as_deref().unwrap_or_default();
+        lines.push(Line::from(vec![
+            "  ".into(),
+            outlook(row.outlook),
+            format!("  {}: {reason}", row.name).into(),
+        ]));
+    }
+    if total > NAMED_MAX {
+        lines.push(format!("  and {} more: press 2", total - NAMED_MAX).dim().into());
+    }
+    lines
+}
+
+fn savings_line(traffic: &ClusterTraffic) -> Line<'static> {
+    let (period, total) = (format!("Last {}: ", traffic.period.name()), traffic.total);
+    let Some(percent) = hit_percent(&total) else {
+        return Line::from(vec![period.bold(), "no pulls".into()]);
+    };
+    Line::from(vec![
+        period.bold(),
+        format!("{percent} % hits").cyan().bold(),
+        format!(" of {}, ", count(total.hits + total.misses, "request")).into(),
+        format!("{} saved", size(total.saved_bytes)).cyan().bold(),
+        format!(", {} served during outages", count(total.stale, "tag")).into(),
+    ])
+}
+
+/// Returns the lines about disks, the object store, problems and downloads.
+fn activity(status: &ClusterStatus) -> Vec<Line<'static>> {
+    let mut lines = Vec::new();
+    let width = status.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
+    for node in &status.nodes {
+        let disk = node.status.as_ref().map(|report| {
+            let (free, total) = (report.disk.free_bytes, report.disk.total_bytes);
+            format!("{} {} free  ", gauge(total.saturating_sub(free), total), size(free))
+        });
+        let line = format!(
+            "{:width$}  {}",
+            node.name,
+            disk.unwrap_or_else(|| format!("{}  ", node.state.name()))
+        );
+        lines.push(Line::from(vec![line.into(), node.remarks().yellow()]));
+    }
+    lines.extend(
+        status
+            .object_store
+            .iter()
+            .map(|store| format!("object store {}", object_store_text(store)).into()),
+    );
+    lines.extend(
+        status
+            .backlog
+            .iter()
+            .map(|backlog| format!("{}: {}", backlog.work, backlog.detail).into()),
+    );
+    lines.push(Line::default());
+    let failures = status
+        .sources
+        .iter()
+        .map(|source| failure(&source.cause, source.failed_ms_ago));
+    lines.extend(
+        failures
+            .chain(status.warnings.iter().cloned())
+            .map(|problem| problem.yellow().into()),
+    );
+    for fill in &status.fills {
+        let (node, fill) = (&fill.node, &fill.progress);
+        let bar = gauge(fill.bytes_done, fill.bytes_total.unwrap_or(0));
+        let (digest, from) = (short_digest(&fill.digest), source_name(&fill.source));
+        lines.push(format!("{bar} {node} fetches {digest} of {} from {from}", fill.repository).into());
+    }
+    lines
+}

@@ -1,0 +1,154 @@
+//! Tests of the frames of `kuik top`, with cache nodes that serve fixed reports.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use daemon::admin::Admin;
+use daemon::readiness::Readiness;
+use daemon::telemetry::Metrics;
+use proto::report::{Image, ImagesReport, NodeStatus, SourceTrouble};
+use ratatui::crossterm::event::KeyCode;
+use reports::client::RequestError;
+use reports::{Cluster, Node, Nodes, ReportError};
+use testkit::node_status;
+use tokio::net::TcpListener;
+
+use super::*;
+
+struct Listed(Vec<Node>);
+
+#[async_trait]
+impl Nodes for Listed {
+    async fn list(&self) -> Result<Vec<Node>, ReportError> {
+        Ok(self.0.clone())
+    }
+}
+
+fn images() -> ImagesReport {
+    let image = |number: u64| Image {
+        repository: "a.test/app".to_owned(),
+        tag: format!("v{number:03}"),
+        digest: "sha256:0123456789abcdef".to_owned(),
+        complete: number != 70,
+        size_bytes: number << 20,
+        ..Image::default()
+    };
+    ImagesReport {
+        images: (1..=100).map(image).collect(),
+        ..ImagesReport::default()
+    }
+}
+
+/// Returns the reports of a cluster in which one node of two responds, and a registry's error has control characters.
+async fn data() -> data::Latest {
+    let (shutdown, listener) = (Shutdown::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let admins = [
+        Ok(listener.local_addr().unwrap()),
+        Err(RequestError::Unreachable("refused".to_owned())),
+    ];
+    let status = NodeStatus {
+        sources: vec![SourceTrouble {
+            registry: "a.test".to_owned(),
+            repository: None,
+            cause: "a.test says \x1b[2Jno".to_owned(),
+            kind: None,
+            asked_for: None,
+            failed_ms_ago: None,
+        }],
+        ..node_status(0)
+    };
+    Admin::new(Readiness::new(&shutdown), Metrics::install().unwrap())
+        .json("/status", move |_| std::future::ready(Ok(status.clone())))
+        .json("/images", async |_| Ok(images()))
+        .start(listener, shutdown.tasks(Phase::Flush));
+    let nodes = (0..).zip(admins).map(|(ordinal, admin)| Node {
+        name: format!("node-{ordinal}"),
+        admin,
+    });
+    let monitor = Monitor::start(
+        Cluster::on_machine(Arc::new(Listed(nodes.collect()))),
+        shutdown.tasks(Phase::Work),
+    );
+    monitor.all_images().await.unwrap();
+    Some(Data::fetch(&monitor, Controls::new(View::Overview, Period::Hour).subject()).await)
+}
+
+/// Presses keys, with `\n` for Enter, and returns the last frame.
+fn press(controls: &mut Controls, data: &data::Latest, keys: &str) -> String {
+    for key in keys.chars() {
+        frame(controls, data, (100, 24));
+        controls.press(
+            if key == '\n' {
+                KeyCode::Enter
+            } else {
+                KeyCode::Char(key)
+            }
+            .into(),
+        );
+    }
+    frame(controls, data, (100, 24))
+}
+
+#[tokio::test]
+async fn each_view_answers_its_question() {
+    let (data, mut controls) = (data().await, Controls::new(View::Overview, Period::Hour));
+    let table = [
+        (
+            "",
+            &[
+                "1 of 100 images would break",
+                "a.test/app:v070",
+                "1 of 2 nodes up, no quorum",
+                "no pulls",
+            ][..],
+        ),
+        (
+            "3",
+            &[
+                "[3 Nodes]",
+                "unreachable",
+                "no: the cluster has no quorum",
+                "node-1: refused",
+            ],
+        ),
+        ("4", &["a.test", "failing", "1 of 100", "says"]),
+        ("2", &["100 images, by outlook", "a.test/app:v070  would fail"]),
+    ];
+    for (keys, parts) in table {
+        let text = press(&mut controls, &data, keys);
+        assert!(
+            parts.iter().all(|part| text.contains(part)) && !text.contains('\x1b'),
+            "{parts:?}\n{text}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn keys_search_sort_scroll_and_open_images() {
+    let (data, mut controls) = (data().await, Controls::new(View::Overview, Period::Hour));
+    assert!(press(&mut controls, &data, "2G").contains("a.test/app:v100"));
+    assert!(
+        press(&mut controls, &data, "s")
+            .lines()
+            .nth(4)
+            .unwrap()
+            .starts_with("a.test/app:v100")
+    );
+    // A digit and `q` are text while the search is open.
+    assert!(press(&mut controls, &data, "/v01q").contains("0 images with \"v01q\""));
+    controls.press(KeyCode::Backspace.into());
+    press(&mut controls, &data, "\njj\n");
+    assert_eq!(controls.subject().image.as_deref(), Some("a.test/app:v017"));
+    assert_eq!(controls.press(KeyCode::Char('q').into()), Flow::Quit);
+}
+
+#[tokio::test]
+async fn every_view_fits_a_tiny_terminal() {
+    let data = data().await;
+    for view in [View::Overview, View::Images, View::Nodes, View::Sources] {
+        for size in [(1, 1), (10, 3), (40, 8)] {
+            let text = frame(&mut Controls::new(view, Period::Day), &data, size);
+            assert!(text.lines().count() <= size.1.into(), "{text}");
+        }
+    }
+}

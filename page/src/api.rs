@@ -1,0 +1,242 @@
+//! The JSON API below `/api/v1/`. Fields and parameters may be added, but must not change.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::JsonRejection;
+use axum::extract::{DefaultBodyLimit, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use clap::ValueEnum;
+use daemon::runtime::one_line;
+use oci::ImageReference;
+use proto::traffic::Period;
+use reports::monitor::Monitor;
+use reports::{ReportError, images, proxy_name, removals, status, traffic};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::actions::{Actions, Verb};
+
+/// Default and maximum number of entries in one page of a list.
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 1000;
+/// An action names one image.
+const BODY_BYTES_MAX: usize = 4096;
+/// Maximum number of concurrent actions. Each may start a process.
+const ACTIONS_MAX: usize = 4;
+/// Timeout of an action, with its wait for other actions. A source registry has half a minute for a check.
+const ACTION_TIMEOUT: Duration = Duration::from_secs(50);
+
+struct Api {
+    monitor: Arc<Monitor>,
+    actions: Arc<dyn Actions>,
+    running_actions: Semaphore,
+}
+
+type Shared = State<Arc<Api>>;
+type Reply = Result<Json<Value>, ApiError>;
+
+/// A failed request. Its body is `{"error": "..."}`.
+#[derive(Debug)]
+pub(crate) struct ApiError {
+    status: StatusCode,
+    message: String,
+}
+
+pub(crate) fn router(monitor: Arc<Monitor>, actions: Arc<dyn Actions>) -> Router {
+    let api = Api {
+        monitor,
+        actions,
+        running_actions: Semaphore::new(ACTIONS_MAX),
+    };
+    Router::new()
+        .route("/status", get(get_status))
+        .route("/traffic", get(get_traffic))
+        .route("/images", get(get_images))
+        .route("/image", get(get_image))
+        .route("/sources", get(get_sources))
+        .route("/removals", get(get_removals))
+        .route("/actions", post(act).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
+        .with_state(Arc::new(api))
+}
+
+async fn get_status(State(api): Shared) -> Reply {
+    let status = status::fetch(api.monitor.cluster()).await?;
+    let mut document = json!(status);
+    document["environment"] = json!(status.environment);
+    Ok(Json(document))
+}
+
+async fn get_traffic(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
+    Ok(Json(json!(
+        traffic::fetch(api.monitor.cluster(), parameters.period()?).await?
+    )))
+}
+
+async fn get_images(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
+    let only = parameters.text("only").split(',').filter(|filter| !filter.is_empty());
+    let query = images::Query {
+        search: parameters.text("query").to_owned(),
+        registry: parameters.get("registry").map(str::to_owned),
+        only: only.map(|filter| choice("only", filter)).collect::<Result<_, _>>()?,
+        sort: choice("sort", parameters.get("sort").unwrap_or("outlook"))?,
+        reverse: parameters.parse("reverse", "true or false")?.unwrap_or(false),
+    };
+    let (offset, limit) = parameters.range()?;
+    let snapshot = api.monitor.images().await?;
+    let (catalog, (total, rows)) = (&snapshot.catalog, snapshot.catalog.select(&query, offset, limit));
+    Ok(Json(json!({
+        "images": rows,
+        "total": total,
+        "summary": catalog.tally(),
+        "loading": snapshot.is_loading,
+        "truncated": catalog.is_truncated && !snapshot.is_loading,
+        "without_private": catalog.without_private && !snapshot.is_loading,
+        "listed_at_ms": snapshot.listed_at_ms,
+    })))
+}
+
+async fn get_image(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
+    Ok(Json(json!(
+        api.monitor.image(api.parse_image(parameters.text("name"))?).await?
+    )))
+}
+
+async fn get_sources(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
+    let (sources, is_loading) = api.monitor.sources(parameters.period()?).await?;
+    Ok(Json(json!({"sources": sources, "loading": is_loading})))
+}
+
+async fn get_removals(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
+    let (offset, limit) = parameters.range()?;
+    let all = removals::list(api.monitor.cluster(), parameters.text("query")).await?;
+    let page: Vec<_> = all.iter().skip(offset).take(limit).collect();
+    Ok(Json(json!({"removals": page, "total": all.len()})))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Action {
+    verb: Verb,
+    image: String,
+}
+
+async fn act(State(api): Shared, action: Result<Json<Action>, JsonRejection>) -> Reply {
+    let Json(action) = action.map_err(|rejection| ApiError::new(rejection.status(), rejection.body_text()))?;
+    let (verb, image) = (action.verb, api.parse_image(&action.image)?);
+    let result = timeout(ACTION_TIMEOUT, api.perform(verb, &image)).await;
+    api.monitor.note_change();
+    let timed_out = |_| {
+        ApiError::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "timed out: look at the image to see the result",
+        )
+    };
+    let message = format!("{} {}", image.canonical(), result.map_err(timed_out)??);
+    tracing::info!(?verb, image = image.canonical(), "action performed");
+    Ok(Json(json!({"message": message})))
+}
+
+impl Api {
+    async fn perform(&self, verb: Verb, image: &ImageReference) -> Result<String, ApiError> {
+        let _running = self.running_actions.acquire().await;
+        let obstacle = match verb {
+            Verb::Check if image.digest.is_some() => Some("is named by digest, so it cannot change".to_owned()),
+            Verb::Check | Verb::Remove => match self.monitor.image(image.clone()).await? {
+                details if details.explanation.digest.is_none() && details.cached_image.is_none() => {
+                    Some("is not cached".to_owned())
+                }
+                details => details.why_it_stays.filter(|_| verb == Verb::Remove),
+            },
+            Verb::Warm | Verb::Pin | Verb::Unpin => None,
+        };
+        match obstacle {
+            Some(obstacle) => Err(ApiError::new(
+                StatusCode::CONFLICT,
+                format!("{} {obstacle}", image.canonical()),
+            )),
+            None => Ok(self.actions.perform(verb, image).await?),
+        }
+    }
+
+    fn parse_image(&self, text: &str) -> Result<ImageReference, ApiError> {
+        let image = ImageReference::bare(text).parse();
+        let image =
+            image.map_err(|error: oci::ReferenceError| ApiError::new(StatusCode::BAD_REQUEST, one_line(&error)))?;
+        Ok(proxy_name::without_proxy(image, self.monitor.cluster().nodes().proxy()))
+    }
+}
+
+/// The parameters of a request. An empty parameter counts as absent.
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Parameters(HashMap<String, String>);
+
+impl Parameters {
+    fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    fn text(&self, name: &str) -> &str {
+        self.get(name).unwrap_or_default()
+    }
+
+    fn parse<T: std::str::FromStr>(&self, name: &str, expected: &str) -> Result<Option<T>, ApiError> {
+        self.get(name)
+            .map(str::parse)
+            .transpose()
+            .map_err(|_| invalid(name, expected))
+    }
+
+    fn period(&self) -> Result<Period, ApiError> {
+        let names = Period::ALL.map(Period::name).join(", ");
+        Ok(self.parse("period", &format!("one of {names}"))?.unwrap_or_default())
+    }
+
+    /// Returns `offset` and `limit`.
+    fn range(&self) -> Result<(usize, usize), ApiError> {
+        let offset = self.parse("offset", "a number")?.unwrap_or(0);
+        match self.parse("limit", "a number")?.unwrap_or(LIMIT_DEFAULT) {
+            limit @ ..=LIMIT_MAX => Ok((offset, limit)),
+            _ => Err(invalid("limit", &format!("at most {LIMIT_MAX}"))),
+        }
+    }
+}
+
+/// Parses a value with the same words as the command line.
+fn choice<T: ValueEnum>(name: &str, value: &str) -> Result<T, ApiError> {
+    T::from_str(value, true).map_err(|_| {
+        let values = T::value_variants().iter().filter_map(T::to_possible_value);
+        let names: Vec<String> = values.map(|value| value.get_name().to_owned()).collect();
+        invalid(name, &format!("one of {}", names.join(", ")))
+    })
+}
+
+fn invalid(name: &str, expected: &str) -> ApiError {
+    ApiError::new(StatusCode::BAD_REQUEST, format!("parameter {name} must be {expected}"))
+}
+
+impl ApiError {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        let message = message.into();
+        Self { status, message }
+    }
+}
+
+impl From<ReportError> for ApiError {
+    fn from(error: ReportError) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, one_line(&error))
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({"error": self.message}))).into_response()
+    }
+}

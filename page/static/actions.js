@@ -1,0 +1,64 @@
+// The buttons that change images, their dialogs, and the notice with the result.
+
+import { act, link, messageOf } from "./api.js";
+import { byId } from "./dom.js";
+
+/** How long the notice of a success stays. A failure stays until it is clicked, or until the next action. */
+const NOTICE_MS = 8000;
+
+const notice = byId("notice", HTMLElement);
+let noticeTimer = 0;
+
+/** @param {() => void} refresh is called after each action */
+export function listenForActions(refresh) {
+  const [warm, remove] = [byId("warm", HTMLDialogElement), byId("remove", HTMLDialogElement)];
+  const [warmImage, removeImage] = [byId("warm-image", HTMLInputElement), byId("remove-image", HTMLElement)];
+  /**
+   * @param {string} verb
+   * @param {string} image
+   */
+  const perform = async (verb, image) => {
+    announce("busy", `Asking the cache to ${verb} ${image}…`);
+    try {
+      announce("good", (await act(verb, image)).message);
+      noticeTimer = setTimeout(() => announce("", ""), NOTICE_MS);
+      return true;
+    } catch (error) {
+      announce("bad", messageOf(error));
+      return false;
+    } finally {
+      refresh();
+    }
+  };
+  document.addEventListener("click", (event) => {
+    const button = event.target instanceof Element && event.target.closest("button");
+    if (!button) return;
+    const { verb, image, dialog, close } = button.dataset;
+    if (close !== undefined) button.closest("dialog")?.close();
+    else if (dialog === "warm") warm.showModal();
+    else if (verb === "remove" && image && button.ariaDisabled !== "true") {
+      removeImage.textContent = image;
+      remove.showModal();
+    } else if (verb && image) perform(verb, image);
+  });
+  warm.addEventListener("submit", async () => {
+    const name = warmImage.value.trim();
+    if (await perform("warm", name)) {
+      warmImage.value = "";
+      location.hash = link("image", { name });
+    }
+  });
+  remove.addEventListener("submit", () => perform("remove", removeImage.textContent ?? ""));
+  notice.addEventListener("click", () => getSelection()?.isCollapsed && announce("", ""));
+  document.addEventListener("keydown", (event) => event.key === "Escape" && announce("", ""));
+}
+
+/**
+ * @param {"busy" | "good" | "bad" | ""} kind
+ * @param {string} text
+ */
+function announce(kind, text) {
+  clearTimeout(noticeTimer);
+  notice.className = kind;
+  notice.textContent = text;
+}

@@ -1,0 +1,64 @@
+// Requests to the JSON API, and the addresses of views. Paths are relative, so the page also works below a prefix.
+
+/** @typedef {Record<string, string | number | null | undefined>} Parameters */
+
+/** A little longer than the server waits for an action. */
+const TIMEOUT_MS = 55_000;
+
+/**
+ * Returns a document of the API. Throws an error with a text for people.
+ * @template {keyof import("../types.js").Documents} Name
+ * @param {Name} name
+ * @param {Parameters} [parameters]
+ * @returns {Promise<import("../types.js").Documents[Name]>}
+ */
+export function get(name, parameters = {}) {
+  return request(`${name}${query(parameters)}`, {});
+}
+
+/**
+ * Performs an action, and returns its result.
+ * @param {string} verb
+ * @param {string} image
+ * @returns {Promise<{message: string}>}
+ */
+export function act(verb, image) {
+  const headers = { "Content-Type": "application/json", "X-Kuik": "1" };
+  return request("actions", { method: "POST", headers, body: JSON.stringify({ verb, image }) });
+}
+
+/**
+ * Returns the address of a view.
+ * @param {string} view
+ * @param {Parameters} [parameters]
+ */
+export function link(view, parameters = {}) {
+  return `#/${view}${query(parameters)}`;
+}
+
+/** @param {unknown} error */
+export function messageOf(error) {
+  return error instanceof Error ? error.message : String(error);
+}
+
+/**
+ * @param {string} path
+ * @param {RequestInit} options
+ */
+async function request(path, options) {
+  // The browser refuses to fetch an address with a login, which the user may have typed.
+  const url = new URL(`api/v1/${path}`, location.origin + location.pathname);
+  const response = await fetch(url, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => {
+    throw new Error("the server of this page does not respond");
+  });
+  const body = await response.json().catch(() => null);
+  if (!response.ok || body === null) throw new Error(body?.error ?? `the server answered with ${response.status}`);
+  return body;
+}
+
+/** @param {Parameters} parameters */
+function query(parameters) {
+  const given = Object.entries(parameters).filter(([, value]) => value || value === 0);
+  const text = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  return text && `?${text}`;
+}

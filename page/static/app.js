@@ -1,0 +1,128 @@
+// Shows the view that the address names, and keeps it up to date while the tab is visible.
+
+import { listenForActions } from "./actions.js";
+import { get, link, messageOf } from "./api.js";
+import { byId, h, update } from "./dom.js";
+import { sentence } from "./format.js";
+import { listenForKeys } from "./keys.js";
+import { callout, problems } from "./parts.js";
+import { image } from "./views/image.js";
+import { images } from "./views/images.js";
+import { nodes } from "./views/nodes.js";
+import { overview } from "./views/overview.js";
+import { removals } from "./views/removals.js";
+import { sources } from "./views/sources.js";
+
+const REFRESH_MS = 3000;
+/** The pause while a list is still loading, and after a failure. */
+const RETRY_MS = 700;
+const SEARCH_DELAY_MS = 150;
+/** A view stays for this many failed refreshes, so that one lost request does not cost the user's place. */
+const FAILURES_IGNORED = 1;
+/** @type {Map<string, import("../types.js").View>} */
+const VIEWS = new Map(Object.entries({ overview, images, image, nodes, sources, removals }));
+
+const main = byId("main", HTMLElement);
+const search = byId("search", HTMLInputElement);
+let [timer, searchTimer, latestRefresh, failures] = [0, 0, 0, 0];
+/** The address whose view is on the screen. */
+let shown = { name: "", hash: "" };
+
+function route() {
+  const [name = "", query = ""] = location.hash.replace(/^#\/?/, "").split("?");
+  return { name: VIEWS.has(name) ? name : "overview", parameters: Object.fromEntries(new URLSearchParams(query)) };
+}
+
+async function refresh() {
+  clearTimeout(timer);
+  const [own, hash, { name, parameters }] = [++latestRefresh, location.hash, route()];
+  let pause = REFRESH_MS;
+  try {
+    const status = get("status");
+    const [page, known] = await Promise.all([(VIEWS.get(name) ?? overview)(parameters, status), status]);
+    if (own !== latestRefresh) return;
+    show(name, hash, page.title, h("div", null, problems(known), page.content));
+    byId("updated", HTMLElement).textContent = `Updated at ${new Date().toLocaleTimeString()}`;
+    failures = 0;
+    if (page.isLoading) pause = RETRY_MS;
+  } catch (error) {
+    if (own !== latestRefresh) return;
+    if (++failures > FAILURES_IGNORED || shown.hash !== hash || !shown.name) showFailure(name, hash, error);
+    else pause = RETRY_MS;
+  }
+  timer = setTimeout(() => document.hidden || refresh(), pause);
+}
+
+/**
+ * @param {string} name
+ * @param {string} hash
+ * @param {unknown} error
+ */
+function showFailure(name, hash, error) {
+  const reason = callout("bad", sentence(messageOf(error)), " The page keeps trying.");
+  show(name, hash, "No data", h("div", null, h("h1", null, "No data"), reason));
+}
+
+/**
+ * @param {string} name
+ * @param {string} hash
+ * @param {string} title
+ * @param {Element} content
+ */
+function show(name, hash, title, content) {
+  const before = shown;
+  shown = { name, hash };
+  document.title = `${title} · kuik`;
+  if (before.name !== name) main.replaceChildren();
+  update(main, content);
+  for (const tab of document.querySelectorAll("nav a[data-view]")) {
+    tab.ariaCurrent = tab.getAttribute("data-view") === (name === "image" ? "images" : name) ? "page" : null;
+  }
+  if (document.activeElement === search || before.hash === hash) return;
+  search.value = route().parameters.query ?? "";
+  const offset = (/** @type {string} */ address) => /offset=\d+/.exec(address)?.[0];
+  if (before.name && (before.name !== name || offset(before.hash) !== offset(hash))) {
+    main.focus({ preventScroll: true });
+    scrollTo(0, 0);
+  }
+}
+
+/** Searches the list that is shown, or else the images. */
+function applySearch() {
+  clearTimeout(searchTimer);
+  const { name, parameters } = route();
+  if (name === "images" || name === "removals") {
+    location.replace(link(name, { ...parameters, query: search.value, offset: null }));
+  } else {
+    location.hash = link("images", { query: search.value });
+  }
+}
+
+function listenForTheme() {
+  const [button, root] = [byId("theme", HTMLButtonElement), document.documentElement];
+  const system = matchMedia("(prefers-color-scheme: dark)");
+  const isDark = () => root.dataset.theme === "dark" || (root.dataset.theme !== "light" && system.matches);
+  const mark = () => button.setAttribute("aria-pressed", String(isDark()));
+  button.addEventListener("click", () => {
+    // The theme of the system needs no choice, so the page follows the system again.
+    const wantsDark = !isDark();
+    root.dataset.theme = wantsDark === system.matches ? "system" : wantsDark ? "dark" : "light";
+    mark();
+    localStorage.setItem("kuik.theme", root.dataset.theme);
+  });
+  system.addEventListener("change", mark);
+  mark();
+}
+
+search.value = route().parameters.query ?? "";
+search.addEventListener("input", () => {
+  clearTimeout(searchTimer);
+  searchTimer = setTimeout(applySearch, SEARCH_DELAY_MS);
+});
+byId("skip", HTMLButtonElement).addEventListener("click", () => main.focus());
+addEventListener("hashchange", refresh);
+document.addEventListener("visibilitychange", () => document.hidden || refresh());
+listenForTheme();
+listenForKeys(search, main);
+listenForActions(refresh);
+refresh();

@@ -1,0 +1,197 @@
+// The parts that several views have.
+
+import { link } from "./api.js";
+import { h } from "./dom.js";
+import { count, duration, number, sentence, shortDigest, size } from "./format.js";
+
+/** @typedef {import("./dom.js").Child} Child */
+/** @typedef {"good" | "warn" | "bad" | "plain"} Tone */
+/** @typedef {{label: string, isNumber?: boolean, header?: Child, sort?: string | false}} Column */
+
+/** @type {Record<import("../types.js").Outlook, [string, Tone]>} */
+export const OUTLOOKS = {
+  fails: ["Would fail", "bad"],
+  bypassed: ["Bypassed", "bad"],
+  older: ["Older image", "warn"],
+  one_replica: ["One replica", "warn"],
+  served: ["Served", "good"],
+};
+/** @type {Record<import("../types.js").Source["state"], [string, Tone]>} */
+export const SOURCE_STATES = {
+  rate_limited: ["Rate limited", "bad"],
+  failing: ["Failing", "bad"],
+  partly_failing: ["Partly failing", "warn"],
+  ok: ["OK", "good"],
+};
+/** @type {Record<string, string>} */
+export const PERIODS = { "5m": "5 minutes", "1h": "hour", "24h": "24 hours", "7d": "7 days" };
+export const PAGE_ROWS = 50;
+
+/**
+ * @param {string} text
+ * @param {Tone} tone
+ */
+export function badge(text, tone) {
+  return h(`span.badge.${tone}`, null, text);
+}
+
+/**
+ * @param {Tone} tone
+ * @param {...Child} content
+ */
+export function callout(tone, ...content) {
+  return h(`div.callout.${tone}`, null, ...content);
+}
+
+/**
+ * @param {string} title
+ * @param {Child} aside is shown beside the title
+ * @param {...Child} content
+ */
+export function card(title, aside, ...content) {
+  return h("section.card", { "data-key": title }, h("div.card-head", null, h("h2", null, title), aside), ...content);
+}
+
+/**
+ * @param {string} title
+ * @param {Child} lead
+ * @param {...Child} controls
+ */
+export function heading(title, lead, ...controls) {
+  return h("div.heading", null, h("div", null, h("h1", null, title), h("p.muted", null, lead)), ...controls);
+}
+
+/** @param {...Child} content */
+export function empty(...content) {
+  return h("p.empty", null, ...content);
+}
+
+/**
+ * Returns a bar of parts of a whole. A text beside it must say the same.
+ * @param {number} total
+ * @param {...[number, string]} parts each with its class
+ */
+export function bar(total, ...parts) {
+  // A small part stays visible.
+  const widths = parts.map(([value]) => (value > 0 && total > 0 ? Math.max(1.5, (value * 100) / total) : 0));
+  const scale = Math.min(1, 100 / widths.reduce((sum, width) => sum + width, 0));
+  let x = 0;
+  const rectangles = parts.map(([, name], at) => {
+    const width = (widths[at] ?? 0) * scale;
+    x += width;
+    return h(`rect.${name}`, { x: `${x - width}%`, width: `${width}%`, height: "100%" });
+  });
+  return h("svg.bar", { "aria-hidden": "true" }, rectangles);
+}
+
+/** @param {{free_bytes: number, total_bytes: number}} disk */
+export function diskBar({ free_bytes: free, total_bytes: total }) {
+  const tone = free < total * 0.05 ? "bad" : free < total * 0.15 ? "warn" : "accent";
+  return h("div.meter", null, bar(total, [total - free, tone]), h("span", null, `${size(free)} free of ${size(total)}`));
+}
+
+/**
+ * Returns a table whose rows become cards on a narrow screen. The first cell of a row is its header.
+ * @param {string} caption
+ * @param {(Column | false)[]} columns
+ * @param {{key: string, cells: Child[]}[]} rows with a cell also for each column that is `false`
+ */
+export function table(caption, columns, rows) {
+  const kind = (/** @type {Column} */ column) => (column.isNumber ? ".number" : "");
+  const head = columns.map(
+    (column) => column && h(`th${kind(column)}`, { scope: "col", "aria-sort": column.sort }, column.header ?? column.label),
+  );
+  const cell = (/** @type {Child} */ content, /** @type {number} */ at) => {
+    const column = columns[at];
+    if (!column) return null;
+    if (at === 0) return h("th", { scope: "row" }, content);
+    return h(`td${kind(column)}`, { "data-label": column.label }, h("div", null, content));
+  };
+  const body = rows.map(({ key, cells }) => h("tr", { "data-key": key }, cells.map(cell)));
+  return h("table", null, h("caption", null, caption), h("thead", null, h("tr", null, head)), h("tbody", null, body));
+}
+
+/**
+ * Returns a group of links of which one is selected.
+ * @param {string} label
+ * @param {([string, string, boolean] | false)[]} choices each with its text, its address, and whether it is selected
+ */
+export function switcher(label, choices) {
+  const links = choices.map((choice) => choice && h("a", { href: choice[1], "aria-current": choice[2] && "true" }, choice[0]));
+  return h("div.switcher", { role: "group", "aria-label": label }, links);
+}
+
+/** @param {Record<string, string>} parameters */
+export function periodOf({ period = "" }) {
+  return Object.hasOwn(PERIODS, period) ? period : "24h";
+}
+
+/**
+ * @param {string} view
+ * @param {string} current
+ */
+export function periodSwitcher(view, current) {
+  return switcher("Period", Object.keys(PERIODS).map((period) => [period, link(view, { period }), period === current]));
+}
+
+/**
+ * Returns the links to the previous and the next page of a list.
+ * @param {string} view
+ * @param {Record<string, string>} parameters
+ * @param {number} total
+ */
+export function pager(view, parameters, total) {
+  const offset = Number(parameters.offset ?? 0);
+  const to = (/** @type {number} */ start, /** @type {string} */ text) =>
+    h("a.button", { href: link(view, { ...parameters, offset: start || null }), "data-key": text }, text);
+  const lastPage = Math.floor(Math.max(0, total - 1) / PAGE_ROWS) * PAGE_ROWS;
+  const range = `${number(offset + 1)}–${number(Math.min(total, offset + PAGE_ROWS))} of ${number(total)}`;
+  return (
+    (total > PAGE_ROWS || offset > 0) &&
+    h(
+      "div.pager",
+      null,
+      h("span.muted", null, offset < total && range),
+      offset > 0 && to(Math.max(0, Math.min(lastPage, offset - PAGE_ROWS)), "Previous"),
+      offset < lastPage && to(offset + PAGE_ROWS, "Next"),
+    )
+  );
+}
+
+/** @param {string} name */
+export function imageLink(name) {
+  const slash = name.indexOf("/") + 1;
+  const parts = [h("span.muted", null, name.slice(0, slash)), shortDigest(name.slice(slash))];
+  return h("a.name", { href: link("image", { name }), "data-row": true }, parts);
+}
+
+/**
+ * Returns the failure of a source registry, with its age.
+ * @param {string} cause
+ * @param {number | null} failedMsAgo
+ */
+export function failure(cause, failedMsAgo) {
+  return [cause, failedMsAgo !== null && h("span.muted", null, ` (${duration(failedMsAgo)} ago)`)];
+}
+
+/**
+ * Returns the problems of the cluster, which every view shows at its top.
+ * @param {import("../types.js").Status} status
+ */
+export function problems(status) {
+  const down = status.nodes.filter((node) => !node.status).map((node) => node.name);
+  const degraded = status.nodes.filter((node) => node.state === "degraded").length;
+  const storeProblem = status.object_store?.problem;
+  /** @type {[unknown, Tone, string, string][]} */
+  const all = [
+    [!status.quorum, "bad", "No quorum.", "Cached images are served, but no new ones are recorded."],
+    [down.length, "warn", `${count(down.length, "cache node")} down:`, `${down.join(", ")}.`],
+    [storeProblem, "warn", "Object store:", sentence(storeProblem?.message ?? "")],
+    [degraded && status.quorum && !down.length && !storeProblem, "warn", `${count(degraded, "cache node")} degraded.`, ""],
+    [status.warnings.length, "warn", `${count(status.warnings.length, "warning")}.`, ""],
+  ];
+  const details = () => h("a", { href: link("nodes") }, "Show the nodes");
+  const shown = all.filter(([applies]) => applies);
+  const callouts = shown.map(([, tone, title, text]) => callout(tone, h("strong", null, title), ` ${text} `, details()));
+  return h("div.problems", { role: "status" }, callouts);
+}

@@ -1,0 +1,138 @@
+// One image: whether it is cached and why, who uses it, and where its blobs are.
+
+import { get, link } from "../api.js";
+import { h } from "../dom.js";
+import { ago, count, duration, sentence, shortDigest, size } from "../format.js";
+import { badge, callout, card, failure, imageLink, OUTLOOKS, table } from "../parts.js";
+import { marks } from "./images.js";
+
+/** @typedef {import("../../types.js").ImageDetails} ImageDetails */
+/** @typedef {import("../dom.js").Child} Child */
+
+/** @type {Record<string, string>} */
+const ORIGINS = { upstream: "source registry", store: "object store" };
+/** What to do about the most common reasons why a pod is not rewritten. @type {Record<string, string>} */
+const REMEDIES = {
+  NoGrant: "Give the pod a pull secret for this repository, then recreate it.",
+  NeedsCredentials: "Give the pod a pull secret that works, then recreate it.",
+  SourceUnreachable: "Check the settings for this registry in the chart’s upstream.hosts, then recreate the pod.",
+  PullPolicyAlways: "The chart’s value controllers.webhook.ignorePullPolicyAlways decides this.",
+};
+
+/** @type {import("../../types.js").View} */
+export async function image({ name }) {
+  const details = await get("image", { name });
+  const [label, tone] = OUTLOOKS[details.outlook];
+  const reason = details.outlook_reason ?? "the cache has all of it";
+  const content = [
+    h("p.back", null, h("a", { href: link("images") }, "All images")),
+    h("div.heading", null, h("div.badges", null, h("h1.name", null, shortDigest(details.image)), marks(details)), buttons(details)),
+    callout(tone, h("strong", null, `If its registry went down now: ${label.toLowerCase()}.`), ` ${sentence(reason)}`),
+    ...notes(details),
+    h("div.pair", null, details.digest !== null && facts(details), users(details)),
+    ...details.manifests.filter((manifest) => manifest.blobs.length > 0).map(blobs),
+  ];
+  return { title: details.image, content };
+}
+
+/** @param {ImageDetails} details */
+function buttons({ image, digest, pinned, removed, why_it_stays: whyItStays, cached_image: object }) {
+  const isKnown = digest !== null || object !== null;
+  /** @type {(key: string, verb: string, text: string, more?: import("../dom.js").Attributes) => Element} */
+  const button = (key, verb, text, more) =>
+    h("button", { type: "button", "data-key": key, "data-verb": verb, "data-image": image, ...more }, text);
+  return h(
+    "div.buttons",
+    null,
+    button("warm", "warm", "Warm", { class: !isKnown && "primary" }),
+    pinned ? button("pin", "unpin", "Unpin") : button("pin", "pin", "Pin"),
+    isKnown && !image.includes("@") && button("check", "check", "Check now"),
+    isKnown && !removed && button("remove", "remove", "Remove", { class: "caution", "aria-disabled": whyItStays && "true", title: whyItStays && `It ${whyItStays}` }),
+  );
+}
+
+/**
+ * Returns what is unusual about the image.
+ * @param {ImageDetails} details
+ */
+function notes(details) {
+  const { removal, source_trouble: trouble, missing_at_ms: missingAt, did_you_mean: similar } = details;
+  /** @type {(tone: import("../parts.js").Tone, title: string, ...text: Child[]) => Element} */
+  const note = (tone, title, ...text) => callout(tone, h("strong", null, title), " ", ...text);
+  const notRewritten = (details.cached_image?.not_rewritten.reasons ?? []).map(({ reason, message, count: pods, pods: named }) =>
+    note(
+      "warn",
+      `Not rewritten in ${count(pods, "pod")} (${reason}).`,
+      sentence(message),
+      h("p", null, named.map((pod) => h("code", null, pod.name))),
+      h("p", null, Object.hasOwn(REMEDIES, reason) ? REMEDIES[reason] : "A pod is rewritten when it is created: recreate it once the reason is gone."),
+    ),
+  );
+  return [
+    removal && note("plain", `Removed ${ago(removal.at_ms)}.`, sentence(details.removal_explanation ?? "")),
+    details.removed && note("warn", "Removed.", "It is deleted after the grace period, unless it is pulled before then."),
+    trouble && note("warn", "Its registry failed:", failure(trouble, details.source_failed_ms_ago), details.advice && h("p", null, details.advice)),
+    missingAt !== null && note("warn", "Its registry does not have it.", `It said so ${ago(missingAt)}.`),
+    similar.length > 0 && note("plain", "Did you mean", ...similar.flatMap((name, at) => [at > 0 && " or ", imageLink(name)]), "?"),
+    ...notRewritten,
+  ];
+}
+
+/** @param {ImageDetails} details */
+function facts(details) {
+  const cached = details.manifests.filter((manifest) => manifest.cached && manifest.platform);
+  const expiresAt = details.cached_image?.expires_at;
+  /** @type {[string, Child][]} */
+  const all = [
+    ["Digest", h("code", null, details.digest)],
+    ["Moved to", details.source_digest && h("code", null, details.source_digest)],
+    ["Size", details.size_bytes > 0 && size(details.size_bytes)],
+    ["Platforms", cached.map((manifest) => manifest.platform).join(", ")],
+    ["Checked", details.checked_at_ms && `${ago(details.checked_at_ms)} at its registry`],
+    ["Last use", !details.cached_image?.used_by.count && details.used_at_ms && ago(details.used_at_ms)],
+    ["Expires", details.pinned ? "never" : expiresAt && `in ${duration(Date.parse(expiresAt) - Date.now())}`],
+    ["State", sentence(details.reason)],
+  ];
+  return card("Details", null, factList(all));
+}
+
+/** @param {ImageDetails} details */
+function users({ cached_image: object }) {
+  if (!object) return null;
+  const { count: pods, pods: named, workloads } = object.used_by;
+  const more = pods > named.length && `and ${pods - named.length} more`;
+  /** @type {[string, Child][]} */
+  const all = [
+    ["Workloads", workloads.length > 0 && workloads.map(({ kind, name }) => h("code", null, `${kind} ${name}`))],
+    ["Pods", pods > 0 ? [...named.map((pod) => h("code", null, pod.name)), more] : "none"],
+    ["CachedImage", h("code", null, object.name)],
+  ];
+  return card("Used by", null, factList(all));
+}
+
+/** @param {[string, Child][]} all of which those without a value are left out */
+function factList(all) {
+  const rows = all.map(([name, value]) => (value ? h("div", { "data-key": name }, h("dt", null, name), h("dd", null, value)) : null));
+  return h("dl.facts", null, rows);
+}
+
+/** @param {ImageDetails["manifests"][number]} manifest */
+function blobs(manifest) {
+  const columns = [{ label: "Blob" }, { label: "Size", isNumber: true }, { label: "Stored on" }, { label: "Came from" }];
+  const rows = manifest.blobs.map((blob) => {
+    const replicas = blob.nodes.filter((node) => node.here && node.source);
+    const [first] = replicas.sort((one, other) => (one.fetched_at_ms ?? 0) - (other.fetched_at_ms ?? 0));
+    const holders = blob.held_by.map((name) => badge(ORIGINS[name] ?? name.replace(/^.*-(\d+)$/, "node-$1"), "plain"));
+    const why = [...new Set(blob.nodes.map((node) => node.reason))].join("; ");
+    const cells = [
+      h("code", null, shortDigest(blob.digest)),
+      size(blob.size_bytes),
+      holders.length > 0 ? h("div.badges", null, holders) : [badge("Missing", "bad"), h("p.muted", null, why)],
+      first?.source ? `${ORIGINS[first.source] ?? first.source}${first.fetched_at_ms ? `, ${ago(first.fetched_at_ms)}` : ""}` : "–",
+    ];
+    return { key: blob.digest, cells };
+  });
+  const stored = manifest.blobs.filter((blob) => blob.held_by.length > 0).length;
+  const title = manifest.platform ? `Blobs for ${manifest.platform}` : "Blobs";
+  return card(title, h("span.muted", null, `${stored} of ${manifest.blobs.length} stored`), table(title, columns, rows));
+}

@@ -1,0 +1,100 @@
+// The list of images, the worst outlook first.
+
+import { get, link } from "../api.js";
+import { h } from "../dom.js";
+import { ago, count, number, sentence, size } from "../format.js";
+import { badge, callout, empty, heading, imageLink, OUTLOOKS, PAGE_ROWS, pager, switcher, table } from "../parts.js";
+
+/** @typedef {import("../../types.js").ImageRow} ImageRow */
+
+/** @type {import("../../types.js").View} */
+export async function images(parameters, pendingStatus) {
+  const [status, list] = await Promise.all([pendingStatus, get("images", { ...parameters, limit: PAGE_ROWS })]);
+  const hasPods = status.environment === "kubernetes";
+  const to = (/** @type {import("../api.js").Parameters} */ changes) => link("images", { ...parameters, offset: null, ...changes });
+  /** @type {(text: string, only: string) => [string, string, boolean]} */
+  const filter = (text, only) => [text, to({ only }), (parameters.only ?? "") === only];
+  /** @type {(label: string, sort: string, isAscending: boolean) => import("../parts.js").Column} */
+  const sortable = (label, sort, isAscending) => {
+    const isCurrent = (parameters.sort ?? "outlook") === sort;
+    const isReversed = isCurrent && parameters.reverse === "true";
+    const href = to({ sort, reverse: isCurrent && !isReversed ? "true" : null });
+    const order = isAscending === isReversed ? "descending" : "ascending";
+    return { label, header: h("a", { href }, label), sort: isCurrent && order, isNumber: !isAscending };
+  };
+  const columns = [
+    sortable("Image", "name", true),
+    sortable("If its registry went down", "outlook", true),
+    hasPods && sortable("Pods", "pods", false),
+    { label: "Replicas", isNumber: true },
+    sortable("Size", "size", false),
+    sortable("Last use", "last-use", false),
+  ];
+  const filters = [
+    filter("All", ""),
+    filter("At risk", "at-risk"),
+    filter("Pinned", "pinned"),
+    hasPods && filter("In use", "in-use"),
+    hasPods && filter("Unused", "unused"),
+    filter("Private", "private"),
+  ];
+  const found = list.total === list.summary.images ? "" : `${number(list.total)} of `;
+  const lead = `${found}${count(list.summary.images, "image")}${list.loading ? " so far…" : ""}`;
+  const content = [
+    heading("Images", lead, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
+    h(
+      "div.toolbar",
+      null,
+      switcher("Filter", filters),
+      parameters.registry && h("a.button", { href: to({ registry: null }), "aria-label": `Show all registries, not only ${parameters.registry}` }, `${parameters.registry} ×`),
+    ),
+    list.truncated && callout("warn", "The list is cut. Cache nodes of earlier releases list at most 10,000 images."),
+    list.without_private && callout("warn", "Private images and pods are missing: they need the permission to list CachedImages."),
+    h("div.card.flush", null, list.images.length > 0 ? table("Images", columns, list.images.map(row)) : nothing(parameters, list.loading)),
+    pager("images", parameters, list.total),
+  ];
+  return { title: "Images", content, isLoading: list.loading };
+}
+
+/**
+ * Returns the badges of an image besides its outlook.
+ * @param {Pick<ImageRow, "pinned" | "private" | "stale" | "removed">} image
+ */
+export function marks(image) {
+  return [
+    image.pinned && badge("Pinned", "plain"),
+    image.private && badge("Private", "plain"),
+    image.stale && badge("Stale", "plain"),
+    image.removed && badge("Removed", "plain"),
+  ];
+}
+
+/** @param {ImageRow} image */
+function row(image) {
+  const lastUse = image.used_at_ms === null ? "–" : ago(image.used_at_ms);
+  const cells = [
+    h("div.badges", null, imageLink(image.name), marks(image)),
+    [badge(...OUTLOOKS[image.outlook]), image.outlook_reason && h("p.muted", null, sentence(image.outlook_reason))],
+    number(image.pods ?? 0),
+    image.in_store ? "object store" : (image.replicas ?? "–"),
+    image.size_bytes > 0 ? size(image.size_bytes) : "–",
+    image.pods ? "in use" : lastUse,
+  ];
+  return { key: image.name, cells };
+}
+
+/**
+ * @param {Record<string, string>} parameters
+ * @param {boolean} isLoading
+ */
+function nothing({ query, only, registry, offset }, isLoading) {
+  if (isLoading) return empty("Reading the list of images…");
+  if (!query) return empty(only || registry || offset ? "No image matches." : "No image is cached yet.");
+  const isName = /^\S+$/.test(query.trim());
+  return empty(
+    "No cached image matches. ",
+    isName && [h("a", { href: link("image", { name: query.trim() }), "data-row": true }, `Ask why ${query} is missing`), " or "],
+    h("a", { href: link("removals", { query }) }, isName ? "search the removed images" : "Search the removed images"),
+    ".",
+  );
+}

@@ -1,0 +1,23 @@
+// The images that were removed from the cache, and why.
+
+import { get } from "../api.js";
+import { h } from "../dom.js";
+import { ago, capitalize, sentence } from "../format.js";
+import { badge, empty, heading, imageLink, PAGE_ROWS, pager, table } from "../parts.js";
+
+/** @type {import("../../types.js").View} */
+export async function removals(parameters) {
+  const list = await get("removals", { ...parameters, limit: PAGE_ROWS });
+  const columns = [{ label: "Image" }, { label: "Why" }, { label: "When", isNumber: true }];
+  const rows = list.removals.map(({ image, at_ms: atMs, reason, explanation }) => {
+    const why = badge(capitalize(reason), reason === "evicted" ? "warn" : "plain");
+    return { key: `${image} ${atMs}`, cells: [imageLink(image), h("div.badges", null, why, sentence(explanation)), ago(atMs)] };
+  });
+  const nothing = empty(parameters.query ? "No removed image matches." : "No image was removed.");
+  const content = [
+    heading("Removed images", "The cache remembers why it removed each of the last 10,000 images"),
+    h("div.card.flush", null, rows.length > 0 ? table("Removed images", columns, rows) : nothing),
+    pager("removals", parameters, list.total),
+  ];
+  return { title: "Removed images", content };
+}

@@ -1,0 +1,131 @@
+// The fields of the API's documents that the page uses. docs/reference/api.md describes them.
+
+import type { Child } from "./static/dom.js";
+
+/** Fetches the documents of a view, and builds it. */
+export type View = (
+  parameters: Record<string, string>,
+  status: Promise<Status>,
+) => Promise<{ title: string; content: Exclude<Child, unknown[]>[]; isLoading?: boolean }>;
+
+export interface Documents {
+  status: Status;
+  traffic: TrafficDocument;
+  images: {
+    images: ImageRow[];
+    total: number;
+    summary: Tally;
+    loading: boolean;
+    truncated: boolean;
+    without_private: boolean;
+  };
+  image: ImageDetails;
+  sources: { sources: Source[]; loading: boolean };
+  removals: { removals: { image: string; at_ms: number; reason: string; explanation: string }[]; total: number };
+}
+
+export interface Status {
+  environment: "machine" | "kubernetes";
+  quorum: boolean;
+  failure_tolerance: number | null;
+  shared_machine?: { machine: string };
+  backlog?: { work: string; left: number; detail: string };
+  warnings: string[];
+  object_store?: {
+    url: string | null;
+    home: string;
+    objects: { count: number; bytes: number };
+    waiting: number;
+    saved_ms_ago: number | null;
+    problem: { kind: string; message: string } | null;
+  };
+  fills: { node: string; digest: string; repository: string; source: string; bytes_done: number; bytes_total: number | null }[];
+  nodes: {
+    name: string;
+    state: "ok" | "degraded" | "failing" | "unreachable";
+    error: string | null;
+    lag: number | null;
+    may_stop: { safe: boolean; reason: string };
+    lost_volume?: { machine: string; replacement: string };
+    status: {
+      role: string;
+      degraded: string[];
+      is_counting?: boolean;
+      blobs: { count: number; bytes: number };
+      copies: { expected: number; missing: number };
+      disk: { free_bytes: number; total_bytes: number };
+      shortage?: { missing_bytes: number };
+    } | null;
+  }[];
+}
+
+export type Traffic = Record<"hits" | "misses" | "stale" | "failed" | "served_bytes" | "saved_bytes", number>;
+
+export interface TrafficDocument {
+  step_s: number;
+  total: Traffic;
+  steps: (Traffic & { start_s: number })[];
+  not_counted: string[];
+}
+
+export type Outlook = "fails" | "bypassed" | "older" | "one_replica" | "served";
+export type Tally = Record<Outlook | "images" | "pods_at_risk", number>;
+
+interface Image {
+  outlook: Outlook;
+  outlook_reason: string | null;
+  size_bytes: number;
+  used_at_ms: number | null;
+  pinned: boolean;
+  private: boolean;
+  stale: boolean;
+  removed: boolean;
+}
+
+export interface ImageRow extends Image {
+  name: string;
+  pods: number | null;
+  replicas: number | null;
+  in_store: boolean;
+}
+
+export interface ImageDetails extends Image {
+  image: string;
+  reason: string;
+  digest: string | null;
+  source_digest: string | null;
+  checked_at_ms: number | null;
+  missing_at_ms: number | null;
+  source_trouble: string | null;
+  source_failed_ms_ago: number | null;
+  advice: string | null;
+  removal?: { at_ms: number };
+  removal_explanation: string | null;
+  why_it_stays: string | null;
+  did_you_mean: string[];
+  manifests: {
+    platform: string | null;
+    cached: boolean;
+    blobs: {
+      digest: string;
+      size_bytes: number;
+      held_by: string[];
+      nodes: { here: boolean; source: string | null; fetched_at_ms: number | null; reason: string | null }[];
+    }[];
+  }[];
+  cached_image: {
+    name: string;
+    expires_at: string | null;
+    used_by: { count: number; pods: { name: string }[]; workloads: { kind: string; name: string }[] };
+    not_rewritten: { reasons: { reason: string; message: string; count: number; pods: { name: string }[] }[] };
+  } | null;
+}
+
+export interface Source {
+  registry: string;
+  state: "rate_limited" | "failing" | "partly_failing" | "ok";
+  failures: { repository: string | null; cause: string; failed_ms_ago: number | null }[];
+  rate_limit: { limit: number | null; remaining: number | null; blocked_for_ms: number | null } | null;
+  traffic: Traffic;
+  images: Tally;
+}
