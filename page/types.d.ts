@@ -39,7 +39,14 @@ export interface Status {
     saved_ms_ago: number | null;
     problem: { kind: string; message: string } | null;
   };
-  fills: { node: string; digest: string; repository: string; source: string; bytes_done: number; bytes_total: number | null }[];
+  fills: {
+    node: string;
+    digest: string;
+    repository: string;
+    source: string;
+    bytes_done: number;
+    bytes_total: number | null;
+  }[];
   nodes: {
     name: string;
     state: "ok" | "degraded" | "failing" | "unreachable";

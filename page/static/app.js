@@ -42,7 +42,7 @@ async function refresh() {
     const [page, known] = await Promise.all([(VIEWS.get(name) ?? overview)(parameters, status), status]);
     if (own !== latestRefresh) return;
     show(name, hash, page.title, h("div", null, problems(known), page.content));
-    byId("updated", HTMLElement).textContent = `Updated at ${new Date().toLocaleTimeString()}`;
+    byId("updated", HTMLElement).textContent = `Updated at ${new Date().toLocaleTimeString("en-GB")}`;
     failures = 0;
     if (page.isLoading) pause = RETRY_MS;
   } catch (error) {

@@ -78,7 +78,11 @@ function chart(traffic, label, scale, marks, describe) {
   return h(
     "div.chart",
     { role: "img", "aria-label": `${label}: ${isEmpty ? "no pulls" : "see the table below"}` },
-    h("div.scale", null, scale.map((text) => h("span", null, text))),
+    h(
+      "div.scale",
+      null,
+      scale.map((text) => h("span", null, text)),
+    ),
     h(
       "div.plot",
       null,

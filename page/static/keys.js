@@ -8,7 +8,7 @@ export function listenForKeys(search, main) {
   /** @param {number} step */
   const focusRow = (step) => {
     const rows = [...main.querySelectorAll("[data-row]")];
-    const at = rows.findIndex((row) => row === document.activeElement);
+    const at = rows.indexOf(document.activeElement ?? main);
     const next = rows[Math.max(0, Math.min(rows.length - 1, at < 0 ? 0 : at + step))];
     if (next instanceof HTMLElement) next.focus();
   };

@@ -84,10 +84,19 @@ export function bar(total, ...parts) {
   return h("svg.bar", { "aria-hidden": "true" }, rectangles);
 }
 
-/** @param {{free_bytes: number, total_bytes: number}} disk */
-export function diskBar({ free_bytes: free, total_bytes: total }) {
-  const tone = free < total * 0.05 ? "bad" : free < total * 0.15 ? "warn" : "accent";
-  return h("div.meter", null, bar(total, [total - free, tone]), h("span", null, `${size(free)} free of ${size(total)}`));
+/**
+ * Returns the use of a node's disk. A cache fills its disk by design, so only a shortage is shown as a problem.
+ * @param {NonNullable<import("../types.js").Status["nodes"][number]["status"]>} status
+ */
+export function diskBar({ disk: { free_bytes: free, total_bytes: total }, blobs, shortage }) {
+  const otherBytes = Math.max(0, total - free - blobs.bytes);
+  const parts = bar(total, [blobs.bytes, shortage ? "bad" : "accent"], [otherBytes, "fetched"]);
+  return h(
+    "div.meter",
+    null,
+    parts,
+    h("span", null, `${size(blobs.bytes)} cached, ${size(free)} free of ${size(total)}`),
+  );
 }
 
 /**
@@ -99,7 +108,8 @@ export function diskBar({ free_bytes: free, total_bytes: total }) {
 export function table(caption, columns, rows) {
   const kind = (/** @type {Column} */ column) => (column.isNumber ? ".number" : "");
   const head = columns.map(
-    (column) => column && h(`th${kind(column)}`, { scope: "col", "aria-sort": column.sort }, column.header ?? column.label),
+    (column) =>
+      column && h(`th${kind(column)}`, { scope: "col", "aria-sort": column.sort }, column.header ?? column.label),
   );
   const cell = (/** @type {Child} */ content, /** @type {number} */ at) => {
     const column = columns[at];
@@ -117,7 +127,9 @@ export function table(caption, columns, rows) {
  * @param {([string, string, boolean] | false)[]} choices each with its text, its address, and whether it is selected
  */
 export function switcher(label, choices) {
-  const links = choices.map((choice) => choice && h("a", { href: choice[1], "aria-current": choice[2] && "true" }, choice[0]));
+  const links = choices.map(
+    (choice) => choice && h("a", { href: choice[1], "aria-current": choice[2] && "true" }, choice[0]),
+  );
   return h("div.switcher", { role: "group", "aria-label": label }, links);
 }
 
@@ -131,7 +143,10 @@ export function periodOf({ period = "" }) {
  * @param {string} current
  */
 export function periodSwitcher(view, current) {
-  return switcher("Period", Object.keys(PERIODS).map((period) => [period, link(view, { period }), period === current]));
+  return switcher(
+    "Period",
+    Object.keys(PERIODS).map((period) => [period, link(view, { period }), period === current]),
+  );
 }
 
 /**
@@ -187,11 +202,18 @@ export function problems(status) {
     [!status.quorum, "bad", "No quorum.", "Cached images are served, but no new ones are recorded."],
     [down.length, "warn", `${count(down.length, "cache node")} down:`, `${down.join(", ")}.`],
     [storeProblem, "warn", "Object store:", sentence(storeProblem?.message ?? "")],
-    [degraded && status.quorum && !down.length && !storeProblem, "warn", `${count(degraded, "cache node")} degraded.`, ""],
+    [
+      degraded && status.quorum && !down.length && !storeProblem,
+      "warn",
+      `${count(degraded, "cache node")} degraded.`,
+      "",
+    ],
     [status.warnings.length, "warn", `${count(status.warnings.length, "warning")}.`, ""],
   ];
   const details = () => h("a", { href: link("nodes") }, "Show the nodes");
   const shown = all.filter(([applies]) => applies);
-  const callouts = shown.map(([, tone, title, text]) => callout(tone, h("strong", null, title), ` ${text} `, details()));
+  const callouts = shown.map(([, tone, title, text]) =>
+    callout(tone, h("strong", null, title), ` ${text} `, details()),
+  );
   return h("div.problems", { role: "status" }, callouts);
 }

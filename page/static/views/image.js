@@ -11,7 +11,18 @@ import { marks } from "./images.js";
 
 /** @type {Record<string, string>} */
 const ORIGINS = { upstream: "source registry", store: "object store" };
-/** What to do about the most common reasons why a pod is not rewritten. @type {Record<string, string>} */
+/** @type {Record<import("../../types.js").Outlook, string>} */
+const VERDICTS = {
+  fails: "pulls would fail",
+  bypassed: "some pulls would fail",
+  older: "pulls would get an older image",
+  one_replica: "pulls would depend on one node",
+  served: "it would still be served",
+};
+/**
+ * What to do about the most common reasons why a pod is not rewritten.
+ * @type {Record<string, string>}
+ */
 const REMEDIES = {
   NoGrant: "Give the pod a pull secret for this repository, then recreate it.",
   NeedsCredentials: "Give the pod a pull secret that works, then recreate it.",
@@ -22,12 +33,21 @@ const REMEDIES = {
 /** @type {import("../../types.js").View} */
 export async function image({ name }) {
   const details = await get("image", { name });
-  const [label, tone] = OUTLOOKS[details.outlook];
+  const [, tone] = OUTLOOKS[details.outlook];
   const reason = details.outlook_reason ?? "the cache has all of it";
   const content = [
     h("p.back", null, h("a", { href: link("images") }, "All images")),
-    h("div.heading", null, h("div.badges", null, h("h1.name", null, shortDigest(details.image)), marks(details)), buttons(details)),
-    callout(tone, h("strong", null, `If its registry went down now: ${label.toLowerCase()}.`), ` ${sentence(reason)}`),
+    h(
+      "div.heading",
+      null,
+      h("div.badges", null, h("h1.name", null, shortDigest(details.image)), marks(details)),
+      buttons(details),
+    ),
+    callout(
+      tone,
+      h("strong", null, `If its registry went down now, ${VERDICTS[details.outlook]}.`),
+      ` ${sentence(reason)}`,
+    ),
     ...notes(details),
     h("div.pair", null, details.digest !== null && facts(details), users(details)),
     ...details.manifests.filter((manifest) => manifest.blobs.length > 0).map(blobs),
@@ -47,7 +67,13 @@ function buttons({ image, digest, pinned, removed, why_it_stays: whyItStays, cac
     button("warm", "warm", "Warm", { class: !isKnown && "primary" }),
     pinned ? button("pin", "unpin", "Unpin") : button("pin", "pin", "Pin"),
     isKnown && !image.includes("@") && button("check", "check", "Check now"),
-    isKnown && !removed && button("remove", "remove", "Remove", { class: "caution", "aria-disabled": whyItStays && "true", title: whyItStays && `It ${whyItStays}` }),
+    isKnown &&
+      !removed &&
+      button("remove", "remove", "Remove", {
+        class: "caution",
+        "aria-disabled": whyItStays && "true",
+        title: whyItStays && `It ${whyItStays}`,
+      }),
   );
 }
 
@@ -59,21 +85,40 @@ function notes(details) {
   const { removal, source_trouble: trouble, missing_at_ms: missingAt, did_you_mean: similar } = details;
   /** @type {(tone: import("../parts.js").Tone, title: string, ...text: Child[]) => Element} */
   const note = (tone, title, ...text) => callout(tone, h("strong", null, title), " ", ...text);
-  const notRewritten = (details.cached_image?.not_rewritten.reasons ?? []).map(({ reason, message, count: pods, pods: named }) =>
-    note(
-      "warn",
-      `Not rewritten in ${count(pods, "pod")} (${reason}).`,
-      sentence(message),
-      h("p", null, named.map((pod) => h("code", null, pod.name))),
-      h("p", null, Object.hasOwn(REMEDIES, reason) ? REMEDIES[reason] : "A pod is rewritten when it is created: recreate it once the reason is gone."),
-    ),
+  const notRewritten = (details.cached_image?.not_rewritten.reasons ?? []).map(
+    ({ reason, message, count: pods, pods: named }) =>
+      note(
+        "warn",
+        `Not rewritten in ${count(pods, "pod")} (${reason}).`,
+        sentence(message),
+        h(
+          "p",
+          null,
+          named.map((pod) => h("code", null, pod.name)),
+        ),
+        h(
+          "p",
+          null,
+          Object.hasOwn(REMEDIES, reason)
+            ? REMEDIES[reason]
+            : "A pod is rewritten when it is created: recreate it once the reason is gone.",
+        ),
+      ),
   );
   return [
     removal && note("plain", `Removed ${ago(removal.at_ms)}.`, sentence(details.removal_explanation ?? "")),
-    details.removed && note("warn", "Removed.", "It is deleted after the grace period, unless it is pulled before then."),
-    trouble && note("warn", "Its registry failed:", failure(trouble, details.source_failed_ms_ago), details.advice && h("p", null, details.advice)),
+    details.removed &&
+      note("warn", "Removed.", "It is deleted after the grace period, unless it is pulled before then."),
+    trouble &&
+      note(
+        "warn",
+        "Its registry failed:",
+        failure(trouble, details.source_failed_ms_ago),
+        details.advice && h("p", null, details.advice),
+      ),
     missingAt !== null && note("warn", "Its registry does not have it.", `It said so ${ago(missingAt)}.`),
-    similar.length > 0 && note("plain", "Did you mean", ...similar.flatMap((name, at) => [at > 0 && " or ", imageLink(name)]), "?"),
+    similar.length > 0 &&
+      note("plain", "Did you mean", ...similar.flatMap((name, at) => [at > 0 && " or ", imageLink(name)]), "?"),
     ...notRewritten,
   ];
 }
@@ -112,27 +157,42 @@ function users({ cached_image: object }) {
 
 /** @param {[string, Child][]} all of which those without a value are left out */
 function factList(all) {
-  const rows = all.map(([name, value]) => (value ? h("div", { "data-key": name }, h("dt", null, name), h("dd", null, value)) : null));
+  const rows = all.map(([name, value]) =>
+    value ? h("div", { "data-key": name }, h("dt", null, name), h("dd", null, value)) : null,
+  );
   return h("dl.facts", null, rows);
 }
 
 /** @param {ImageDetails["manifests"][number]} manifest */
 function blobs(manifest) {
-  const columns = [{ label: "Blob" }, { label: "Size", isNumber: true }, { label: "Stored on" }, { label: "Came from" }];
+  const columns = [
+    { label: "Blob" },
+    { label: "Size", isNumber: true },
+    { label: "Stored on" },
+    { label: "Came from" },
+  ];
   const rows = manifest.blobs.map((blob) => {
     const replicas = blob.nodes.filter((node) => node.here && node.source);
     const [first] = replicas.sort((one, other) => (one.fetched_at_ms ?? 0) - (other.fetched_at_ms ?? 0));
     const holders = blob.held_by.map((name) => badge(ORIGINS[name] ?? name.replace(/^.*-(\d+)$/, "node-$1"), "plain"));
-    const why = [...new Set(blob.nodes.map((node) => node.reason))].join("; ");
+    // Most nodes only say where a replica belongs.
+    const causes = blob.nodes.flatMap((node) => /^fill in progress|(?<=: ).*/.exec(node.reason ?? "")?.[0] ?? []);
+    const why = [...new Set(causes)].join("; ");
     const cells = [
       h("code", null, shortDigest(blob.digest)),
       size(blob.size_bytes),
       holders.length > 0 ? h("div.badges", null, holders) : [badge("Missing", "bad"), h("p.muted", null, why)],
-      first?.source ? `${ORIGINS[first.source] ?? first.source}${first.fetched_at_ms ? `, ${ago(first.fetched_at_ms)}` : ""}` : "–",
+      first?.source
+        ? `${ORIGINS[first.source] ?? first.source}${first.fetched_at_ms ? `, ${ago(first.fetched_at_ms)}` : ""}`
+        : "–",
     ];
     return { key: blob.digest, cells };
   });
   const stored = manifest.blobs.filter((blob) => blob.held_by.length > 0).length;
   const title = manifest.platform ? `Blobs for ${manifest.platform}` : "Blobs";
-  return card(title, h("span.muted", null, `${stored} of ${manifest.blobs.length} stored`), table(title, columns, rows));
+  return card(
+    title,
+    h("span.muted", null, `${stored} of ${manifest.blobs.length} stored`),
+    table(title, columns, rows),
+  );
 }

@@ -11,7 +11,8 @@ import { badge, callout, empty, heading, imageLink, OUTLOOKS, PAGE_ROWS, pager, 
 export async function images(parameters, pendingStatus) {
   const [status, list] = await Promise.all([pendingStatus, get("images", { ...parameters, limit: PAGE_ROWS })]);
   const hasPods = status.environment === "kubernetes";
-  const to = (/** @type {import("../api.js").Parameters} */ changes) => link("images", { ...parameters, offset: null, ...changes });
+  const to = (/** @type {import("../api.js").Parameters} */ changes) =>
+    link("images", { ...parameters, offset: null, ...changes });
   /** @type {(text: string, only: string) => [string, string, boolean]} */
   const filter = (text, only) => [text, to({ only }), (parameters.only ?? "") === only];
   /** @type {(label: string, sort: string, isAscending: boolean) => import("../parts.js").Column} */
@@ -24,7 +25,7 @@ export async function images(parameters, pendingStatus) {
   };
   const columns = [
     sortable("Image", "name", true),
-    sortable("If its registry went down", "outlook", true),
+    sortable("In an outage", "outlook", true),
     hasPods && sortable("Pods", "pods", false),
     { label: "Replicas", isNumber: true },
     sortable("Size", "size", false),
@@ -46,11 +47,21 @@ export async function images(parameters, pendingStatus) {
       "div.toolbar",
       null,
       switcher("Filter", filters),
-      parameters.registry && h("a.button", { href: to({ registry: null }), "aria-label": `Show all registries, not only ${parameters.registry}` }, `${parameters.registry} ×`),
+      parameters.registry &&
+        h(
+          "a.button",
+          { href: to({ registry: null }), "aria-label": `Show all registries, not only ${parameters.registry}` },
+          `${parameters.registry} ×`,
+        ),
     ),
     list.truncated && callout("warn", "The list is cut. Cache nodes of earlier releases list at most 10,000 images."),
-    list.without_private && callout("warn", "Private images and pods are missing: they need the permission to list CachedImages."),
-    h("div.card.flush", null, list.images.length > 0 ? table("Images", columns, list.images.map(row)) : nothing(parameters, list.loading)),
+    list.without_private &&
+      callout("warn", "Private images and pods are missing: they need the permission to list CachedImages."),
+    h(
+      "div.card.flush",
+      null,
+      list.images.length > 0 ? table("Images", columns, list.images.map(row)) : nothing(parameters, list.loading),
+    ),
     pager("images", parameters, list.total),
   ];
   return { title: "Images", content, isLoading: list.loading };
@@ -93,7 +104,10 @@ function nothing({ query, only, registry, offset }, isLoading) {
   const isName = /^\S+$/.test(query.trim());
   return empty(
     "No cached image matches. ",
-    isName && [h("a", { href: link("image", { name: query.trim() }), "data-row": true }, `Ask why ${query} is missing`), " or "],
+    isName && [
+      h("a", { href: link("image", { name: query.trim() }), "data-row": true }, `Ask why ${query} is missing`),
+      " or ",
+    ],
     h("a", { href: link("removals", { query }) }, isName ? "search the removed images" : "Search the removed images"),
     ".",
   );

@@ -39,7 +39,12 @@ export async function nodes(_parameters, pendingStatus) {
   const content = [
     heading("Nodes", `${count(status.nodes.length, "cache node")}; ${tolerance(status)}`),
     ...status.warnings.map((warning) => callout("warn", warning)),
-    missingBytes > 0 && callout("bad", h("strong", null, "The images in use do not fit."), ` About ${size(missingBytes)} are missing on a disk.`),
+    missingBytes > 0 &&
+      callout(
+        "bad",
+        h("strong", null, "The images in use do not fit."),
+        ` About ${size(missingBytes)} are missing on a disk.`,
+      ),
     backlog && backlog.left > 0 && callout("plain", h("strong", null, sentence(backlog.work)), ` ${backlog.detail}`),
     h("div.card.flush", null, table("Cache nodes", columns, status.nodes.map(row))),
     status.object_store && objectStore(status.object_store),
@@ -63,7 +68,13 @@ export function tolerance({ quorum, failure_tolerance: spare, shared_machine: sh
  * @param {Status} status
  */
 export function downloads({ fills }) {
-  const columns = [{ label: "Repository" }, { label: "Blob" }, { label: "Node" }, { label: "From" }, { label: "Progress" }];
+  const columns = [
+    { label: "Repository" },
+    { label: "Blob" },
+    { label: "Node" },
+    { label: "From" },
+    { label: "Progress" },
+  ];
   const rows = fills.slice(0, DOWNLOADS_MAX).map((fill) => {
     const total = fill.bytes_total ?? 0;
     const text = total > 0 ? `${percent(fill.bytes_done, total)} of ${size(total)}` : size(fill.bytes_done);
@@ -76,7 +87,10 @@ export function downloads({ fills }) {
     ];
     return { key: `${fill.node} ${fill.digest}`, cells };
   });
-  return rows.length > 0 && card("Downloads", h("span.muted", null, `${number(fills.length)} running`), table("Downloads", columns, rows));
+  return (
+    rows.length > 0 &&
+    card("Downloads", h("span.muted", null, `${number(fills.length)} running`), table("Downloads", columns, rows))
+  );
 }
 
 /** @param {Status["nodes"][number]} node */
@@ -85,12 +99,17 @@ function row({ name, state, status, error, lag, may_stop: mayStop, lost_volume: 
     ? [`its volume is on ${lost.machine}, which has left the cluster; to replace it: ${lost.replacement}`]
     : (status?.degraded ?? [error]);
   const { expected = 0, missing = 0 } = status?.copies ?? {};
-  const replicas = status?.is_counting ? "counting" : `${number(Math.max(0, expected - missing))} of ${number(expected)}`;
+  const replicas = status?.is_counting
+    ? "counting"
+    : `${number(Math.max(0, expected - missing))} of ${number(expected)}`;
   const cells = [
-    [h("span.name", { tabindex: -1, "data-row": true }, name), status && h("p.muted", null, status.role, lag ? `, ${number(lag)} behind` : null)],
+    [
+      h("span.name", { tabindex: -1, "data-row": true }, name),
+      status && h("p.muted", null, status.role, lag ? `, ${number(lag)} behind` : null),
+    ],
     [badge(...STATES[state]), ...remarks.map((remark) => h("p.muted", null, remark))],
-    status ? diskBar(status.disk) : "–",
-    status ? [size(status.blobs.bytes), h("p.muted", null, count(status.blobs.count, "blob"))] : "–",
+    status ? diskBar(status) : "–",
+    status ? number(status.blobs.count) : "–",
     status ? replicas : "–",
     [mayStop.safe ? badge("Yes", "good") : badge("No", "bad"), h("p.muted", null, sentence(mayStop.reason))],
   ];

@@ -4,7 +4,20 @@ import { get, link } from "../api.js";
 import { bytesChart, chartTable, hitRateChart } from "../chart.js";
 import { h } from "../dom.js";
 import { count, hitRate, number, percent, sentence, size } from "../format.js";
-import { badge, bar, card, diskBar, empty, imageLink, OUTLOOKS, PERIODS, periodOf, periodSwitcher, SOURCE_STATES, table } from "../parts.js";
+import {
+  badge,
+  bar,
+  card,
+  diskBar,
+  empty,
+  imageLink,
+  OUTLOOKS,
+  PERIODS,
+  periodOf,
+  periodSwitcher,
+  SOURCE_STATES,
+  table,
+} from "../parts.js";
 import { downloads, tolerance } from "./nodes.js";
 import { risk } from "./sources.js";
 
@@ -30,7 +43,11 @@ export async function overview(parameters, pendingStatus) {
     h(
       "div.pair",
       null,
-      card("Bytes served", h("ul.legend", null, key("accent", "Saved"), key("fetched", "From a registry")), bytesChart(traffic)),
+      card(
+        "Bytes served",
+        h("ul.legend", null, key("accent", "Saved"), key("fetched", "From a registry")),
+        bytesChart(traffic),
+      ),
       card("Hit rate", null, hitRateChart(traffic)),
     ),
     traffic.not_counted.length > 0 && h("p.muted", null, `Without the traffic of ${traffic.not_counted.join(", ")}.`),
@@ -45,16 +62,26 @@ export async function overview(parameters, pendingStatus) {
 function outlook({ summary, images, total, loading, without_private: withoutPrivate }) {
   const atRisk = summary.fails + summary.bypassed;
   const all = count(summary.images, "image");
-  let [verdict, tone] = [summary.images === 1 ? "The image would still be served" : `All ${all} would still be served`, "good"];
+  let [verdict, tone] = [
+    summary.images === 1 ? "The image would still be served" : `All ${all} would still be served`,
+    "good",
+  ];
   if (loading) [verdict, tone] = [`Checking… ${all} so far`, "plain"];
   else if (atRisk > 0) [verdict, tone] = [`${number(atRisk)} of ${all} would break`, "bad"];
   else if (summary.images === 0) [verdict, tone] = ["Nothing is cached yet", "plain"];
-  const kinds = /** @type {const} */ (["served", "one_replica", "older", "bypassed", "fails"]).filter((kind) => summary[kind] > 0);
+  const kinds = /** @type {const} */ (["served", "one_replica", "older", "bypassed", "fails"]).filter(
+    (kind) => summary[kind] > 0,
+  );
   const legend = kinds.map((kind) =>
     h(`li.${OUTLOOKS[kind][1]}`, null, h("strong", null, number(summary[kind])), ` ${OUTLOOKS[kind][0].toLowerCase()}`),
   );
   const named = images.map((row) =>
-    h("li", { "data-key": row.name }, h("div", null, imageLink(row.name), badge(...OUTLOOKS[row.outlook])), h("p.muted", null, sentence(row.outlook_reason ?? ""))),
+    h(
+      "li",
+      { "data-key": row.name },
+      h("div", null, imageLink(row.name), badge(...OUTLOOKS[row.outlook])),
+      h("p.muted", null, sentence(row.outlook_reason ?? "")),
+    ),
   );
   return h(
     `section.card.hero.${tone}`,
@@ -63,16 +90,22 @@ function outlook({ summary, images, total, loading, without_private: withoutPriv
       "div",
       null,
       h("h1", null, h("span.eyebrow", null, "If every registry went down now"), " ", verdict),
-      summary.pods_at_risk > 0 && h("p", null, `${count(summary.pods_at_risk, "pod")} could not start on a node that lacks the image.`),
-      withoutPrivate && h("p.muted", null, "Without private images and pods, which need the permission to list CachedImages."),
+      summary.pods_at_risk > 0 &&
+        h("p", null, `${count(summary.pods_at_risk, "pod")} could not start on a node that lacks the image.`),
+      withoutPrivate &&
+        h("p.muted", null, "Without private images and pods, which need the permission to list CachedImages."),
       summary.images > 0 && [
-        bar(summary.images, ...kinds.map((kind) => /** @type {[number, string]} */ ([summary[kind], OUTLOOKS[kind][1]]))),
+        bar(
+          summary.images,
+          ...kinds.map((kind) => /** @type {[number, string]} */ ([summary[kind], OUTLOOKS[kind][1]])),
+        ),
         h("ul.legend", null, legend),
       ],
-      summary.images === 0 && !loading && [
-        h("p.muted", null, "Every image that is pulled through the cache stays in it, and is served during outages."),
-        h("p", null, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
-      ],
+      summary.images === 0 &&
+        !loading && [
+          h("p.muted", null, "Every image that is pulled through the cache stays in it, and is served during outages."),
+          h("p", null, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
+        ],
     ),
     total > 0 &&
       h(
@@ -92,7 +125,13 @@ function figures({ total }, status) {
   const up = status.nodes.filter((node) => node.status).length;
   const all = [
     ["Hit rate", hitRate(total), `of ${count(total.hits + total.misses, "request")}`],
-    ["Saved", size(total.saved_bytes), total.served_bytes > 0 ? `${percent(total.saved_bytes, total.served_bytes)} of ${size(total.served_bytes)} served` : "not downloaded again"],
+    [
+      "Saved",
+      size(total.saved_bytes),
+      total.served_bytes > 0
+        ? `${percent(total.saved_bytes, total.served_bytes)} of ${size(total.served_bytes)} served`
+        : "not downloaded again",
+    ],
     ["Pulls rescued", number(total.stale), "while their registry was down"],
     ["Cache nodes", `${up} of ${status.nodes.length}`, tolerance(status)],
   ];
@@ -103,20 +142,34 @@ function figures({ total }, status) {
 
 /** @param {Documents["sources"]} sources */
 function registries({ sources, loading }) {
-  const columns = [{ label: "Registry" }, { label: "State" }, { label: "If it went down" }, { label: "Saved", isNumber: true }];
+  const columns = [
+    { label: "Registry" },
+    { label: "State" },
+    { label: "If it went down" },
+    { label: "Saved", isNumber: true },
+  ];
   const rows = sources.slice(0, SOURCES_NAMED).map((source) => ({
     key: source.registry,
-    cells: [source.registry, badge(...SOURCE_STATES[source.state]), risk(source, loading), size(source.traffic.saved_bytes)],
+    cells: [
+      source.registry,
+      badge(...SOURCE_STATES[source.state]),
+      risk(source, loading),
+      size(source.traffic.saved_bytes),
+    ],
   }));
   const more = h("a", { href: link("sources") }, "All sources");
-  return card("Source registries", more, rows.length > 0 ? table("Source registries", columns, rows) : empty("None was used yet."));
+  return card(
+    "Source registries",
+    more,
+    rows.length > 0 ? table("Source registries", columns, rows) : empty("None was used yet."),
+  );
 }
 
 /** @param {Documents["status"]} status */
 function storage({ nodes, object_store: store, backlog }) {
   const row = (/** @type {string} */ name, /** @type {import("../dom.js").Child} */ value) =>
     h("div", { "data-key": name }, h("dt", null, name), h("dd", null, value));
-  const rows = nodes.map((node) => row(node.name, node.status ? diskBar(node.status.disk) : badge("Down", "bad")));
+  const rows = nodes.map((node) => row(node.name, node.status ? diskBar(node.status) : badge("Down", "bad")));
   if (store) {
     const objects = `${size(store.objects.bytes)} in ${count(store.objects.count, "blob")}`;
     rows.push(row("Object store", [objects, " ", store.problem && badge(store.problem.kind, "bad")]));

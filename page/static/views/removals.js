@@ -11,7 +11,10 @@ export async function removals(parameters) {
   const columns = [{ label: "Image" }, { label: "Why" }, { label: "When", isNumber: true }];
   const rows = list.removals.map(({ image, at_ms: atMs, reason, explanation }) => {
     const why = badge(capitalize(reason), reason === "evicted" ? "warn" : "plain");
-    return { key: `${image} ${atMs}`, cells: [imageLink(image), h("div.badges", null, why, sentence(explanation)), ago(atMs)] };
+    return {
+      key: `${image} ${atMs}`,
+      cells: [imageLink(image), h("div.badges", null, why, sentence(explanation)), ago(atMs)],
+    };
   });
   const nothing = empty(parameters.query ? "No removed image matches." : "No image was removed.");
   const content = [

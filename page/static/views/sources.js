@@ -3,7 +3,18 @@
 import { get, link } from "../api.js";
 import { h } from "../dom.js";
 import { count, duration, hitRate, number, size } from "../format.js";
-import { badge, bar, empty, failure, heading, PERIODS, periodOf, periodSwitcher, SOURCE_STATES, table } from "../parts.js";
+import {
+  badge,
+  bar,
+  empty,
+  failure,
+  heading,
+  PERIODS,
+  periodOf,
+  periodSwitcher,
+  SOURCE_STATES,
+  table,
+} from "../parts.js";
 
 /** @typedef {import("../../types.js").Source} Source */
 
@@ -22,7 +33,17 @@ export async function sources(parameters) {
   const lead = `The state at the last request to each registry, and the traffic of the last ${PERIODS[period]}`;
   const content = [
     heading("Sources", lead, periodSwitcher("sources", period)),
-    h("div.card.flush", null, all.length > 0 ? table("Source registries", columns, all.map((source) => row(source, loading))) : empty("No registry was used yet.")),
+    h(
+      "div.card.flush",
+      null,
+      all.length > 0
+        ? table(
+            "Source registries",
+            columns,
+            all.map((source) => row(source, loading)),
+          )
+        : empty("No registry was used yet."),
+    ),
   ];
   return { title: "Sources", content, isLoading: loading };
 }
@@ -46,7 +67,9 @@ export function risk({ registry, images }, isLoading) {
  */
 function row(source, isLoading) {
   const { registry, traffic, failures } = source;
-  const causes = failures.map(({ repository, cause, failed_ms_ago: msAgo }) => h("p.muted", null, repository && `${repository}: `, failure(cause, msAgo)));
+  const causes = failures.map(({ repository, cause, failed_ms_ago: msAgo }) =>
+    h("p.muted", null, repository && `${repository}: `, failure(cause, msAgo)),
+  );
   const cells = [
     h("a.name", { href: link("images", { registry }), "data-row": true }, registry),
     [badge(...SOURCE_STATES[source.state]), ...causes],

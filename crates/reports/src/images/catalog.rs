@@ -124,6 +124,8 @@ impl Listing {
                         repository: image.repository.to_string(),
                         tag: image.tag.map(|tag| tag.to_string()).unwrap_or_default(),
                         desired: true,
+                        // Without controllers, only pins are desired.
+                        pinned: self.environment == Environment::Machine,
                         ..Image::default()
                     }
                 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::Monitor;
 use crate::cached_images::{CachedImage, NotRewritten, UsedBy};
-use crate::cluster::ReportError;
+use crate::cluster::{Environment, ReportError};
 use crate::explain::{Explanation, PlatformFilter, explain_known};
 use crate::images::{Facts, Outlook};
 use crate::text::{OBJECT_STORE, advice};
@@ -100,9 +100,11 @@ impl ImageDetails {
         };
         let (outlook, outlook_reason) = facts.outlook();
         let size_bytes = blobs.values().map(|blob| blob.size_bytes).fold(0, u64::saturating_add);
-        if let Some(object) = object {
-            explanation.pinned = object.is_retained();
-        }
+        explanation.pinned = match object {
+            Some(object) => object.is_retained(),
+            // Only an image that is desired has an error, and without controllers only pins are desired.
+            None => explanation.pinned || (error.is_some() && explanation.environment == Environment::Machine),
+        };
         let pinned = || {
             explanation
                 .pinned
