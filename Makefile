@@ -10,7 +10,7 @@ QUICK = $(or $(CHOSEN),dev)
 OPTIMISED = $(or $(CHOSEN),release)
 
 .DEFAULT_GOAL := help
-.PHONY: help up install build image test test-system e2e ci lint docs fix bench chaos cluster cluster-down
+.PHONY: help up install build image test test-system e2e ci lint docs screenshot fix bench chaos cluster cluster-down
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -34,7 +34,7 @@ test: ## Runs the tests that need only Rust and Debian's packages (some by name:
 	@tools/setup test
 	@$(ENV) cargo xtask test $(ARGS)
 
-test-system: ## Runs the tests that need root, Kubernetes or an object store
+test-system: ## Runs the tests that need root, Kubernetes, an object store or a browser
 	@tools/setup system
 	@$(ENV) cargo xtask test-system $(ARGS)
 
@@ -46,7 +46,7 @@ ci: ## Runs what CI runs
 	@.ci/run
 
 lint: ## Runs all checks without the tests
-	@tools/setup build
+	@tools/setup lint
 	@$(ENV) cargo xtask lint
 
 docs: ## Generates the reference pages of the manual, and the tables of the chart's README
@@ -54,8 +54,11 @@ docs: ## Generates the reference pages of the manual, and the tables of the char
 	@KUIK_WRITE_DOCS=1 $(ENV) cargo xtask test reference_page
 	@$(ENV) cargo xtask chart-readme
 
+screenshot: ## Makes the screenshot of the web page for the README, in six minutes
+	@KUIK_WRITE_DOCS=1 $(MAKE) --no-print-directory e2e ARGS=screenshot_for_the_readme
+
 fix: ## Formats the code and applies clippy's automatic fixes
-	@tools/setup build
+	@tools/setup lint
 	@$(ENV) cargo xtask fix
 
 bench: build ## Benchmarks kuik against docker-registry, distribution and nginx

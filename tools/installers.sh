@@ -8,7 +8,8 @@ die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
 install_packages() {
   local missing=() need
   for need in "$@"; do
-    command -v "${need%%:*}" >/dev/null || [[ " ${missing[*]} " = *" ${need#*:} "* ]] || missing+=("${need#*:}")
+    command -v "${need%%:*}" >/dev/null || [[ ${need%%:*} = /* && -e ${need%%:*} ]] ||
+      [[ " ${missing[*]} " = *" ${need#*:} "* ]] || missing+=("${need#*:}")
   done
   [ ${#missing[@]} -gt 0 ] || return 0
   command -v apt-get >/dev/null || die "no apt-get: install these Debian packages, or their equivalents: ${missing[*]}"
@@ -79,6 +80,13 @@ from_pypi() {
   python3 -m pip --version >/dev/null 2>&1 || install_packages no-pip:python3-pip
   say "installing $name $version"
   PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --target "$part" "$1==$version"
+}
+
+# from_npm PACKAGE
+from_npm() {
+  install_packages npm:npm
+  say "installing $name $version"
+  npm install --silent --prefix "$part" --ignore-scripts --no-audit --no-fund --no-update-notifier "$1@$version"
 }
 
 # with_cargo CRATE: does not optimise, which would take longer than it ever saves

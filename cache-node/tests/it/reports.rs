@@ -77,3 +77,41 @@ async fn invalid_files_are_reported_without_secrets() {
     }
     assert!(!status.to_string().contains("canary"), "{status}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_have_every_tag_and_digest_once_with_its_replicas() {
+    let source = FakeRegistry::start().await;
+    let node = Node::start(&source, "").await;
+    let mut expected = Vec::new();
+    for (seed, repository) in (0..).zip(["team/b", "team/a", "team/c", "team/d"]) {
+        let image = testkit::image(repository).tag("1").random_layer(100, seed).build();
+        source.push(&image);
+        let (reference, separator) = if seed < 2 {
+            ("1", ':')
+        } else {
+            (image.root().as_str(), '@')
+        };
+        node.pull(&image, reference).manifest().await.unwrap();
+        expected.push(format!("source.example/{repository}{separator}{reference}"));
+    }
+    expected.sort();
+    eventually(SOON, "all images are listed", || async {
+        let (mut names, mut path) = (Vec::new(), "/images?limit=1".to_owned());
+        for _ in 0..expected.len() {
+            let page: proto::report::ImagesReport = serde_json::from_value(node.report(&path).await).unwrap();
+            let images = page.images.iter().chain(&page.by_digest);
+            names.extend(
+                images
+                    .filter(|image| image.replicas == Some(1))
+                    .map(|image| image.name()),
+            );
+            let Some(next) = page.next else {
+                names.sort();
+                return (names == expected).then_some(());
+            };
+            path = format!("/images?limit=1&after={next}");
+        }
+        None
+    })
+    .await;
+}

@@ -61,6 +61,9 @@ struct ReadyFile {
     cluster_id: String,
     proxy: ProxyStatus,
     nodes: Vec<NodeStatus>,
+    /// Empty for earlier releases.
+    #[serde(default)]
+    page: String,
 }
 
 /// A running cluster. Its data stays after a [`Cluster::restart`] and is deleted when this is dropped.
@@ -86,6 +89,11 @@ impl Cluster {
     /// Returns the proxy's base URL.
     pub fn proxy_url(&self) -> &str {
         &self.ready.proxy.url
+    }
+
+    /// Returns the URL of the web page.
+    pub fn page_url(&self) -> &str {
+        &self.ready.page
     }
 
     /// Returns the prefix of `HOST/IMAGE` for pulls through the proxy: `127.0.0.1:PORT`.

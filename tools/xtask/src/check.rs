@@ -1,8 +1,11 @@
 //! The steps of `lint`, from fast to slow, and those of `fix`.
 
-use anyhow::Result;
+use std::process::Command;
+
+use anyhow::{Context, Result};
 
 use crate::step::{Step, cargo, run};
+use crate::workspace::workspace_root;
 use crate::{chart, deny, layers, links};
 
 /// Returns the checks that run before the tests. They change no files.
@@ -27,6 +30,14 @@ pub(crate) fn lint() -> Vec<Step> {
         Step {
             name: "chart",
             run: chart::check,
+        },
+        Step {
+            name: "biome",
+            run: || check_page("KUIK_BIOME", &["check", "--error-on-warnings"]),
+        },
+        Step {
+            name: "tsc",
+            run: || check_page("KUIK_TSC", &[]),
         },
         Step {
             name: "clippy",
@@ -63,7 +74,19 @@ pub(crate) fn fix() -> Vec<Step> {
             name: "fmt",
             run: || run(cargo(&["fmt", "--all"])),
         },
+        Step {
+            name: "biome",
+            run: || check_page("KUIK_BIOME", &["check", "--write"]),
+        },
     ]
+}
+
+/// Runs a checker on the files of the web page. `variable` of `tools/with-env` has its path.
+fn check_page(variable: &str, arguments: &[&str]) -> Result<()> {
+    let program = std::env::var_os(variable).with_context(|| format!("{variable} is not set: run make lint"))?;
+    let mut command = Command::new(program);
+    command.args(arguments).current_dir(workspace_root().join("page"));
+    run(command)
 }
 
 fn clippy() -> Result<()> {

@@ -9,4 +9,4 @@ mod fills;
 mod raw_source;
 mod stored;
 mod tags;
-mod world;
+pub(crate) mod world;

@@ -26,6 +26,9 @@ pub(super) enum Need {
     /// etcd, kube-apiserver and Helm.
     ApiServer,
     ObjectStore,
+    /// Chromium, its driver, and axe-core.
+    Browser,
+    Tmux,
     /// The test cluster, or the one that [`KUBECONFIG_VARIABLE`] names.
     Kubernetes,
     /// A cluster of `tools/cluster`, whose nodes and registries a test can stop.
@@ -35,7 +38,7 @@ pub(super) enum Need {
 }
 
 /// The words for each requirement in a label.
-const NAMES: [(&str, Need); 10] = [
+const NAMES: [(&str, Need); 12] = [
     ("root", Need::Root),
     ("namespaces", Need::Namespaces),
     ("IPv6", Need::Ipv6),
@@ -43,6 +46,8 @@ const NAMES: [(&str, Need); 10] = [
     ("Helm", Need::Helm),
     ("an API server", Need::ApiServer),
     ("an object store", Need::ObjectStore),
+    ("a browser", Need::Browser),
+    ("tmux", Need::Tmux),
     ("Kubernetes", Need::Kubernetes),
     ("the test cluster", Need::TestCluster),
     ("earlier releases", Need::Releases),
@@ -74,6 +79,11 @@ impl Need {
                 is_installed("KUIK_WEED"),
                 "needs SeaweedFS: install micromamba and run tools/setup system, or set KUIK_WEED",
             ),
+            Self::Browser => set_up(
+                succeeds("chromedriver", &["--version"]) && is_installed("KUIK_AXE"),
+                "a browser",
+            ),
+            Self::Tmux => set_up(succeeds("tmux", &["-V"]), "tmux"),
             Self::Kubernetes if is_cluster_named => None,
             Self::TestCluster if is_cluster_named => {
                 Some(format!("needs the test cluster: unset {KUBECONFIG_VARIABLE}"))

@@ -1,0 +1,9 @@
+//! The web page in headless Chromium, on a real cluster.
+
+mod browser;
+mod large;
+mod login;
+mod looks;
+mod questions;
+pub(crate) mod scene;
+mod screenshot;

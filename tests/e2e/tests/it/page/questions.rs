@@ -1,0 +1,150 @@
+//! The page answers the questions that people bring to it, and its actions work: by clicks, and by keys alone.
+
+use fantoccini::key::Key;
+
+use super::browser::{Browser, Input};
+use super::scene::{self, BROKEN, NGINX, REDIS, sized, wait_listed};
+use crate::faults::world::World;
+
+#[test]
+#[ignore = "needs a browser"]
+fn questions_are_answered_by_clicks() {
+    answer_questions(Input::Mouse);
+}
+
+#[test]
+#[ignore = "needs a browser"]
+fn questions_are_answered_by_keys() {
+    answer_questions(Input::Keyboard);
+}
+
+fn answer_questions(input: Input) {
+    let (world, browser) = (scene::start(|builder| builder), Browser::start(input));
+    browser.open(world.cluster.page_url());
+
+    // What breaks if the registry fails now, and why is that image not ready?
+    browser.expect(&["If every registry went down now 1 of 3 images would break"]);
+    browser.choose(BROKEN);
+    browser.expect(&[
+        "would fail",
+        "1 of 2 stored",
+        "Missing",
+        "Its registry failed",
+        "status 500",
+    ]);
+
+    // Are we near the rate limit, and what does the cache save?
+    browser.choose("Sources");
+    browser.expect(&["34 of 100 pulls left", &format!("requests {} of", scene::saved(&world))]);
+    browser.choose("1 of 3 images would break");
+    browser.expect(&["1 of 3 images", &format!("{BROKEN} Would fail")]);
+
+    // May this cache node go?
+    browser.choose("Nodes");
+    browser.expect(&["node-2", "free of"]);
+
+    find_an_image(&browser, input);
+    change_images(&world, &browser);
+    // The page has asked to remove a pinned image.
+    let errors = browser.messages();
+    assert!(errors.len() == 1 && errors[0].contains("409"), "{errors:?}");
+}
+
+fn find_an_image(browser: &Browser, input: Input) {
+    browser.choose("Images");
+    browser.choose("Size");
+    browser.expect(&["Size", "3 images"]);
+    browser.search("library");
+    browser.expect(&["2 of 3 images"]);
+    // The address has the whole state of the view.
+    browser.open(&browser.url());
+    browser.expect(&["2 of 3 images"]);
+    assert!(
+        browser.text().find(NGINX) < browser.text().find(REDIS),
+        "{}",
+        browser.text()
+    );
+    match input {
+        Input::Mouse => browser.choose(REDIS),
+        Input::Keyboard => browser.press(&format!("jjkj{}", Key::Enter)),
+    }
+    browser.expect(&[REDIS, "would still be served", "source registry"]);
+}
+
+/// Begins on the view of redis.
+fn change_images(world: &World, browser: &Browser) {
+    browser.choose("Pin");
+    browser.expect(&["Pinned", "Expires never"]);
+    wait_listed(world, REDIS, |row| row["pinned"] == true);
+    browser.choose("Remove");
+    browser.expect(&["stays, since it is pinned"]);
+    browser.choose("Unpin");
+    browser.expect(&["is not pinned any more", " Pin "]);
+
+    browser.choose("Check now");
+    browser.expect(&["is up to date"]);
+    let newer = sized(REDIS, 1, 4);
+    world.source.push(&newer);
+    std::thread::sleep(crate::faults::world::CHECK_EXPIRED);
+    browser.choose("Check now");
+    browser.expect(&["has moved"]);
+    browser.expect(&[&format!("Digest {}", newer.root())]);
+
+    browser.choose("Remove");
+    browser.expect(&["Remove this image?"]);
+    browser.choose("Remove");
+    browser.expect(&["It is deleted after the grace period"]);
+
+    // Why did an image go?
+    scene::collect(&world, REDIS);
+    browser.choose("Removed");
+    browser.expect(&[&format!("{REDIS} Removed It was removed by name")]);
+
+    const NEW: &str = "registry.test/team/new:1";
+    world.source.push(&sized(NEW, 1, 5));
+    browser.choose("Images");
+    browser.choose("Warm an image");
+    browser.press(&format!("{NEW}{}", Key::Enter));
+    browser.expect(&[NEW, "would still be served"]);
+    wait_listed(world, NEW, |row| row["complete"] == true);
+}
+
+#[test]
+#[ignore = "needs a browser"]
+fn open_page_follows_the_loss_of_nodes() {
+    let world = scene::start(|builder| builder.copies(2));
+    let browser = Browser::start(Input::Keyboard);
+    let (cluster, page) = (&world.cluster, world.cluster.page_url());
+    browser.open(&format!("{page}/#/nodes"));
+    browser.expect(&["can lose 1 more", "Yes The other nodes have a quorum"]);
+    browser.press("jj");
+
+    // The first node to go has a replica of the layer of nginx.
+    let explained = cluster.kuik(&["explain", NGINX]).unwrap();
+    let holders = explained["manifests"][0]["blobs"][1]["held_by"].as_array().unwrap();
+    let ordinal = |name: &serde_json::Value| name.as_str().unwrap()["node-".len()..].parse::<usize>().unwrap();
+    let holders: Vec<usize> = holders.iter().map(ordinal).collect();
+    cluster.kill(holders[0]).unwrap();
+    browser.expect(&[
+        "1 cache node down",
+        "Unreachable",
+        "No The other nodes would have no quorum",
+    ]);
+    let focused = browser.run("return document.activeElement.textContent", &[]);
+    assert_eq!(focused, "node-1", "the focus stays while the page changes");
+
+    browser.press("2");
+    browser.expect(&[NGINX]);
+    cluster.kill(holders[1]).unwrap();
+    browser.expect(&["No quorum", "2 cache nodes down"]);
+    let survivor = (0..3).find(|node| !holders[..2].contains(node)).unwrap();
+    let has_layer = cluster.kuik(&["explain", NGINX]).unwrap()["cached"] == true;
+    browser.expect(&[&format!(
+        "{NGINX} {}",
+        if has_layer { "One replica" } else { "Would fail" }
+    )]);
+
+    cluster.kill(survivor).unwrap();
+    browser.expect(&["No data", "start it with kuik up"]);
+    assert!(!browser.text().contains(NGINX));
+}
