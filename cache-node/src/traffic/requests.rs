@@ -4,6 +4,7 @@
 //! registry is charged to it ([`Downloads`](crate::sources::downloads::Downloads)), and a hit otherwise.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, BlobQuery, ManifestAnswer, ManifestQuery, Source, Warning};
@@ -11,6 +12,8 @@ use meta::view::Links;
 use oci::{Digest, ManifestReference, Repository, ResolvedRange};
 use proto::traffic::Traffic;
 use raft::MetaHandle;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::TrafficMeter;
 use super::history::Place;
@@ -18,6 +21,10 @@ use crate::peers::{Owner, Peers};
 use crate::request::{RequestScope, Urgency};
 use crate::sources::Sources;
 use crate::sources::downloads::{Downloader, Portion};
+
+/// How long the first `HEAD` for a manifest that another node has just sent waits until that node has charged it.
+/// Otherwise the client's `GET` could be charged first, and the `HEAD` of a first pull would be a hit.
+const HEAD_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Counts the requests for manifests and blobs.
 pub(crate) struct RequestCounter {
@@ -31,7 +38,7 @@ pub(crate) struct RequestCounter {
 
 impl RequestCounter {
     /// Counts a manifest that was served.
-    pub(crate) fn manifest(
+    pub(crate) async fn manifest(
         &self,
         repository: &Repository,
         query: &ManifestQuery,
@@ -48,15 +55,13 @@ impl RequestCounter {
             body_bytes: (!query.head).then_some(answer.size),
             size_bytes: answer.size,
         };
-        match answer.notes.warning {
-            Some(Warning::Stale) => self.meter.add(
-                place,
-                Traffic {
-                    stale: 1,
-                    ..hit(portion)
-                },
-            ),
-            None => self.hit_or_miss(place, &answer.digest, portion),
+        if answer.notes.warning == Some(Warning::Stale) {
+            let hit = served(portion, false);
+            self.meter.add(place, Traffic { stale: 1, ..hit });
+        } else if let Some(asking) = self.hit_or_miss(place, &answer.digest, portion)
+            && query.head
+        {
+            timeout(HEAD_WAIT_MAX, asking).await.ok();
         }
     }
 
@@ -75,8 +80,8 @@ impl RequestCounter {
         });
         let portion = Portion { body_bytes, size_bytes };
         match query.head && answer.notes.source == Some(Source::Upstream) {
-            true => self.meter.add(place, miss(portion)),
-            false => self.hit_or_miss(place, &answer.digest, portion),
+            true => self.meter.add(place, served(portion, true)),
+            false => drop(self.hit_or_miss(place, &answer.digest, portion)),
         }
     }
 
@@ -97,20 +102,22 @@ impl RequestCounter {
         self.meter.add(self.meter.place(&repository.host, || false), failed);
     }
 
-    /// No client waits for the query to another node. If that node cannot tell, the request counts as a miss.
-    fn hit_or_miss(&self, place: Place, digest: &Digest, portion: Portion) {
-        match self.sources.downloads().charge(digest, portion) {
-            None => self.meter.add(place, hit(portion)),
-            Some(Downloader::ThisNode) => self.meter.add(place, miss(portion)),
-            Some(Downloader::Peer(peer)) => {
-                let (meter, peers, digest) = (Arc::clone(&self.meter), self.peers.clone(), digest.clone());
-                self.tasks.spawn_request(async move {
-                    let charged = peers.charge_download(peer, &digest, portion.body_bytes, portion.size_bytes);
-                    let is_charged = charged.await.unwrap_or(true);
-                    meter.add(place, if is_charged { miss(portion) } else { hit(portion) });
-                });
-            }
-        }
+    /// If another node must be asked, that happens in the background, and the result ends when it has answered. If that
+    /// node cannot tell, the request counts as a miss.
+    fn hit_or_miss(&self, place: Place, digest: &Digest, portion: Portion) -> Option<oneshot::Receiver<()>> {
+        let downloader = self.sources.downloads().charge(digest, portion);
+        let Some(Downloader::Peer(peer)) = downloader else {
+            self.meter.add(place, served(portion, downloader.is_some()));
+            return None;
+        };
+        let (meter, peers, digest) = (Arc::clone(&self.meter), self.peers.clone(), digest.clone());
+        let (under_way, ended) = oneshot::channel();
+        self.tasks.spawn_request(async move {
+            let charged = peers.charge_download(peer, &digest, portion.body_bytes, portion.size_bytes);
+            meter.add(place, served(portion, charged.await.unwrap_or(true)));
+            drop(under_way);
+        });
+        Some(ended)
     }
 
     /// Whether the source of `repository` has responded to this node, or has sent `digest` to any node. That a digest
@@ -128,20 +135,13 @@ fn counts(request: RequestScope) -> bool {
     request.may_ask_owner() && !matches!(request.urgency, Urgency::Background | Urgency::Resumed)
 }
 
-fn hit(portion: Portion) -> Traffic {
+fn served(portion: Portion, is_miss: bool) -> Traffic {
     let bytes = portion.body_bytes.unwrap_or(0);
     Traffic {
-        hits: 1,
+        hits: u64::from(!is_miss),
+        misses: u64::from(is_miss),
         served_bytes: bytes,
-        saved_bytes: bytes,
-        ..Traffic::default()
-    }
-}
-
-fn miss(portion: Portion) -> Traffic {
-    Traffic {
-        misses: 1,
-        served_bytes: portion.body_bytes.unwrap_or(0),
+        saved_bytes: if is_miss { 0 } else { bytes },
         ..Traffic::default()
     }
 }

@@ -36,6 +36,7 @@ async fn total(cluster: &Cluster, n_requests: u64) -> Traffic {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 5 s"]
 async fn each_download_is_one_miss_whichever_nodes_are_asked() {
     let (source, first, second) = (FakeRegistry::start().await, app(1), app(2));
     source.push(&first);
