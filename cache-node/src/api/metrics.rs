@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use distribution::{Notes, RegistryError, Source, Warning};
+use meta::RemovalReason;
 use metrics::{Counter, Gauge, counter, gauge};
 use proto::report::NodeStatus;
 
@@ -190,8 +191,18 @@ fn log_degraded(reasons: &[String], n_before: &mut usize) {
     }
 }
 
+/// Starts the counters of rare events at 0. Otherwise Prometheus would miss their first increase.
+fn register_rare_counters() {
+    counter!("kube_image_keeper_node_store_read_bytes_total").increment(0);
+    counter!("kube_image_keeper_node_store_uploaded_bytes_total").increment(0);
+    for reason in [RemovalReason::Expired, RemovalReason::Removed, RemovalReason::Evicted] {
+        counter!("kube_image_keeper_node_images_removed_total", "reason" => reason.name()).increment(0);
+    }
+}
+
 /// Starts the worker that updates the gauges.
 pub(crate) fn start_gauges(reports: Arc<Reports>, workers: &Workers) {
+    register_rare_counters();
     workers.start(GaugeUpdates {
         reports,
         gauges: Gauges::new(),
