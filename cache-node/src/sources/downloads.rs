@@ -1,8 +1,8 @@
 //! Recent downloads from source registries, until a client has requested them.
 //!
-//! Most downloads begin before a client asks: a manifest starts the fills of all its blobs. So where an answer came from
-//! does not tell whether the cache saved a download. Instead each download is charged to the first client that requests
-//! its content, and that request is the miss. The node that downloaded decides which client is first.
+//! Most downloads begin before a client asks: a manifest starts the fills of all its blobs. So where an answer came
+//! from does not tell whether the cache saved a download. Instead each download is charged to the first client that
+//! requests its content, and that request is the miss. The node that downloaded decides who is first.
 
 use std::hash::{BuildHasher, RandomState};
 use std::num::NonZeroUsize;
