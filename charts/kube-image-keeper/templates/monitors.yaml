@@ -1,3 +1,6 @@
+{{- /* The dashboard selects an install by this label. The namespace is not enough, as the proxies have their own. */}}
+{{- $name := printf "%s/%s" .Release.Namespace .Release.Name }}
+{{- $install := dict "action" "replace" "targetLabel" "kuik_install" "replacement" $name }}
 {{- range $component := list "proxy" "webhook" "controllers" }}
 {{- $it := dict "root" $ "component" $component }}
 {{- $monitor := (index $.Values $component).podMonitor }}
@@ -35,16 +38,11 @@ spec:
           regex: (.*:.*)
           targetLabel: __address__
           replacement: "[$1]:{{ include "kuik.metricsPort" $ }}"
-        {{- with $monitor.relabelings }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
       {{- else }}
       port: admin
-      {{- with $monitor.relabelings }}
       relabelings:
-        {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- end }}
+        {{- prepend ($monitor.relabelings | default list) $install | toYaml | nindent 8 }}
 {{- end }}
 {{- end }}
 {{- $it := dict "root" . "component" "registry" }}
@@ -71,8 +69,6 @@ spec:
       path: /metrics
       interval: {{ $monitor.scrapeInterval }}
       scrapeTimeout: {{ $monitor.scrapeTimeout }}
-      {{- with $monitor.relabelings }}
       relabelings:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- prepend ($monitor.relabelings | default list) $install | toYaml | nindent 8 }}
 {{- end }}

@@ -151,6 +151,23 @@ fn dashboard_panels_have_different_ids() {
     assert_eq!(ids.len(), dashboard["panels"].as_array().unwrap().len());
 }
 
+/// A query without these matchers would mix other installs into the figures of the chosen one.
+#[test]
+fn dashboard_selects_every_metric_by_cluster_and_install() {
+    const MATCHERS: &str = r#"{cluster=~"$cluster",kuik_install=~"$install""#;
+    let text = read("files/dashboards/kube-image-keeper.json");
+    let dashboard: serde_json::Value = serde_json::from_str(&text).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap().iter();
+    for target in panels.filter_map(|panel| panel["targets"].as_array()).flatten() {
+        let query = target["expr"].as_str().unwrap();
+        assert_eq!(
+            query.matches(PREFIX).count(),
+            query.matches(MATCHERS).count(),
+            "{query}"
+        );
+    }
+}
+
 /// Prometheus also creates a target for each container without ports, such as sidecars that users add.
 #[test]
 #[ignore = "needs Helm"]
