@@ -25,7 +25,10 @@ start_source() {
 version: 0.1
 log: {level: info, accesslog: {disabled: false}}
 storage: {filesystem: {rootdirectory: $host/$1}, delete: {enabled: true}}
-http: {addr: "$(in_url "${registry_address[$1]}"):80"}
+http:
+  addr: "$(in_url "${registry_address[$1]}"):80"
+  # Reports a rate limit as Docker Hub does, but never enforces it.
+  headers: {RateLimit-Limit: ["5000;w=21600"], RateLimit-Remaining: ["4000;w=21600"]}
 $auth
 YAML
   start sources "$1" docker-registry serve "$host/$1.yml"

@@ -4,6 +4,7 @@ mod backup;
 mod certificates;
 mod chart;
 mod control_plane;
+mod dashboard;
 mod disks;
 mod drains;
 mod fallback;
