@@ -5,7 +5,7 @@
 
 mod backup;
 mod blobs;
-mod completions;
+pub(crate) mod completions;
 mod explain;
 mod images;
 mod pin_and_remove;

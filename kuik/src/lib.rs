@@ -30,6 +30,9 @@ fn arguments() -> Arguments {
 
 /// Runs `kuik` with the arguments of the process and returns its exit code.
 pub fn main() -> ExitCode {
+    if let Some(code) = commands::completions::answer_kubectl(Arguments::command) {
+        return code;
+    }
     let arguments = arguments();
     runtime::run(async {
         if std::env::var_os(daemon::telemetry::LOG_ENV).is_some() {

@@ -1,5 +1,7 @@
 //! `kuik completions` and `kuik man`: shell completions and man pages, generated from the definition of the commands.
 
+mod kubectl;
+
 use std::path::PathBuf;
 
 use clap::{Args, Command};
@@ -9,6 +11,7 @@ use daemon::shutdown::Ended;
 
 use crate::output::console;
 use crate::target::query;
+pub(crate) use kubectl::answer_kubectl;
 
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArguments {
@@ -23,9 +26,13 @@ pub(crate) struct ManArguments {
 }
 
 /// Prints the completion script for `command`.
-pub(crate) fn print(arguments: &CompletionsArguments, mut command: Command) -> Result<Ended, Failure> {
-    let (name, mut script) = (command.get_name().to_owned(), Vec::new());
-    clap_complete::generate(arguments.shell, &mut command, name, &mut script);
+pub(crate) fn print(arguments: &CompletionsArguments, command: Command) -> Result<Ended, Failure> {
+    // clap_complete would offer the hidden subcommands too.
+    let visible = command.get_subcommands().filter(|command| !command.is_hide_set());
+    let offered = Command::new("kuik").version(env!("CARGO_PKG_VERSION"));
+    let mut script = Vec::new();
+    let mut offered = offered.subcommands(visible.cloned());
+    clap_complete::generate(arguments.shell, &mut offered, "kuik", &mut script);
     console::print(&String::from_utf8_lossy(&script)).map_err(Failure::failed)?;
     Ok(query::done())
 }

@@ -3,4 +3,5 @@
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
 mod cli;
+mod completions;
 mod up;

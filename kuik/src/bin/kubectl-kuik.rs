@@ -1,0 +1,7 @@
+//! The kubectl plugin: `kuik` under the name that makes Kubernetes its default target.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    kuik::main()
+}
