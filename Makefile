@@ -1,5 +1,5 @@
 # The commands for daily work. tools/setup installs their requirements (Debian packages, RocksDB, the tests' clients).
-# The build's output is outside the clone, in $KUIK_CACHE, except ./bin, ./image and the test reports in ./target.
+# The build's output is outside the clone, in $KUIK_CACHE, except ./bin, ./image, ./dist and the reports in ./target.
 SHELL := /bin/bash
 # +B: the braces in Helm's lists, as in ARGS="--set key={a,b}", are not for the shell.
 .SHELLFLAGS := +B -c
@@ -8,9 +8,10 @@ ENV := tools/with-env
 CHOSEN = $(if $(filter-out dev release,$(PROFILE)),$(error PROFILE must be dev or release),$(PROFILE))
 QUICK = $(or $(CHOSEN),dev)
 OPTIMISED = $(or $(CHOSEN),release)
+FAST = $(if $(filter dev,$(CHOSEN)),--fast)
 
 .DEFAULT_GOAL := help
-.PHONY: help up install build image test test-system e2e ci lint docs fix bench chaos cluster cluster-down
+.PHONY: help up install build image package test test-system e2e ci lint docs fix bench chaos cluster cluster-down
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -29,6 +30,12 @@ build: ## Builds the optimised programs into ./bin
 
 image: build ## Builds the container image into ./image, an OCI layout (options: ARGS="--tag REF")
 	@$(ENV) cargo xtask image --output image --tag kube-image-keeper:latest $(ARGS)
+
+package: build ## Builds the packages, the chart and the image into ./dist (options: ARGS="--image HOST/PATH --url URL")
+	@tools/setup package
+	@rm -rf dist
+	@tools/package-programs $(FAST) bin dist
+	@tools/package-release $(FAST) $(ARGS) dist
 
 test: ## Runs the tests that need only Rust and Debian's packages (some by name: ARGS=name)
 	@tools/setup test
