@@ -15,6 +15,7 @@ mod kill_points;
 mod like_direct;
 mod lost_disks;
 mod object_store;
+mod packages;
 mod pull;
 mod relay;
 mod releases;

@@ -14,7 +14,7 @@ const SHORT_TEST_SECONDS: u32 = 10;
 
 /// The modules of the end-to-end tests that are not repeated with a store: their clusters have a store of their own or cannot
 /// have one, or they start no cluster.
-const NEVER_WITH_A_STORE: [&str; 3] = ["object_store::", "releases::", "source::"];
+const NEVER_WITH_A_STORE: [&str; 4] = ["object_store::", "packages::", "releases::", "source::"];
 
 /// The kind of the tests in a share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) enum Area {
 }
 
 /// The area that a change of a path concerns most. The first match counts.
-const PATHS: [(&str, Area); 16] = [
+const PATHS: [(&str, Area); 17] = [
     ("cache-node/src/object_store", Area::Store),
     ("proto/src/object_store", Area::Store),
     ("tests/e2e/tests/it/object_store", Area::Store),
@@ -42,6 +42,7 @@ const PATHS: [(&str, Area); 16] = [
     ("cache-node/", Area::OneMachine),
     ("proxy/", Area::OneMachine),
     ("kuik/", Area::OneMachine),
+    ("packaging/", Area::OneMachine),
     ("chaos/", Area::OneMachine),
     ("tests/e2e/", Area::OneMachine),
 ];
