@@ -1,5 +1,5 @@
 # A tag such as v1.2.3 runs the tests, then publishes the signed image for amd64 and arm64 and the signed chart, both under
-# this repository's name, and a release with the command line and an SBOM. Last, it installs what it has published.
+# this repository's name, and a release with the files of `make package` and an SBOM. Last, it installs the published chart.
 name: release
 on:
   push:
@@ -32,6 +32,15 @@ jobs:
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: make build
       - run: for program in bin/*; do "$program" --version; done
+      - name: Build the packages
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          tools/package-programs bin dist
+      - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4
+        with:
+          name: packages-${{ matrix.architecture }}
+          path: dist/
+          retention-days: 1
       - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4
         with:
           name: programs-${{ matrix.architecture }}
@@ -39,27 +48,53 @@ jobs:
           if-no-files-found: error
           retention-days: 1
 
-  image:
+  # On the runner itself, because a container has no systemd.
+  services:
+    needs: programs
+    strategy:
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+        with:
+          name: packages-${{ matrix.architecture }}
+          path: dist
+      - run: sudo packaging/try-services dist/kuik_*.deb
+
+  files:
     needs: programs
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: ./.github/actions/prepare
       - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
           pattern: programs-*
-      - name: Build the image
+      - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
+        with:
+          pattern: packages-*
+          merge-multiple: true
+          path: dist
+      - name: Build the image, the chart and the krew manifest
         run: |
-          tools/with-env cargo xtask image --output image --tag kube-image-keeper:latest \
+          tools/setup package
+          tools/package-release --image "ghcr.io/${GITHUB_REPOSITORY,,}" \
+            --url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME" \
             --programs amd64=programs-amd64 --programs arm64=programs-arm64 \
             --label org.opencontainers.image.source="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
-            --label org.opencontainers.image.revision="$GITHUB_SHA"
+            --label org.opencontainers.image.revision="$GITHUB_SHA" dist
       - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4
-        with: { name: image, path: image/, retention-days: 1 }
+        with: { name: dist, path: dist/, retention-days: 1 }
 
   publish:
-    needs: [tests, image]
+    needs: [tests, services, files]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -73,7 +108,8 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
-          pattern: "{programs-*,image}"
+          name: dist
+          path: dist
       - uses: azure/setup-helm@b9e51907a09c216f16ebe8536097933489208112 # v4.3.0
         with:
           version: v3.19.0
@@ -82,16 +118,15 @@ jobs:
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          mkdir dist
       - name: Push and sign the image
         run: |
           name=ghcr.io/${GITHUB_REPOSITORY,,}
-          skopeo copy --all --retry-times 3 --digestfile digest oci:image "docker://$name:${GITHUB_REF_NAME#v}"
+          skopeo copy --all --retry-times 3 --digestfile digest \
+            "oci-archive:dist/kube-image-keeper-${GITHUB_REF_NAME#v}.oci.tar" "docker://$name:${GITHUB_REF_NAME#v}"
           cosign sign --yes "$name@$(cat digest)"
       - name: Push and sign the chart
         run: |
           charts=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts
-          tools/package-chart "ghcr.io/${GITHUB_REPOSITORY,,}" "${GITHUB_REF_NAME#v}" dist
           helm push dist/*.tgz "oci://$charts" 2>&1 | tee pushed
           cosign sign --yes "$charts/kube-image-keeper@$(sed -n 's/^Digest: //p' pushed)"
       - uses: anchore/sbom-action@e11c554f704a0b820cbf8c51673f6945e0731532
@@ -102,12 +137,8 @@ jobs:
           upload-release-assets: false
       - name: Create the release
         run: |
-          for architecture in amd64 arm64; do
-            tar --create --gzip --mode 755 --file "dist/kuik-linux-$architecture.tar.gz" --directory "programs-$architecture" \
-              kuik kubectl-kuik kuik-cache-node kuik-proxy --directory "$PWD" LICENSE
-          done
-          (cd dist && sha256sum -- *) >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes dist/* SHA256SUMS
+          (cd dist && sha256sum sbom.spdx.json >>SHA256SUMS && sha256sum --check SHA256SUMS)
+          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes dist/*
 
   # Fails while the packages are private, as they are after the first release: make them public, and run this job again.
   install:
