@@ -25,7 +25,10 @@ pub(crate) struct Binaries {
 pub(crate) enum BinaryError {
     #[error("cannot find the path of kuik itself")]
     Own(#[source] io::Error),
-    #[error("binary {name} not found in {}: build it, or set {BIN_DIR_ENV} to its directory", dir.display())]
+    #[error(
+        "binary {name} not found in {}: install it (docs/start/install.md), or set {BIN_DIR_ENV} to its directory",
+        dir.display()
+    )]
     Missing { name: &'static str, dir: PathBuf },
 }
 
