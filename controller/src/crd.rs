@@ -9,7 +9,9 @@ mod repository;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 
-pub use cached_image::{CachedImage, CachedImageSpec, CachedImageStatus, PodName, UsedBy, WorkloadName};
+pub use cached_image::{
+    CachedImage, CachedImageSpec, CachedImageStatus, NotRewritten, NotRewrittenReason, PodName, UsedBy, WorkloadName,
+};
 pub use proto::object_names::ANNOTATION_FORCE_UPDATE;
 pub use repository::{Repository, RepositorySpec, RepositoryStatus};
 

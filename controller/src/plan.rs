@@ -12,6 +12,7 @@ mod fallback;
 mod grants;
 mod image_status;
 mod node_access;
+mod not_rewritten;
 mod objects;
 mod own_image;
 mod repository_spec;

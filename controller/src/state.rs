@@ -10,6 +10,7 @@ mod grants;
 mod image_states;
 mod interner;
 mod node_access;
+mod not_rewritten;
 mod platforms;
 mod pods;
 mod proxy_readiness;

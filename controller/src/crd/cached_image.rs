@@ -57,6 +57,9 @@ pub struct CachedImageStatus {
     /// Pods and workloads that use the image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_by: Option<UsedBy>,
+    /// Pods that use the image, but pull it directly from its registry. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_rewritten: Option<NotRewritten>,
     /// Digest that the cache serves, in hexadecimal without `sha256:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
@@ -107,6 +110,35 @@ pub struct UsedBy {
     /// The first ten workloads whose pod templates name the image, even if they have no pods now.
     #[serde(default)]
     pub workloads: Vec<WorkloadName>,
+}
+
+/// The pods that do not pull an image through the cache.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NotRewritten {
+    /// Number of these pods.
+    #[serde(default)]
+    pub count: i64,
+    /// The five most frequent reasons, the most frequent first.
+    #[serde(default)]
+    pub reasons: Vec<NotRewrittenReason>,
+}
+
+/// A reason why pods are not rewritten.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NotRewrittenReason {
+    /// The reason as one word, such as `NoGrant`.
+    pub reason: String,
+    /// The reason as a sentence, for the first of the pods.
+    #[serde(default)]
+    pub message: String,
+    /// Number of pods with this reason.
+    #[serde(default)]
+    pub count: i64,
+    /// The first three of these pods, in order of their names.
+    #[serde(default)]
+    pub pods: Vec<PodName>,
 }
 
 /// A Deployment, StatefulSet, DaemonSet, CronJob or Job.

@@ -1,5 +1,6 @@
 //! The facts about a pod that the controller keeps: a few hundred bytes, whatever the pod's size.
 
+mod not_rewritten;
 mod object;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use crate::image::Image;
 
 use self::object::{Container, ContainerState, ContainerStatus, PodStatus};
 
+pub(crate) use self::not_rewritten::Reason;
 pub(crate) use self::object::Pod;
 
 /// Returns the API resource of pods.
@@ -101,6 +103,17 @@ impl PodFacts {
             && (images, restored, finalizers) == (&other.images, &other.restored, &other.finalizers)
             && *fallbacks == other.fallbacks
     }
+
+    /// Returns the images that the pod does not pull through the cache, each with the reason of its first container.
+    pub(crate) fn not_rewritten(&self) -> BTreeMap<&Image, &Reason> {
+        let mut reasons = BTreeMap::new();
+        for named in &self.images {
+            if let (Some(image), Some(reason)) = (&named.image, &named.not_rewritten) {
+                reasons.entry(image).or_insert(reason);
+            }
+        }
+        reasons
+    }
 }
 
 /// The pull secrets and the service account that a pod names.
@@ -136,6 +149,8 @@ pub(crate) struct NamedImage {
     pub(crate) image: Option<Image>,
     /// Whether the pod names it through the proxy.
     pub(crate) rewritten: bool,
+    /// Why it is not rewritten; `None` if it is.
+    not_rewritten: Option<Reason>,
 }
 
 impl std::ops::Deref for PodImage {
@@ -147,14 +162,20 @@ impl std::ops::Deref for PodImage {
 }
 
 impl PodImage {
+    #[cfg(test)]
     pub(crate) fn new(field: ImageField, name: &str, original: String, rewritten: bool) -> Self {
+        Self::with_reason(field, name, original, (!rewritten).then(Reason::not_reviewed))
+    }
+
+    fn with_reason(field: ImageField, name: &str, original: String, not_rewritten: Option<Reason>) -> Self {
         let image = Image::parse(&original).ok().filter(|image| !image.is_node_local());
         let named = NamedImage {
             field,
             name: name.to_owned(),
             original,
             image,
-            rewritten,
+            rewritten: not_rewritten.is_none(),
+            not_rewritten,
         };
         Self {
             named: Arc::new(named),
@@ -305,8 +326,13 @@ fn image(pod: &Pod, field: ImageField, name: &str, written: &str, proxy_port: u1
     let annotations = pod.metadata.annotations.as_ref();
     let annotation = annotations.and_then(|all| all.get(&original_image_key(field, name)));
     let original = Origin::of(written, annotation.map(String::as_str), proxy_port).likeliest();
-    let rewritten = original.is_some();
-    PodImage::new(field, name, original.unwrap_or_else(|| written.to_owned()), rewritten)
+    let not_rewritten = original.is_none().then(|| Reason::of(pod, field, name));
+    PodImage::with_reason(
+        field,
+        name,
+        original.unwrap_or_else(|| written.to_owned()),
+        not_rewritten,
+    )
 }
 
 /// Whether the pod has not started yet, so that missing container statuses mean nothing.

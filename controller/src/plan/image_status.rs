@@ -1,5 +1,6 @@
 //! The status of a CachedImage: the state of its image in the cache, its users and its expiry.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -11,6 +12,7 @@ use super::View;
 use super::action::Action;
 use super::condition::{Finding, condition};
 use super::expiry::Expiry;
+use super::not_rewritten::not_rewritten;
 use super::usage::{ImageUse, PODS_NAMED_MAX};
 use crate::crd::{CachedImage, CachedImageStatus, PodName, UsedBy, WorkloadName};
 use crate::image::Image;
@@ -39,6 +41,7 @@ fn one(view: &View<'_>, image: &Image, object: &CachedImage) -> Option<Action> {
     let mut after = before.clone();
     if view.state.pods.is_synced() {
         after.used_by = Some(used_by(view.usage.get(image)));
+        after.not_rewritten = not_rewritten(&view.state.pods, image, &view.policy.ignored_namespaces);
     }
     if let Some(expiry) = Expiry::of(view, image, object) {
         after.unused_since = expiry.unused_since.map(Time);
@@ -59,7 +62,8 @@ fn one(view: &View<'_>, image: &Image, object: &CachedImage) -> Option<Action> {
     }
     let last_write = view.state.status_written_at.get(&object.name_any());
     let count = after.used_by.as_ref().map_or(0, |users| users.count);
-    let interval = match usize::try_from(count).is_ok_and(|count| count > PODS_NAMED_MAX) {
+    let has_many_pods = usize::try_from(count).is_ok_and(|count| count > PODS_NAMED_MAX);
+    let interval = match has_many_pods && reasons(&before) == reasons(&after) {
         true => COUNT_INTERVAL,
         false => PODS_INTERVAL,
     };
@@ -291,6 +295,12 @@ fn serving(image: &Image, before: &CachedImageStatus, after: &CachedImageStatus,
     })
 }
 
+/// Returns the reasons for which pods do not pull the image through the cache.
+fn reasons(status: &CachedImageStatus) -> BTreeSet<&str> {
+    let reasons = status.not_rewritten.iter().flat_map(|pods| &pods.reasons);
+    reasons.map(|reason| reason.reason.as_str()).collect()
+}
+
 /// Whether only the pods that use the image changed.
 fn is_about_other_pods(before: &CachedImageStatus, after: &CachedImageStatus) -> bool {
     let (Some(users_before), Some(users_after)) = (&before.used_by, &after.used_by) else {
@@ -302,6 +312,7 @@ fn is_about_other_pods(before: &CachedImageStatus, after: &CachedImageStatus) ->
             count: users_before.count,
             ..users_after.clone()
         }),
+        not_rewritten: before.not_rewritten.clone(),
         ..after.clone()
     };
     users_before.count > 0 && users_after.count > 0 && !worth_writing(before, &with_pods_of_before)

@@ -198,6 +198,7 @@ mod expiring;
 mod fallback;
 mod granting;
 mod node_access;
+mod not_rewritten;
 mod objects;
 mod own_image;
 mod restoring;

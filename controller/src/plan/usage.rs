@@ -35,18 +35,13 @@ pub(crate) fn usage(
 ) -> BTreeMap<Image, ImageUse> {
     let mut usage: BTreeMap<Image, ImageUse> = BTreeMap::new();
     for (image, users) in pods.by_image().of_repository(repository) {
-        let n_ignored: usize = ignored
-            .iter()
-            .map(|namespace| users.of_namespace(namespace).count())
-            .sum();
-        let counted = users.keys.iter().filter(|key| !ignored.contains(&*key.namespace));
-        let named: Vec<PodKey> = counted.take(PODS_NAMED_MAX).cloned().collect();
+        let (count, named) = users.outside(ignored, PODS_NAMED_MAX);
         let Some(first) = named.first().and_then(|key| pods.get(key)) else {
             continue;
         };
         let used = ImageUse {
             source_image: original(first, image).to_owned(),
-            count: users.keys.len() - n_ignored,
+            count,
             pods: named,
             workloads: Vec::new(),
         };

@@ -37,6 +37,16 @@ impl Users<PodKey> {
         let following = self.keys.range(PodKey::new(namespace, "")..);
         following.take_while(move |key| *key.namespace == *namespace)
     }
+
+    /// Returns the number of pods outside the `ignored` namespaces, and the first `named_max` of them.
+    pub(crate) fn outside(&self, ignored: &BTreeSet<String>, named_max: usize) -> (usize, Vec<PodKey>) {
+        let n_ignored: usize = ignored
+            .iter()
+            .map(|namespace| self.of_namespace(namespace).count())
+            .sum();
+        let counted = self.keys.iter().filter(|key| !ignored.contains(&*key.namespace));
+        (self.keys.len() - n_ignored, counted.take(named_max).cloned().collect())
+    }
 }
 
 impl Users<WorkloadKey> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::by_image::ByImage;
 use super::interner::Interner;
+use super::not_rewritten::NotRewrittenPods;
 use super::store::{Store, WatchEvent};
 use super::touched::Touched;
 use crate::image::Image;
@@ -29,6 +30,8 @@ struct Shared {
 struct Index {
     /// Pods that have not finished.
     by_image: ByImage<PodKey>,
+    /// Those of them that pull an image directly.
+    not_rewritten: NotRewrittenPods,
     by_node: BTreeMap<String, BTreeSet<PodKey>>,
     notable: BTreeSet<PodKey>,
     /// Ready proxies by node.
@@ -71,6 +74,11 @@ impl Pods {
     /// Returns the index by image of the pods that have not finished.
     pub(crate) fn by_image(&self) -> &ByImage<PodKey> {
         &self.index.by_image
+    }
+
+    /// Returns the index of the unfinished pods that do not pull an image through the cache.
+    pub(crate) fn not_rewritten(&self) -> &NotRewrittenPods {
+        &self.index.not_rewritten
     }
 
     /// Returns the nodes that pods are scheduled to, in order, starting at `first`.
@@ -145,6 +153,7 @@ impl Index {
             for (image, n_named) in images(pod) {
                 self.by_image.insert(image, key, n_named);
             }
+            self.not_rewritten.insert(key, pod);
         }
         if !pod.node.is_empty() {
             self.by_node.entry(pod.node.clone()).or_default().insert(key.clone());
@@ -162,6 +171,7 @@ impl Index {
             for (image, n_named) in images(pod) {
                 self.by_image.remove(image, key, n_named);
             }
+            self.not_rewritten.remove(key, pod);
         }
         for by_node in [&mut self.by_node, &mut self.proxies] {
             if let Some(pods) = by_node.get_mut(&pod.node) {

@@ -149,6 +149,51 @@ spec:
                 format: date-time
                 nullable: true
                 type: string
+              notRewritten:
+                description: Pods that use the image, but pull it directly from its registry. Absent if there are none.
+                nullable: true
+                properties:
+                  count:
+                    default: 0
+                    description: Number of these pods.
+                    format: int64
+                    type: integer
+                  reasons:
+                    default: []
+                    description: The five most frequent reasons, the most frequent first.
+                    items:
+                      description: A reason why pods are not rewritten.
+                      properties:
+                        count:
+                          default: 0
+                          description: Number of pods with this reason.
+                          format: int64
+                          type: integer
+                        message:
+                          default: ''
+                          description: The reason as a sentence, for the first of the pods.
+                          type: string
+                        pods:
+                          default: []
+                          description: The first three of these pods, in order of their names.
+                          items:
+                            description: A pod that uses the image.
+                            properties:
+                              namespacedName:
+                                description: Namespace and name of the pod, as `namespace/name`.
+                                type: string
+                            required:
+                            - namespacedName
+                            type: object
+                          type: array
+                        reason:
+                          description: The reason as one word, such as `NoGrant`.
+                          type: string
+                      required:
+                      - reason
+                      type: object
+                    type: array
+                type: object
               phase:
                 description: One of Synchronizing, Pulling, ErrImagePull, Ready or Terminating.
                 nullable: true

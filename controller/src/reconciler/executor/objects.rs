@@ -222,6 +222,7 @@ const IMAGE_STATUS_FIELDS: &[&str] = &[
     "phase",
     "isCached",
     "usedBy",
+    "notRewritten",
     "digest",
     "upstreamDigest",
     "upToDate",

@@ -153,6 +153,11 @@ async fn image_of_a_pod_gets_an_object_and_is_sent_to_the_cache() {
     };
     cluster.cache_node.set_state(lost);
     image(&cluster, NGINX, |object| phase(object) == "Pulling").await;
+
+    assert_eq!(status.not_rewritten.unwrap().reasons[0].reason, "NotReviewed");
+    cluster.pod_status("old", json!({"phase": "Succeeded"})).await;
+    let has_no_such_pod = |object: &CachedImage| object.status.as_ref().unwrap().not_rewritten.is_none();
+    image(&cluster, NGINX, has_no_such_pod).await;
     cluster.end().await;
 }
 
