@@ -60,6 +60,9 @@ pub struct Config {
     pub own_image: Option<OwnImage>,
     /// How long a watch of the API server lasts before it is renewed, in whole seconds. Cannot be set in the file.
     pub watch_lasts: Duration,
+    /// Secret of the web page's login, which gets a random password if it has none. Cannot be set in the file, which
+    /// the controllers of earlier releases read too.
+    pub login_secret: Option<String>,
     /// Warnings about values that are accepted but have no effect as written, for the log.
     pub warnings: Vec<String>,
 }
@@ -256,6 +259,7 @@ impl RawConfig {
         Ok(Config {
             warnings,
             watch_lasts: WATCH_LASTS,
+            login_secret: None,
             admin: self.admin.unwrap_or(admin),
             install: Install {
                 proxy_namespace: self.proxy_namespace.unwrap_or_else(|| self.namespace.clone()),

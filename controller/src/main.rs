@@ -24,6 +24,9 @@ struct Arguments {
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
+    /// Secret of the web page's login; a random password is added if it has none
+    #[arg(long, value_name = "NAME")]
+    login_secret: Option<String>,
     /// Name of this program's pod
     #[arg(long, env = "POD_NAME", default_value = "controller", hide = true)]
     pod: String,
@@ -86,7 +89,9 @@ fn main() -> ExitCode {
             };
             daemon::runtime::run_on(THREADS_MAX, self_test(namespace, targets))
         }
-        (None, Some(config)) => daemon::runtime::run_on(THREADS_MAX, run(config, arguments.pod)),
+        (None, Some(config)) => {
+            daemon::runtime::run_on(THREADS_MAX, run(config, arguments.login_secret, arguments.pod))
+        }
         (None, None) => unreachable!("clap requires --config without a subcommand"),
     }
 }
@@ -104,10 +109,13 @@ fn print_definitions(rules: bool) -> ExitCode {
     }
 }
 
-async fn run(path: PathBuf, pod: String) -> Result<Ended, Failure> {
+async fn run(path: PathBuf, login_secret: Option<String>, pod: String) -> Result<Ended, Failure> {
     telemetry::init().map_err(Failure::bad_start)?;
     let metrics = Metrics::install().map_err(Failure::failed)?;
-    let config = Config::load(&path).map_err(Failure::bad_start)?;
+    let config = Config {
+        login_secret,
+        ..Config::load(&path).map_err(Failure::bad_start)?
+    };
     let shutdown = Shutdown::new();
     shutdown.begin_on_signals().map_err(Failure::failed)?;
     let readiness = Readiness::new(&shutdown);

@@ -1,5 +1,5 @@
-//! Creates the certificates of all components and the key that encrypts credentials, and renews certificates long
-//! before they expire.
+//! Creates the certificates of all components, the key that encrypts credentials and the web page's password, and
+//! renews certificates long before they expire.
 //!
 //! One CA per install, in the Secret `<fullname>-ca`, signs one certificate per component. This module needs only the
 //! API server, because every other pod waits for these Secrets. [`plan`] decides what to renew; [`keeper`] does it.
@@ -11,6 +11,7 @@ mod ca;
 mod certificate;
 mod component;
 mod keeper;
+pub(crate) mod password;
 mod plan;
 mod secrets;
 mod webhook;

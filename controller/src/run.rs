@@ -7,7 +7,7 @@ use daemon::readiness::Readiness;
 use daemon::shutdown::{Cause, Phase, Shutdown};
 use daemon::task::TaskSet;
 use daemon::tls::{Protocol, Tls};
-use kube::Client;
+use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +18,7 @@ use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
 use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
-use crate::pki::Keeper;
+use crate::pki::{Keeper, password};
 use crate::plan::Policy;
 use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
@@ -66,6 +66,10 @@ pub fn start(config: Config, client: Client, identity: &str, shutdown: &Shutdown
 
 fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: &TaskSet) {
     let cache_nodes = start_identity(&config, &client, tasks);
+    if let Some(name) = config.login_secret.clone() {
+        let secrets = Api::namespaced(client.clone(), &config.install.namespace);
+        spawn(tasks, "page-password", password::keep(secrets, name));
+    }
     let (changes_tx, changes) = mpsc::channel(CHANGES_MAX);
     let last_pod_response = watches::start(&client, config.watch_lasts, Proxies::of(&config), &changes_tx, tasks);
     let watching_images = follow_images(cache_nodes.clone(), changes_tx.clone());

@@ -20,9 +20,9 @@ use crate::config::Install;
 use crate::metrics;
 
 /// Interval between passes, and so also the time after which a deleted Secret is recreated.
-const PASS_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const PASS_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a failed pass, such as one before the proxies' namespace exists.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// All Secrets must have been up to date for this long before the CA changes. That is longer than any component needs
 /// to notice a changed Secret, even if the controller was down in between.
 const SETTLED: Duration = Duration::from_secs(60 * 60);
@@ -257,7 +257,7 @@ impl Keeper {
     }
 }
 
-fn api_error(name: &str, source: kube::Error) -> KeeperError {
+pub(super) fn api_error(name: &str, source: kube::Error) -> KeeperError {
     KeeperError::Api {
         name: name.to_owned(),
         source: Box::new(source),
