@@ -576,3 +576,85 @@ controllers:
     objectSelector:
       # -- Label expressions of the pods whose images are rewritten; all pods if empty
       matchExpressions: []
+
+registryUI:
+  # -- Runs the web page, behind a login. Whoever has the login sees the images and pod names of all namespaces, and can warm, pin and remove images
+  enabled: false
+  auth:
+    # -- User name of the login
+    username: admin
+    # -- Password of the login; if empty, the controllers generate 32 random characters. Both are in the Secret `<fullname>-registry-ui-basic-auth`. Changes take effect within minutes
+    password: ""
+    # -- Secret with the keys `username` and `password`, to use instead
+    existingSecret: ""
+  # -- Host names under which browsers reach the page, such as that of your Ingress, without a port. `localhost` and the Service's names that end in `.svc` or the cluster's domain always work
+  hosts: []
+  # -- Number of pods
+  replicas: 1
+  # -- Same keys as `registry.image`
+  image: *image
+  service:
+    # -- Type of the page's Service, on port 80 without TLS
+    type: ClusterIP
+    # -- Annotations of the page's Service
+    annotations: {}
+  serviceAccount:
+    # -- Creates the page's service account; it may read and change CachedImages, and watch the cache nodes' StatefulSet
+    create: true
+    # -- Name of the service account
+    name: ""
+    # -- Annotations of the service account
+    annotations: {}
+    # -- Labels of the service account
+    extraLabels: {}
+  # -- Log level, as for `registry.verbosity`
+  verbosity: INFO
+  # -- Pull secrets
+  imagePullSecrets: []
+  # -- Annotations of the Deployment
+  annotations: {}
+  # -- Annotations of the pods
+  podAnnotations: {}
+  # -- Labels of the pods
+  podLabels: {}
+  # -- Security context of the pods, merged with the restricted default
+  podSecurityContext: {}
+  # -- Security context of the containers, merged with the restricted default
+  securityContext: {}
+  # -- Node selector, in addition to `kubernetes.io/os: linux`
+  nodeSelector: {}
+  # -- Tolerations
+  tolerations: []
+  # -- Affinity; if empty, pods prefer separate nodes
+  affinity: {}
+  # -- Topology spread constraints
+  topologySpreadConstraints: []
+  # -- Priority class
+  priorityClassName: ""
+  # -- Extra environment variables
+  env: []
+  # -- Extra environment variables from ConfigMaps and Secrets
+  envFrom: []
+  # -- Extra command-line arguments
+  extraArgs: []
+  # -- Extra volumes
+  extraVolumes: []
+  # -- Extra volume mounts
+  extraVolumeMounts: []
+  # -- Extra containers
+  extraContainers: []
+  # -- Init containers
+  initContainers: []
+  # -- Timing of the readiness probe; the chart sets its handler
+  readinessProbe: {}
+  # -- Timing of the liveness probe; the chart sets its handler
+  livenessProbe: {}
+  resources:
+    requests:
+      # -- CPU request
+      cpu: 10m
+      # -- Memory request
+      memory: 32Mi
+    limits:
+      # -- Memory limit; a pod that exceeds it is killed
+      memory: 512Mi

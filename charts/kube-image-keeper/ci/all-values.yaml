@@ -70,3 +70,12 @@ controllers:
   webhook:
     skipOwners: [example.org/Database]
     skipLabels: [example.org/role]
+registryUI:
+  enabled: true
+  hosts: [kuik.corp]
+  service: {annotations: {a: b}}
+  podAnnotations: {c: d}
+  podSecurityContext: {sysctls: [{name: net.ipv4.tcp_syncookies, value: "1"}]}
+  extraContainers: [{name: beside, image: busybox}]
+  extraVolumes: [{name: extra, emptyDir: {}}]
+  extraVolumeMounts: [{name: extra, mountPath: /extra}]

@@ -4,3 +4,4 @@ registry: {persistence: {enabled: true}}
 webhook: {hostNetwork: true}
 cleanup: {enabled: true}
 tests: {enabled: true}
+registryUI: {enabled: true}

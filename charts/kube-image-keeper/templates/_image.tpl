@@ -38,9 +38,9 @@ image: no pod can start, because the default image is not published. Run `make i
 {{- (index .root.Values .component).image.pullPolicy | default .root.Values.image.pullPolicy -}}
 {{- end -}}
 
-{{/* True for images from v1's values: distribution's, v1's own, and v1's tags. Argument: an image block. */}}
+{{/* True for images from v1's values: distribution's, v1's own, that of its web page, and v1's tags. Argument: an image block. */}}
 {{- define "kuik.isV1Image" -}}
-{{- if regexMatch "^((docker.io/)?(library/)?registry|((ghcr|quay|docker)\\.io/)?enix/kube-image-keeper)$" (toString .repository) -}}true
+{{- if regexMatch "^((docker.io/)?(library/)?registry|((ghcr|quay|docker)\\.io/)?enix/kube-image-keeper|(.*/)?craneoperator)$" (toString .repository) -}}true
 {{- else if and (not .repository) (regexMatch "^v?(1\\.([0-9]|1[0-4])(\\.[0-9]+)?(-.*)?|2\\.8(\\..*)?)$" (toString .tag)) -}}true
 {{- end -}}
 {{- end -}}

@@ -14,6 +14,11 @@ annotations:
   {{- with merge dict ($values.podAnnotations | default dict) $autoscalers }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
+{{ include "kuik.podLabels" . }}
+{{- end -}}
+
+{{- define "kuik.podLabels" -}}
+{{- $values := index .root.Values .component -}}
 labels:
   {{- /* No chart version here, so that a new chart version alone does not restart any pod. */}}
   {{- include "kuik.selectorLabels" . | nindent 2 }}

@@ -5,7 +5,7 @@ Warnings for the notes after an install, one line each: values without effect, a
 {{/* Keys of kube-image-keeper v1 that have no effect any more, and why. README.md lists them too. */}}
 {{- define "kuik.obsoleteValues" -}}
 minio: no object store is installed; the cache nodes replicate blobs among their own volumes. To use your own object store, set registry.persistence.s3
-docker-registry-ui: there is no web UI; use kubectl get cachedimages
+docker-registry-ui: kuik has a web page of its own; set registryUI.enabled
 psp: Kubernetes has removed PodSecurityPolicy; the pods comply with Pod Security's restricted profile, except the proxies
 proxy.kubeApiRateLimits: the proxies do not connect to the API server
 proxy.hostIp: the proxies listen on 127.0.0.1 and [::1]
@@ -42,8 +42,8 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 - {{ first $parts }}: not used: {{ last $parts }}
 {{- end -}}
 {{- end -}}
-{{- range $component := list "registry" "proxy" "webhook" "controllers" -}}
-{{- $image := (index $root.Values $component).image -}}
+{{- range $component := list "registry" "proxy" "webhook" "controllers" "registryUI" -}}
+{{- $image := (index $root.Values $component | default dict).image | default dict -}}
 {{- if include "kuik.isV1Image" $image }}
 - {{ $component }}.image: not used: {{ $image.repository | default "tag" }}{{ with $image.tag }} {{ . }}{{ end }} is an image of v1
 {{- end -}}
@@ -101,6 +101,14 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- with .Values.rootCertificateAuthorities }}{{ if .keys }}
 - rootCertificateAuthorities: create Secret {{ .secretName }} in namespace {{ $.Release.Namespace }}{{ if include "kuik.proxyIsApart" $ }} and in {{ include "kuik.proxyNamespace" $ }}, which now exists{{ end }}. Pods start without it, and use it within minutes after it is created or changed
 {{- end }}{{ end -}}
+{{- with include "kuik.page" . | fromJson -}}
+{{- if and .auth.existingSecret .auth.password }}
+- registryUI.auth.password: not used: the login is that of registryUI.auth.existingSecret
+{{- end -}}
+{{- if ne (.service.type | default "ClusterIP") "ClusterIP" }}
+- registryUI.service.type: the web page has no TLS, so its password crosses the network unencrypted. Add the name or address that browsers use to registryUI.hosts
+{{- end -}}
+{{- end -}}
 {{- if not .Values.rbac.pullSecrets }}
 - rbac.pullSecrets: private images are not cached
 {{- end -}}

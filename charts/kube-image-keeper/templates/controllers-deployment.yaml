@@ -37,6 +37,9 @@ spec:
           args:
             - --config
             - /etc/kuik/config/controller.toml
+            {{- if include "kuik.generatesPassword" . }}
+            - --login-secret={{ include "kuik.loginSecret" . }}
+            {{- end }}
             {{- with include "kuik.args" $it }}{{ . | nindent 12 }}{{ end }}
           {{- include "kuik.env" $it | nindent 10 }}
           ports:

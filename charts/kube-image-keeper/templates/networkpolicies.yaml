@@ -6,8 +6,9 @@ Probes come from the node, which no policy blocks. Egress stays open, because so
 */}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $registry := ternary (list 5000 5002) (list 5000) (ne (include "kuik.ownImagePort" .) "") }}
-{{- $ports := dict "registry" $registry "webhook" (list (include "kuik.webhookPort" . | int)) "controllers" list }}
-{{- range $component := list "registry" "webhook" "controllers" }}
+{{- $ports := dict "registry" $registry "webhook" (list (include "kuik.webhookPort" . | int)) "controllers" list "registry-ui" (list 80) }}
+{{- $page := ternary (list "registry-ui") list (not (empty (include "kuik.page" . | fromJson))) }}
+{{- range $component := concat (list "registry" "webhook" "controllers") $page }}
 {{- $it := dict "root" $ "component" $component }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -47,6 +48,12 @@ spec:
       {{- with $.Values.networkPolicy.metricsFrom }}
       from:
         {{- toYaml . | nindent 8 }}
+        {{- /* The web page reads the cache nodes' reports there. */}}
+        {{- if and $page (eq $component "registry") }}
+        - podSelector:
+            matchLabels:
+              {{- include "kuik.selectorLabels" (dict "root" $ "component" "registry-ui") | nindent 14 }}
+        {{- end }}
       {{- end }}
 {{- end }}
 {{- end }}

@@ -128,6 +128,12 @@ rules:
     resources: [secrets]
     resourceNames: [{{ $fullname }}-kek]
     verbs: [get]
+  {{- if include "kuik.generatesPassword" . }}
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ include "kuik.loginSecret" . }}]
+    verbs: [get, update]
+  {{- end }}
   {{- if $ownCertificates }}
   - apiGroups: [""]
     resources: [secrets]

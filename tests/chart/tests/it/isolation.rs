@@ -17,8 +17,8 @@ fn texts(value: &Value) -> Vec<String> {
 #[ignore = "needs Helm"]
 fn pods_comply_with_the_restricted_pod_security_standard() {
     let chart = chart();
-    let objects = chart.set("cleanup.enabled=true").render();
-    assert_eq!(objects.pods().count(), 5);
+    let objects = chart.set("cleanup.enabled=true,registryUI.enabled=true").render();
+    assert_eq!(objects.pods().count(), 6);
     for (object, pod) in objects.pods() {
         let name = &object["metadata"]["name"];
         let (pod, container) = (&pod["spec"], &pod["spec"]["containers"][0]);
@@ -260,6 +260,22 @@ fn webhook_may_only_watch_one_daemonset_and_create_pods() {
     let trials = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["create"]});
     assert_eq!(rules(chart.clone()), [("*".to_owned(), trials), daemon_set.clone()]);
     assert_eq!(rules(chart.set("rbac.imagePolicies=false")), [daemon_set]);
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn web_page_may_only_change_cached_images_and_watch_one_statefulset() {
+    let objects = chart().set("registryUI.enabled=true").render();
+    let expected = [
+        "* kuik.enix.io/cachedimages : get,list,create,patch,delete",
+        "* kuik.enix.io/cachedimages/status : patch",
+        "kuik-system apps/statefulsets F-registry: list,watch",
+    ];
+    let rules = printed(&rules_of(&objects, "kuik-kube-image-keeper-registry-ui"));
+    assert_eq!(rules, expected.map(str::to_owned).into());
+    let controllers = printed(&rules_of(&objects, "kuik-kube-image-keeper-controllers"));
+    assert!(controllers.contains("kuik-system /secrets F-registry-ui-basic-auth: get,update"));
+    assert_eq!(open_ports(&objects, "registry-ui"), [(80, true), (8080, true)]);
 }
 
 /// Returns the ports that a network policy opens, each with whether all clients may connect.

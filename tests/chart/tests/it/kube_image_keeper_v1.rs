@@ -153,12 +153,15 @@ fn rendering_is_deterministic() {
         let chart = chart.clone().file(&file.display().to_string());
         let [one, other] = [chart.text().unwrap(), chart.text().unwrap()];
         assert!(one == other, "{}", file.display());
-        assert_eq!(
-            chart.render().of("Secret").count(),
-            0,
-            "{}: secrets must be created in the cluster",
-            file.display()
-        );
+        for secret in chart.render().of("Secret") {
+            let keys: Vec<&String> = secret["data"].as_object().unwrap().keys().collect();
+            assert_eq!(
+                keys,
+                ["username"],
+                "{}: secrets must be created in the cluster",
+                file.display()
+            );
+        }
     }
 }
 

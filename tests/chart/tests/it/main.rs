@@ -17,6 +17,7 @@ mod objects;
 mod platforms;
 mod reference;
 mod registries;
+mod registry_ui;
 mod releases;
 mod replicas;
 mod rollout;
