@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod events;
 pub mod lease;
+pub(crate) mod object_name;
 pub(crate) mod partial;
 pub(crate) mod pod;
 pub(crate) mod server_clock;

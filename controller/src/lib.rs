@@ -7,6 +7,7 @@
 //! | module | content |
 //! |---|---|
 //! | `run`, `cleanup`, `self_test` | the commands: run the controller, clean up before an uninstall, check an install |
+//! | `page` | the command that serves the web page |
 //! | `reconciler` | the main loop, and the executor of actions |
 //! | `statefulset` | the StatefulSet of the cache nodes: scaling, lost volumes, events and conditions about health and space |
 //! | `cache_nodes` | client for the cache nodes: requests, heartbeat, watch of image states |
@@ -24,6 +25,7 @@ pub mod crd;
 mod image;
 mod kubernetes;
 mod metrics;
+mod page;
 pub mod pki;
 mod plan;
 mod reconciler;
@@ -33,9 +35,11 @@ mod state;
 mod statefulset;
 mod watches;
 
+pub use self::page::{PageSettings, start_page};
 pub use cleanup::{CleanupError, CleanupReport, clean_up};
 pub use config::{Architectures, Certificates, Config, ConfigError, Install, NodeAddress, OwnImage};
 pub use kubernetes::client::{SILENCE_MAX, connect, connect_with};
 pub use kubernetes::lease;
+pub use kubernetes::object_name::{ObjectName, ObjectNameError};
 pub use run::start;
-pub use self_test::{ObjectName, ObjectNameError, SelfTestError, SelfTestReport, SelfTestTargets, self_test};
+pub use self_test::{SelfTestError, SelfTestReport, SelfTestTargets, self_test};

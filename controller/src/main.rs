@@ -1,10 +1,11 @@
 //! The binary `kuik-controller`: parses arguments, reads the configuration and runs the controller.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
-use controller::{Config, ObjectName, SelfTestTargets, crd};
+use clap::{Args, Parser, Subcommand};
+use controller::{Config, ObjectName, PageSettings, SelfTestTargets, crd};
 use daemon::admin::Admin;
 use daemon::listener;
 use daemon::readiness::Readiness;
@@ -64,6 +65,24 @@ enum Command {
         #[arg(long, value_name = "HOST:PORT")]
         cache_status: Option<String>,
     },
+    /// Serve the web page, behind a login
+    Page(PageArguments),
+}
+
+#[derive(Args)]
+struct PageArguments {
+    /// Address of the page, without TLS
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:80")]
+    listen: SocketAddr,
+    /// Address of /livez, /readyz and /metrics
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:8080")]
+    admin: SocketAddr,
+    /// Directory with the files `username` and `password`, which may change at any time
+    #[arg(long, value_name = "DIR")]
+    login_dir: PathBuf,
+    /// StatefulSet of the cache nodes; its headless Service is NAME-peers
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    cache_nodes: ObjectName,
 }
 
 fn main() -> ExitCode {
@@ -89,6 +108,7 @@ fn main() -> ExitCode {
             };
             daemon::runtime::run_on(THREADS_MAX, self_test(namespace, targets))
         }
+        (Some(Command::Page(arguments)), _) => daemon::runtime::run_on(THREADS_MAX, serve_page(arguments)),
         (None, Some(config)) => {
             daemon::runtime::run_on(THREADS_MAX, run(config, arguments.login_secret, arguments.pod))
         }
@@ -111,20 +131,39 @@ fn print_definitions(rules: bool) -> ExitCode {
 
 async fn run(path: PathBuf, login_secret: Option<String>, pod: String) -> Result<Ended, Failure> {
     telemetry::init().map_err(Failure::bad_start)?;
-    let metrics = Metrics::install().map_err(Failure::failed)?;
     let config = Config {
         login_secret,
         ..Config::load(&path).map_err(Failure::bad_start)?
     };
+    let (shutdown, readiness) = start_admin(config.admin)?;
+    let client = controller::connect().await.map_err(Failure::failed)?;
+    controller::start(config, client, &identity(&pod), &shutdown, &readiness);
+    Ok(shutdown.run(GRACE_DEFAULT).await)
+}
+
+async fn serve_page(arguments: PageArguments) -> Result<Ended, Failure> {
+    telemetry::init().map_err(Failure::bad_start)?;
+    let listener = listener::open(arguments.listen).map_err(Failure::failed)?;
+    let client = controller::connect().await.map_err(Failure::failed)?;
+    let (shutdown, readiness) = start_admin(arguments.admin)?;
+    let settings = PageSettings {
+        cache_nodes: arguments.cache_nodes,
+        login_dir: arguments.login_dir,
+    };
+    controller::start_page(settings, listener, client, &readiness, shutdown.tasks(Phase::Serve));
+    Ok(shutdown.run(GRACE_DEFAULT).await)
+}
+
+/// Starts what both servers have: metrics, the admin port, and the shutdown on a signal.
+fn start_admin(address: SocketAddr) -> Result<(Shutdown, Readiness), Failure> {
+    let metrics = Metrics::install().map_err(Failure::failed)?;
     let shutdown = Shutdown::new();
     shutdown.begin_on_signals().map_err(Failure::failed)?;
     let readiness = Readiness::new(&shutdown);
     metrics.start_upkeep(shutdown.tasks(Phase::Flush));
-    let listener = listener::open(config.admin).map_err(Failure::failed)?;
+    let listener = listener::open(address).map_err(Failure::failed)?;
     Admin::new(readiness.clone(), metrics).start(listener, shutdown.tasks(Phase::Flush));
-    let client = controller::connect().await.map_err(Failure::failed)?;
-    controller::start(config, client, &identity(&pod), &shutdown, &readiness);
-    Ok(shutdown.run(GRACE_DEFAULT).await)
+    Ok((shutdown, readiness))
 }
 
 async fn clean_up(path: PathBuf) -> Result<Ended, Failure> {

@@ -5,7 +5,6 @@
 //! components need a moment after an install.
 
 use std::net::SocketAddr;
-use std::str::FromStr;
 use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
@@ -20,6 +19,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+
+use crate::kubernetes::object_name::ObjectName;
 
 /// Time for each check with its retries. `helm test` gives up after five minutes.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -69,32 +70,6 @@ pub enum SelfTestError {
         /// The error, or the unexpected response.
         reason: String,
     },
-}
-
-/// A namespaced object, written `namespace/name`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ObjectName {
-    namespace: String,
-    name: String,
-}
-
-/// The text is not of the form `namespace/name`.
-#[derive(Debug, thiserror::Error)]
-#[error("expected NAMESPACE/NAME")]
-pub struct ObjectNameError;
-
-impl FromStr for ObjectName {
-    type Err = ObjectNameError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.split_once('/') {
-            Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() && !name.contains('/') => Ok(Self {
-                namespace: namespace.to_owned(),
-                name: name.to_owned(),
-            }),
-            _ => Err(ObjectNameError),
-        }
-    }
 }
 
 /// The components to check, besides the webhook.
