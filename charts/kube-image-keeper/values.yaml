@@ -587,8 +587,6 @@ registryUI:
     password: ""
     # -- Secret with the keys `username` and `password`, to use instead
     existingSecret: ""
-  # -- Host names under which browsers reach the page, such as that of your Ingress, without a port. `localhost` and the Service's names that end in `.svc` or the cluster's domain always work
-  hosts: []
   # -- Number of pods
   replicas: 1
   # -- Same keys as `registry.image`
@@ -599,7 +597,7 @@ registryUI:
     # -- Annotations of the page's Service
     annotations: {}
   serviceAccount:
-    # -- Creates the page's service account; it may read and change CachedImages, and watch the cache nodes' StatefulSet
+    # -- Creates the page's service account; it may read and change CachedImages, and watch the cache nodes' StatefulSet and the EndpointSlices of the release's namespace
     create: true
     # -- Name of the service account
     name: ""

@@ -72,7 +72,6 @@ controllers:
     skipLabels: [example.org/role]
 registryUI:
   enabled: true
-  hosts: [kuik.corp]
   service: {annotations: {a: b}}
   podAnnotations: {c: d}
   podSecurityContext: {sysctls: [{name: net.ipv4.tcp_syncookies, value: "1"}]}

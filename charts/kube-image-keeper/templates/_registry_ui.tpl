@@ -76,6 +76,10 @@ rules:
     resources: [statefulsets]
     resourceNames: [{{ include "kuik.fullname" .root }}-registry]
     verbs: [list, watch]
+  {{- /* Their addresses and machines. */}}
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [list, watch]
 {{- range $kind := list "ClusterRole" "Role" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -106,7 +106,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 - registryUI.auth.password: not used: the login is that of registryUI.auth.existingSecret
 {{- end -}}
 {{- if ne (.service.type | default "ClusterIP") "ClusterIP" }}
-- registryUI.service.type: the web page has no TLS, so its password crosses the network unencrypted. Add the name or address that browsers use to registryUI.hosts
+- registryUI.service.type: the web page has no TLS, so its password crosses the network unencrypted; prefer an Ingress with TLS
 {{- end -}}
 {{- end -}}
 {{- if not .Values.rbac.pullSecrets }}

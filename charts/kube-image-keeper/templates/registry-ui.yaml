@@ -53,10 +53,6 @@ spec:
             - --admin={{ .Values.listenAddress }}:8080
             - --login-dir=/etc/kuik/login
             - --cache-nodes={{ .Release.Namespace }}/{{ include "kuik.fullname" . }}-registry
-            {{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
-            {{- range concat (list $service (printf "%s.%s" $service .Values.clusterDomain)) ($page.hosts | default list) }}
-            - --host={{ . }}
-            {{- end }}
             {{- with include "kuik.args" $it }}{{ . | nindent 12 }}{{ end }}
           {{- include "kuik.env" $it | nindent 10 }}
           ports:

@@ -264,12 +264,13 @@ fn webhook_may_only_watch_one_daemonset_and_create_pods() {
 
 #[test]
 #[ignore = "needs Helm"]
-fn web_page_may_only_change_cached_images_and_watch_one_statefulset() {
+fn web_page_may_only_change_cached_images_and_find_the_cache_nodes() {
     let objects = chart().set("registryUI.enabled=true").render();
     let expected = [
         "* kuik.enix.io/cachedimages : get,list,create,patch,delete",
         "* kuik.enix.io/cachedimages/status : patch",
         "kuik-system apps/statefulsets F-registry: list,watch",
+        "kuik-system discovery.k8s.io/endpointslices : list,watch",
     ];
     let rules = printed(&rules_of(&objects, "kuik-kube-image-keeper-registry-ui"));
     assert_eq!(rules, expected.map(str::to_owned).into());

@@ -15,14 +15,10 @@ fn pod<'a>(objects: &'a Objects, deployment: &str) -> &'a Value {
     &objects.get("Deployment", deployment)["spec"]["template"]
 }
 
-fn has_argument(objects: &Objects, deployment: &str, argument: &str) -> bool {
-    let arguments = pod(objects, deployment)["spec"]["containers"][0]["args"].as_array();
-    arguments.unwrap().contains(&json!(argument))
-}
-
 fn generates_password(objects: &Objects) -> bool {
-    let argument = format!("--login-secret={SECRET}");
-    has_argument(objects, "kuik-kube-image-keeper-controllers", &argument)
+    let container = &pod(objects, "kuik-kube-image-keeper-controllers")["spec"]["containers"][0];
+    let argument = json!(format!("--login-secret={SECRET}"));
+    container["args"].as_array().unwrap().contains(&argument)
 }
 
 #[test]
@@ -81,7 +77,6 @@ fn only_the_pages_own_objects_select_its_pods() {
     let admin = ingress.unwrap().iter().find(|rule| rule["ports"][0]["port"] == 8080);
     let selector = &objects.get("Deployment", "kuik-registry-ui")["spec"]["selector"];
     assert_eq!(admin.unwrap()["from"][1]["podSelector"], *selector);
-    assert!(has_argument(&objects, "kuik-registry-ui", "--host=kuik.corp"));
 }
 
 #[test]
