@@ -161,7 +161,9 @@ impl Selection {
     }
 
     fn goes_at_s(&self, removed_at_s: u64) -> u64 {
-        removed_at_s.saturating_add(served_for(self.grace(removed_at_s)).as_secs())
+        // A removal may be dated ahead of now: a new leader does not count the time since the last GC run as uptime.
+        let served_for = served_for(self.grace(removed_at_s));
+        removed_at_s.min(self.now_s).saturating_add(served_for.as_secs())
     }
 
     /// Returns the images that were found.
@@ -265,6 +267,20 @@ mod tests {
     /// Scans images with these usages, and returns the numbers of the images that are due.
     fn due(retention: Retention, images: &[(Usage, bool)]) -> Vec<usize> {
         numbers(&found(retention, images).due)
+    }
+
+    #[test]
+    fn image_that_was_removed_before_an_election_goes_when_the_operator_asks() {
+        let dated_ahead = Usage {
+            released_at_s: Some(NOW_S + 50),
+            ..usage(0, None)
+        };
+        let without_grace = Retention {
+            removed: Duration::ZERO,
+            ..RETENTION
+        };
+        assert_eq!(due(without_grace, &[(dated_ahead, false)]), [0]);
+        assert!(due(RETENTION, &[(dated_ahead, false)]).is_empty());
     }
 
     #[test]
