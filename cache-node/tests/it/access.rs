@@ -183,6 +183,8 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
             "/metrics",
             "/status",
             "/images",
+            "/images?limit=1",
+            "/removals",
             "/explain?image=source.example/team/secret:1",
         ] {
             let response = get(&node.admin, path).await;
@@ -193,6 +195,12 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
                 "{path}: {response}"
             );
         }
+        // A page cannot show whether a private repository exists.
+        let page_after = async |name: &str| {
+            let response = get(&node.admin, &format!("/images?after=source.example/team/{name}:1")).await;
+            response.replace(name, "")
+        };
+        assert_eq!(page_after("secret").await, page_after("absent").await);
     }
 
     // Without a quorum no other node can get access, and the error says so.
