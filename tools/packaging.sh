@@ -4,7 +4,7 @@
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 version=$(awk -F'"' '/^version = / { print $2; exit }' "$root/Cargo.toml")
 # All files get the time of the last commit, or of Cargo.toml outside a clone.
-SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || stat -c %Y "$root/Cargo.toml")}
+: "${SOURCE_DATE_EPOCH:=$(git -C "$root" log -1 --format=%ct 2>/dev/null || stat -c %Y "$root/Cargo.toml")}"
 export SOURCE_DATE_EPOCH LC_ALL=C
 umask 022
 gzip_level=9

@@ -1,5 +1,5 @@
 # A tag such as v1.2.3 runs the tests, then publishes the signed image for amd64 and arm64 and the signed chart, both under
-# this repository's name, and a release with the files of `make package` and an SBOM. Last, it installs the published chart.
+# this repository's name, and a release with the files of `make package` and an SBOM. Last, it installs the chart.
 name: release
 on:
   push:

@@ -1,4 +1,6 @@
-//! Tests of what people install: the files of `make package`, and `cargo install`. Each is tried in a fresh Debian root.
+//! Tests of what people install: the files of `make package`, and `cargo install`. Each gets a fresh Debian root.
+//!
+//! The times in the labels allow for building the roots, which the first of these tests on a machine does.
 
 mod from_source;
 mod release;
@@ -8,7 +10,7 @@ mod units;
 use std::path::Path;
 use std::process::Command;
 
-use root::Root;
+use root::{Root, Service};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const INSTALL: &str = "apt-get install --yes /tmp/dist/kuik_*.deb";
@@ -16,7 +18,7 @@ const INSTALL: &str = "apt-get install --yes /tmp/dist/kuik_*.deb";
 const SOURCE_PORT: u16 = 5000;
 
 #[test]
-#[ignore = "long: 60 s, needs namespaces"]
+#[ignore = "long: 120 s, needs namespaces"]
 fn debian_package_serves_a_pull_and_a_purge_leaves_only_the_data() {
     let root = root_with_packages("minimal");
     let before = files(&root);
@@ -33,7 +35,7 @@ fn debian_package_serves_a_pull_and_a_purge_leaves_only_the_data() {
 }
 
 #[test]
-#[ignore = "long: 60 s, needs namespaces"]
+#[ignore = "long: 120 s, needs namespaces"]
 fn tarballs_serve_a_pull_from_where_they_are_unpacked() {
     let root = root_with_packages("minimal");
 
@@ -47,7 +49,7 @@ fn tarballs_serve_a_pull_from_where_they_are_unpacked() {
 }
 
 #[test]
-#[ignore = "long: 60 s, needs namespaces and an API server"]
+#[ignore = "long: 120 s, needs namespaces and an API server"]
 fn debian_package_passes_lintian_and_brings_completions_and_man_pages() {
     let root = root_with_packages("tools");
     let kubectl = testkit::installed("KUIK_APISERVER").with_file_name("kubectl");
@@ -95,15 +97,17 @@ fn assert_demo_is_served(root: &Root, kuik: &str) {
         &format!("{kuik} demo-source --listen 127.0.0.1:{SOURCE_PORT}"),
         SOURCE_PORT,
     );
-    let up = format!("{kuik} up --demo --data /var/lib/kuik --ready-file /var/lib/kuik/ready.json");
-    let cluster = root.serve(&up, 7439);
-    root.wait_for("test -e /var/lib/kuik/ready.json");
-
-    assert_pull_is_like_a_direct_one(root, "demo.kuik.local");
-
-    root.wait_for(&format!("{kuik} images --data /var/lib/kuik | grep demo/files"));
+    let cluster = root.serve(&format!("{kuik} up --demo --data /var/lib/kuik"), 7439);
+    assert_cluster_caches_a_pull(root, &cluster, kuik, "demo.kuik.local");
     cluster.stop();
     source.stop();
+}
+
+/// Pulls through a starting `kuik up`, and checks that its proxy did not bypass the cache nodes.
+fn assert_cluster_caches_a_pull(root: &Root, cluster: &Service, kuik: &str, host: &str) {
+    cluster.wait_for_output("kuik is up");
+    assert_pull_is_like_a_direct_one(root, host);
+    root.wait_for(&format!("{kuik} images --data /var/lib/kuik | grep demo/files"));
 }
 
 /// Compares every byte of a demo image, pulled through the proxy as an image of `host`, with the source's.

@@ -10,7 +10,7 @@ const IMAGE: &str = "registry.test/team/kuik";
 const URL: &str = "https://files.test/kuik";
 
 #[test]
-#[ignore = "long: 90 s, needs namespaces and Helm"]
+#[ignore = "long: 120 s, needs namespaces and Helm"]
 fn release_is_reproducible_and_its_files_fit_together() {
     let root = Root::start("minimal");
     let (dist, again) = (root.path("/tmp/dist"), root.path("/tmp/again"));

@@ -115,6 +115,11 @@ impl Drop for Root {
 }
 
 impl Service {
+    /// Waits until the program has printed a text.
+    pub(super) fn wait_for_output(&self, text: &str) {
+        wait::until(TIMEOUT, text, || Ok(self.0.log_tail().contains(text).then_some(()))).unwrap();
+    }
+
     /// Stops the program with SIGTERM, and checks that it exits without an error.
     pub(super) fn stop(mut self) {
         // nsenter passes no signal on to its child.

@@ -1,13 +1,15 @@
 //! Tests of the systemd units. systemd checks them but does not run here: the test starts their commands as their user.
 
 use super::root::{Root, Service};
-use super::{INSTALL, SOURCE_PORT, VERSION, assert_pull_is_like_a_direct_one, root_with_packages};
+use super::{
+    INSTALL, SOURCE_PORT, VERSION, assert_cluster_caches_a_pull, assert_pull_is_like_a_direct_one, root_with_packages,
+};
 
 const UNITS: &str = "kuik.service kuik-cache-node.service kuik-proxy.service";
 const HOST: &str = "source.kuik.test";
 
 #[test]
-#[ignore = "long: 60 s, needs namespaces"]
+#[ignore = "long: 120 s, needs namespaces"]
 fn units_of_the_debian_package_serve_pulls_with_the_shipped_configuration() {
     let root = root_with_packages("tools");
     root.run(INSTALL);
@@ -30,8 +32,7 @@ fn units_of_the_debian_package_serve_pulls_with_the_shipped_configuration() {
     node.stop();
 
     let cluster = start(&root, "kuik", 7439);
-    root.wait_for("kuik status --data /var/lib/kuik");
-    assert_pull_is_like_a_direct_one(&root, HOST);
+    assert_cluster_caches_a_pull(&root, &cluster, "kuik", HOST);
     cluster.stop();
     source.stop();
 
@@ -42,7 +43,7 @@ fn units_of_the_debian_package_serve_pulls_with_the_shipped_configuration() {
 }
 
 #[test]
-#[ignore = "long: 30 s, needs namespaces"]
+#[ignore = "long: 120 s, needs namespaces"]
 fn units_of_the_tarball_are_found_below_usr_local() {
     let root = root_with_packages("tools");
 
