@@ -16,8 +16,8 @@ export interface Documents {
     total: number;
     summary: Tally;
     loading: boolean;
-    truncated: boolean;
-    without_private: boolean;
+    caveat: string | null;
+    listed_at_ms: number;
   };
   image: ImageDetails;
   sources: { sources: Source[]; loading: boolean };

@@ -96,8 +96,7 @@ async fn get_images(State(api): Shared, Query(parameters): Query<Parameters>) ->
         "total": total,
         "summary": catalog.tally(),
         "loading": snapshot.is_loading,
-        "truncated": catalog.is_truncated && !snapshot.is_loading,
-        "without_private": catalog.without_private && !snapshot.is_loading,
+        "caveat": snapshot.caveat(),
         "listed_at_ms": snapshot.listed_at_ms,
     })))
 }

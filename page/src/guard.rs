@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::ApiError;
-use crate::login::{Attempts, Login, Verdict};
+use crate::login::{Attempt, Attempts, Login, Verdict};
 
 /// The headers of every response. The last directive of the policy makes the browser refuse any text as HTML.
 const HEADERS: [(&str, &str); 5] = [
@@ -47,11 +47,12 @@ pub(crate) struct Guard {
 
 impl Guard {
     pub(crate) fn new(access: Access, stop: CancellationToken) -> Self {
-        let attempts = Mutex::default();
+        let attempts = Mutex::new(Attempts::new());
         Self { access, attempts, stop }
     }
 
-    fn admit(&self, request: &Request) -> Result<(), ApiError> {
+    /// Returns the cookie for a client that has logged in.
+    fn admit(&self, request: &Request) -> Result<Option<String>, ApiError> {
         let forbidden = |reason| Err(ApiError::new(StatusCode::FORBIDDEN, reason));
         let headers = request.headers();
         // Another site may link to the page, but not to its API.
@@ -63,13 +64,13 @@ impl Guard {
             return forbidden("actions need the header X-Kuik: 1");
         }
         match &self.access {
-            Access::ThisMachine if text(headers, "host").is_some_and(is_loopback) => Ok(()),
+            Access::ThisMachine if text(headers, "host").is_some_and(is_loopback) => Ok(None),
             Access::ThisMachine => forbidden("this page has no login, so open it as localhost or 127.0.0.1"),
-            Access::Login(current) => self.check_login(current(), request),
+            Access::Login(current) => self.check_login(current(), request).map(Some),
         }
     }
 
-    fn check_login(&self, login: Option<Login>, request: &Request) -> Result<(), ApiError> {
+    fn check_login(&self, login: Option<Login>, request: &Request) -> Result<String, ApiError> {
         let no_password = || {
             ApiError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -79,11 +80,14 @@ impl Guard {
         let login = login
             .filter(|login| !login.password.is_empty())
             .ok_or_else(no_password)?;
-        let client = request.extensions().get::<ClientAddress>().map(|client| client.0.ip());
+        let attempt = Attempt {
+            authorization: text(request.headers(), "authorization"),
+            cookies: text(request.headers(), "cookie").unwrap_or_default(),
+            client: request.extensions().get::<ClientAddress>().map(|client| client.0.ip()),
+        };
         let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
-        let authorization = text(request.headers(), "authorization");
-        match attempts.check(&login, authorization, client, Instant::now()) {
-            Verdict::Right => Ok(()),
+        match attempts.check(&login, attempt, Instant::now()) {
+            Verdict::Right => Ok(format!("{}; Path=/; HttpOnly; SameSite=Strict", attempts.mark(&login))),
             Verdict::Wrong => Err(ApiError::new(
                 StatusCode::UNAUTHORIZED,
                 "the user name or the password is wrong",
@@ -101,12 +105,11 @@ impl Guard {
 pub(crate) async fn check(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {
     let stopping = || ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "the page is stopping");
     let mut response = match guard.admit(&request) {
-        Ok(()) => guard
-            .stop
-            .run_until_cancelled(next.run(request))
-            .await
-            .ok_or_else(stopping)
-            .into_response(),
+        Ok(cookie) => {
+            let served = guard.stop.run_until_cancelled(next.run(request)).await;
+            let cookie = cookie.map(|cookie| [(header::SET_COOKIE, cookie)]);
+            (cookie, served.ok_or_else(stopping)).into_response()
+        }
         Err(refusal) => refusal.into_response(),
     };
     if response.status() == StatusCode::UNAUTHORIZED {

@@ -23,9 +23,18 @@ pub use actions::{Actions, CachedImageActions, Verb};
 pub use guard::Access;
 pub use login::Login;
 
+/// Maximum number of connections. An open page keeps up to six.
+const CONNECTIONS_MAX: usize = 512;
+
 /// Serves the page of `cluster` on `listener` until `tasks` stop. On Kubernetes, `actions` are [`CachedImageActions`].
 pub fn start(listener: TcpListener, cluster: Cluster, actions: Arc<dyn Actions>, access: Access, tasks: &TaskSet) {
-    http_server::start("page", router(cluster, actions, access, tasks), listener, tasks);
+    http_server::start(
+        "page",
+        router(cluster, actions, access, tasks),
+        listener,
+        CONNECTIONS_MAX,
+        tasks,
+    );
 }
 
 fn router(cluster: Cluster, actions: Arc<dyn Actions>, access: Access, tasks: &TaskSet) -> Router {

@@ -1,12 +1,14 @@
-//! Checks the login of basic authentication, and limits how fast a client can guess. Pure.
+//! Checks the login of basic authentication, and limits how fast a client can guess.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::digest::{SHA256, digest};
+use ring::hmac;
+use ring::rand::SystemRandom;
 use tokio::time::Instant;
 
 /// A client that has tried this many wrong logins within `WINDOW` is refused until the window ends.
@@ -22,6 +24,12 @@ pub struct Login {
     pub password: String,
 }
 
+impl Login {
+    fn joined(&self) -> String {
+        format!("{}:{}", self.username, self.password)
+    }
+}
+
 /// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
@@ -33,8 +41,19 @@ pub(crate) enum Verdict {
 }
 
 /// The recent wrong logins of each client.
-#[derive(Default)]
-pub(crate) struct Attempts(HashMap<Option<IpAddr>, Guesses>);
+pub(crate) struct Attempts {
+    by_client: HashMap<Option<IpAddr>, Guesses>,
+    /// Makes the marks of this process unguessable.
+    key: hmac::Key,
+}
+
+/// The parts of a request that decide about its login.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attempt<'request> {
+    pub(crate) authorization: Option<&'request str>,
+    pub(crate) cookies: &'request str,
+    pub(crate) client: Option<IpAddr>,
+}
 
 struct Guesses {
     first_at: Instant,
@@ -44,26 +63,48 @@ struct Guesses {
 }
 
 impl Attempts {
-    /// Checks the header `Authorization` of a request from `client`.
-    pub(crate) fn check(
-        &mut self,
-        login: &Login,
-        header: Option<&str>,
-        client: Option<IpAddr>,
-        now: Instant,
-    ) -> Verdict {
-        let Some(header) = header else { return Verdict::Missing };
-        self.0.retain(|_, guesses| now < guesses.first_at + WINDOW);
-        let client = client.filter(|_| self.0.contains_key(&client) || self.0.len() < CLIENTS_MAX);
-        if self.0.get(&client).is_some_and(|guesses| guesses.count >= GUESSES_MAX) {
+    pub(crate) fn new() -> Self {
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
+        Self {
+            by_client: HashMap::new(),
+            key: key.expect("the system has random numbers"),
+        }
+    }
+
+    /// Returns the cookie of a browser that has known this login. Such a browser is never refused because others guess
+    /// from the same address, as behind an Ingress. The cookie does not replace the login.
+    pub(crate) fn mark(&self, login: &Login) -> String {
+        format!(
+            "kuik-known={}",
+            URL_SAFE_NO_PAD.encode(hmac::sign(&self.key, login.joined().as_bytes()))
+        )
+    }
+
+    pub(crate) fn check(&mut self, login: &Login, attempt: Attempt<'_>, now: Instant) -> Verdict {
+        let (Some(header), client) = (attempt.authorization, attempt.client) else {
+            return Verdict::Missing;
+        };
+        let mark = hash(self.mark(login).as_bytes());
+        let is_known = attempt
+            .cookies
+            .split(';')
+            .any(|cookie| hash(cookie.trim().as_bytes()) == mark);
+        self.by_client.retain(|_, guesses| now < guesses.first_at + WINDOW);
+        let client = client.filter(|_| self.by_client.contains_key(&client) || self.by_client.len() < CLIENTS_MAX);
+        if !is_known
+            && self
+                .by_client
+                .get(&client)
+                .is_some_and(|guesses| guesses.count >= GUESSES_MAX)
+        {
             return Verdict::TooMany;
         }
         // The time of a comparison of hashes tells nothing about the password.
         let sent = hash(&credentials(header).unwrap_or_default());
-        if sent == hash(format!("{}:{}", login.username, login.password).as_bytes()) {
+        if sent == hash(login.joined().as_bytes()) {
             return Verdict::Right;
         }
-        let guesses = self.0.entry(client).or_insert(Guesses {
+        let guesses = self.by_client.entry(client).or_insert(Guesses {
             first_at: now,
             count: 0,
             last: Vec::new(),
@@ -97,11 +138,17 @@ mod tests {
             username: "admin".to_owned(),
             password: "p:ä ss".to_owned(),
         };
-        let (mut attempts, start) = (Attempts::default(), Instant::now());
+        let (mut attempts, start) = (Attempts::new(), Instant::now());
+        let marked = format!("other=1; {}", attempts.mark(&login));
+        // Client 3 is a browser that has logged in before, at the address of client 1.
         let mut check = |password: &str, client: u8, after_s: u64| {
             let header = format!("Basic {}", STANDARD.encode(format!("admin:{password}")));
-            let client = Some(IpAddr::from([10, 0, 0, client]));
-            attempts.check(&login, Some(&header), client, start + Duration::from_secs(after_s))
+            let attempt = Attempt {
+                authorization: Some(&header),
+                cookies: if client == 3 { &marked } else { "kuik-known=guessed" },
+                client: Some(IpAddr::from([10, 0, 0, client % 2])),
+            };
+            attempts.check(&login, attempt, start + Duration::from_secs(after_s))
         };
         for _ in 0..100 {
             assert_eq!(check("outdated", 1, 0), Verdict::Wrong);
@@ -112,6 +159,10 @@ mod tests {
         }
         assert_eq!(check("p:ä ss", 1, 59), Verdict::TooMany);
         assert_eq!(check("p:ä ss", 2, 59), Verdict::Right);
+        assert_eq!(
+            [check("p:ä ss", 3, 59), check("wrong", 3, 59)],
+            [Verdict::Right, Verdict::Wrong]
+        );
         assert_eq!(check("p:ä ss", 1, 60), Verdict::Right);
     }
 }

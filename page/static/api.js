@@ -5,6 +5,14 @@
 /** A little longer than the server waits for an action. */
 const TIMEOUT_MS = 55_000;
 
+let reading = new AbortController();
+
+/** Cancels the requests for documents that are under way. A browser has only a few connections. */
+export function cancelReading() {
+  reading.abort();
+  reading = new AbortController();
+}
+
 /**
  * Returns a document of the API. Throws an error with a text for people.
  * @template {keyof import("../types.js").Documents} Name
@@ -13,7 +21,7 @@ const TIMEOUT_MS = 55_000;
  * @returns {Promise<import("../types.js").Documents[Name]>}
  */
 export function get(name, parameters = {}) {
-  return request(`${name}${query(parameters)}`, {});
+  return request(`${name}${query(parameters)}`, { signal: reading.signal });
 }
 
 /**
@@ -48,7 +56,8 @@ export function messageOf(error) {
 async function request(path, options) {
   // The browser refuses to fetch an address with a login, which the user may have typed.
   const url = new URL(`api/v1/${path}`, location.origin + location.pathname);
-  const response = await fetch(url, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => {
+  const signal = AbortSignal.any([AbortSignal.timeout(TIMEOUT_MS), options.signal ?? []].flat());
+  const response = await fetch(url, { ...options, signal }).catch(() => {
     throw new Error("the server of this page does not respond");
   });
   const body = await response.json().catch(() => null);

@@ -1,7 +1,7 @@
 // Shows the view that the address names, and keeps it up to date while the tab is visible.
 
 import { listenForActions } from "./actions.js";
-import { get, link, messageOf } from "./api.js";
+import { cancelReading, get, link, messageOf } from "./api.js";
 import { byId, h, update } from "./dom.js";
 import { sentence } from "./format.js";
 import { listenForKeys } from "./keys.js";
@@ -37,6 +37,8 @@ async function refresh() {
   clearTimeout(timer);
   const [own, hash, { name, parameters }] = [++latestRefresh, location.hash, route()];
   let pause = REFRESH_MS;
+  cancelReading();
+  document.body.classList.toggle("waiting", hash !== shown.hash || !shown.name);
   try {
     const status = get("status");
     const [page, known] = await Promise.all([(VIEWS.get(name) ?? overview)(parameters, status), status]);
@@ -50,6 +52,7 @@ async function refresh() {
     if (++failures > FAILURES_IGNORED || shown.hash !== hash || !shown.name) showFailure(name, hash, error);
     else pause = RETRY_MS;
   }
+  document.body.classList.remove("waiting");
   timer = setTimeout(() => document.hidden || refresh(), pause);
 }
 
@@ -123,6 +126,11 @@ byId("skip", HTMLButtonElement).addEventListener("click", () => main.focus());
 addEventListener("hashchange", refresh);
 document.addEventListener("visibilitychange", () => document.hidden || refresh());
 listenForTheme();
-listenForKeys(search, main);
+listenForKeys(search, main, async () => {
+  applySearch();
+  // The change of the address starts a refresh, which the next refresh replaces.
+  await new Promise((resolve) => setTimeout(resolve));
+  await refresh();
+});
 listenForActions(refresh);
 refresh();

@@ -3,8 +3,9 @@
 /**
  * @param {HTMLInputElement} search
  * @param {HTMLElement} main
+ * @param {() => Promise<void>} showResults shows the results for the text in `search`
  */
-export function listenForKeys(search, main) {
+export function listenForKeys(search, main, showResults) {
   /** @param {number} step */
   const focusRow = (step) => {
     const rows = [...main.querySelectorAll("[data-row]")];
@@ -16,7 +17,7 @@ export function listenForKeys(search, main) {
     if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
     const tab = /^[1-9]$/.test(event.key) && document.querySelectorAll("nav a[data-view]")[Number(event.key) - 1];
     if (event.target === search) {
-      if (event.key === "Enter" || event.key === "ArrowDown") focusRow(0);
+      if (event.key === "Enter" || event.key === "ArrowDown") showResults().then(() => focusRow(0));
       else if (event.key === "Escape" && !search.value) main.focus();
       else return;
     } else if (event.key === "/") {

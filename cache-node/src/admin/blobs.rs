@@ -68,7 +68,7 @@ pub(super) async fn move_blobs(arguments: MoveBlobs<ConfigFile>) -> Result<Strin
     };
     Ok(match reply.is_unchanged {
         true => format!("nothing changed: the home of the blobs is {} already", to.name()),
-        false => format!("the blobs move {place} in the background; kuik status shows the progress"),
+        false => format!("the blobs move {place} in the background; kuik status --wait shows the progress"),
     })
 }
 

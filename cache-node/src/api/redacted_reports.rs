@@ -78,9 +78,9 @@ impl RedactedReports {
     ///
     /// # Errors
     /// The same errors as the unredacted report.
-    pub(crate) fn removals(&self) -> Result<Vec<RemovedImage>, AdminError> {
+    pub(crate) async fn removals(&self) -> Result<Vec<RemovedImage>, AdminError> {
         let is_listed = |repository: &Repository| !self.read_access.is_enforced() || self.is_public(repository);
-        self.reports.removals(is_listed)
+        self.reports.removals(is_listed).await
     }
 
     /// Returns [`Reports::explain`].

@@ -155,7 +155,7 @@ impl Registry {
                 manifest_answer(&answer.raw, notes, query.head)
             }
         };
-        self.parts.traffic.manifest(&repository, query, &answer, request).await;
+        self.parts.traffic.manifest(&repository, query, &answer, request);
         Ok(answer)
     }
 }

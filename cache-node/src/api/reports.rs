@@ -24,8 +24,9 @@ use proto::prepared_restore;
 use proto::report::{DiskSpace, FillProgress, NodeStatus, Role, SourceAnswer, SourceTrouble};
 use proto::shortage::Shortage;
 use proto::v1::{BadCopies, MissingCopies, ScrubProgress};
-use raft::{MetaHandle, RaftStatus};
-use tokio::sync::watch;
+use raft::{LocalView, MetaHandle, RaftStatus};
+use tokio::sync::{Semaphore, watch};
+use tokio::task::spawn_blocking;
 
 use crate::blob_store::BlobStore;
 use crate::blob_store::disk::{DiskState, Fullness};
@@ -45,6 +46,8 @@ use lost_volumes::LostVolumes;
 
 /// Maximum number of source registries and repositories with problems that are listed.
 const TROUBLES_MAX: usize = 100;
+/// Maximum number of concurrent scans of the state for reports.
+const SCANS_MAX: usize = 2;
 
 /// Builds the reports, each from the current state.
 pub(crate) struct Reports {
@@ -52,6 +55,7 @@ pub(crate) struct Reports {
     lost_volumes: LostVolumes,
     /// The space deficit in the last status.
     shortage: Mutex<Option<Shortage>>,
+    scans: Arc<Semaphore>,
 }
 
 /// The parts of the node that the reports describe.
@@ -90,6 +94,7 @@ impl Reports {
             parts,
             lost_volumes: LostVolumes::default(),
             shortage: Mutex::default(),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
         }
     }
 
@@ -249,6 +254,26 @@ impl Reports {
     /// every few seconds.
     pub(crate) fn shortage(&self) -> Option<Shortage> {
         self.shortage.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Reads many records of the state, off the threads that serve pulls. Anybody can request reports, so only a few
+    /// scans run at a time, and a scan keeps its place even if its client leaves.
+    async fn scan<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&LocalView) -> Result<T, meta::ReadError> + Send + 'static,
+    ) -> Result<T, AdminError> {
+        let (place, state) = (
+            Arc::clone(&self.scans).acquire_owned().await,
+            self.parts.metadata.local(),
+        );
+        let scanned = spawn_blocking(move || {
+            let _place = place;
+            read(&state)
+        });
+        let scanned = scanned
+            .await
+            .map_err(|error| AdminError::Unavailable(one_line(&error)))?;
+        scanned.map_err(unreadable)
     }
 
     fn replicas_per_blob(&self) -> Option<u32> {

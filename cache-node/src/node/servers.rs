@@ -94,7 +94,7 @@ pub(super) fn start_admin(
         })
         .json("/removals", move |_| {
             let reports = removals.reports();
-            async move { reports?.removals() }
+            async move { reports?.removals().await }
         })
         .json("/explain", move |parameters| {
             let reports = explain.reports();

@@ -102,6 +102,12 @@ impl Health {
             .is_none_or(|problem| matches!(problem.kind, ErrorKind::Slow | ErrorKind::Throttling))
     }
 
+    /// Whether reports may count on the objects: no request has lately found the object store unreachable or unreadable.
+    pub(crate) fn can_supply(&self) -> bool {
+        let is_unreachable = |problem: &BucketError| problem.kind == ErrorKind::Unreachable;
+        self.responds() && !self.is_wrong_prefix() && !self.lock().problems.values().any(is_unreachable)
+    }
+
     /// Whether the configured prefix differs from the prefix that has this cluster's objects.
     pub(crate) fn is_wrong_prefix(&self) -> bool {
         let known = self.lock();

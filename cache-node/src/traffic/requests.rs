@@ -4,7 +4,6 @@
 //! registry is charged to it ([`Downloads`](crate::sources::downloads::Downloads)), and a hit otherwise.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, BlobQuery, ManifestAnswer, ManifestQuery, Source, Warning};
@@ -12,8 +11,6 @@ use meta::view::Links;
 use oci::{Digest, ManifestReference, Repository, ResolvedRange};
 use proto::traffic::Traffic;
 use raft::MetaHandle;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 use super::TrafficMeter;
 use super::history::Place;
@@ -21,10 +18,6 @@ use crate::peers::{Owner, Peers};
 use crate::request::{RequestScope, Urgency};
 use crate::sources::Sources;
 use crate::sources::downloads::{Downloader, Portion};
-
-/// How long the first `HEAD` for a manifest that another node has just sent waits until that node has charged it.
-/// Otherwise the client's `GET` could be charged first, and the `HEAD` of a first pull would be a hit.
-const HEAD_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Counts the requests for manifests and blobs.
 pub(crate) struct RequestCounter {
@@ -38,7 +31,7 @@ pub(crate) struct RequestCounter {
 
 impl RequestCounter {
     /// Counts a manifest that was served.
-    pub(crate) async fn manifest(
+    pub(crate) fn manifest(
         &self,
         repository: &Repository,
         query: &ManifestQuery,
@@ -58,10 +51,8 @@ impl RequestCounter {
         if answer.notes.warning == Some(Warning::Stale) {
             let hit = served(portion, false);
             self.meter.add(place, Traffic { stale: 1, ..hit });
-        } else if let Some(asking) = self.hit_or_miss(place, &answer.digest, portion)
-            && query.head
-        {
-            timeout(HEAD_WAIT_MAX, asking).await.ok();
+        } else {
+            self.hit_or_miss(place, &answer.digest, portion);
         }
     }
 
@@ -81,7 +72,7 @@ impl RequestCounter {
         let portion = Portion { body_bytes, size_bytes };
         match query.head && answer.notes.source == Some(Source::Upstream) {
             true => self.meter.add(place, served(portion, true)),
-            false => drop(self.hit_or_miss(place, &answer.digest, portion)),
+            false => self.hit_or_miss(place, &answer.digest, portion),
         }
     }
 
@@ -102,22 +93,18 @@ impl RequestCounter {
         self.meter.add(self.meter.place(&repository.host, || false), failed);
     }
 
-    /// If another node must be asked, that happens in the background, and the result ends when it has answered. If that
-    /// node cannot tell, the request counts as a miss.
-    fn hit_or_miss(&self, place: Place, digest: &Digest, portion: Portion) -> Option<oneshot::Receiver<()>> {
+    /// No client waits for the query to another node. If that node cannot tell, the request counts as a miss.
+    fn hit_or_miss(&self, place: Place, digest: &Digest, portion: Portion) {
         let downloader = self.sources.downloads().charge(digest, portion);
         let Some(Downloader::Peer(peer)) = downloader else {
             self.meter.add(place, served(portion, downloader.is_some()));
-            return None;
+            return;
         };
         let (meter, peers, digest) = (Arc::clone(&self.meter), self.peers.clone(), digest.clone());
-        let (under_way, ended) = oneshot::channel();
         self.tasks.spawn_request(async move {
             let charged = peers.charge_download(peer, &digest, portion.body_bytes, portion.size_bytes);
             meter.add(place, served(portion, charged.await.unwrap_or(true)));
-            drop(under_way);
         });
-        Some(ended)
     }
 
     /// Whether the source of `repository` has responded to this node, or has sent `digest` to any node. That a digest

@@ -185,6 +185,7 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
             "/images",
             "/images?limit=1",
             "/removals",
+            "/traffic",
             "/explain?image=source.example/team/secret:1",
         ] {
             let response = get(&node.admin, path).await;

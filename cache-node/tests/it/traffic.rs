@@ -52,16 +52,16 @@ async fn each_download_is_one_miss_whichever_nodes_are_asked() {
     let n_requests = 1 + (first.manifests().len() + first.blobs().len()) as u64;
 
     cluster.nodes[0].pull(&first).await;
+    let first_pull = total(&cluster, n_requests).await;
+    // The `GET` for the manifest may be counted before the `HEAD`, which then is a hit.
+    let hits = first_pull.hits.min(1);
     let mut expected = Traffic {
-        misses: n_requests,
+        hits,
+        misses: n_requests - hits,
         served_bytes: image_bytes,
         ..Traffic::default()
     };
-    assert_eq!(
-        total(&cluster, n_requests).await,
-        expected,
-        "a first pull saves nothing"
-    );
+    assert_eq!(first_pull, expected, "a first pull saves nothing");
 
     eventually(SOON, "the image is replicated", || async {
         for node in &cluster.nodes {

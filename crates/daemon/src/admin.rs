@@ -19,6 +19,9 @@ use crate::readiness::Readiness;
 use crate::task::TaskSet;
 use crate::telemetry::Metrics;
 
+/// Maximum number of connections. A prober or scraper needs one; a leak must not exhaust the memory of the process.
+const CONNECTIONS_MAX: usize = 64;
+
 /// The error of a JSON document of the admin endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
@@ -88,7 +91,7 @@ impl Admin {
 
     /// Serves on `listener` until `tasks` stop; if the listener's task ends early, the process ends too.
     pub fn start(self, listener: TcpListener, tasks: &TaskSet) {
-        http_server::start("admin", self.router, listener, tasks);
+        http_server::start("admin", self.router, listener, CONNECTIONS_MAX, tasks);
     }
 }
 

@@ -17,8 +17,6 @@ use tokio::sync::Semaphore;
 
 use crate::task::TaskSet;
 
-/// Maximum number of connections. A scraper needs one, and a browser a few; a leak must not exhaust the memory.
-const CONNECTIONS_MAX: usize = 64;
 /// Timeout for receiving a request, after which the connection is closed. It also applies to idle connections.
 const REQUEST_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed `accept`. The usual cause, missing file descriptors, is temporary, and an immediate retry would
@@ -30,17 +28,17 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct ClientAddress(pub SocketAddr);
 
 /// Serves `router` on `listener` until `tasks` stop; if the listener's task ends early, the process ends too.
-pub fn start(name: &'static str, router: Router, listener: TcpListener, tasks: &TaskSet) {
+pub fn start(name: &'static str, router: Router, listener: TcpListener, connections_max: usize, tasks: &TaskSet) {
     let connections = tasks.clone();
     tasks.spawn_critical(name, async move {
         let stop = connections.stop_token();
-        stop.run_until_cancelled_owned(accept(listener, router, connections))
+        stop.run_until_cancelled_owned(accept(listener, router, connections_max, connections))
             .await;
     });
 }
 
-async fn accept(listener: TcpListener, router: Router, tasks: TaskSet) -> Infallible {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn accept(listener: TcpListener, router: Router, connections_max: usize, tasks: TaskSet) -> Infallible {
+    let slots = Arc::new(Semaphore::new(connections_max));
     loop {
         let slot = Arc::clone(&slots).acquire_owned().await;
         match listener.accept().await {

@@ -1,15 +1,17 @@
 //! A running cluster: its cache nodes, which are all asked at the same time, and its CachedImages.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep};
 
 use crate::cached_images::{Api, CachedImages};
 use crate::client::{self, ASK_TIMEOUT, RequestError};
@@ -19,6 +21,8 @@ use crate::status::ClusterStatus;
 const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests to a node. Its admin port has few connections, and probes need them too.
 const REQUESTS_MAX: usize = 16;
+/// A node that has hung may take twice as long as another node, and this much more.
+const HANGING_GRACE: Duration = Duration::from_millis(300);
 
 /// Why a cluster cannot be queried or changed. The text names the way out.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +102,8 @@ pub struct Cluster {
     api: Option<Arc<dyn Api>>,
     timeout: Duration,
     requests: Arc<Semaphore>,
+    /// The nodes whose last request timed out.
+    hanging: Arc<Mutex<BTreeSet<String>>>,
 }
 
 impl Cluster {
@@ -108,6 +114,7 @@ impl Cluster {
             api: None,
             timeout: ASK_TIMEOUT,
             requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            hanging: Arc::default(),
         }
     }
 
@@ -143,9 +150,27 @@ impl Cluster {
     }
 
     /// Lists the CachedImages, which describe pods and private images. `None` on one machine, whose nodes do report
-    /// private images, and if the caller may not list CachedImages.
+    /// private images, and if the list fails, as when the caller lacks the permission.
     pub async fn cached_images(&self) -> Option<CachedImages> {
         CachedImages::list(Arc::clone(self.api()?)).await.ok()
+    }
+
+    /// Does the same as [`ask`](Self::ask) for a document about images, which a node has only once it is a member.
+    ///
+    /// # Errors
+    /// If no node has answered the question, so that an empty result would mean nothing.
+    pub(crate) async fn ask_members<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<Answer<T>>, ReportError> {
+        let answers = self.ask(path).await?;
+        let has_answered = |answer: &Answer<T>| matches!(answer.result, Ok(_) | Err(RequestError::NotFound));
+        match answers.iter().find(|answer| answer.is_reachable()) {
+            Some(Answer {
+                node,
+                result: Err(reason),
+            }) if !answers.iter().any(has_answered) => Err(ReportError::new(format!(
+                "no cache node is ready ({node}: {reason}): check them with kuik status"
+            ))),
+            _ => Ok(answers),
+        }
     }
 
     /// Requests `path` from every node. Answers are in the order of ordinals.
@@ -154,10 +179,15 @@ impl Cluster {
     /// If no node is reachable; one is enough.
     pub async fn ask<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<Answer<T>>, ReportError> {
         let _request = self.requests.acquire().await;
-        let requests = self.nodes.list().await?.into_iter().map(|node| async move {
-            Answer {
-                result: node.ask(self.timeout, path).await,
-                node: node.name,
+        let (nodes, hanging) = (self.nodes.list().await?, self.lock_hanging().clone());
+        let responded = watch::Sender::new(false);
+        let requests = nodes.into_iter().map(|node| {
+            let (has_hung, responded) = (hanging.contains(&node.name), &responded);
+            async move {
+                Answer {
+                    result: self.ask_one(&node, path, has_hung, responded).await,
+                    node: node.name,
+                }
             }
         });
         let answers = join_all(requests).await;
@@ -167,6 +197,36 @@ impl Cluster {
         let reason = answers.into_iter().find_map(|answer| answer.result.err());
         let no_nodes = || RequestError::Unreachable("there are none".to_owned());
         Err(self.nodes.none_responds(reason.unwrap_or_else(no_nodes)))
+    }
+
+    /// Asks one node. A node that `has_hung` at the last request gets little more time than the first node that has
+    /// `responded`, so that it does not slow down every request.
+    async fn ask_one<T: DeserializeOwned>(
+        &self,
+        node: &Node,
+        path: &str,
+        has_hung: bool,
+        responded: &watch::Sender<bool>,
+    ) -> Result<T, RequestError> {
+        let (began_at, mut others) = (Instant::now(), responded.subscribe());
+        let giving_up = async {
+            others.wait_for(|has_responded| *has_responded).await.ok();
+            sleep(began_at.elapsed() + HANGING_GRACE).await;
+        };
+        let (result, hangs) = tokio::select! {
+            result = node.ask(self.timeout, path) => (result, began_at.elapsed() >= self.timeout),
+            () = giving_up, if has_hung => (Err(RequestError::Unreachable("no response".to_owned())), true),
+        };
+        responded.send_modify(|has_responded| *has_responded |= !matches!(result, Err(RequestError::Unreachable(_))));
+        match hangs {
+            true => self.lock_hanging().insert(node.name.clone()),
+            false => self.lock_hanging().remove(&node.name),
+        };
+        result
+    }
+
+    fn lock_hanging(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.hanging.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -181,4 +241,52 @@ impl Node {
 pub(crate) fn is_latest_epoch(epochs: &mut dyn Iterator<Item = Option<u64>>) -> impl Fn(Option<u64>) -> bool + use<> {
     let latest = epochs.flatten().max();
     move |epoch| epoch.is_none() || epoch == latest
+}
+
+#[cfg(test)]
+mod tests {
+    use daemon::admin::{Admin, AdminError};
+    use daemon::readiness::Readiness;
+    use daemon::shutdown::{Phase, Shutdown};
+    use daemon::telemetry::Metrics;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[async_trait]
+    impl Nodes for Vec<SocketAddr> {
+        async fn list(&self) -> Result<Vec<Node>, ReportError> {
+            let node = |address: &SocketAddr| Node {
+                name: address.to_string(),
+                admin: Ok(*address),
+            };
+            Ok(self.iter().map(node).collect())
+        }
+    }
+
+    #[tokio::test]
+    async fn hanging_node_is_waited_for_once_and_a_starting_node_is_no_answer() {
+        let open = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (shutdown, starting, hanging) = (Shutdown::new(), open().await, open().await);
+        let addresses = vec![starting.local_addr().unwrap(), hanging.local_addr().unwrap()];
+        Admin::new(Readiness::new(&shutdown), Metrics::install().unwrap())
+            .json("/removals", async |_| {
+                Err::<(), _>(AdminError::Unavailable("not a member".to_owned()))
+            })
+            .start(starting, shutdown.tasks(Phase::Flush));
+        let cluster = Cluster::on_machine(Arc::new(addresses));
+        let reason = async || {
+            cluster
+                .ask::<()>("/removals")
+                .await
+                .unwrap()
+                .remove(1)
+                .result
+                .unwrap_err()
+                .to_string()
+        };
+        assert_eq!([reason().await, reason().await], ["no response in 2s", "no response"]);
+        let error = cluster.ask_members::<()>("/removals").await.unwrap_err().to_string();
+        assert!(error.contains("not a member"), "{error}");
+    }
 }

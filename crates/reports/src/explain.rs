@@ -203,7 +203,7 @@ pub async fn explain_replicas(
     platform: &PlatformFilter,
 ) -> Result<Explanation, ReportError> {
     let image = with_tag(image);
-    let answers = cluster.ask(&with_image("/explain?image", &image)).await?;
+    let answers = cluster.ask_members(&with_image("/explain?image", &image)).await?;
     Ok(Explanation {
         environment: cluster.environment(),
         ..merge::merge(&image, platform, &answers)

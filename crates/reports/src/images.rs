@@ -30,8 +30,8 @@ const FIRST_PAGE: usize = 250;
 const PAGE_MAX: usize = 4000;
 /// Timeout for a page. The node may first have to notice that another node hangs.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of listed images, which take about half a kilobyte each.
-pub const IMAGES_MAX: usize = 500_000;
+/// Maximum number of listed images. A live view needs about 1.5 KB for each while it reads the list again.
+pub const IMAGES_MAX: usize = 250_000;
 
 /// Lists up to about `images_max` images. `objects` must have been read before: otherwise a public image that was
 /// cached just now would look private.
@@ -90,7 +90,10 @@ impl Listing {
             }
         }
         let is_latest = is_latest_epoch(&mut reports.iter().map(|(_, report)| report.epoch));
-        reports.sort_by_key(|(_, report)| Reverse((is_latest(report.epoch), report.applied_index)));
+        reports.sort_by_key(|(_, report)| {
+            // Only nodes of this release count replicas.
+            Reverse((is_latest(report.epoch), report.applied_index, report.copies_per_blob))
+        });
         for (node, report) in reports {
             listing.nodes.push(node);
             listing.replicas_wanted = listing.replicas_wanted.or(report.copies_per_blob);

@@ -24,6 +24,8 @@ pub use details::{ImageDetails, ObjectDetails};
 
 /// A node that takes longer counts as unreachable, so that it does not freeze the view.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the list of all CachedImages, which has many megabytes on a large cluster.
+const OBJECTS_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a caller waits for a new list.
 const WAIT_MAX: Duration = Duration::from_millis(300);
 /// A list is used for this many times as long as it took to read, but at least for `PAUSE_MIN`.
@@ -58,7 +60,9 @@ pub struct Snapshot {
     pub is_loading: bool,
     /// When the reading began, in milliseconds since 1970.
     pub listed_at_ms: u64,
-    objects: Option<CachedImages>,
+    /// Why the CachedImages could not be listed. The list then has the last known pods and private images, if any.
+    objects_error: Option<String>,
+    objects: Option<Arc<CachedImages>>,
 }
 
 impl Monitor {
@@ -85,20 +89,23 @@ impl Monitor {
     /// # Errors
     /// If no node responded at the last attempt.
     pub async fn images(&self) -> Result<Arc<Snapshot>, ReportError> {
+        let loading = || Snapshot {
+            is_loading: true,
+            listed_at_ms: now_ms(),
+            ..Snapshot::default()
+        };
+        self.latest().await.unwrap_or_else(|| Ok(Arc::new(loading())))
+    }
+
+    /// Returns the list, which may be incomplete, but has the CachedImages. `None` until these are read.
+    async fn latest(&self) -> Option<Result<Arc<Snapshot>, ReportError>> {
         let mut state = self.state.subscribe();
         if !state.borrow().is_fresh() {
             self.is_wanted.notify_one();
             let _elapsed = timeout(WAIT_MAX, state.wait_for(State::is_fresh)).await.map(drop);
         }
         let latest = state.borrow().latest.clone();
-        let loading = || Snapshot {
-            is_loading: true,
-            listed_at_ms: now_ms(),
-            ..Snapshot::default()
-        };
-        latest
-            .unwrap_or_else(|| Ok(Arc::new(loading())))
-            .map_err(ReportError::new)
+        latest.map(|latest| latest.map_err(ReportError::new))
     }
 
     /// Returns the list of images once it is complete, however long that takes.
@@ -160,28 +167,53 @@ impl Monitor {
     /// Reads the list. If there is no earlier list, it publishes the part that it has whenever that has doubled.
     async fn list(&self) -> Result<Snapshot, ReportError> {
         let listed_at_ms = now_ms();
-        let is_first = !matches!(self.state.borrow().latest, Some(Ok(_)));
-        let (objects, listing) = tokio::join!(self.cluster.cached_images(), Listing::begin(&self.cluster));
+        let previous = self.state.borrow().latest.clone().and_then(Result::ok);
+        let (is_first, objects_before) = (
+            previous.is_none(),
+            previous.and_then(|previous| previous.objects.clone()),
+        );
+        let (objects, listing) = tokio::join!(self.list_objects(), Listing::begin(&self.cluster));
+        let (objects_error, objects) = (objects.as_ref().err().cloned(), objects.unwrap_or(objects_before));
+        let snapshot = |listing: Listing, is_loading| Snapshot {
+            catalog: listing.into_catalog(objects.as_deref()),
+            is_loading,
+            listed_at_ms,
+            objects_error: objects_error.clone(),
+            objects: objects.clone(),
+        };
         let (mut listing, mut n_published) = (listing?, 0);
         while listing.has_more() {
-            listing.read_page(&self.cluster).await?;
-            if is_first && listing.has_more() && listing.len() >= 2 * n_published {
+            if is_first && listing.len() >= 2 * n_published {
                 n_published = listing.len();
-                let part = Snapshot {
-                    catalog: listing.clone().into_catalog(objects.as_ref()),
-                    is_loading: true,
-                    listed_at_ms,
-                    objects: None,
-                };
-                self.state.send_modify(|state| state.latest = Some(Ok(Arc::new(part))));
+                let part = Arc::new(snapshot(listing.clone(), true));
+                self.state.send_modify(|state| state.latest = Some(Ok(part)));
             }
+            listing.read_page(&self.cluster).await?;
         }
-        Ok(Snapshot {
-            catalog: listing.into_catalog(objects.as_ref()),
-            is_loading: false,
-            listed_at_ms,
-            objects,
-        })
+        Ok(snapshot(listing, false))
+    }
+
+    /// Lists the CachedImages; `None` on one machine.
+    async fn list_objects(&self) -> Result<Option<Arc<CachedImages>>, String> {
+        let Some(api) = self.cluster.api() else { return Ok(None) };
+        match timeout(OBJECTS_TIMEOUT, CachedImages::list(Arc::clone(api))).await {
+            Ok(listed) => Ok(Some(Arc::new(listed.map_err(|error| one_line(&error))?))),
+            Err(_elapsed) => Err(format!("the API server has not responded in {OBJECTS_TIMEOUT:?}")),
+        }
+    }
+}
+
+impl Snapshot {
+    /// Returns why the list may lack images that would break, if so.
+    pub fn caveat(&self) -> Option<String> {
+        match &self.objects_error {
+            Some(error) if self.objects.is_some() => Some(format!("pods and private images may be outdated: {error}")),
+            Some(error) => Some(format!("pods and private images are missing: {error}")),
+            None if self.catalog.is_truncated && !self.is_loading => {
+                Some(format!("only the first {} images are listed", self.catalog.rows.len()))
+            }
+            None => None,
+        }
     }
 }
 

@@ -22,7 +22,7 @@ pub struct RemovalRow {
 /// # Errors
 /// If no node responds.
 pub async fn list(cluster: &Cluster, search: &str) -> Result<Vec<RemovalRow>, ReportError> {
-    Ok(merge(cluster.ask("/removals").await?, search))
+    Ok(merge(cluster.ask_members("/removals").await?, search))
 }
 
 /// Returns the list of the node that knows the latest removal.

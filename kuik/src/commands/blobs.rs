@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use admin_commands::{CheckStore, MoveBlobs, TakeOverStore};
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use tokio::process::Command;
@@ -18,8 +18,17 @@ use crate::target::{node_command, query};
 #[derive(Debug, Subcommand)]
 pub(crate) enum BlobsCommand {
     Check(CheckStore<ClusterArguments>),
-    Move(MoveBlobs<ClusterArguments>),
+    Move(MoveBlobs<MoveArguments>),
     TakeOver(TakeOverStore<ClusterArguments>),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MoveArguments {
+    /// Wait, with a progress bar, until the blobs are moved; after Ctrl-C they continue to move
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    cluster: ClusterArguments,
 }
 
 pub(crate) async fn run(command: BlobsCommand) -> Result<Ended, Failure> {
@@ -38,13 +47,13 @@ pub(crate) async fn run(command: BlobsCommand) -> Result<Ended, Failure> {
     node_command::run_on_any_node(&cluster, &command_line).await
 }
 
-/// Starts a move, and shows its progress if a person is watching.
-async fn move_blobs(arguments: &MoveBlobs<ClusterArguments>) -> Result<Ended, Failure> {
-    let started = node_command::run_on_any_node(&arguments.target, &arguments.command_line()).await?;
-    if console::is_watched() {
-        eprintln!("Ctrl-C ends only this progress bar; kuik status --wait shows it again");
-        status::wait_until_settled(&arguments.target, Duration::MAX).await?;
-        eprintln!("the blobs are moved");
+async fn move_blobs(arguments: &MoveBlobs<MoveArguments>) -> Result<Ended, Failure> {
+    let MoveArguments { wait, cluster } = &arguments.target;
+    let started = node_command::run_on_any_node(cluster, &arguments.command_line()).await?;
+    if *wait {
+        // A node that is down has no part in the move.
+        status::wait_while(|backlog| backlog.left > 0, cluster, Duration::MAX).await?;
+        console::print("the blobs are moved\n").map_err(Failure::failed)?;
     }
     Ok(started)
 }

@@ -104,11 +104,18 @@ impl ForwardedNodes {
             .iter()
             .filter(lacks_forward)
             .map(|pod| async { (pod.clone(), installation.forward_to(pod, &self.arguments).await) });
-        let opened = join_all(opening).await;
+        // An open view must never wait for the API server, so it gets the machines in advance.
+        let machines = Arc::new(OnceCell::new());
+        let reading = async {
+            if self.arguments.is_quiet {
+                machines.get_or_init(|| installation.machines(&self.arguments)).await;
+            }
+        };
+        let (opened, ()) = tokio::join!(join_all(opening), reading);
         let mut state = self.lock();
         state.forwards.extend(opened);
         state.forwards.retain(|pod, _| installation.pods.contains(pod));
-        (state.installation, state.machines) = (installation, Arc::default());
+        (state.installation, state.machines) = (installation, machines);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -7,6 +7,8 @@ import { badge, callout, empty, heading, imageLink, OUTLOOKS, PAGE_ROWS, pager, 
 
 /** @typedef {import("../../types.js").ImageRow} ImageRow */
 
+const RECENT_MS = 30_000;
+
 /** @type {import("../../types.js").View} */
 export async function images(parameters, pendingStatus) {
   const [status, list] = await Promise.all([pendingStatus, get("images", { ...parameters, limit: PAGE_ROWS })]);
@@ -40,7 +42,7 @@ export async function images(parameters, pendingStatus) {
     filter("Private", "private"),
   ];
   const found = list.total === list.summary.images ? "" : `${number(list.total)} of `;
-  const lead = `${found}${count(list.summary.images, "image")}${list.loading ? " so far…" : ""}`;
+  const lead = `${found}${count(list.summary.images, "image")}${list.loading ? " so far…" : ""} ${listAge(list.listed_at_ms)}`;
   const content = [
     heading("Images", lead, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
     h(
@@ -54,9 +56,7 @@ export async function images(parameters, pendingStatus) {
           `${parameters.registry} ×`,
         ),
     ),
-    list.truncated && callout("warn", "The list is cut. Cache nodes of earlier releases list at most 10,000 images."),
-    list.without_private &&
-      callout("warn", "Private images and pods are missing: they need the permission to list CachedImages."),
+    list.caveat && callout("warn", sentence(list.caveat)),
     h(
       "div.card.flush",
       null,
@@ -65,6 +65,14 @@ export async function images(parameters, pendingStatus) {
     pager("images", parameters, list.total),
   ];
   return { title: "Images", content, isLoading: list.loading };
+}
+
+/**
+ * Returns `as of 40 s ago` for a list that is not recent, or else an empty text.
+ * @param {number} listedAtMs
+ */
+export function listAge(listedAtMs) {
+  return Date.now() - listedAtMs > RECENT_MS ? `as of ${ago(listedAtMs)}` : "";
 }
 
 /**

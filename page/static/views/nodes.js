@@ -60,6 +60,7 @@ export async function nodes(_parameters, pendingStatus) {
 export function tolerance({ quorum, failure_tolerance: spare, shared_machine: shared }) {
   if (!quorum) return "no quorum";
   if (shared) return `cannot lose machine ${shared.machine}`;
+  if (spare === null) return "with a quorum";
   return spare ? `can lose ${spare} more` : "cannot lose a node";
 }
 

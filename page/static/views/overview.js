@@ -18,6 +18,7 @@ import {
   SOURCE_STATES,
   table,
 } from "../parts.js";
+import { listAge } from "./images.js";
 import { downloads, tolerance } from "./nodes.js";
 import { risk } from "./sources.js";
 
@@ -59,7 +60,7 @@ export async function overview(parameters, pendingStatus) {
 }
 
 /** @param {Documents["images"]} list */
-function outlook({ summary, images, total, loading, without_private: withoutPrivate }) {
+function outlook({ summary, images, total, loading, caveat, listed_at_ms: listedAtMs }) {
   const atRisk = summary.fails + summary.bypassed;
   const all = count(summary.images, "image");
   let [verdict, tone] = [
@@ -68,6 +69,7 @@ function outlook({ summary, images, total, loading, without_private: withoutPriv
   ];
   if (loading) [verdict, tone] = [`Checking… ${all} so far`, "plain"];
   else if (atRisk > 0) [verdict, tone] = [`${number(atRisk)} of ${all} would break`, "bad"];
+  else if (caveat) [verdict, tone] = [`The ${all} in this list would be served`, "warn"];
   else if (summary.images === 0) [verdict, tone] = ["Nothing is cached yet", "plain"];
   const kinds = /** @type {const} */ (["served", "one_replica", "older", "bypassed", "fails"]).filter(
     (kind) => summary[kind] > 0,
@@ -92,8 +94,8 @@ function outlook({ summary, images, total, loading, without_private: withoutPriv
       h("h1", null, h("span.eyebrow", null, "If every registry went down now"), " ", verdict),
       summary.pods_at_risk > 0 &&
         h("p", null, `${count(summary.pods_at_risk, "pod")} could not start on a node that lacks the image.`),
-      withoutPrivate &&
-        h("p.muted", null, "Without private images and pods, which need the permission to list CachedImages."),
+      caveat && h("p", null, sentence(caveat)),
+      listAge(listedAtMs) && h("p.muted", null, sentence(listAge(listedAtMs))),
       summary.images > 0 && [
         bar(
           summary.images,
@@ -132,7 +134,7 @@ function figures({ total }, status) {
         ? `${percent(total.saved_bytes, total.served_bytes)} of ${size(total.served_bytes)} served`
         : "not downloaded again",
     ],
-    ["Pulls rescued", number(total.stale), "while their registry was down"],
+    ["Pulls rescued", number(total.stale), "tags served without their registry"],
     ["Cache nodes", `${up} of ${status.nodes.length}`, tolerance(status)],
   ];
   const figure = (/** @type {string[]} */ [name, value, note]) =>

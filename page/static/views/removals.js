@@ -6,8 +6,9 @@ import { ago, capitalize, sentence } from "../format.js";
 import { badge, empty, heading, imageLink, PAGE_ROWS, pager, table } from "../parts.js";
 
 /** @type {import("../../types.js").View} */
-export async function removals(parameters) {
-  const list = await get("removals", { ...parameters, limit: PAGE_ROWS });
+export async function removals(parameters, pendingStatus) {
+  const [status, list] = await Promise.all([pendingStatus, get("removals", { ...parameters, limit: PAGE_ROWS })]);
+  const except = status.environment === "kubernetes" ? ", except for private images" : "";
   const columns = [{ label: "Image" }, { label: "Why" }, { label: "When", isNumber: true }];
   const rows = list.removals.map(({ image, at_ms: atMs, reason, explanation }) => {
     const why = badge(capitalize(reason), reason === "evicted" ? "warn" : "plain");
@@ -18,7 +19,7 @@ export async function removals(parameters) {
   });
   const nothing = empty(parameters.query ? "No removed image matches." : "No image was removed.");
   const content = [
-    heading("Removed images", "The cache remembers why it removed each of the last 10,000 images"),
+    heading("Removed images", `The last 10,000 removals and their reasons${except}`),
     h("div.card.flush", null, rows.length > 0 ? table("Removed images", columns, rows) : nothing),
     pager("removals", parameters, list.total),
   ];

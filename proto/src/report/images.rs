@@ -74,7 +74,8 @@ pub struct Image {
     #[serde(default)]
     pub used_at_ms: Option<u64>,
     /// Number of responding nodes that have the blob with the fewest replicas, among the blobs that the object store
-    /// does not have. `None` if there is no such blob, and if the request had no `limit`.
+    /// does not have. `None` if there is no such blob, if a node that is up has failed to answer, and if the request
+    /// had no `limit`.
     #[serde(default)]
     pub replicas: Option<u32>,
     /// Whether all blobs can be read from the object store.
@@ -196,7 +197,7 @@ pub struct BlobHeld {
     pub size_bytes: u64,
     /// Whether the file is on this node's disk. The node checks that for each report.
     pub here: bool,
-    /// Whether the object store has the blob. Always false on a node that is not configured with the object store.
+    /// Whether the object store has the blob, and responds. Always false on a node that is not configured with the object store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_store: bool,
     /// Whether this node has found its object missing or corrupt.

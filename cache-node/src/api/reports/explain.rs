@@ -60,8 +60,11 @@ impl Reports {
     ///
     /// # Errors
     /// [`AdminError::Unavailable`] if the state cannot be read.
-    pub(crate) fn removals(&self, is_listed: impl Fn(&Repository) -> bool) -> Result<Vec<RemovedImage>, AdminError> {
-        let removals = view::removals(&self.parts.metadata.local()).map_err(unreadable)?;
+    pub(crate) async fn removals(
+        &self,
+        is_listed: impl Fn(&Repository) -> bool,
+    ) -> Result<Vec<RemovedImage>, AdminError> {
+        let removals = self.scan(view::removals).await?;
         let listed = removals.iter().filter(|removal| is_listed(&removal.image.repository));
         let report = |removal: &meta::Removal| RemovedImage {
             image: removal.image.canonical(),
@@ -170,7 +173,7 @@ impl Reports {
             digest: digest.to_string(),
             size_bytes,
             here,
-            in_store,
+            in_store: in_store && objects.is_some_and(|objects| objects.bucket().health.can_supply()),
             is_object_bad,
             source: origin.as_ref().map(|origin| origin.source.clone()),
             fetched_at_ms: origin.map(|origin| origin.fetched_at_ms),

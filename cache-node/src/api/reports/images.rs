@@ -5,13 +5,11 @@ mod listing;
 use std::collections::{BTreeSet, HashMap};
 
 use daemon::admin::{AdminError, Parameters};
-use daemon::runtime::one_line;
-use futures::future::join_all;
+use futures::future::try_join_all;
 use meta::{Read, view};
 use oci::{Digest, ImageReference};
 use proto::report::ImagesReport;
 use proto::v1::ImagePhase;
-use tokio::task::spawn_blocking;
 
 use super::explain::{canonical, parse, unknown};
 use super::{Reports, is_private, unreadable};
@@ -84,9 +82,11 @@ impl Reports {
             hides_private,
             objects: self.parts.objects.clone(),
         };
-        let listed = spawn_blocking(move || listing.read(&state)).await;
-        let listed = listed.map_err(|error| AdminError::Unavailable(one_line(&error)))?;
-        let (mut listed, has_more) = listed.map_err(unreadable)?;
+        // The first request of a client only compares the nodes, and must not wait for other scans.
+        let (mut listed, has_more) = match listing.limit {
+            0 => (Vec::new(), true),
+            _ => self.scan(move |state| listing.read(state)).await?,
+        };
         if page.limit.is_some() {
             self.count_replicas(&mut listed).await;
         }
@@ -126,7 +126,7 @@ impl Reports {
         Ok(damaged)
     }
 
-    /// Asks all nodes that are up which of the blobs they have. A node that does not respond counts as having none.
+    /// Asks all nodes that are up which of the blobs they have. If one of them fails, the numbers stay unknown.
     async fn count_replicas(&self, listed: &mut [Listed]) {
         let blobs = listed.iter().flat_map(|listed| &listed.blobs_on_nodes);
         let digests: Vec<Digest> = blobs.cloned().collect::<BTreeSet<_>>().into_iter().collect();
@@ -134,9 +134,11 @@ impl Reports {
         let mut counts: HashMap<&Digest, u32> = HashMap::new();
         for batch in digests.chunks(QUERIED_AT_ONCE) {
             let up = view.others().filter(|peer| view.is_up(peer.ordinal));
-            let others = join_all(up.map(|peer| peers.list_blobs(peer.ordinal, batch))).await;
+            let Ok(others) = try_join_all(up.map(|peer| peers.list_blobs(peer.ordinal, batch))).await else {
+                return;
+            };
             let own = self.parts.blobs.are_indexed(batch).await;
-            for answer in others.into_iter().flatten().chain([own]) {
+            for answer in others.into_iter().chain([own]) {
                 for (digest, is_held) in batch.iter().zip(answer) {
                     *counts.entry(digest).or_default() += u32::from(is_held);
                 }

@@ -1,9 +1,11 @@
 //! Everything about one image: its explanation, its outlook, and its CachedImage.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use oci::ImageReference;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use super::Monitor;
 use crate::cached_images::{CachedImage, NotRewritten, UsedBy};
@@ -12,6 +14,9 @@ use crate::explain::{Explanation, PlatformFilter, explain_known};
 use crate::images::{Facts, Outlook};
 use crate::text::{OBJECT_STORE, advice};
 use crate::{proxy_name, removals};
+
+/// After this, the CachedImage from the list is good enough.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One image, as it is now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -52,14 +57,29 @@ impl Monitor {
     /// If no node responds.
     pub async fn image(&self, image: ImageReference) -> Result<ImageDetails, ReportError> {
         let image = proxy_name::without_proxy(image, self.cluster.nodes().proxy());
-        let snapshot = self.images().await?;
-        let objects = snapshot.objects.as_ref();
+        // Only its CachedImage knows a private image.
+        let snapshot = loop {
+            if let Some(latest) = self.latest().await {
+                break latest?;
+            }
+        };
+        let objects = snapshot.objects.as_deref();
         let mut object = objects.and_then(|objects| objects.of(&image).pop());
         if let (Some(objects), Some(listed)) = (objects, &object) {
             // The list may be a minute old. The object may also have been deleted since.
-            object = objects.reload(listed).await.ok().or(object);
+            object = timeout(RELOAD_TIMEOUT, objects.reload(listed))
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .or(object);
         }
         let mut explanation = explain_known(&self.cluster, objects, &image, &PlatformFilter::Pulled).await?;
+        if let (None, Some(caveat)) = (
+            &explanation.digest,
+            snapshot.caveat().filter(|_| snapshot.objects_error.is_some()),
+        ) {
+            return Err(ReportError::new(format!("no cache node lists {image}, and {caveat}")));
+        }
         if let Some(object) = object.as_ref().filter(|_| explanation.manifests.is_empty()) {
             explanation.describe_by(object);
         }

@@ -3,7 +3,7 @@
 use proto::shared_machine::SharedMachine;
 use serde::Serialize;
 
-use super::{ClusterStatus, MemberStatus};
+use super::{ClusterStatus, MemberStatus, has_all_replicas};
 
 /// The verdict for one node, if no other node stops.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -20,9 +20,17 @@ impl MayStop {
         let n_voting = statuses()
             .filter(|status| status.node_id.is_some_and(|id| cluster.voters.contains(&id)))
             .count();
+        let n_silent = cluster.nodes.len() - statuses().count();
+        let have_everything = statuses().all(|status| {
+            has_all_replicas(status)
+                && status
+                    .copies_per_blob
+                    .is_some_and(|replicas| replicas as usize > n_silent)
+        });
         let (safe, reason) = match cluster.failure_tolerance {
             _ if !cluster.quorum => (false, "the cluster has no quorum, and needs every node"),
-            _ if node.status.is_none() => (true, "the cluster already works without it"),
+            _ if node.status.is_none() && have_everything => (true, "the other nodes have a quorum and all blobs"),
+            _ if node.status.is_none() => (false, "it does not respond, and may have the only replica of a blob"),
             _ if cluster.nodes.len() == 1 => (false, "it is the only cache node"),
             Some(1..) => (true, "the other nodes have a quorum and all images in use"),
             None => (

@@ -527,6 +527,9 @@ fn node_may_stop_only_if_the_other_nodes_are_enough() {
     let one_down = verdicts([healthy(0..2), vec![unreachable(2)]].concat(), 0);
     assert_eq!(one_down[0], (false, "the other nodes would have no quorum".to_owned()));
     assert!(one_down[2].0, "{one_down:?}");
+    let mut single_replicas = [healthy(0..2), vec![unreachable(2)]].concat();
+    single_replicas[0].result.as_mut().unwrap().copies_per_blob = Some(1);
+    assert!(!verdicts(single_replicas, 0)[2].0);
     let two_down = verdicts(vec![answer(node_status(0)), unreachable(1), unreachable(2)], 0);
     assert!(two_down.iter().all(|(safe, _)| !safe), "{two_down:?}");
 

@@ -64,7 +64,8 @@ fn health(status: &ClusterStatus) -> Span<'static> {
     match status.failure_tolerance {
         _ if !status.quorum => format!("{nodes}, no quorum").red().bold(),
         Some(tolerance @ 1..) => format!("{nodes}, can lose {tolerance}").green(),
-        _ => format!("{nodes}, cannot lose one").yellow(),
+        Some(0) => format!("{nodes}, cannot lose one").yellow(),
+        None => nodes.into(),
     }
 }
 

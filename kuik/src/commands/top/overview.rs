@@ -51,6 +51,7 @@ fn risks(images: &Snapshot) -> Vec<Line<'static>> {
     let verdict = match tally.at_risk() {
         _ if images.is_loading => format!("checking, {all} so far").into(),
         _ if tally.images == 0 => "nothing is cached yet".into(),
+        0 if images.caveat().is_some() => format!("the {all} in this list would be served").yellow(),
         0 => format!("all would be served, {all}").green(),
         n_at_risk if tally.pods_at_risk == 0 => format!("{n_at_risk} of {all} would break").red(),
         n_at_risk => format!(
@@ -60,6 +61,7 @@ fn risks(images: &Snapshot) -> Vec<Line<'static>> {
         .red(),
     };
     let mut lines = vec![Line::from(vec!["If every registry failed now: ".into(), verdict]).bold()];
+    lines.extend(images.caveat().map(|caveat| caveat.yellow().into()));
     let query = Query {
         only: vec![Filter::Attention],
         sort: Sort::Outlook,
@@ -90,7 +92,7 @@ fn savings_line(traffic: &ClusterTraffic) -> Line<'static> {
         format!("{percent} % hits").cyan().bold(),
         format!(" of {}, ", count(total.hits + total.misses, "request")).into(),
         format!("{} saved", size(total.saved_bytes)).cyan().bold(),
-        format!(", {} served during outages", count(total.stale, "tag")).into(),
+        format!(", {} served without their registry", count(total.stale, "tag")).into(),
     ])
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct UpArguments {
     #[arg(long, value_name = "ADDRESS", default_value = LISTEN_DEFAULT, value_parser = address)]
     pub(crate) listen: SocketAddr,
     /// Loopback address of the web page, or off [default: 127.0.0.1:7450, or a free port if that is taken]
-    #[arg(long, value_name = "ADDRESS", value_parser = page_address)]
+    #[arg(long, env = "KUIK_PAGE", value_name = "ADDRESS", value_parser = page_address)]
     pub(crate) page: Option<PageAddress>,
     /// Range from which all other loopback ports are chosen; a cluster keeps the ports of its last run
     #[arg(long, env = "KUIK_PORTS", value_name = "FIRST-LAST")]

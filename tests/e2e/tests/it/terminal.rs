@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use e2e::{Cluster, program, wait};
+use e2e::{Cluster, Process, http, program, wait};
 use tempfile::TempDir;
 
 use crate::object_store::world::Store;
@@ -12,12 +12,12 @@ use crate::page::scene::{self, BROKEN, NGINX, REDIS, sized};
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A terminal of 120 by 40 characters with a shell.
-struct Terminal {
+pub(crate) struct Terminal {
     directory: TempDir,
 }
 
 impl Terminal {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let terminal = Self {
             directory: tempfile::tempdir().unwrap(),
         };
@@ -26,7 +26,7 @@ impl Terminal {
     }
 
     /// Types a command of `kuik` for `cluster`. The shell prints its exit code after it.
-    fn kuik(&self, cluster: &Cluster, arguments: &str) {
+    pub(crate) fn kuik(&self, cluster: &Cluster, arguments: &str) {
         let (kuik, data) = (program("kuik").unwrap(), cluster.data());
         self.press(&[
             &format!("clear; {kuik:?} {arguments} --data {data:?}; echo exit-$?"),
@@ -40,7 +40,7 @@ impl Terminal {
 
     /// Waits until the screen has all these texts, and returns it.
     #[track_caller]
-    fn expect(&self, parts: &[&str]) -> String {
+    pub(crate) fn expect(&self, parts: &[&str]) -> String {
         let screen = || self.tmux(&["capture-pane", "-p"]);
         let has_all = || Ok(Some(screen()).filter(|screen| parts.iter().all(|part| screen.contains(part))));
         let found = wait::until(DEADLINE, "a text", has_all);
@@ -98,7 +98,7 @@ fn move_to_the_object_store_shows_its_progress() {
     let settings = store.settings("cache") + "home = \"nodes\"\n";
     let world = scene::start(|builder| builder.nodes(1).settings(&settings));
     store.relay.set_rate(Some(1000));
-    terminal.kuik(&world.cluster, "blobs move --to store");
+    terminal.kuik(&world.cluster, "blobs move --to store --wait");
     terminal.expect(&["uploading blobs [", "left"]);
     store.relay.set_rate(None);
     terminal.expect(&["the blobs are moved", "exit-0"]);
@@ -150,7 +150,20 @@ fn scripts_get_exit_codes_filters_and_one_frame() {
     let frame = text(&["top", "sources"]);
     assert!(frame.contains("of 100 left") && !frame.contains('\x1b'), "{frame}");
 
+    let mut page = Command::new(program("kuik").unwrap());
+    let (address, log) = (
+        format!("127.0.0.1:{}", testkit::free_port()),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    page.args(["page", "--listen", &address, "--data"])
+        .arg(world.cluster.data());
+    let mut page = Process::start(&mut page, log.path()).unwrap();
+    let status = || Ok(Some(http::get(&format!("http://{address}/api/v1/status"))?.status));
+    assert_eq!(wait::until(DEADLINE, "the page", status).unwrap(), 200);
+
     world.cluster.stop().unwrap();
+    assert_eq!(status().unwrap(), Some(503));
+    assert!(page.stop().unwrap().success());
     assert_eq!(exit_code(&world.cluster, &["explain", "--exit-code", NGINX]), 5);
     assert_eq!(exit_code(&world.cluster, &["status", "--wait", "--timeout", "1s"]), 1);
 }

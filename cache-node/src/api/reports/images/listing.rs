@@ -177,7 +177,7 @@ impl Listing {
     /// Whether the object store has a blob, and can supply it now.
     fn is_in_store(&self, state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
         let health = self.objects.as_ref().map(|objects| &objects.bucket().health);
-        let Some(health) = health.filter(|health| health.responds() && !health.is_wrong_prefix()) else {
+        let Some(health) = health.filter(|health| health.can_supply()) else {
             return Ok(false);
         };
         let generation = view::blob(state, digest)?.and_then(|blob| blob.object);

@@ -13,6 +13,7 @@ use testkit::Image;
 use super::browser::{Browser, Input};
 use super::scene::sized;
 use crate::faults::world::{HOST, World};
+use crate::terminal::Terminal;
 
 const N_REPOSITORIES: u64 = 20;
 const N_IMAGES: u64 = 100_000;
@@ -24,7 +25,7 @@ const NOTE_FIRST_VIEW: &str = "new MutationObserver(() => {
 
 /// Prints the time of the first view.
 #[test]
-#[ignore = "long: 200 s, needs a browser"]
+#[ignore = "long: 200 s, needs a browser and tmux"]
 fn first_view_does_not_wait_for_the_list_and_the_list_is_paged() {
     let mut world = World::start(|builder, _| builder.nodes(1).restart(true));
     let images: Vec<Image> = (0..N_REPOSITORIES)
@@ -37,10 +38,10 @@ fn first_view_does_not_wait_for_the_list_and_the_list_is_paged() {
     let backup = world.cluster.data().join("backup");
     world.cluster.kuik_text(&["backup", backup.to_str().unwrap()]).unwrap();
     add_tags(&backup, &images);
-    world
-        .cluster
-        .kuik_text(&["restore", "--force", backup.to_str().unwrap()])
-        .unwrap();
+    let terminal = Terminal::start();
+    terminal.kuik(&world.cluster, &format!("restore --force {backup:?}"));
+    terminal.expect(&["sending the backup [="]);
+    terminal.expect(&["exit-0"]);
     world.cluster.wait_restarted(0).unwrap();
 
     let browser = Browser::start(Input::Mouse);
@@ -76,6 +77,8 @@ fn first_view_does_not_wait_for_the_list_and_the_list_is_paged() {
     );
     browser.search("app-19:4999");
     browser.expect(&["1 of 100,000 images"]);
+    terminal.kuik(&world.cluster, &format!("backup {backup:?}"));
+    terminal.expect(&["saving the state of node-0", "MiB"]);
     let listed = world.cluster.kuik(&["images", "app-19:"]).unwrap();
     assert_eq!(
         (listed["images"].as_array().unwrap().len(), &listed["truncated"]),

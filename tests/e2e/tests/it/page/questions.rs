@@ -5,6 +5,7 @@ use fantoccini::key::Key;
 use super::browser::{Browser, Input};
 use super::scene::{self, BROKEN, NGINX, REDIS, sized, wait_listed};
 use crate::faults::world::World;
+use crate::object_store::world::Store;
 
 #[test]
 #[ignore = "needs a browser"]
@@ -41,7 +42,7 @@ fn answer_questions(input: Input) {
 
     // May this cache node go?
     browser.choose("Nodes");
-    browser.expect(&["node-2", "free of"]);
+    browser.expect(&["node-2", "free of", "Yes The other nodes have a quorum"]);
 
     find_an_image(&browser, input);
     change_images(&world, &browser);
@@ -124,6 +125,8 @@ fn open_page_follows_the_loss_of_nodes() {
     let holders = explained["manifests"][0]["blobs"][1]["held_by"].as_array().unwrap();
     let ordinal = |name: &serde_json::Value| name.as_str().unwrap()["node-".len()..].parse::<usize>().unwrap();
     let holders: Vec<usize> = holders.iter().map(ordinal).collect();
+    cluster.pause(holders[0]).unwrap();
+    browser.expect(&["1 cache node down", "Unreachable no response"]);
     cluster.kill(holders[0]).unwrap();
     browser.expect(&[
         "1 cache node down",
@@ -133,8 +136,11 @@ fn open_page_follows_the_loss_of_nodes() {
     let focused = browser.run("return document.activeElement.textContent", &[]);
     assert_eq!(focused, "node-1", "the focus stays while the page changes");
 
-    browser.press("2");
-    browser.expect(&[NGINX]);
+    // Enter waits for the results of the search.
+    browser.press(&format!("/nginx{}", Key::Enter));
+    browser.expect(&["1 of 3 images"]);
+    let focused = || Ok((browser.run("return document.activeElement.textContent", &[]) == NGINX).then_some(()));
+    e2e::wait::until(std::time::Duration::from_secs(30), "the focus", focused).unwrap();
     cluster.kill(holders[1]).unwrap();
     browser.expect(&["No quorum", "2 cache nodes down"]);
     let survivor = (0..3).find(|node| !holders[..2].contains(node)).unwrap();
@@ -147,4 +153,32 @@ fn open_page_follows_the_loss_of_nodes() {
     cluster.kill(survivor).unwrap();
     browser.expect(&["No data", "start it with kuik up"]);
     assert!(!browser.text().contains(NGINX));
+}
+
+#[test]
+#[ignore = "long: 60 s, needs a browser and an object store"]
+fn object_store_is_shown_and_stops_counting_while_it_is_down() {
+    let store = Store::start();
+    let world = scene::start(|builder| builder.nodes(1).settings(&store.settings("cache")));
+    let (browser, page) = (Browser::start(Input::Mouse), world.cluster.page_url());
+    browser.open(&format!("{page}/#/images"));
+    browser.expect(&[&format!("{NGINX} Served object store")]);
+    browser.choose("Nodes");
+    browser.expect(&[
+        "Object store OK",
+        &store.server.location("cache"),
+        "the disks are a cache",
+    ]);
+    assert_eq!(browser.accessibility_findings(), serde_json::json!([]));
+
+    store.relay.set_fault(e2e::Fault::Reset);
+    browser.expect(&["Object store unreachable"]);
+    browser.choose("Images");
+    browser.expect(&[&format!("{NGINX} Served 1")]);
+    browser.choose(NGINX);
+    browser.expect(&["2 of 2 stored"]);
+    assert_eq!(
+        world.cluster.kuik(&["explain", NGINX]).unwrap()["manifests"][0]["blobs"][1]["held_by"],
+        serde_json::json!(["node-0"])
+    );
 }
