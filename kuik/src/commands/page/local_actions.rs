@@ -10,7 +10,8 @@ use oci::ImageReference;
 use page::{Actions, Verb};
 use reports::ReportError;
 use reports::explain::{self, PlatformFilter};
-use tokio::time::timeout;
+use reports::text::now_ms;
+use tokio::time::{sleep, timeout};
 
 use crate::args::ClusterArguments;
 use crate::commands::warm;
@@ -22,6 +23,11 @@ use crate::target::query::RunningCluster;
 
 /// How long a warm action waits for the blobs before it leaves them to the background.
 const WARM_WAIT: Duration = Duration::from_secs(3);
+/// A node reuses the answer of a source registry for this long.
+const ANSWER_REUSED_MS: u64 = 1000;
+/// How long a check waits for the nodes to record the answer.
+const RECORDED_WITHIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct LocalActions(pub(super) RunningCluster);
 
@@ -67,23 +73,32 @@ impl LocalActions {
 
     async fn check(&self, data: &DataDir, image: &ImageReference) -> Result<String, ReportError> {
         let explain = || explain::explain(&self.0, None, image.clone(), &PlatformFilter::Pulled);
-        let before = explain().await?;
+        let (before, began_at_ms) = (explain().await?, now_ms());
         let cluster = Cluster::load_existing(data).map_err(ReportError::new)?;
         let refreshed = Control::new(&cluster, data)
             .map_err(ReportError::new)?
             .refresh(image)
             .await;
         refreshed.map_err(|status| ReportError::new(status.message()))?;
-        let after = explain().await?;
-        // A node reports a new time as soon as the source registry has answered it.
-        if after.checked_at_ms <= before.checked_at_ms {
+        // The nodes report the time of the registry's answer, for a moved tag only once they have recorded it.
+        let confirmed = async {
+            loop {
+                let after = explain().await?;
+                if after.checked_at_ms >= Some(began_at_ms.saturating_sub(ANSWER_REUSED_MS)) {
+                    return Ok::<_, ReportError>(after);
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let Ok(after) = timeout(RECORDED_WITHIN, confirmed).await else {
             let cause = explain::source_failure(&self.0, &image.repository).await?;
             let cause = cause.map_or_else(|| "its registry did not confirm it".to_owned(), |failure| failure.cause);
             return Err(ReportError::new(format!(
                 "{} could not be checked: {cause}",
-                after.image
+                before.image
             )));
-        }
+        };
+        let after = after?;
         Ok(match after.source_digest.is_some() || after.digest != before.digest {
             true => "has moved to a new image, which the cache fetches".to_owned(),
             false => "is up to date".to_owned(),

@@ -88,7 +88,7 @@ fn change_images(world: &World, browser: &Browser) {
     world.source.push(&newer);
     std::thread::sleep(crate::faults::world::CHECK_EXPIRED);
     browser.choose("Check now");
-    browser.expect(&["has moved"]);
+    browser.expect(&["has moved to a new image"]);
     browser.expect(&[&format!("Digest {}", newer.root())]);
 
     browser.choose("Remove");
