@@ -1,10 +1,12 @@
 //! Access to a cluster with `kubectl` and `helm`.
 
 use std::os::unix::fs::symlink;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::access::{Access, beside_this_test};
 use crate::infrastructure::Infrastructure;
@@ -70,6 +72,12 @@ impl Cluster {
     /// # Errors
     /// If it fails, with its message.
     pub fn kubectl_kuik(&self, arguments: &[&str]) -> Result<String> {
+        let (command, _plugins) = self.plugin(arguments)?;
+        shell::output(command, None, COMMAND_DEADLINE)
+    }
+
+    /// Returns a `kubectl kuik` command, and the directory with the plugin, which must stay until the command runs.
+    pub(crate) fn plugin(&self, arguments: &[&str]) -> Result<(Command, TempDir)> {
         let plugins = tempfile::tempdir().context("create a directory for the plugin")?;
         symlink(beside_this_test()?.join("kuik"), plugins.path().join("kubectl-kuik")).context("link the plugin")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -77,7 +85,7 @@ impl Cluster {
         let mut command = self.access.with_kubeconfig();
         command.args(["kubectl", "kuik"]).args(arguments);
         command.env("PATH", std::env::join_paths(path)?);
-        shell::output(command, None, COMMAND_DEADLINE)
+        Ok((command, plugins))
     }
 
     /// Returns the version of Kubernetes, such as `v1.34.3`.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::wait;
+use crate::{shell, wait};
 
 /// Timeout for a command to exit after its input is closed.
 const END_DEADLINE: Duration = Duration::from_secs(120);
@@ -74,14 +74,33 @@ impl Recording {
         self.so_far()
     }
 
+    /// Sends the signal of Ctrl-C, waits until the command exits, and returns its output.
+    ///
+    /// # Errors
+    /// As [`Recording::finish`].
+    pub(crate) fn interrupt(self) -> Result<String> {
+        self.end_by(|child| {
+            let mut kill = Command::new("sh");
+            kill.args(["-c", &format!("kill -INT {}", child.id())]);
+            shell::output(kill, None, END_DEADLINE).map(drop)
+        })
+    }
+
     /// Closes the command's input, waits until it exits, and returns its output.
     ///
     /// # Errors
     /// If it had exited before, does not exit, or fails.
-    pub fn finish(mut self) -> Result<String> {
+    pub fn finish(self) -> Result<String> {
+        self.end_by(|child| {
+            drop(child.stdin.take());
+            Ok(())
+        })
+    }
+
+    fn end_by(mut self, request: impl FnOnce(&mut Child) -> Result<()>) -> Result<String> {
         let ended = self.child.try_wait().context("check the child")?;
         ensure!(ended.is_none(), "{} ended too early: {ended:?}", self.shown);
-        drop(self.child.stdin.take());
+        request(&mut self.child)?;
         let (status, _) = wait::until(END_DEADLINE, &self.shown, || {
             self.child.try_wait().context("check the child")
         })?;

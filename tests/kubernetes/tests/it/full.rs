@@ -15,6 +15,7 @@ mod issuer;
 mod leak;
 mod nodes;
 pub(crate) mod object_store;
+mod page;
 mod private;
 mod releases;
 mod rollouts;
