@@ -130,7 +130,7 @@ export interface ImageDetails extends Image {
 
 export interface Source {
   registry: string;
-  state: "rate_limited" | "failing" | "partly_failing" | "ok";
+  state: "rate_limited" | "failing" | "partly_failing" | "unknown" | "ok";
   failures: { repository: string | null; cause: string; failed_ms_ago: number | null }[];
   rate_limit: { limit: number | null; remaining: number | null; blocked_for_ms: number | null } | null;
   traffic: Traffic;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use admin_commands::ImageArgument;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{DefaultBodyLimit, Query, State};
 use axum::http::StatusCode;
@@ -14,6 +15,7 @@ use clap::ValueEnum;
 use daemon::runtime::one_line;
 use oci::ImageReference;
 use proto::traffic::Period;
+use reports::explain::digest;
 use reports::monitor::Monitor;
 use reports::{ReportError, images, proxy_name, removals, status, traffic};
 use serde::Deserialize;
@@ -102,9 +104,12 @@ async fn get_images(State(api): Shared, Query(parameters): Query<Parameters>) ->
 }
 
 async fn get_image(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
-    Ok(Json(json!(
-        api.monitor.image(api.parse_image(parameters.text("name"))?).await?
-    )))
+    let image = match api.parse_image(parameters.text("name"))? {
+        ImageArgument::Image(image) => image,
+        ImageArgument::Digest(digest) => api.image_with_digest(digest.as_str()).await?,
+        ImageArgument::ShortDigest(prefix) => api.image_with_digest(&prefix).await?,
+    };
+    Ok(Json(json!(api.monitor.image(image).await?)))
 }
 
 async fn get_sources(State(api): Shared, Query(parameters): Query<Parameters>) -> Reply {
@@ -128,7 +133,12 @@ struct Action {
 
 async fn act(State(api): Shared, action: Result<Json<Action>, JsonRejection>) -> Reply {
     let Json(action) = action.map_err(|rejection| ApiError::new(rejection.status(), rejection.body_text()))?;
-    let (verb, image) = (action.verb, api.parse_image(&action.image)?);
+    let (verb, ImageArgument::Image(image)) = (action.verb, api.parse_image(&action.image)?) else {
+        return Err(ApiError::new(
+            StatusCode::BAD_REQUEST,
+            "a digest alone is not enough: write NAME:TAG or NAME@DIGEST",
+        ));
+    };
     let result = timeout(ACTION_TIMEOUT, api.perform(verb, &image)).await;
     api.monitor.note_change();
     let timed_out = |_| {
@@ -164,11 +174,24 @@ impl Api {
         }
     }
 
-    fn parse_image(&self, text: &str) -> Result<ImageReference, ApiError> {
-        let image = ImageReference::bare(text).parse();
-        let image =
-            image.map_err(|error: oci::ReferenceError| ApiError::new(StatusCode::BAD_REQUEST, one_line(&error)))?;
-        Ok(proxy_name::without_proxy(image, self.monitor.cluster().nodes().proxy()))
+    /// Accepts the same forms as the command line.
+    fn parse_image(&self, text: &str) -> Result<ImageArgument, ApiError> {
+        let bad_request = |message: String| ApiError::new(StatusCode::BAD_REQUEST, message);
+        if text.split_whitespace().count() != 1 {
+            return Err(bad_request(format!("{text:?} is not one image, such as nginx:1.27")));
+        }
+        Ok(match text.parse().map_err(bad_request)? {
+            ImageArgument::Image(image) => {
+                ImageArgument::Image(proxy_name::without_proxy(image, self.monitor.cluster().nodes().proxy()))
+            }
+            digest => digest,
+        })
+    }
+
+    async fn image_with_digest(&self, prefix: &str) -> Result<ImageReference, ApiError> {
+        let snapshot = self.monitor.all_images().await?;
+        let chosen = digest::choose(snapshot.catalog.known(), prefix);
+        chosen.map_err(|error| ApiError::new(StatusCode::NOT_FOUND, one_line(&error)))
     }
 }
 

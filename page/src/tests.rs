@@ -13,7 +13,7 @@ use tower::ServiceExt;
 
 use super::*;
 
-const PIN: &str = r#"{"verb": "pin", "image": "localhost:7439/a.test/app:1"}"#;
+const PIN: &str = r#"{"verb": "pin", "image": "http://localhost:7439/v2/a.test/app/manifests/1"}"#;
 const ACTION: [(&str, &str); 3] = [
     ("host", "localhost:7450"),
     ("x-kuik", "1"),
@@ -155,6 +155,12 @@ async fn errors_name_the_parameter_and_its_values() {
             r#"{"verb": "burn", "image": "a"}"#,
             422,
             "expected one of `warm`",
+        ),
+        (
+            "actions",
+            r#"{"verb": "pin", "image": "sha256:0123456789ab"}"#,
+            400,
+            "a digest alone",
         ),
         ("status", "", 503, "no cache node responds"),
         ("images", "", 503, "no cache node responds"),

@@ -32,7 +32,8 @@ export function listenForActions(refresh) {
   };
   document.addEventListener("click", (event) => {
     const button = event.target instanceof Element && event.target.closest("button");
-    if (!button) return;
+    // The second click of a double click would undo a pin.
+    if (!button || event.detail > 1) return;
     const { verb, image, dialog, close } = button.dataset;
     if (close !== undefined) button.closest("dialog")?.close();
     else if (dialog === "warm") warm.showModal();
@@ -49,6 +50,10 @@ export function listenForActions(refresh) {
     }
   });
   remove.addEventListener("submit", () => perform("remove", removeImage.textContent ?? ""));
+  addEventListener("hashchange", () => {
+    warm.close();
+    remove.close();
+  });
   notice.addEventListener("click", () => getSelection()?.isCollapsed && announce("", ""));
   document.addEventListener("keydown", (event) => event.key === "Escape" && announce("", ""));
 }

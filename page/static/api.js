@@ -5,6 +5,9 @@
 /** A little longer than the server waits for an action. */
 const TIMEOUT_MS = 55_000;
 
+/** A request that would fail again. */
+export class WrongRequest extends Error {}
+
 let reading = new AbortController();
 
 /** Cancels the requests for documents that are under way. A browser has only a few connections. */
@@ -61,6 +64,7 @@ async function request(path, options) {
     throw new Error("the server of this page does not respond");
   });
   const body = await response.json().catch(() => null);
+  if ([400, 404].includes(response.status) && body?.error) throw new WrongRequest(body.error);
   if (!response.ok || body === null) throw new Error(body?.error ?? `the server answered with ${response.status}`);
   return body;
 }

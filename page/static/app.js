@@ -1,7 +1,7 @@
 // Shows the view that the address names, and keeps it up to date while the tab is visible.
 
 import { listenForActions } from "./actions.js";
-import { cancelReading, get, link, messageOf } from "./api.js";
+import { cancelReading, get, link, messageOf, WrongRequest } from "./api.js";
 import { byId, h, update } from "./dom.js";
 import { sentence } from "./format.js";
 import { listenForKeys } from "./keys.js";
@@ -62,8 +62,11 @@ async function refresh() {
  * @param {unknown} error
  */
 function showFailure(name, hash, error) {
-  const reason = callout("bad", sentence(messageOf(error)), " The page keeps trying.");
-  show(name, hash, "No data", h("div", null, h("h1", null, "No data"), reason));
+  const [title, next] =
+    error instanceof WrongRequest
+      ? ["Not found", h("a", { href: link("images") }, "Show all images")]
+      : ["No data", "The page keeps trying."];
+  show(name, hash, title, h("div", null, h("h1", null, title), callout("bad", sentence(messageOf(error)), " ", next)));
 }
 
 /**

@@ -87,7 +87,7 @@ function chart(traffic, label, scale, marks, describe) {
       "div.plot",
       null,
       h("svg", null, grid, marks),
-      isEmpty ? h("p.muted", null, "No pulls in this period") : h("div.tooltips", null, tooltips),
+      isEmpty ? h("p.muted", null, "No pulls counted in this period") : h("div.tooltips", null, tooltips),
     ),
     h("div.times", null, times, h("span", null, "now")),
   );

@@ -21,6 +21,7 @@ export const SOURCE_STATES = {
   rate_limited: ["Rate limited", "bad"],
   failing: ["Failing", "bad"],
   partly_failing: ["Partly failing", "warn"],
+  unknown: ["Unknown", "plain"],
   ok: ["OK", "good"],
 };
 /** @type {Record<string, string>} */

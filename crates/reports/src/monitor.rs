@@ -134,9 +134,9 @@ impl Monitor {
     /// # Errors
     /// If no node responds.
     pub async fn sources(&self, period: Period) -> Result<(Vec<Source>, bool), ReportError> {
-        let (statuses, traffic) = (self.cluster.ask("/status"), traffic::fetch(&self.cluster, period));
-        let (statuses, traffic, images) = tokio::try_join!(statuses, traffic, self.images())?;
-        let sources = sources::list(&status::source_failures(&statuses), &traffic, &images.catalog);
+        let (status, traffic) = (status::fetch(&self.cluster), traffic::fetch(&self.cluster, period));
+        let (status, traffic, images) = tokio::try_join!(status, traffic, self.images())?;
+        let sources = sources::list(&status, &traffic, &images.catalog);
         Ok((sources, images.is_loading))
     }
 

@@ -8,6 +8,7 @@ use proto::traffic::{RateLimit, Traffic};
 use serde::Serialize;
 
 use crate::images::{Catalog, Tally};
+use crate::status::ClusterStatus;
 use crate::traffic::ClusterTraffic;
 
 /// A source registry.
@@ -34,6 +35,8 @@ pub enum SourceState {
     Failing,
     /// Requests for some repositories failed.
     PartlyFailing,
+    /// No failure is known, but a node that may know one does not respond.
+    Unknown,
     /// No failure is known. The cache does not probe registries that it has no request for.
     Ok,
 }
@@ -45,13 +48,15 @@ impl SourceState {
             Self::RateLimited => "rate limited",
             Self::Failing => "failing",
             Self::PartlyFailing => "partly failing",
+            Self::Unknown => "unknown",
             Self::Ok => "ok",
         }
     }
 }
 
 /// Returns every registry that has images, traffic or failures: those with problems first, then the busiest.
-pub fn list(failures: &[SourceTrouble], traffic: &ClusterTraffic, catalog: &Catalog) -> Vec<Source> {
+pub fn list(status: &ClusterStatus, traffic: &ClusterTraffic, catalog: &Catalog) -> Vec<Source> {
+    let failures = &status.sources;
     let mut registries: BTreeSet<&String> = catalog.by_registry.keys().chain(traffic.by_registry.keys()).collect();
     registries.extend(failures.iter().map(|failure| &failure.registry));
     let source = |registry: &String| {
@@ -65,6 +70,7 @@ pub fn list(failures: &[SourceTrouble], traffic: &ClusterTraffic, catalog: &Cata
             limits.min_by_key(|limit| (Reverse(limit.blocked_for_ms), limit.remaining.unwrap_or(u64::MAX)));
         let state = match failures.is_empty() {
             _ if rate_limit.is_some_and(|limit| limit.blocked_for_ms.is_some()) => SourceState::RateLimited,
+            true if status.nodes.iter().any(|node| node.status.is_none()) => SourceState::Unknown,
             true => SourceState::Ok,
             false if failures.iter().all(|failure| failure.repository.is_some()) => SourceState::PartlyFailing,
             false => SourceState::Failing,
@@ -116,8 +122,27 @@ mod tests {
             ],
             ..ClusterTraffic::default()
         };
-        let failures = [failure("b.test", Some("b.test/app")), failure("c.test", None)];
-        let sources = list(&failures, &traffic, &Catalog::default());
+        let report = proto::report::NodeStatus {
+            sources: vec![failure("b.test", Some("b.test/app")), failure("c.test", None)],
+            ..testkit::node_status(0)
+        };
+        let answers = [Ok(report), Err(crate::client::RequestError::NotFound)].map(|result| crate::Answer {
+            node: String::new(),
+            result,
+        });
+        let sources = |n_nodes| {
+            list(
+                &crate::status::merge(answers[..n_nodes].to_vec()),
+                &traffic,
+                &Catalog::default(),
+            )
+        };
+        assert_eq!(
+            sources(2)[3].state,
+            SourceState::Unknown,
+            "the second node may know a failure"
+        );
+        let sources = sources(1);
         let states: Vec<_> = sources
             .iter()
             .map(|source| (source.registry.as_str(), source.state.label()))

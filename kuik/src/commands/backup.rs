@@ -76,8 +76,8 @@ async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64
         let written = fs::metadata(&unfinished).map_or(0, |file| file.len());
         console.awaiting(&format!("saving the state of {node}: {}", size(written)));
     };
-    let writing = node_command::run(cluster, node, &command_line, (Stdio::null(), output.into()));
-    let written = console.during(writing, update).await;
+    let writing = node_command::run_below(&console, cluster, node, &command_line, (Stdio::null(), output.into()));
+    let written = console.during(writing, update).await.map(drop);
     let verified = written.and_then(|()| verify(&unfinished).map_err(Failure::failed));
     let published = verified.and_then(|summary| {
         keep_unless_own_backup(file, &summary)?;
@@ -136,7 +136,7 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
             _ => console.awaiting(&format!("{node} restores the backup")),
         }
     };
-    let restoring = node_command::output_of(&cluster, &node, &command_line, input.into());
+    let restoring = node_command::run_below(&console, &cluster, &node, &command_line, (input.into(), Stdio::piped()));
     console::print(&console.during(restoring, update).await?).map_err(Failure::failed)?;
     if arguments.force {
         let console = Console::new();

@@ -62,6 +62,6 @@ async fn move_blobs(arguments: &MoveBlobs<MoveArguments>) -> Result<Ended, Failu
 async fn check_here(command_line: &[String]) -> Result<Ended, Failure> {
     let mut command = Command::new(Binaries::find().map_err(Failure::failed)?.cache_node);
     command.args(command_line).stdin(Stdio::null());
-    node_command::wait_for(command, "this machine").await?;
+    node_command::wait_for(command, "this machine", drop).await?;
     Ok(query::done())
 }

@@ -13,6 +13,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use daemon::runtime::Failure;
 use daemon::shutdown::{Cause, Ended, GRACE_DEFAULT, Phase, Shutdown};
 use proto::traffic::Period;
@@ -45,8 +46,9 @@ pub(crate) struct TopArguments {
     /// Print one frame and exit, as when the output is not a terminal
     #[arg(long)]
     once: bool,
-    /// Period of the hit rate and the bytes saved: 5m, 1h, 24h or 7d
+    /// Period of the hit rate and the bytes saved
     #[arg(long, default_value = "1h")]
+    #[arg(value_parser = PossibleValuesParser::new(Period::ALL.map(Period::name)).try_map(|name| name.parse::<Period>()))]
     period: Period,
     #[command(flatten)]
     cluster: ClusterArguments,

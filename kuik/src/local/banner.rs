@@ -40,13 +40,13 @@ pub(crate) fn text(
         url = ready.proxy.url,
         id = ready.cluster_id,
     );
-    if let Some(demo) = demo {
-        text += &demo_text(ready, demo);
-    }
     let paths = sources.iter().map(|host| (host, host.as_str().replace(':', "-")));
     // An IPv6 address cannot be part of a repository path.
     for (host, path) in paths.filter(|(_, path)| path.parse::<RepositoryName>().is_ok()) {
         let _infallible = writeln!(text, "  docker pull {proxy}/{path}/IMAGE    for images of {host}");
+    }
+    if let Some(demo) = demo {
+        text += &demo_text(ready, demo);
     }
     let page = ready.page.as_ref().map(|url| format!("  {url}    the web page\n"));
     let _infallible = write!(

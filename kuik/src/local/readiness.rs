@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::report::{NEW_DISK, NodeStatus};
 use reports::client::{RequestError, ask, readiness};
-use reports::text::RECOVER_ADVICE;
+use reports::text::{RECOVER_ADVICE, size};
 use tokio::time::Instant;
 
 use crate::local::cluster::{Cluster, ClusterError, node_name};
@@ -154,9 +154,13 @@ async fn wait_for_all(
             hinted = true;
             console.note(&format!("no {lacking} yet, still waiting: {missing}"));
         }
-        match missing.contains(NEW_DISK) {
-            true => console.counting_down("filling new disks", missing_bytes(cluster).await, &missing),
-            false => console.awaiting(&format!("waiting for {missing}")),
+        match if missing.contains(NEW_DISK) {
+            missing_bytes(cluster).await
+        } else {
+            0
+        } {
+            0 => console.awaiting(&format!("waiting for {missing}")),
+            left => console.counting_down("filling new disks", left, &format!("{} left", size(left))),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

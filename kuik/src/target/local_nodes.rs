@@ -32,7 +32,7 @@ impl Nodes for LocalNodes {
     fn none_responds(&self, reason: RequestError) -> ReportError {
         let dir = self.data.root().display();
         ReportError::new(format!(
-            "no node of the cluster in {dir} responds ({reason}): start it with kuik up --data {dir}"
+            "no node of the cluster in {dir} responds ({reason}): if it is stopped, start it with kuik up --data {dir}"
         ))
     }
 

@@ -8,11 +8,13 @@ use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use proto::report::NodeStatus;
 use reports::Answer;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 use crate::args::ClusterArguments;
 use crate::local::binaries::Binaries;
 use crate::local::data_dir::DataDir;
+use crate::output::console::Console;
 use crate::target::kubectl;
 use crate::target::query::{self, RunningCluster};
 
@@ -43,7 +45,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let mut command = command(arguments, node, command_line).await?;
     command.stdin(input).stdout(output);
-    wait_for(command, node).await.map(drop)
+    wait_for(command, node, drop).await.map(drop)
 }
 
 /// Runs a command line on a node that responds, and shows its output.
@@ -57,23 +59,33 @@ pub(crate) async fn run_on_any_node(arguments: &ClusterArguments, command_line: 
     Ok(query::done())
 }
 
-/// Runs a command line as `node`, and returns its output. If it fails, it has printed the reason; if the arguments are
-/// quiet, the error has the reason instead.
-///
-/// # Errors
-/// If it cannot be started or fails.
-pub(crate) async fn output_of(
+/// Does the same as [`run`] below the spinner of `console`, and returns the output if that is piped.
+pub(crate) async fn run_below(
+    console: &Console,
     arguments: &ClusterArguments,
     node: &str,
     command_line: &[String],
-    input: Stdio,
+    (input, output): (Stdio, Stdio),
 ) -> Result<String, Failure> {
     let mut command = command(arguments, node, command_line).await?;
-    command.stdin(input).stdout(Stdio::piped());
-    if arguments.is_quiet {
-        command.stderr(Stdio::piped());
-    }
-    wait_for(command, node).await
+    command.stdin(input).stdout(output).stderr(Stdio::piped());
+    wait_for(command, node, |line| console.note(&line)).await
+}
+
+/// Runs a command line on a node that responds, and returns its output. The error has the node's last message.
+pub(crate) async fn output_of(
+    running: &RunningCluster,
+    arguments: &ClusterArguments,
+    command_line: &[String],
+) -> Result<String, Failure> {
+    let (node, mut last) = (any_node(running).await?, None);
+    let mut command = command(arguments, &node, command_line).await?;
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let output = wait_for(command, &node, |line| last = kubectl::last_line(&line)).await;
+    output.map_err(|failure| last.map_or(failure, Failure::failed))
 }
 
 async fn command(arguments: &ClusterArguments, node: &str, command_line: &[String]) -> Result<Command, Failure> {
@@ -89,8 +101,7 @@ async fn command(arguments: &ClusterArguments, node: &str, command_line: &[Strin
     Ok(command)
 }
 
-/// Returns the name of a node that responds.
-pub(crate) async fn any_node(running: &RunningCluster) -> Result<String, Failure> {
+async fn any_node(running: &RunningCluster) -> Result<String, Failure> {
     match running.ask::<NodeStatus>("/status").await {
         Ok(answers) => {
             let reachable = answers.into_iter().find(Answer::is_reachable);
@@ -104,23 +115,37 @@ pub(crate) async fn any_node(running: &RunningCluster) -> Result<String, Failure
     }
 }
 
-/// Runs `command` to its end, and returns its output if that is piped. `node` says where it runs.
+/// Runs `command` to its end. If they are piped, it returns its output, and passes its messages to `note`. `node` says
+/// where it runs.
 ///
 /// # Errors
 /// As [`run`].
-pub(crate) async fn wait_for(mut command: Command, node: &str) -> Result<String, Failure> {
+pub(crate) async fn wait_for(
+    mut command: Command,
+    node: &str,
+    mut note: impl FnMut(String),
+) -> Result<String, Failure> {
     let name = command.as_std().get_program().display().to_string();
-    let running = async { command.kill_on_drop(true).spawn()?.wait_with_output().await };
+    let running = async {
+        let mut child = command.kill_on_drop(true).spawn()?;
+        let messages = child
+            .stderr
+            .take()
+            .map(|messages| BufReader::new(messages).split(b'\n'));
+        let noting = async {
+            let Some(mut messages) = messages else { return };
+            while let Ok(Some(line)) = messages.next_segment().await {
+                note(String::from_utf8_lossy(&line).into_owned());
+            }
+        };
+        tokio::join!(child.wait_with_output(), noting).0
+    };
     let output = tokio::time::timeout(TIMEOUT, running).await;
     let output = output.map_err(|_elapsed| Failure::failed(NodeCommandError::Timeout))?;
     let output = output.map_err(|source| Failure::failed(NodeCommandError::Start { binary: name, source }))?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        // The binary has given its reason.
+        false => Err(Failure::failed(NodeCommandError::Failed { node: node.to_owned() })),
     }
-    // Unless its messages are piped, the binary has printed its error.
-    let (node, message) = (
-        node.to_owned(),
-        kubectl::last_line(&String::from_utf8_lossy(&output.stderr)),
-    );
-    Err(message.map_or_else(|| Failure::failed(NodeCommandError::Failed { node }), Failure::failed))
 }

@@ -40,6 +40,8 @@ export async function images(parameters, pendingStatus) {
     hasPods && filter("In use", "in-use"),
     hasPods && filter("Unused", "unused"),
     filter("Private", "private"),
+    parameters.only === "attention" && filter("Needs attention", "attention"),
+    parameters.only === "removed" && filter("Removed", "removed"),
   ];
   const found = list.total === list.summary.images ? "" : `${number(list.total)} of `;
   const lead = `${found}${count(list.summary.images, "image")}${list.loading ? " so far…" : ""} ${listAge(list.listed_at_ms)}`;
@@ -108,7 +110,8 @@ function row(image) {
  */
 function nothing({ query, only, registry, offset }, isLoading) {
   if (isLoading) return empty("Reading the list of images…");
-  if (!query) return empty(only || registry || offset ? "No image matches." : "No image is cached yet.");
+  if (offset) return empty("The list ends before this page.");
+  if (!query) return empty(only || registry ? "No image matches." : "No image is cached yet.");
   const isName = /^\S+$/.test(query.trim());
   return empty(
     "No cached image matches. ",

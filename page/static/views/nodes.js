@@ -7,7 +7,7 @@ import { badge, bar, callout, card, diskBar, heading, table } from "../parts.js"
 /** @typedef {import("../../types.js").Status} Status */
 
 /** @type {Record<Status["nodes"][number]["state"], [string, import("../parts.js").Tone]>} */
-const STATES = {
+export const STATES = {
   ok: ["OK", "good"],
   degraded: ["Degraded", "warn"],
   failing: ["Not ready", "bad"],

@@ -19,7 +19,7 @@ import {
   table,
 } from "../parts.js";
 import { listAge } from "./images.js";
-import { downloads, tolerance } from "./nodes.js";
+import { downloads, STATES, tolerance } from "./nodes.js";
 import { risk } from "./sources.js";
 
 /** @typedef {import("../../types.js").Documents} Documents */
@@ -51,7 +51,8 @@ export async function overview(parameters, pendingStatus) {
       ),
       card("Hit rate", null, hitRateChart(traffic)),
     ),
-    traffic.not_counted.length > 0 && h("p.muted", null, `Without the traffic of ${traffic.not_counted.join(", ")}.`),
+    traffic.not_counted.length > 0 &&
+      h("p.muted", null, `The figures lack ${traffic.not_counted.join(", ")}: down, or of an earlier release.`),
     chartTable(traffic),
     h("div.pair", null, registries(sources), storage(status)),
     downloads(status),
@@ -93,7 +94,7 @@ function outlook({ summary, images, total, loading, caveat, listed_at_ms: listed
       null,
       h("h1", null, h("span.eyebrow", null, "If every registry went down now"), " ", verdict),
       summary.pods_at_risk > 0 &&
-        h("p", null, `${count(summary.pods_at_risk, "pod")} could not start on a node that lacks the image.`),
+        h("p", null, `${count(summary.pods_at_risk, "pod")} would fail to pull an image.`),
       caveat && h("p", null, sentence(caveat)),
       listAge(listedAtMs) && h("p.muted", null, sentence(listAge(listedAtMs))),
       summary.images > 0 && [
@@ -105,7 +106,7 @@ function outlook({ summary, images, total, loading, caveat, listed_at_ms: listed
       ],
       summary.images === 0 &&
         !loading && [
-          h("p.muted", null, "Every image that is pulled through the cache stays in it, and is served during outages."),
+          h("p.muted", null, "The cache keeps the images that are pulled through it, and serves them during outages."),
           h("p", null, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
         ],
     ),
@@ -171,11 +172,11 @@ function registries({ sources, loading }) {
 function storage({ nodes, object_store: store, backlog }) {
   const row = (/** @type {string} */ name, /** @type {import("../dom.js").Child} */ value) =>
     h("div", { "data-key": name }, h("dt", null, name), h("dd", null, value));
-  const rows = nodes.map((node) => row(node.name, node.status ? diskBar(node.status) : badge("Down", "bad")));
+  const rows = nodes.map((node) => row(node.name, node.status ? diskBar(node.status) : badge(...STATES[node.state])));
   if (store) {
     const objects = `${size(store.objects.bytes)} in ${count(store.objects.count, "blob")}`;
     rows.push(row("Object store", [objects, " ", store.problem && badge(store.problem.kind, "bad")]));
   }
-  if (backlog) rows.push(row("Now", `${backlog.work}: ${backlog.detail}`));
-  return card("Storage", h("a", { href: link("nodes") }, "All nodes"), h("dl.facts", null, rows));
+  const work = backlog && backlog.left > 0 && h("p.muted", null, sentence(`${backlog.work}: ${backlog.detail}`));
+  return card("Storage", h("a", { href: link("nodes") }, "All nodes"), h("dl.facts", null, rows), work);
 }

@@ -59,11 +59,12 @@ pub async fn find(
     prefix: &str,
 ) -> Result<ImageReference, FindError> {
     let images = images::list(cluster, objects, IMAGES_MAX).await?;
-    choose(&images.known().cloned().collect::<Vec<_>>(), prefix)
+    choose(images.known(), prefix)
 }
 
-fn choose(images: &[Image], prefix: &str) -> Result<ImageReference, FindError> {
-    let matches = images.iter().filter(|image| image.digest.starts_with(prefix));
+/// Returns the one image whose digest starts with `prefix`. Several tags may have that digest.
+pub fn choose<'image>(images: impl Iterator<Item = &'image Image>, prefix: &str) -> Result<ImageReference, FindError> {
+    let matches = images.filter(|image| image.digest.starts_with(prefix));
     let mut matches: Vec<&Image> = matches.collect();
     matches.sort_by(|one, other| one.digest.cmp(&other.digest));
     matches.dedup_by(|one, other| one.digest == other.digest);
@@ -111,7 +112,7 @@ mod tests {
             image("2", "sha256:aab"),
             image("3", "sha256:aac"),
         ];
-        let chosen = |prefix: &str| choose(&images, prefix).map(|image| image.to_string());
+        let chosen = |prefix: &str| choose(images.iter(), prefix).map(|image| image.to_string());
         assert_eq!(chosen("sha256:aab").unwrap(), "docker.io/library/nginx:1");
         assert!(matches!(chosen("sha256:aa"), Err(FindError::Several { digests, .. }) if digests.len() == 2));
         assert!(chosen("sha256:ab").unwrap_err().to_string().contains("name the image"));

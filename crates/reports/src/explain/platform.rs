@@ -61,7 +61,7 @@ impl fmt::Display for PlatformFilter {
         match self {
             Self::One(platform) => f.write_str(platform),
             Self::All => f.write_str("all"),
-            Self::Pulled => f.write_str("the platforms that were pulled"),
+            Self::Pulled => f.write_str("its pulled platforms"),
         }
     }
 }

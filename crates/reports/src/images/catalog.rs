@@ -124,8 +124,6 @@ impl Listing {
                         repository: image.repository.to_string(),
                         tag: image.tag.map(|tag| tag.to_string()).unwrap_or_default(),
                         desired: true,
-                        // Without controllers, only pins are desired.
-                        pinned: self.environment == Environment::Machine,
                         ..Image::default()
                     }
                 }
@@ -139,7 +137,9 @@ impl Listing {
         let object = objects.and_then(|objects| objects.get(&name));
         let is_lost = image.complete && (image.replicas == Some(0) || self.damaged.contains(&name));
         image.complete &= !is_lost;
-        image.pinned |= object.is_some_and(|object| object.is_retained());
+        // Without controllers only pins are desired, and nodes of earlier releases report no more than that.
+        let is_desired_by_pin = image.desired && self.environment == Environment::Machine;
+        image.pinned |= object.map_or(is_desired_by_pin, |object| object.is_retained());
         let facts = Facts {
             is_known: !image.digest.is_empty(),
             is_complete: image.complete,

@@ -3,8 +3,13 @@
 use std::cmp::{Ordering, Reverse};
 
 use clap::ValueEnum;
+use oci::{ImageReference, SourceHost};
 
 use super::{Catalog, ImageRow, Outlook};
+use crate::proxy_name::from_proxy_path;
+
+/// A shorter word, such as the tag `1`, is part of most digests by chance.
+const DIGEST_CHARS_MIN: usize = 8;
 
 /// Which images to list, and in which order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,15 +64,16 @@ pub enum Sort {
 impl Catalog {
     /// Returns how many images match, and up to `limit` of them from position `offset` on.
     pub fn select(&self, query: &Query, offset: usize, limit: usize) -> (usize, Vec<&ImageRow>) {
-        let search = query.search.to_lowercase();
-        let words: Vec<&str> = search.split_whitespace().map(without_proxy).collect();
+        let words: Vec<Word> = query.search.split_whitespace().map(Word::new).collect();
+        // A registry may have several names, as Docker Hub does.
+        let registry = query
+            .registry
+            .as_ref()
+            .map(|text| text.parse().map_or(text.clone(), |host: SourceHost| host.to_string()));
         let matches = |(_, row): &(usize, &ImageRow)| {
-            query
-                .registry
-                .as_ref()
-                .is_none_or(|registry| registry.eq_ignore_ascii_case(row.registry()))
+            registry.as_ref().is_none_or(|registry| registry == row.registry())
                 && query.only.iter().all(|filter| filter.matches(row))
-                && words.iter().all(|word| has_word(row, word))
+                && words.iter().all(|word| word.matches(row))
         };
         // The rows are in order of their names, so their positions break ties.
         let mut found: Vec<(usize, &ImageRow)> = self.rows.iter().enumerate().filter(matches).collect();
@@ -85,21 +91,42 @@ impl Catalog {
     }
 }
 
-/// Users copy names from rewritten pods.
-fn without_proxy(word: &str) -> &str {
-    word.strip_prefix("localhost:7439/").unwrap_or(word)
+/// A word of a search.
+struct Word {
+    lower_case: String,
+    /// The repository, and the tag or digest, if the word is an image. Users copy names from pods and from pulls.
+    image: Option<(String, String)>,
 }
 
-fn has_word(row: &ImageRow, word: &str) -> bool {
-    let (name, digest) = (&row.name, &row.image.digest);
-    // Only a tag can have capitals.
-    let has_capitals = || row.image.tag.bytes().any(|byte| byte.is_ascii_uppercase());
-    let is_digest = word.len() >= DIGEST_CHARS_MIN && digest.contains(word);
-    name.contains(word) || is_digest || (has_capitals() && name.to_lowercase().contains(word))
-}
+impl Word {
+    fn new(text: &str) -> Self {
+        let text = ImageReference::bare(text);
+        let on_this_machine =
+            |(host, _): &(&str, &str)| host.starts_with("localhost:") || host.starts_with("127.0.0.1:");
+        let text = text
+            .split_once('/')
+            .filter(on_this_machine)
+            .map_or(text, |(_, rest)| rest);
+        let image = text.parse().ok().map(|image| from_proxy_path(&image).unwrap_or(image));
+        Self {
+            lower_case: text.to_lowercase(),
+            image: image.map(|image| (image.repository.to_string(), image.manifest().to_string())),
+        }
+    }
 
-/// A shorter word, such as the tag `1`, is part of most digests by chance.
-const DIGEST_CHARS_MIN: usize = 8;
+    fn matches(&self, row: &ImageRow) -> bool {
+        let (word, image) = (self.lower_case.as_str(), &row.image);
+        let is_named = |(repository, reference): &(String, String)| {
+            *repository == image.repository && [&image.tag, &image.digest].contains(&reference)
+        };
+        // Only a tag can have capitals.
+        let has_capitals = || image.tag.bytes().any(|byte| byte.is_ascii_uppercase());
+        row.name.contains(word)
+            || (word.len() >= DIGEST_CHARS_MIN && image.digest.contains(word))
+            || self.image.as_ref().is_some_and(is_named)
+            || (has_capitals() && row.name.to_lowercase().contains(word))
+    }
+}
 
 impl Filter {
     fn matches(self, row: &ImageRow) -> bool {

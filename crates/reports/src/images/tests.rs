@@ -37,6 +37,9 @@ fn answer(node: &str, result: Result<ImagesReport, RequestError>) -> Answer<Imag
 fn catalog(images: Vec<Image>, objects: Option<Vec<Value>>) -> Catalog {
     let mut listing = Listing::of(vec![answer("node-0", Ok(page(Vec::new())))]);
     listing.add(page(images));
+    if objects.is_some() {
+        listing.environment = Environment::Kubernetes;
+    }
     let objects: Option<Vec<CachedImage>> = objects.map(|all| serde_json::from_value(all.into()).unwrap());
     listing.join(objects.as_deref())
 }
@@ -181,7 +184,7 @@ fn cached_images_that_the_nodes_do_not_report_are_listed_as_private() {
 REPOSITORY               TAG  DIGEST               SIZE     PLATFORMS    PODS  LAST USE  STATE
 corp.test/app            1    sha256:aaaaaaaaaaaa  -        -            2     in use    complete, desired, private
 corp.test/app            -    sha256:aaaaaaaaaaaa  -        -            2     in use    complete, desired, private
-corp.test/new            1    -                    -        -            0     -         not cached, desired
+corp.test/new            1    -                    -        -            0     -         not cached, desired, would fail
 docker.io/library/nginx  1    sha256:0123456789ab  1.0 MiB  linux/amd64  2     in use    complete
 ";
     assert_eq!(images.to_string(), expected);
@@ -250,4 +253,27 @@ fn pages_have_every_image_once() {
         pages.map(|row| row.name.clone()).collect::<Vec<_>>(),
         names(&catalog, &query)
     );
+}
+
+#[test]
+fn image_is_found_however_it_is_written() {
+    let digest = format!("sha256:{}", "a".repeat(64));
+    let nginx = Image {
+        digest: digest.clone(),
+        ..image("docker.io/library/nginx:1.27")
+    };
+    let catalog = catalog(vec![nginx, image("a.test/nginx:2")], None);
+    let spellings = [
+        "127.0.0.1:17439/docker.io/library/nginx:1.27",
+        "docker.io/nginx:1.27",
+        &format!("nginx@{digest}"),
+    ];
+    for search in spellings.map(str::to_owned) {
+        let query = Query {
+            search,
+            registry: Some("index.docker.io".to_owned()),
+            ..Query::default()
+        };
+        assert_eq!(names(&catalog, &query), ["docker.io/library/nginx:1.27"], "{query:?}");
+    }
 }

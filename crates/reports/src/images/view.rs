@@ -55,7 +55,8 @@ impl<'catalog> Images<'catalog> {
 
 impl fmt::Display for Images<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = Table::folded([
+        // Each image has one line, however long, so that grep finds it.
+        let mut table = Table::new([
             "REPOSITORY",
             "TAG",
             "DIGEST",
@@ -83,7 +84,11 @@ impl fmt::Display for Images<'_> {
                 row.state_text(),
             ]);
         }
-        let mut text = table.to_string();
+        let mut text = String::new();
+        match self.rows.is_empty() {
+            true => writeln!(f, "no images")?,
+            false => write!(f, "{table}")?,
+        }
         if self.truncated {
             writeln!(text, "the list is cut: there are more images")?;
         }
@@ -137,7 +142,7 @@ impl ImageRow {
             false if self.is_known() => "partial",
             false => "not cached",
         };
-        let warning = (![Outlook::Fails, Outlook::Served].contains(&self.outlook)).then(|| self.outlook.label());
+        let warning = (self.outlook != Outlook::Served).then(|| self.outlook.label());
         let words: Vec<&str> = [completeness].into_iter().chain(self.marks()).chain(warning).collect();
         words.join(", ")
     }

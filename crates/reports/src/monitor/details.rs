@@ -123,7 +123,10 @@ impl ImageDetails {
         explanation.pinned = match object {
             Some(object) => object.is_retained(),
             // Only an image that is desired has an error, and without controllers only pins are desired.
-            None => explanation.pinned || (error.is_some() && explanation.environment == Environment::Machine),
+            None => {
+                explanation.pinned
+                    || ((explanation.desired || error.is_some()) && explanation.environment == Environment::Machine)
+            }
         };
         let pinned = || {
             explanation

@@ -4,7 +4,7 @@ use proto::object_store::Home;
 use serde::Serialize;
 
 use super::ClusterStatus;
-use crate::text::{count, list, size};
+use crate::text::{count, size};
 
 /// The first thing that a cluster waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -49,7 +49,7 @@ impl Backlog {
         });
         let names: Vec<&str> = waited_for.map(|node| node.name.as_str()).collect();
         if !names.is_empty() {
-            return backlog("waiting for nodes", 0, list(&names));
+            return backlog("waiting for nodes", 0, names.join(", "));
         }
         let n_members = status.voters.len() + status.learners.len();
         match status.quorum {

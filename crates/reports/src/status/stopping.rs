@@ -20,16 +20,21 @@ impl MayStop {
         let n_voting = statuses()
             .filter(|status| status.node_id.is_some_and(|id| cluster.voters.contains(&id)))
             .count();
-        let n_silent = cluster.nodes.len() - statuses().count();
+        let is_voter = node
+            .status
+            .as_ref()
+            .is_some_and(|status| status.node_id.is_some_and(|id| cluster.voters.contains(&id)));
+        // The nodes that do not respond, and this node.
+        let n_absent = cluster.nodes.len() - statuses().count() + usize::from(node.status.is_some());
         let have_everything = statuses().all(|status| {
             has_all_replicas(status)
                 && status
                     .copies_per_blob
-                    .is_some_and(|replicas| replicas as usize > n_silent)
+                    .is_some_and(|replicas| replicas as usize > n_absent)
         });
         let (safe, reason) = match cluster.failure_tolerance {
             _ if !cluster.quorum => (false, "the cluster has no quorum, and needs every node"),
-            _ if node.status.is_none() && have_everything => (true, "the other nodes have a quorum and all blobs"),
+            _ if !is_voter && have_everything => (true, "the other nodes have a quorum and all blobs"),
             _ if node.status.is_none() => (false, "it does not respond, and may have the only replica of a blob"),
             _ if cluster.nodes.len() == 1 => (false, "it is the only cache node"),
             Some(1..) => (true, "the other nodes have a quorum and all images in use"),
@@ -37,7 +42,9 @@ impl MayStop {
                 false,
                 "nodes of an earlier release do not report whether the other nodes are enough",
             ),
-            Some(0) if n_voting <= cluster.voters.len() / 2 + 1 => (false, "the other nodes would have no quorum"),
+            Some(0) if is_voter && n_voting <= cluster.voters.len() / 2 + 1 => {
+                (false, "the other nodes would have no quorum")
+            }
             Some(0) => (false, "it may have the only replica of a blob"),
         };
         let reason = reason.to_owned();

@@ -533,6 +533,14 @@ fn node_may_stop_only_if_the_other_nodes_are_enough() {
     let two_down = verdicts(vec![answer(node_status(0)), unreachable(1), unreachable(2)], 0);
     assert!(two_down.iter().all(|(safe, _)| !safe), "{two_down:?}");
 
+    let mut with_learner = healthy(0..2);
+    with_learner
+        .iter_mut()
+        .flat_map(|answer| &mut answer.result)
+        .for_each(|status| status.voters = vec![1]);
+    let safe: Vec<bool> = verdicts(with_learner, 0).into_iter().map(|(safe, _)| safe).collect();
+    assert_eq!(safe, [false, true]);
+
     let mut shared = merge(healthy(0..3));
     let machines = [("node-0", "a"), ("node-1", "b"), ("node-2", "a")];
     shared.check_machines(

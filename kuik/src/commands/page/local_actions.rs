@@ -1,6 +1,5 @@
 //! The actions of the page on a cluster of `kuik up`. They do the same as the commands of the same names.
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use admin_commands::{AdminCommand, Images};
@@ -43,7 +42,6 @@ impl Actions for LocalActions {
             images: vec![image.clone()],
             target: ClusterArguments {
                 data: Some(data.root().to_owned()),
-                is_quiet: true,
                 ..ClusterArguments::default()
             },
         };
@@ -54,8 +52,7 @@ impl Actions for LocalActions {
             Verb::Unpin => AdminCommand::Unpin(images),
             Verb::Remove => AdminCommand::Remove(images),
         };
-        let node = node_command::any_node(&self.0).await.map_err(ReportError::new)?;
-        let output = node_command::output_of(command.target(), &node, &command.command_line(), Stdio::null()).await;
+        let output = node_command::output_of(&self.0, command.target(), &command.command_line()).await;
         let output = output.map_err(ReportError::new)?;
         Ok(output.trim_start_matches(&image.canonical()).trim().to_owned())
     }

@@ -33,7 +33,7 @@ impl Data {
         let (status, traffic) = (status::fetch(cluster), traffic::fetch(cluster, subject.period));
         let (status, traffic, images, image) = tokio::try_join!(status, traffic, monitor.images(), image)?;
         Ok(Self {
-            sources: sources::list(&status.sources, &traffic, &images.catalog),
+            sources: sources::list(&status, &traffic, &images.catalog),
             status,
             traffic,
             images,

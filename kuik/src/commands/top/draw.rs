@@ -7,7 +7,7 @@ use daemon::runtime::one_line;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::Stylize;
-use ratatui::text::{Line, Span};
+use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 use reports::monitor::ImageDetails;
 use reports::status::ClusterStatus;
@@ -17,13 +17,15 @@ use super::controls::{Controls, View};
 use super::data::Latest;
 use super::{overview, tables};
 
+const GAP: &str = "   ";
+
 /// Draws everything, and limits the positions in `controls` to what there is.
 pub(super) fn draw(frame: &mut Frame<'_>, controls: &mut Controls, latest: &Latest) {
     let lines = [Constraint::Length(2), Constraint::Fill(1), Constraint::Length(1)];
     let [top, body, bottom] = Layout::vertical(lines).areas(frame.area());
     frame.render_widget(keys(controls), bottom);
     let status = latest.iter().flatten().map(|data| &data.status).next();
-    frame.render_widget(header(controls.view, status), top);
+    frame.render_widget(header(controls.view, status, top.width), top);
     let data = match latest {
         None => return frame.render_widget("asking the cache nodes", body),
         Some(Err(error)) => {
@@ -43,7 +45,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, controls: &mut Controls, latest: &Late
     }
 }
 
-fn header(current: View, status: Option<&ClusterStatus>) -> Line<'static> {
+fn header(current: View, status: Option<&ClusterStatus>, width: u16) -> Text<'static> {
     let mut line = Line::from(" kuik ".bold().reversed());
     for (number, view) in (1..).zip(View::value_variants()) {
         line.push_span(match *view == current {
@@ -51,11 +53,13 @@ fn header(current: View, status: Option<&ClusterStatus>) -> Line<'static> {
             false => format!("  {number} {view:?} ").into(),
         });
     }
-    if let Some(status) = status {
-        line.push_span("   ");
-        line.push_span(health(status));
+    match status.map(health) {
+        Some(health) if line.width() + GAP.len() + health.width() > width.into() => {
+            Text::from(vec![line, health.into()])
+        }
+        Some(health) => Text::from(line + Span::from(GAP) + health),
+        None => line.into(),
     }
-    line
 }
 
 fn health(status: &ClusterStatus) -> Span<'static> {
@@ -82,7 +86,7 @@ fn keys(controls: &Controls) -> Line<'static> {
         View::Overview | View::Sources => "p period",
         View::Nodes => "Tab next",
     };
-    Line::from(format!("1-4 views  / search  {own}  q quit")).dim()
+    Line::from(format!("q quit  1-4 views  / search  {own}")).dim()
 }
 
 fn draw_details(frame: &mut Frame<'_>, area: Rect, details: &ImageDetails, scroll: &mut usize) {

@@ -25,23 +25,33 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, data: &Data) {
     let [top, savings, chart, axis, rest] =
         Layout::vertical(heights.into_iter().chain([Constraint::Fill(1)])).areas(area);
     frame.render_widget(Paragraph::new(risks), top);
-    frame.render_widget(savings_line(&data.traffic), savings);
-    // Each step gets the same number of columns.
-    let steps = &data.traffic.steps;
-    let columns = (usize::from(chart.width) / steps.len().max(1)).max(1);
-    let shown = &steps[steps.len().saturating_sub(chart.width.into())..];
-    let saved = shown
-        .iter()
-        .flat_map(|step| std::iter::repeat_n(step.traffic.saved_bytes, columns));
-    frame.render_widget(
-        Sparkline::default()
-            .data(saved.collect::<Vec<_>>())
-            .style(Style::new().cyan()),
-        chart,
+    let missing = data.traffic.not_counted.join(", ");
+    let caveat = (!missing.is_empty()).then(|| {
+        format!("without {missing}: down, or of an earlier release")
+            .yellow()
+            .into()
+    });
+    let lines: Vec<Line<'_>> = [savings_line(&data.traffic)].into_iter().chain(caveat).collect();
+    frame.render_widget(Paragraph::new(lines), savings);
+    let (steps, width) = (&data.traffic.steps, usize::from(chart.width));
+    // A column shows the highest of its steps, or a part of one.
+    let column = |at: usize| {
+        let first = at * steps.len() / width;
+        let own = steps
+            .iter()
+            .take(((at + 1) * steps.len() / width).max(first + 1))
+            .skip(first);
+        own.map(|step| step.traffic.saved_bytes).max().unwrap_or(0)
+    };
+    let saved: Vec<u64> = (0..width).map(column).collect();
+    let legend = format!(
+        " bytes saved, up to {} ",
+        size(saved.iter().copied().max().unwrap_or(0))
     );
-    let highest = steps.iter().map(|step| step.traffic.saved_bytes).max().unwrap_or(0);
-    let legend = format!(" bytes saved over time, up to {} a step ", size(highest));
-    frame.render_widget(Line::from(format!("{legend:─^0$}", shown.len() * columns)).dim(), axis);
+    let (start, end) = (format!("{} ago ", data.traffic.period.name()), " now");
+    let between = width.saturating_sub(start.len() + end.len());
+    frame.render_widget(Sparkline::default().data(saved).style(Style::new().cyan()), chart);
+    frame.render_widget(Line::from(format!("{start}{legend:─^between$}{end}")).dim(), axis);
     frame.render_widget(Paragraph::new(activity(&data.status)), rest);
 }
 
@@ -85,14 +95,14 @@ fn risks(images: &Snapshot) -> Vec<Line<'static>> {
 fn savings_line(traffic: &ClusterTraffic) -> Line<'static> {
     let (period, total) = (format!("Last {}: ", traffic.period.name()), traffic.total);
     let Some(percent) = hit_percent(&total) else {
-        return Line::from(vec![period.bold(), "no pulls".into()]);
+        return Line::from(vec![period.bold(), "no pulls counted".into()]);
     };
     Line::from(vec![
         period.bold(),
         format!("{percent} % hits").cyan().bold(),
         format!(" of {}, ", count(total.hits + total.misses, "request")).into(),
         format!("{} saved", size(total.saved_bytes)).cyan().bold(),
-        format!(", {} served without their registry", count(total.stale, "tag")).into(),
+        format!(", {} served stale", count(total.stale, "tag")).into(),
     ])
 }
 
@@ -103,7 +113,11 @@ fn activity(status: &ClusterStatus) -> Vec<Line<'static>> {
     for node in &status.nodes {
         let disk = node.status.as_ref().map(|report| {
             let (free, total) = (report.disk.free_bytes, report.disk.total_bytes);
-            format!("{} {} free  ", gauge(total.saturating_sub(free), total), size(free))
+            format!(
+                "disk {} {} free  ",
+                gauge(total.saturating_sub(free), total),
+                size(free)
+            )
         });
         let line = format!(
             "{:width$}  {}",

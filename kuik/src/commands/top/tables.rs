@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::{Style, Stylize};
+use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Row, Table, Wrap};
 use reports::images::{ImageRow, Outlook};
@@ -17,6 +17,8 @@ use super::controls::Controls;
 use super::data::Data;
 
 const GAUGE_COLUMNS: u64 = 10;
+const GAP: usize = 2;
+const NAME_COLUMNS_MIN: usize = 12;
 
 pub(super) fn draw_images(frame: &mut Frame<'_>, area: Rect, images: &Snapshot, controls: &mut Controls) {
     let [title, list] = Layout::vertical([Constraint::Length(1), Constraint::Fill(1)]).areas(area);
@@ -81,15 +83,14 @@ pub(super) fn draw_nodes(frame: &mut Frame<'_>, area: Rect, status: &ClusterStat
                 format!("{used} {} free", size(disk.free_bytes)),
             ]
         });
-        let verdict = if node.may_stop.safe { "yes" } else { "no" };
-        let may_stop = format!("{verdict}: {}", node.may_stop.reason);
+        let may_stop = if node.may_stop.safe { "yes".green() } else { "no".red() };
         [
             node.name.clone().into(),
             state,
             role.into(),
             replicas.into(),
             disk.into(),
-            may_stop.into(),
+            may_stop,
         ]
     };
     let problems = status.nodes.iter().filter(|node| !node.remarks().is_empty());
@@ -102,6 +103,8 @@ pub(super) fn draw_nodes(frame: &mut Frame<'_>, area: Rect, status: &ClusterStat
             .iter()
             .map(|store| format!("object store {}", object_store_text(store))),
     );
+    let kept = status.nodes.iter().filter(|node| !node.may_stop.safe);
+    notes.extend(kept.map(|node| format!("{} may not stop: {}", node.name, node.may_stop.reason)));
     let header = ["NODE", "STATE", "ROLE", "REPLICAS", "DISK", "MAY STOP"];
     draw_with_notes(frame, area, header, status.nodes.iter().map(cells).collect(), notes);
 }
@@ -120,10 +123,10 @@ pub(super) fn draw_sources(frame: &mut Frame<'_>, area: Rect, data: &Data) {
         let risk = format!("{at_risk} of {}", source.images.images);
         [
             source.registry.clone().into(),
-            if source.state == SourceState::Ok {
-                state.green()
-            } else {
-                state.red()
+            match source.state {
+                SourceState::Ok => state.green(),
+                SourceState::Unknown => state.into(),
+                _ => state.red(),
             },
             if at_risk == 0 { risk.into() } else { risk.red() },
             hit_percent(&source.traffic)
@@ -181,36 +184,51 @@ fn draw_with_notes<const N: usize>(
     frame.render_widget(Paragraph::new(notes.join("\n")).wrap(Wrap::default()), below);
 }
 
-/// Returns a table whose columns fit their cells. The first takes at most half of the area, and the last gets the rest.
+/// Returns a table whose columns fit their cells. A column without values is left out. If the area is too narrow, a last
+/// column without a title is cut, and then the beginnings of the names in the first column.
 fn table<const N: usize>(
     header: [&str; N],
-    rows: Vec<[Span<'static>; N]>,
+    mut rows: Vec<[Span<'static>; N]>,
     selected: Option<usize>,
     area: Rect,
 ) -> Table<'static> {
-    let width = |column: usize| {
-        let widest = rows
-            .iter()
-            .map(|row| row[column].width())
-            .fold(header[column].len(), usize::max);
-        match u16::try_from(widest).unwrap_or(u16::MAX) {
-            _ if column == N - 1 => Constraint::Fill(1),
-            widest => Constraint::Length(widest.min(area.width / 2)),
-        }
+    let columns: Vec<usize> = (0..N)
+        .filter(|column| rows.iter().any(|row| row[*column].content != "-"))
+        .collect();
+    let widest = |column: &usize| {
+        rows.iter()
+            .map(|row| row[*column].width())
+            .fold(header[*column].len(), usize::max)
     };
-    let widths: Vec<Constraint> = (0..N).map(width).collect();
-    let style = |at| {
-        if Some(at) == selected {
-            Style::new().reversed()
-        } else {
-            Style::new()
-        }
+    let mut widths: Vec<usize> = columns.iter().map(widest).collect();
+    let needed = columns
+        .iter()
+        .zip(&widths)
+        .skip(1)
+        .filter(|(column, _)| !header[**column].is_empty());
+    let room = usize::from(area.width).saturating_sub(needed.map(|(_, width)| width + GAP).sum::<usize>() + GAP);
+    if let Some(first) = widths.first_mut() {
+        *first = (*first).min(room.max(NAME_COLUMNS_MIN));
+        rows.iter_mut()
+            .for_each(|row| row[0].content = without_start(&row[0].content, *first).into());
+    }
+    let constraint = |(column, width): (&usize, usize)| match header[*column] {
+        "" => Constraint::Fill(1),
+        _ => Constraint::Length(u16::try_from(width).unwrap_or(u16::MAX)),
     };
-    let rows = rows
-        .into_iter()
-        .enumerate()
-        .map(|(at, cells)| Row::new(cells).style(style(at)));
-    Table::new(rows, widths)
-        .header(Row::new(header.map(str::to_owned)).bold())
-        .column_spacing(2)
+    let rows = rows.iter().enumerate().map(|(at, cells)| {
+        let row = Row::new(columns.iter().map(|column| cells[*column].clone()));
+        if Some(at) == selected { row.reversed() } else { row }
+    });
+    Table::new(rows, columns.iter().zip(widths).map(constraint))
+        .header(Row::new(columns.iter().map(|column| header[*column].to_owned())).bold())
+        .column_spacing(GAP as u16)
+}
+
+/// Shortens a name to `width` characters. Names differ most at their ends.
+fn without_start(name: &str, width: usize) -> String {
+    match name.chars().count().checked_sub(width + 1) {
+        Some(excess) => ['…'].into_iter().chain(name.chars().skip(excess + 2)).collect(),
+        None => name.to_owned(),
+    }
 }

@@ -107,7 +107,7 @@ async fn each_view_answers_its_question() {
             &[
                 "[3 Nodes]",
                 "unreachable",
-                "no: the cluster has no quorum",
+                "may not stop: the cluster has no quorum",
                 "node-1: refused",
             ],
         ),
@@ -151,4 +151,16 @@ async fn every_view_fits_a_tiny_terminal() {
             assert!(text.lines().count() <= size.1.into(), "{text}");
         }
     }
+}
+
+#[tokio::test]
+async fn narrow_terminal_keeps_the_verdicts_and_the_ends_of_names() {
+    let data = data().await;
+    let text = frame(&mut Controls::new(View::Images, Period::Day), &data, (40, 10));
+    assert!(
+        text.contains("no quorum\n") && text.contains("a.test/app:v070  would fail  70.0 MiB"),
+        "{text}"
+    );
+    let text = frame(&mut Controls::new(View::Images, Period::Day), &data, (37, 10));
+    assert!(text.contains("…est/app:v070  would fail"), "{text}");
 }

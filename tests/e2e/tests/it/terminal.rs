@@ -82,7 +82,7 @@ fn top_is_live_and_warm_shows_its_progress() {
     terminal.expect(&[
         "2 of 3 nodes up",
         "unreachable",
-        "no: the other nodes would have no quorum",
+        "may not stop: the other nodes would have no quorum",
     ]);
     terminal.press(&["q"]);
     assert!(

@@ -160,7 +160,8 @@ impl Browser {
             }
             for _ in 0..TABS_MAX {
                 if check("return document.activeElement === find(arguments[0])") {
-                    return Ok(Some(self.press(&Key::Enter)));
+                    self.press(&Key::Enter);
+                    return Ok(Some(()));
                 }
                 self.press(&Key::Tab);
             }

@@ -93,7 +93,7 @@ fn only_the_right_password_gets_in_and_other_sites_do_not() {
     // Why is my image not rewritten?
     for browser in [&Browser::start(Input::Keyboard), &browser] {
         browser.open(&format!("http://admin:right@kuik.test:{port}/"));
-        browser.expect(&["2 of 3 images would break", "1 pod could not start"]);
+        browser.expect(&["2 of 3 images would break", "1 pod would fail to pull"]);
         browser.choose(NGINX);
         browser.expect(&[
             "Not rewritten in 1 pod (NoGrant)",

@@ -97,7 +97,7 @@ fn change_images(world: &World, browser: &Browser) {
     browser.expect(&["It is deleted after the grace period"]);
 
     // Why did an image go?
-    scene::collect(&world, REDIS);
+    scene::collect(world, REDIS);
     browser.choose("Removed");
     browser.expect(&[&format!("{REDIS} Removed It was removed by name")]);
 

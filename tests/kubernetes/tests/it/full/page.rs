@@ -12,7 +12,7 @@ use crate::full::{CACHED, READY, RUNNING, cached_image, pods_of};
 const NAME: &str = "kuik-kube-image-keeper-registry-ui";
 const SECRET: &str = "kuik-kube-image-keeper-registry-ui-basic-auth";
 const CACHE_NODES: &str = "kuik-kube-image-keeper-registry";
-/// Timeout for a change to show on the page. The pods of a CachedImage lag by up to a minute, and so does a mounted Secret.
+/// Timeout for a change to show on the page. The pods of a CachedImage and a mounted Secret lag by up to a minute.
 const SHOWN: Duration = Duration::from_secs(120);
 
 #[test]
