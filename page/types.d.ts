@@ -109,6 +109,7 @@ export interface ImageDetails extends Image {
   removal?: { at_ms: number };
   removal_explanation: string | null;
   why_it_stays: string | null;
+  caveat: string | null;
   did_you_mean: string[];
   manifests: {
     platform: string | null;

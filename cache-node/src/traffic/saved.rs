@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::traffic::{Period, TrafficStep};
-use tokio::fs::{self, File};
+use tokio::fs::File;
 use tokio::io::AsyncReadExt;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::history::History;
@@ -28,7 +30,11 @@ type Periods = BTreeMap<Period, Vec<TrafficStep>>;
 
 /// The file with the history.
 #[derive(Clone)]
-pub(super) struct SavedHistory(PathBuf);
+pub(super) struct SavedHistory {
+    path: PathBuf,
+    /// Held until a write has ended, even after its timeout, so that a disk that hangs blocks only one thread.
+    writing: Arc<Mutex<()>>,
+}
 
 #[derive(Clone)]
 struct Saving {
@@ -38,7 +44,10 @@ struct Saving {
 
 impl SavedHistory {
     pub(super) fn new(data_dir: &Path) -> Self {
-        Self(data_dir.join(FILE))
+        Self {
+            path: data_dir.join(FILE),
+            writing: Arc::default(),
+        }
     }
 
     /// Returns the saved history; it is empty if the file is missing or damaged.
@@ -68,15 +77,19 @@ impl SavedHistory {
     }
 
     async fn read_periods(&self) -> io::Result<Periods> {
-        let (file, mut text) = (File::open(&self.0).await?, Vec::new());
+        let (file, mut text) = (File::open(&self.path).await?, Vec::new());
         file.take(FILE_BYTES_MAX).read_to_end(&mut text).await?;
         Ok(serde_json::from_slice(&text)?)
     }
 
     async fn replace(&self, periods: &Periods) -> io::Result<()> {
-        let unfinished = self.0.with_extension("tmp");
-        fs::write(&unfinished, serde_json::to_vec(periods)?).await?;
-        fs::rename(&unfinished, &self.0).await
+        let (path, text) = (self.path.clone(), serde_json::to_vec(periods)?);
+        let writing = Arc::clone(&self.writing).lock_owned().await;
+        let written = spawn_blocking(move || {
+            let (_writing, unfinished) = (writing, path.with_extension("tmp"));
+            std::fs::write(&unfinished, text).and_then(|()| std::fs::rename(&unfinished, &path))
+        });
+        written.await?
     }
 }
 
@@ -123,6 +136,23 @@ mod tests {
     const NOW_S: u64 = 1_800_000_000;
 
     #[tokio::test]
+    async fn write_that_hangs_is_not_followed_by_another() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, periods) = (SavedHistory::new(directory.path()), Periods::new());
+        // A write to a pipe hangs until somebody reads it.
+        let pipe = file.path.with_extension("tmp");
+        rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+        for _ in 0..3 {
+            assert!(
+                timeout(Duration::from_millis(20), file.replace(&periods))
+                    .await
+                    .is_err()
+            );
+        }
+        assert_eq!(std::fs::read(&pipe).unwrap(), b"{}");
+    }
+
+    #[tokio::test]
     async fn history_is_restored_unless_it_is_too_old_or_damaged() {
         let directory = tempfile::tempdir().unwrap();
         let (file, mut history) = (SavedHistory::new(directory.path()), History::new());
@@ -145,7 +175,7 @@ mod tests {
         );
         assert!(is_empty(0).await, "the clock was set back");
         for damaged in ["", "[]", r#"{"5m":[{"start_s":-1}]}"#] {
-            std::fs::write(&file.0, damaged).unwrap();
+            std::fs::write(&file.path, damaged).unwrap();
             assert!(is_empty(NOW_S).await, "{damaged}");
         }
     }

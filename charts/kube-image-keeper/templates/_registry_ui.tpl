@@ -8,7 +8,8 @@ earlier chart lack the whole block.
 {{- $page := dict -}}
 {{- if (.Values.registryUI | default dict).enabled -}}
 {{- $page = deepCopy .Values.registryUI -}}
-{{- $defaults := dict "replicas" 1 "image" dict "auth" dict "service" dict "serviceAccount" (dict "create" true) "verbosity" "INFO" "resources" dict -}}
+{{- $resources := dict "requests" (dict "cpu" "10m" "memory" "32Mi") "limits" (dict "memory" "512Mi") -}}
+{{- $defaults := dict "replicas" 1 "image" dict "auth" dict "service" dict "serviceAccount" (dict "create" true) "verbosity" "INFO" "resources" $resources -}}
 {{- range $key, $default := $defaults }}{{ if not (hasKey $page $key) }}{{ $_ := set $page $key $default }}{{ end }}{{ end -}}
 {{- end -}}
 {{- toJson $page -}}

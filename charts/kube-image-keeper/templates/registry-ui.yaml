@@ -115,11 +115,12 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "kuik.labels" $it | nindent 4 }}
-type: Opaque
+{{- /* The type is that of kube-image-keeper v1, and an upgrade cannot change it. */}}
+type: kubernetes.io/basic-auth
 data:
   username: {{ $page.auth.username | default "admin" | b64enc | quote }}
   {{- with $page.auth.password }}
-  password: {{ b64enc . | quote }}
+  password: {{ ternary (int64 . | toString) . (not (kindIs "string" .)) | b64enc | quote }}
   {{- end }}
 {{- end }}
 {{- include "kuik.pageAccount" $it }}

@@ -25,7 +25,7 @@ pub use details::{ImageDetails, ObjectDetails};
 /// A node that takes longer counts as unreachable, so that it does not freeze the view.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the list of all CachedImages, which has many megabytes on a large cluster.
-const OBJECTS_TIMEOUT: Duration = Duration::from_secs(20);
+const OBJECTS_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a caller waits for a new list.
 const WAIT_MAX: Duration = Duration::from_millis(300);
 /// A list is used for this many times as long as it took to read, but at least for `PAUSE_MIN`.

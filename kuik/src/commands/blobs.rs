@@ -24,7 +24,7 @@ pub(crate) enum BlobsCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct MoveArguments {
-    /// Wait, with a progress bar, until the blobs are moved; after Ctrl-C they continue to move
+    /// Wait, with a progress bar, until all nodes respond and the blobs are moved; after Ctrl-C they continue to move
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -51,8 +51,7 @@ async fn move_blobs(arguments: &MoveBlobs<MoveArguments>) -> Result<Ended, Failu
     let MoveArguments { wait, cluster } = &arguments.target;
     let started = node_command::run_on_any_node(cluster, &arguments.command_line()).await?;
     if *wait {
-        // A node that is down has no part in the move.
-        status::wait_while(|backlog| backlog.left > 0, cluster, Duration::MAX).await?;
+        status::wait_until_settled(cluster, Duration::MAX).await?;
         console::print("the blobs are moved\n").map_err(Failure::failed)?;
     }
     Ok(started)

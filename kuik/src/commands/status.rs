@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::{Ended, Phase, Shutdown};
-use reports::status::{self, Backlog};
+use reports::status;
 use tokio::time::{Instant, sleep};
 
 use crate::args::{ClusterArguments, QueryArguments, duration};
@@ -35,7 +35,7 @@ pub(crate) struct StatusArguments {
 
 pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
     if arguments.wait {
-        wait_while(|_| true, &arguments.query.cluster, arguments.timeout).await?;
+        wait_until_settled(&arguments.query.cluster, arguments.timeout).await?;
     }
     let running = RunningCluster::find(&arguments.query.cluster)
         .await
@@ -51,19 +51,15 @@ pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
     query::print(&status, arguments.query.output)
 }
 
-/// Shows the progress of the cluster's backlog while it has one that `counts`.
-pub(crate) async fn wait_while(
-    counts: impl Fn(&Backlog) -> bool,
-    arguments: &ClusterArguments,
-    time_max: Duration,
-) -> Result<(), Failure> {
+/// Shows the progress of the cluster's backlog until there is none.
+pub(crate) async fn wait_until_settled(arguments: &ClusterArguments, time_max: Duration) -> Result<(), Failure> {
     let shutdown = Shutdown::new();
     let following = RunningCluster::follow(arguments, shutdown.tasks(Phase::Work));
     let (running, console) = (following.await.map_err(Failure::failed)?, Console::new());
     let (began_at, mut busy_at) = (Instant::now(), Instant::now());
     let result = loop {
         let status = status::fetch(&running).await;
-        let (work, left, detail) = match status.map(|status| status.backlog.filter(&counts)) {
+        let (work, left, detail) = match status.map(|status| status.backlog) {
             Ok(None) if busy_at.elapsed() >= SETTLED_AFTER => break Ok(()),
             Ok(None) => {
                 console.awaiting("checking that nothing is left");

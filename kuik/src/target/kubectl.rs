@@ -184,6 +184,12 @@ impl Installation {
     }
 }
 
+/// Returns the current context of the kubeconfig file; `None` if there is none, as in a pod.
+pub(crate) async fn current_context(arguments: &ClusterArguments) -> Option<String> {
+    let output = run(arguments, &["config", "current-context"], "").await.ok()?;
+    Some(String::from_utf8(output).ok()?.trim_end().to_owned())
+}
+
 /// Runs `kubectl` with these `words` and this `input`, and returns its output.
 pub(crate) async fn run(arguments: &ClusterArguments, words: &[&str], input: &str) -> Result<Vec<u8>, KubectlError> {
     let mut command = kubectl(arguments);

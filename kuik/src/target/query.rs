@@ -16,7 +16,7 @@ use crate::local::data_dir::DataDir;
 use crate::output::console;
 use crate::target::cached_images::KubectlApi;
 use crate::target::forwarded_nodes::ForwardedNodes;
-use crate::target::kubectl::Installation;
+use crate::target::kubectl::{self, Installation};
 use crate::target::local_nodes::LocalNodes;
 
 /// A running cluster, and how it was found. Clones share it.
@@ -40,10 +40,14 @@ impl RunningCluster {
 
     /// Finds the cluster for a view that stays open, and follows the changes of its pods in `tasks`.
     pub(crate) async fn follow(arguments: &ClusterArguments, tasks: &TaskSet) -> Result<Self, ReportError> {
-        let quiet = ClusterArguments {
+        let mut quiet = ClusterArguments {
             is_quiet: true,
             ..arguments.clone()
         };
+        // The view and its actions stay with this cluster if the user switches to another context meanwhile.
+        if quiet.is_on_kubernetes() && quiet.context.is_none() {
+            quiet.context = kubectl::current_context(&quiet).await;
+        }
         let running = Self::open(arguments, quiet).await?;
         if let Origin::Kubernetes(nodes) = &running.origin {
             Arc::clone(nodes).follow(tasks);

@@ -106,6 +106,7 @@ function notes(details) {
       ),
   );
   return [
+    details.caveat && callout("warn", sentence(details.caveat)),
     removal && note("plain", `Removed ${ago(removal.at_ms)}.`, sentence(details.removal_explanation ?? "")),
     details.removed &&
       note("warn", "Removed.", "It is deleted after the grace period, unless it is pulled before then."),

@@ -93,8 +93,7 @@ function outlook({ summary, images, total, loading, caveat, listed_at_ms: listed
       "div",
       null,
       h("h1", null, h("span.eyebrow", null, "If every registry went down now"), " ", verdict),
-      summary.pods_at_risk > 0 &&
-        h("p", null, `${count(summary.pods_at_risk, "pod")} would fail to pull an image.`),
+      summary.pods_at_risk > 0 && h("p", null, `${count(summary.pods_at_risk, "pod")} would fail to pull an image.`),
       caveat && h("p", null, sentence(caveat)),
       listAge(listedAtMs) && h("p.muted", null, sentence(listAge(listedAtMs))),
       summary.images > 0 && [

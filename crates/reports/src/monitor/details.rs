@@ -36,6 +36,8 @@ pub struct ImageDetails {
     pub advice: Option<&'static str>,
     /// Why the image cannot be removed now, as the rest of a sentence that begins with its name.
     pub why_it_stays: Option<String>,
+    /// Why the verdict may be wrong.
+    pub caveat: Option<String>,
     /// `None` without Kubernetes, and if the image has no CachedImage.
     pub cached_image: Option<ObjectDetails>,
 }
@@ -74,22 +76,14 @@ impl Monitor {
                 .or(object);
         }
         let mut explanation = explain_known(&self.cluster, objects, &image, &PlatformFilter::Pulled).await?;
-        if let (None, Some(caveat)) = (
-            &explanation.digest,
-            snapshot.caveat().filter(|_| snapshot.objects_error.is_some()),
-        ) {
-            return Err(ReportError::new(format!("no cache node lists {image}, and {caveat}")));
-        }
         if let Some(object) = object.as_ref().filter(|_| explanation.manifests.is_empty()) {
             explanation.describe_by(object);
         }
         explanation.suggest(&image, &snapshot.catalog);
         let error = snapshot.catalog.failed.get(&image.canonical());
-        Ok(ImageDetails::new(
-            explanation,
-            object.as_ref(),
-            error.map(String::as_str),
-        ))
+        let caveat = snapshot.caveat().filter(|_| snapshot.objects_error.is_some());
+        let details = ImageDetails::new(explanation, object.as_ref(), error.map(String::as_str));
+        Ok(ImageDetails { caveat, ..details })
     }
 }
 
@@ -138,6 +132,7 @@ impl ImageDetails {
             outlook,
             outlook_reason,
             size_bytes,
+            caveat: None,
             removal_explanation: removal.map(|removal| removals::explanation(&removal.reason).to_owned()),
             advice: advice(explanation.source_failure_kind.as_slice(), explanation.environment).pop(),
             why_it_stays: object.and_then(CachedImage::why_it_stays).or_else(pinned),

@@ -327,7 +327,7 @@ fn json_form_is_stable() {
     assert_eq!(keys, promised);
     assert_eq!(json["nodes"][0]["state"], "ok");
     assert_eq!(json["nodes"][0]["status"]["role"], "leader");
-    assert_eq!(json["copies"]["expected"], 4);
+    assert_eq!(json["copies"]["expected"], 12);
 }
 
 #[test]

@@ -47,6 +47,13 @@ fn login_is_generated_given_or_in_an_existing_secret() {
         json!({"username": "dQ==", "password": "cA=="})
     );
     assert!(!generates_password(&given));
+    // The type must be that of kube-image-keeper v1, which also took a number as the password.
+    let numeric = enabled().set("registryUI.auth.password=12345678").render();
+    let secret = numeric.get("Secret", SECRET);
+    assert_eq!(
+        [&secret["type"], &secret["data"]["password"]],
+        ["kubernetes.io/basic-auth", "MTIzNDU2Nzg="]
+    );
 
     let existing = enabled().set("registryUI.auth.existingSecret=mine").render();
     assert_eq!(
@@ -139,7 +146,7 @@ fn page_needs_none_of_its_default_values() {
     let keys = values["registryUI"].as_object().unwrap().keys();
     let without = keys.fold(chart(), |chart, key| chart.set(&format!("registryUI.{key}=null")));
     let objects = without.set("registryUI.enabled=true").render();
-    assert_eq!(objects.names(), enabled().render().names());
+    assert_eq!(objects, enabled().render());
     assert!(generates_password(&objects));
     assert_eq!(chart().set("registryUI=null").render(), chart().render());
 }

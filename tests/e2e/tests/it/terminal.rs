@@ -6,6 +6,7 @@ use std::time::Duration;
 use e2e::{Cluster, Process, http, program, wait};
 use tempfile::TempDir;
 
+use crate::faults::world::{HOST, World};
 use crate::object_store::world::Store;
 use crate::page::scene::{self, BROKEN, NGINX, REDIS, sized};
 
@@ -107,6 +108,27 @@ fn move_to_the_object_store_shows_its_progress() {
         status["object_store"]["objects"]["count"],
         status["nodes"][0]["status"]["blobs"]["count"]
     );
+}
+
+#[test]
+#[ignore = "long: 40 s, needs tmux"]
+fn resize_shows_its_progress() {
+    let (mut world, terminal) = (World::start(|builder, _| builder.nodes(2).copies(1)), Terminal::start());
+    for seed in 0..24 {
+        let image = sized(&format!("{HOST}/team/app:{seed}"), 16, seed);
+        world.source.push(&image);
+        world.cache(&image);
+    }
+    world.cluster.stop().unwrap();
+    let (listen, source) = (world.cluster.authority(), world.source.url());
+    terminal.kuik(
+        &world.cluster,
+        &format!("up --nodes 1 --page off --listen {listen} --upstream {HOST}={source}"),
+    );
+    terminal.expect(&["decommissioning node-1 [", "MiB left to replicate"]);
+    terminal.expect(&["Ctrl-C stops it"]);
+    terminal.press(&["C-c"]);
+    terminal.expect(&["exit-0"]);
 }
 
 #[test]

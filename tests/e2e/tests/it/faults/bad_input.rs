@@ -93,7 +93,13 @@ fn wrong_requests_get_the_errors_of_the_specification() {
     let image = make("library/app").random_layer(100_000, 1).build();
     world.source.push(&image);
     world.cache(&image);
-    let before = world.cluster.kuik(&["images"]).unwrap();
+    let stored = || {
+        let images = world.cluster.images().unwrap().into_iter();
+        images
+            .map(|image| (image.name(), image.digest, image.complete))
+            .collect::<Vec<_>>()
+    };
+    let before = stored();
     let unknown = oci::Digest::sha256(b"unknown content").to_string();
     let (node, proxy) = (&world.cluster.nodes()[0].url, world.cluster.proxy_url());
     for base in [node, proxy] {
@@ -123,11 +129,7 @@ fn wrong_requests_get_the_errors_of_the_specification() {
             }
         }
     }
-    assert_eq!(
-        world.cluster.kuik(&["images"]).unwrap()["images"],
-        before["images"],
-        "nothing is stored"
-    );
+    assert_eq!(stored(), before, "nothing is stored");
     world.assert_pulls(&image);
 }
 

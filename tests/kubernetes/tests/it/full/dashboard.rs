@@ -134,7 +134,7 @@ fn check_overview(dashboard: &Value, choice: Choice, prometheus: &Prometheus) ->
     for (title, expected) in [
         ("Hit rate", 0.2..=0.9),
         ("Bytes saved", 2.0 * image_bytes..=3.0 * image_bytes),
-        ("Pulls served while a source was down", 1.0..=3.0),
+        ("Tags served without their registry", 1.0..=3.0),
         ("Failed requests", 1.0..=20.0),
         ("Failure tolerance", 1.0..=1.0),
         ("Fullest disk", 0.01..=0.8),

@@ -45,6 +45,11 @@ fn story(fixture: &Fixture) -> Result<()> {
     for page in [&page, &plugin] {
         shows_pods(page, &used, &bypassed)?;
     }
+    let frame = cluster.kubectl_kuik(&["top", "images"])?;
+    ensure!(
+        frame.contains("3 of 3 nodes up") && frame.contains("1 pod would pull it"),
+        "{frame}"
+    );
     actions_change_the_object(fixture, &page)?;
     let refusal = page.act("remove", &used).err().context("an image in use was removed")?;
     ensure!(refusal.to_string().contains("Pod default/used uses it"), "{refusal}");
@@ -67,6 +72,7 @@ fn story(fixture: &Fixture) -> Result<()> {
         NAMESPACE,
         "--replicas=4",
     ])?;
+    cluster.kubectl_kuik(&["status", "--wait"])?;
     for page in [page, plugin] {
         shows_nodes(&page, 4)?;
         page.close()?;
