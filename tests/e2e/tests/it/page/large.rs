@@ -25,7 +25,7 @@ const NOTE_FIRST_VIEW: &str = "new MutationObserver(() => {
 
 /// Prints the time of the first view.
 #[test]
-#[ignore = "long: 200 s, needs a browser and tmux"]
+#[ignore = "long: 135 s, needs a browser and tmux"]
 fn first_view_does_not_wait_for_the_list_and_the_list_is_paged() {
     let mut world = World::start(|builder, _| builder.nodes(1).restart(true));
     let images: Vec<Image> = (0..N_REPOSITORIES)

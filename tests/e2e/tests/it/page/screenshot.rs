@@ -37,7 +37,7 @@ const STEPS_PER_IMAGE: usize = 4;
 const OUTAGE_FROM: u32 = 46;
 
 #[test]
-#[ignore = "long: 330 s, needs a browser"]
+#[ignore = "long: 305 s, needs a browser"]
 fn screenshot_for_the_readme() {
     let runtime = Runtime::new().unwrap();
     let mut sources = HOSTS.map(|_| runtime.block_on(FakeRegistry::start()));
@@ -82,7 +82,9 @@ fn screenshot_for_the_readme() {
     browser.prefer("light");
     browser.open(&format!("{}/#/?period=5m", cluster.page_url()));
     browser.expect(&["1 of 15 images would break", "quay.test Failing"]);
-    let height = browser.run("return document.documentElement.scrollHeight", &[]);
+    let below_storage =
+        "return Math.round([...document.querySelectorAll('.pair')].pop().getBoundingClientRect().bottom) + 14";
+    let height = browser.run(below_storage, &[]);
     browser.resize(1280, height.as_u64().unwrap(), 1.5);
     let file = match std::env::var_os("KUIK_WRITE_DOCS") {
         Some(_) => "docs/page.png",
