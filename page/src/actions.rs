@@ -25,7 +25,8 @@ pub enum Verb {
 /// Makes changes to a cluster.
 #[async_trait]
 pub trait Actions: Send + Sync {
-    /// Makes a change, and returns its result as the rest of a sentence that begins with the image. It may be cancelled.
+    /// Makes a change, and returns its result as the rest of a sentence that begins with the image. It may be
+    /// cancelled.
     async fn perform(&self, verb: Verb, image: &ImageReference) -> Result<String, ReportError>;
 }
 

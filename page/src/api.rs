@@ -65,6 +65,12 @@ pub(crate) fn router(monitor: Arc<Monitor>, actions: Arc<dyn Actions>) -> Router
         .route("/sources", get(get_sources))
         .route("/removals", get(get_removals))
         .route("/actions", post(act).layer(DefaultBodyLimit::max(BODY_BYTES_MAX)))
+        .method_not_allowed_fallback(async || {
+            ApiError::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "use POST for actions, and GET otherwise",
+            )
+        })
         .with_state(Arc::new(api))
 }
 
@@ -158,10 +164,11 @@ impl Api {
         let obstacle = match verb {
             Verb::Check if image.digest.is_some() => Some("is named by digest, so it cannot change".to_owned()),
             Verb::Check | Verb::Remove => match self.monitor.image(image.clone()).await? {
+                details if verb == Verb::Remove && details.why_it_stays.is_some() => details.why_it_stays,
                 details if details.explanation.digest.is_none() && details.cached_image.is_none() => {
                     Some("is not cached".to_owned())
                 }
-                details => details.why_it_stays.filter(|_| verb == Verb::Remove),
+                _ => None,
             },
             Verb::Warm | Verb::Pin | Verb::Unpin => None,
         };
@@ -223,8 +230,8 @@ impl Parameters {
 
     /// Returns `offset` and `limit`.
     fn range(&self) -> Result<(usize, usize), ApiError> {
-        let offset = self.parse("offset", "a number")?.unwrap_or(0);
-        match self.parse("limit", "a number")?.unwrap_or(LIMIT_DEFAULT) {
+        let offset = self.parse("offset", "a number from 0")?.unwrap_or(0);
+        match self.parse("limit", "a number from 0")?.unwrap_or(LIMIT_DEFAULT) {
             limit @ ..=LIMIT_MAX => Ok((offset, limit)),
             _ => Err(invalid("limit", &format!("at most {LIMIT_MAX}"))),
         }

@@ -164,6 +164,7 @@ async fn errors_name_the_parameter_and_its_values() {
         ),
         ("status", "", 503, "no cache node responds"),
         ("images", "", 503, "no cache node responds"),
+        ("actions", "", 405, "use POST"),
         ("nothing", "", 404, "/api/v1/"),
     ];
     for (path, body, code, part) in table {

@@ -102,7 +102,8 @@ impl Health {
             .is_none_or(|problem| matches!(problem.kind, ErrorKind::Slow | ErrorKind::Throttling))
     }
 
-    /// Whether reports may count on the objects: no request has lately found the object store unreachable or unreadable.
+    /// Whether reports may count on the objects: no request has lately found the object store unreachable or
+    /// unreadable.
     pub(crate) fn can_supply(&self) -> bool {
         let is_unreachable = |problem: &BucketError| problem.kind == ErrorKind::Unreachable;
         self.responds() && !self.is_wrong_prefix() && !self.lock().problems.values().any(is_unreachable)

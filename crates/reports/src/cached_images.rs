@@ -55,7 +55,8 @@ impl CachedImages {
         self.api.get(object.name()).await
     }
 
-    /// Makes the cache fetch an image. If it has an object, this checks its tag and restarts its expiry, as a pull would.
+    /// Makes the cache fetch an image. If it has an object, this checks its tag and restarts its expiry, as a pull
+    /// would.
     pub async fn warm(&mut self, image: &ImageReference) -> Result<CachedImage, ReportError> {
         let Some(object) = self.of(image).pop() else {
             return self.create(image, false).await;

@@ -1,8 +1,8 @@
 //! Whether an image is cached, on which nodes, where each blob came from, and why.
 //!
 //! The verdict is based on the files that the nodes find on their disks, never on the metadata. An image counts as
-//! cached only if reachable nodes have each of its blobs and the manifests above them. Private images on Kubernetes are the
-//! exception: the nodes do not report them, so their CachedImage decides.
+//! cached only if reachable nodes have each of its blobs and the manifests above them. Private images on Kubernetes are
+//! the exception: the nodes do not report them, so their CachedImage decides.
 
 pub mod digest;
 mod merge;

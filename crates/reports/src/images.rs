@@ -21,6 +21,7 @@ use crate::cluster::{Answer, Cluster, Environment, ReportError, is_latest_epoch}
 pub use catalog::{Catalog, ImageRow, Tally};
 pub(crate) use outlook::Facts;
 pub use outlook::Outlook;
+pub(crate) use query::DIGEST_CHARS_MIN;
 pub use query::{Filter, Query, Sort};
 pub use view::Images;
 

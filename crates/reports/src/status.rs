@@ -1,4 +1,5 @@
-//! The status of a cluster: members, leader, lag, replicas and running fills, merged from the reports of all reachable nodes.
+//! The status of a cluster: members, leader, lag, replicas and running fills, merged from the reports of all reachable
+//! nodes.
 
 mod backlog;
 mod jobs;
@@ -302,8 +303,8 @@ fn member(answer: Answer<NodeStatus>, last_log_index: u64) -> MemberStatus {
     let reachable = answer.is_reachable();
     let (status, error) = match answer.result {
         Ok(mut status) => {
-            // The cluster's list of sources already takes the registries' answers into account, and lost volumes are listed
-            // with the nodes that they belong to.
+            // The cluster's list of sources already takes the registries' answers into account, and lost volumes are
+            // listed with the nodes that they belong to.
             status.answered.clear();
             status.lost_volumes.clear();
             // Nodes of earlier releases report themselves as degraded when a source registry is down.

@@ -21,7 +21,7 @@ const EXIT_NO_RESPONSE: u8 = 5;
 pub(crate) struct ExplainArguments {
     /// Image as in a pod's spec, or as it is pulled through the proxy; also a digest, or the URL of a manifest
     image: ImageArgument,
-    /// Platform to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this
+    /// Platform of an index to check, such as linux/arm64, or `all` [default: the platform of the Kubernetes nodes, or of this
     /// machine]
     #[arg(long)]
     platform: Option<String>,

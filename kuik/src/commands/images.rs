@@ -11,7 +11,7 @@ use crate::target::query::{self, RunningCluster};
 
 #[derive(Debug, Args)]
 pub(crate) struct ImagesArguments {
-    /// List only images whose name or digest contains all these words
+    /// List only images whose name contains all these words; eight or more characters of a digest also work
     #[arg(value_name = "WORD")]
     words: Vec<String>,
     /// List only images of this source registry, such as docker.io

@@ -70,9 +70,7 @@ pub(crate) async fn wait_until_settled(arguments: &ClusterArguments, time_max: D
             Err(error) => ("waiting for nodes", 0, error.to_string()),
         };
         if began_at.elapsed() >= time_max {
-            break Err(Failure::failed(format!(
-                "timed out while {work}: {detail}; the cluster continues"
-            )));
+            break Err(Failure::failed(format!("timed out while {work}: {detail}")));
         }
         console.counting_down(work, left, &detail);
         busy_at = Instant::now();

@@ -47,11 +47,14 @@ pub(crate) struct TopArguments {
     #[arg(long)]
     once: bool,
     /// Period of the hit rate and the bytes saved
-    #[arg(long, default_value = "1h")]
-    #[arg(value_parser = PossibleValuesParser::new(Period::ALL.map(Period::name)).try_map(|name| name.parse::<Period>()))]
+    #[arg(long, default_value = "1h", value_parser = period_parser())]
     period: Period,
     #[command(flatten)]
     cluster: ClusterArguments,
+}
+
+fn period_parser() -> impl TypedValueParser<Value = Period> {
+    PossibleValuesParser::new(Period::ALL.map(Period::name)).try_map(|name| name.parse::<Period>())
 }
 
 pub(crate) async fn run(arguments: TopArguments) -> Result<Ended, Failure> {
@@ -107,7 +110,8 @@ async fn show(terminal: &mut DefaultTerminal, monitor: &Monitor, mut controls: C
             tokio::select! {
                 key = keys.recv() => match key.map_or(Flow::Quit, |key| controls.press(key)) {
                     Flow::Quit => return Ok(()),
-                    Flow::Continue => drop(subject.send_if_modified(|old| std::mem::replace(old, controls.subject()) != *old)),
+                    Flow::Continue if *subject.borrow() == controls.subject() => {}
+                    Flow::Continue => drop(subject.send_replace(controls.subject())),
                 },
                 _ = timeout(REDRAW_INTERVAL, data.changed()) => {}
             }

@@ -113,6 +113,13 @@ async fn report(
         };
         let wait = timeout(time_max.saturating_sub(began_at.elapsed()).max(CHECK_MIN), wait);
         let result = console.during(wait, update).await;
+        if let (Some(cluster), Ok(Ok(()))) = (cluster, &result)
+            && explain_replicas(cluster, &image, &PlatformFilter::Pulled)
+                .await
+                .is_ok_and(|explained| explained.stale)
+        {
+            bars.suspend(|| eprintln!("note: its registry did not confirm {name}, so the tag may have moved"));
+        }
         (name, result.unwrap_or(Err(WarmError::Timeout)))
     });
     let mut results = results.buffer_unordered(CONCURRENT_MAX);
@@ -191,8 +198,8 @@ async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), War
     wait_for_blobs(cluster, &image, &exact).await
 }
 
-/// Requests the manifest or index of an image, after which the nodes fetch its blobs. Returns the image by digest, since
-/// the tag may still serve its previous image.
+/// Requests the manifest or index of an image, after which the nodes fetch its blobs. Returns the image by digest,
+/// since the tag may still serve its previous image.
 pub(crate) async fn request_image(
     cluster: &RunningCluster,
     image: &ImageReference,

@@ -51,7 +51,8 @@ pub(crate) fn text(
     let page = ready.page.as_ref().map(|url| format!("  {url}    the web page\n"));
     let _infallible = write!(
         text,
-        "\nInspect it:\n{page}  {binary} top {of}\n  {binary} status {of}\n  {binary} images {of}\n  {binary} explain {of} {image}\n\n\
+        "\nInspect it:\n{page}  {binary} top {of}\n  {binary} status {of}\n\
+         \x20 {binary} images {of}\n  {binary} explain {of} {image}\n\n\
          Ctrl-C stops it; its data stays in {dir}. Logs, also of failed pulls: {logs}\n",
         page = page.unwrap_or_default(),
         dir = data.root().display(),

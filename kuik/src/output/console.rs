@@ -12,7 +12,7 @@ const SPINNER_INTERVAL: Duration = Duration::from_millis(120);
 const UPDATE_INTERVAL: Duration = Duration::from_millis(400);
 /// The templates of indicatif. A message is cut at the end of the line.
 const SPINNER: &str = "{spinner} {wide_msg}";
-const BAR: &str = "{spinner} {prefix} [{bar:24}] {percent:>3} %  {wide_msg}";
+const BAR: &str = "{spinner} {prefix} [{bar:16}] {percent:>3} %  {wide_msg}";
 
 /// Prints to standard output. A closed pipe (`kuik status | head`) is no failure.
 ///

@@ -44,7 +44,8 @@ export async function images(parameters, pendingStatus) {
     parameters.only === "removed" && filter("Removed", "removed"),
   ];
   const found = list.total === list.summary.images ? "" : `${number(list.total)} of `;
-  const lead = `${found}${count(list.summary.images, "image")}${list.loading ? " so far…" : ""} ${listAge(list.listed_at_ms)}`;
+  const when = list.loading ? "so far…" : listAge(list.listed_at_ms);
+  const lead = `${found}${count(list.summary.images, "image")} ${when}`;
   const content = [
     heading("Images", lead, h("button.primary", { type: "button", "data-dialog": "warm" }, "Warm an image")),
     h(

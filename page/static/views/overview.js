@@ -40,6 +40,8 @@ export async function overview(parameters, pendingStatus) {
   const content = [
     outlook(list),
     h("div.heading.minor", null, h("h2", null, `The last ${PERIODS[period]}`), periodSwitcher("", period)),
+    traffic.not_counted.length > 0 &&
+      h("p.muted", null, `The figures lack ${traffic.not_counted.join(", ")}: down, or of an earlier release.`),
     figures(traffic, status),
     h(
       "div.pair",
@@ -51,8 +53,6 @@ export async function overview(parameters, pendingStatus) {
       ),
       card("Hit rate", null, hitRateChart(traffic)),
     ),
-    traffic.not_counted.length > 0 &&
-      h("p.muted", null, `The figures lack ${traffic.not_counted.join(", ")}: down, or of an earlier release.`),
     chartTable(traffic),
     h("div.pair", null, registries(sources), storage(status)),
     downloads(status),

@@ -24,15 +24,16 @@ pub struct ImagesReport {
     /// Whether the node has more images than this report lists.
     #[serde(default)]
     pub truncated: bool,
-    /// The parameter `after` for the next page, which any node accepts. `None` on the last page, and in reports of earlier
-    /// releases.
+    /// The parameter `after` for the next page, which any node accepts. `None` on the last page, and in reports of
+    /// earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// Desired images that cannot be fetched, and why. Only on the first page; empty where private images are protected.
+    /// Desired images that cannot be fetched, and why. Only on the first page; empty where private images are
+    /// protected.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failed: BTreeMap<String, String>,
-    /// Some of the images with a blob that the node has found missing or corrupt in the object store, by [`Image::name`].
-    /// Only on the first page.
+    /// Some of the images with a blob that the node has found missing or corrupt in the object store, by
+    /// [`Image::name`]. Only on the first page.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub damaged: BTreeSet<String>,
 }
@@ -197,7 +198,8 @@ pub struct BlobHeld {
     pub size_bytes: u64,
     /// Whether the file is on this node's disk. The node checks that for each report.
     pub here: bool,
-    /// Whether the object store has the blob, and responds. Always false on a node that is not configured with the object store.
+    /// Whether the object store has the blob, and responds. Always false on a node that is not configured with the
+    /// object store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_store: bool,
     /// Whether this node has found its object missing or corrupt.

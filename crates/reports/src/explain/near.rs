@@ -3,6 +3,8 @@
 use oci::{ImageReference, ManifestReference};
 use proto::report::Image;
 
+use crate::images::DIGEST_CHARS_MIN;
+
 /// Maximum number of suggestions.
 const SUGGESTED_MAX: usize = 3;
 /// Maximum number of wrong letters in a name.
@@ -21,6 +23,16 @@ pub(super) fn near<'known>(image: &ImageReference, known: impl Iterator<Item = &
         let between_names = distance_of_names(&repository, &image.repository)?;
         let between_tags = distance(&tag, &image.tag).min(NAME_WEIGHT - 1);
         Some(between_names * NAME_WEIGHT + between_tags)
+    };
+    // The first digits of a digest, without `sha256:`, are also a valid name.
+    let digits = repository
+        .rsplit('/')
+        .next()
+        .filter(|name| name.len() >= DIGEST_CHARS_MIN);
+    let digest = digits.map(|digits| format!("sha256:{digits}"));
+    let distance_of = |image: &Image| match digest.as_ref().is_some_and(|digest| image.digest.starts_with(digest)) {
+        true => Some(0),
+        false => distance_of(image),
     };
     let mut near: Vec<_> = known
         .filter_map(|image| Some((distance_of(image)?, format!("{}:{}", image.repository, image.tag))))
@@ -65,6 +77,7 @@ mod tests {
         Image {
             repository: repository.to_owned(),
             tag: tag.to_owned(),
+            digest: format!("sha256:{tag:0<12}"),
             ..Image::default()
         }
     }
@@ -86,6 +99,7 @@ mod tests {
         assert_eq!(near("ngnix:1.9")[0], "docker.io/library/nginx:1.9");
         assert_eq!(near("app"), ["reg.test:5000/team/app:1"]);
         assert_eq!(near("reg.test/team/app:1"), ["reg.test:5000/team/app:1"]);
+        assert_eq!(near("700000000000"), ["docker.io/library/redis:7"]);
         assert_eq!(near("postgres"), [] as [String; 0]);
     }
 }

@@ -80,6 +80,12 @@ impl Explanation {
                 "desired  it stays cached: fetched before the first pull, and again if it is lost"
             )?;
         }
+        if self.manifests.len() == 1 && !self.manifests[0].is_index {
+            writeln!(
+                f,
+                "platform it has no index, so every platform gets this one image, whatever it was built for"
+            )?;
+        }
         if self.private {
             writeln!(f, "private  only namespaces with a grant for its repository may use it")?;
         }

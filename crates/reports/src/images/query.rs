@@ -9,7 +9,7 @@ use super::{Catalog, ImageRow, Outlook};
 use crate::proxy_name::from_proxy_path;
 
 /// A shorter word, such as the tag `1`, is part of most digests by chance.
-const DIGEST_CHARS_MIN: usize = 8;
+pub(crate) const DIGEST_CHARS_MIN: usize = 8;
 
 /// Which images to list, and in which order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum Filter {
     Attention,
     /// The image is pinned
     Pinned,
-    /// Pods use the image
+    /// Pods use the image; only on Kubernetes
     InUse,
     /// No pod uses the image, and it is not pinned
     Unused,

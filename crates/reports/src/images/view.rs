@@ -31,6 +31,8 @@ pub struct Images<'catalog> {
     /// All selected images, in the requested order.
     #[serde(skip)]
     rows: Vec<&'catalog ImageRow>,
+    #[serde(skip)]
+    is_cache_empty: bool,
 }
 
 impl<'catalog> Images<'catalog> {
@@ -49,6 +51,7 @@ impl<'catalog> Images<'catalog> {
             unreachable: &catalog.unreachable,
             without_private: catalog.without_private,
             rows,
+            is_cache_empty: catalog.rows.is_empty(),
         }
     }
 }
@@ -86,7 +89,8 @@ impl fmt::Display for Images<'_> {
         }
         let mut text = String::new();
         match self.rows.is_empty() {
-            true => writeln!(f, "no images")?,
+            true if self.is_cache_empty => writeln!(f, "no image is cached")?,
+            true => writeln!(f, "no image matches")?,
             false => write!(f, "{table}")?,
         }
         if self.truncated {

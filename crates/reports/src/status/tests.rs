@@ -562,7 +562,8 @@ fn backlog_names_the_work_that_is_left() {
     };
     let with_store = |home: &str, waiting: u64| {
         let store = serde_json::json!({
-            "home": home, "objects": {"count": 7, "bytes": 70}, "bootstrap": 0, "has_loose_objects": false, "waiting": waiting,
+            "home": home, "objects": {"count": 7, "bytes": 70}, "bootstrap": 0,
+            "has_loose_objects": false, "waiting": waiting,
         });
         backlog(&|status| status.object_store = serde_json::from_value(store.clone()).unwrap())
     };

@@ -184,8 +184,8 @@ fn draw_with_notes<const N: usize>(
     frame.render_widget(Paragraph::new(notes.join("\n")).wrap(Wrap::default()), below);
 }
 
-/// Returns a table whose columns fit their cells. A column without values is left out. If the area is too narrow, a last
-/// column without a title is cut, and then the beginnings of the names in the first column.
+/// Returns a table whose columns fit their cells. A column without values is left out. If the area is too narrow, a
+/// last column without a title is cut, and then the beginnings of the names in the first column.
 fn table<const N: usize>(
     header: [&str; N],
     mut rows: Vec<[Span<'static>; N]>,

@@ -20,7 +20,8 @@ const N_IMAGES: u64 = 100_000;
 const DEADLINE: Duration = Duration::from_secs(600);
 /// Notes when the overview first has its verdict, in milliseconds since the navigation began.
 const NOTE_FIRST_VIEW: &str = "new MutationObserver(() => {
-    if (document.querySelector('.hero')) window.firstView ??= [performance.now(), document.querySelector('h1').textContent];
+    const verdict = document.querySelector('.hero h1');
+    if (verdict) window.firstView ??= [performance.now(), verdict.textContent];
 }).observe(document, {childList: true, subtree: true})";
 
 /// Prints the time of the first view.
