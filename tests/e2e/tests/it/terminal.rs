@@ -111,7 +111,7 @@ fn move_to_the_object_store_shows_its_progress() {
 }
 
 #[test]
-#[ignore = "long: 40 s, needs tmux"]
+#[ignore = "long: 12 s, needs tmux"]
 fn resize_shows_its_progress() {
     let (mut world, terminal) = (World::start(|builder, _| builder.nodes(2).copies(1)), Terminal::start());
     for seed in 0..24 {

@@ -29,7 +29,7 @@ struct Choice<'a> {
 }
 
 #[test]
-#[ignore = "long: 240 s, needs the test cluster and an object store"]
+#[ignore = "long: 140 s, needs the test cluster and an object store"]
 fn prometheus_answers_every_query_of_the_dashboard() {
     let mut fixture = Fixture::bare_own();
     for kind in MONITOR_KINDS {

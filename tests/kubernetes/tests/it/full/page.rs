@@ -16,7 +16,7 @@ const CACHE_NODES: &str = "kuik-kube-image-keeper-registry";
 const SHOWN: Duration = Duration::from_secs(120);
 
 #[test]
-#[ignore = "long: 180 s, needs the test cluster"]
+#[ignore = "long: 120 s, needs the test cluster"]
 fn web_page_shows_and_changes_images_behind_its_login_and_through_the_plugin() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
@@ -183,6 +183,8 @@ fn actions_change_the_object(fixture: &Fixture, page: &Page<'_>) -> Result<()> {
     let first = fixture.cluster().wait_cached(&image, CACHED)?;
 
     publish()?;
+    // The cache reuses the last answer of a registry for a second.
+    std::thread::sleep(Duration::from_millis(1200));
     page.act("check", &image)?;
     status_becomes("digest", &first["status"]["digest"])?;
 
