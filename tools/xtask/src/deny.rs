@@ -19,6 +19,16 @@ struct Rules {
 #[derive(Deserialize)]
 struct Licences {
     allow: Vec<String>,
+    #[serde(default)]
+    exceptions: Vec<Exception>,
+}
+
+/// Further licences that one crate may have.
+#[derive(Deserialize)]
+struct Exception {
+    #[serde(rename = "crate")]
+    name: String,
+    allow: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -58,7 +68,10 @@ fn judge(package: &Package, rules: &Rules) -> Option<String> {
     if let Some(ban) = rules.bans.deny.iter().find(|ban| ban.name == package.name) {
         return Some(format!("{name}: banned: {}", ban.reason));
     }
-    let allowed = |licence: &str| rules.licenses.allow.iter().any(|allowed| allowed == licence);
+    let Licences { allow, exceptions } = &rules.licenses;
+    let own = exceptions.iter().filter(|exception| exception.name == package.name);
+    let licences: Vec<&String> = allow.iter().chain(own.flat_map(|exception| &exception.allow)).collect();
+    let allowed = |licence: &str| licences.iter().any(|allowed| *allowed == licence);
     match package.licence.as_deref() {
         Some(expression) if licence::is_satisfied(expression, &allowed) => None,
         Some(expression) => Some(format!("{name}: licence not allowed: {expression}")),
