@@ -17,7 +17,7 @@ use oci::ImageReference;
 use proto::traffic::Period;
 use reports::explain::digest;
 use reports::monitor::Monitor;
-use reports::{ReportError, images, proxy_name, removals, status, traffic};
+use reports::{ReportError, images, proxy_name, removals, traffic};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -75,7 +75,7 @@ pub(crate) fn router(monitor: Arc<Monitor>, actions: Arc<dyn Actions>) -> Router
 }
 
 async fn get_status(State(api): Shared) -> Reply {
-    let status = status::fetch(api.monitor.cluster()).await?;
+    let status = api.monitor.cluster().status().await?;
     let mut document = json!(status);
     document["environment"] = json!(status.environment);
     Ok(Json(document))

@@ -9,7 +9,7 @@ use oci::ImageReference;
 use proto::object_names::{ANNOTATION_FORCE_UPDATE, object_name};
 use serde_json::{Value, json};
 
-use crate::cluster::ReportError;
+use crate::error::ReportError;
 pub use object::{CachedImage, Named, NotRewritten, NotRewrittenReason, UsedBy};
 
 /// The requests for CachedImages to the API server. Patches are JSON merge patches.

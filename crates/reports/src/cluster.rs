@@ -1,21 +1,22 @@
 //! A running cluster: its cache nodes, which are all asked at the same time, and its CachedImages.
 
 use std::collections::BTreeSet;
-use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
+use crate::answer::Answer;
 use crate::cached_images::{Api, CachedImages};
 use crate::client::{self, ASK_TIMEOUT, RequestError};
-use crate::status::ClusterStatus;
+use crate::error::ReportError;
+use crate::status::{self, ClusterStatus};
+use crate::text::Environment;
 
 /// Timeout of a request that may go through the API server of a remote cluster.
 const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,18 +24,6 @@ const KUBERNETES_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUESTS_MAX: usize = 16;
 /// A node that has hung may take twice as long as another node, and this much more.
 const HANGING_GRACE: Duration = Duration::from_millis(300);
-
-/// Why a cluster cannot be queried or changed. The text names the way out.
-#[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub struct ReportError(Box<dyn Error + Send + Sync>);
-
-impl ReportError {
-    /// Wraps an error or a text.
-    pub fn new(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self(error.into())
-    }
-}
 
 /// Finds the cache nodes of a cluster.
 #[async_trait]
@@ -66,32 +55,6 @@ pub struct Node {
     pub name: String,
     /// The address of its admin port, or why it has none now.
     pub admin: Result<SocketAddr, RequestError>,
-}
-
-/// The answer of one node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer<T> {
-    /// The node's name.
-    pub node: String,
-    pub result: Result<T, RequestError>,
-}
-
-impl<T> Answer<T> {
-    /// Whether the node responded, even if with an error.
-    pub fn is_reachable(&self) -> bool {
-        !matches!(self.result, Err(RequestError::Unreachable(_)))
-    }
-}
-
-/// Where the cluster runs, which decides what advice is given.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Environment {
-    /// Processes of `kuik up`.
-    #[default]
-    Machine,
-    /// Pods of the chart.
-    Kubernetes,
 }
 
 /// A running cluster. Clones share it.
@@ -147,6 +110,17 @@ impl Cluster {
     /// Returns the API of the CachedImages; `None` on one machine.
     pub fn api(&self) -> Option<&Arc<dyn Api>> {
         self.api.as_ref()
+    }
+
+    /// Asks all nodes for their status.
+    ///
+    /// # Errors
+    /// If no node responds.
+    pub async fn status(&self) -> Result<ClusterStatus, ReportError> {
+        let mut status = status::merge(self.ask("/status").await?);
+        status.environment = self.environment();
+        self.nodes.complete(&mut status).await;
+        Ok(status)
     }
 
     /// Lists the CachedImages, which describe pods and private images. `None` on one machine, whose nodes do report
@@ -234,13 +208,6 @@ impl Node {
     pub(crate) async fn ask<T: DeserializeOwned>(&self, timeout: Duration, path: &str) -> Result<T, RequestError> {
         client::ask_within(timeout, self.admin.clone()?, path).await
     }
-}
-
-/// Returns the function that says whether an epoch is the latest of `epochs`. The log restarts in each epoch, so terms
-/// and indexes only count within it. A node of an earlier release, which reports none, may be in the latest.
-pub(crate) fn is_latest_epoch(epochs: &mut dyn Iterator<Item = Option<u64>>) -> impl Fn(Option<u64>) -> bool + use<> {
-    let latest = epochs.flatten().max();
-    move |epoch| epoch.is_none() || epoch == latest
 }
 
 #[cfg(test)]

@@ -16,9 +16,11 @@ use serde::Serialize;
 
 use crate::cached_images::{CachedImage, CachedImages};
 use crate::client::with_image;
-use crate::cluster::{Cluster, Environment, ReportError};
+use crate::cluster::Cluster;
+use crate::error::ReportError;
 use crate::images::{self, Catalog};
 use crate::proxy_name;
+use crate::text::Environment;
 pub use platform::{PlatformError, PlatformFilter};
 
 /// Similar names are searched among this many images.

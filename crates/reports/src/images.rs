@@ -15,9 +15,12 @@ use std::time::Duration;
 
 use proto::report::{Image, ImagesReport};
 
+use crate::answer::{Answer, is_latest_epoch};
 use crate::cached_images::CachedImages;
 use crate::client::with_image;
-use crate::cluster::{Answer, Cluster, Environment, ReportError, is_latest_epoch};
+use crate::cluster::Cluster;
+use crate::error::ReportError;
+use crate::text::Environment;
 pub use catalog::{Catalog, ImageRow, Tally};
 pub(crate) use outlook::Facts;
 pub use outlook::Outlook;

@@ -14,9 +14,11 @@
 //! | [`removals`] | the images that were removed, and why |
 //! | [`monitor`] | all of these for a view that stays open |
 
+mod answer;
 pub mod cached_images;
 pub mod client;
 mod cluster;
+mod error;
 pub mod explain;
 pub mod images;
 pub mod monitor;
@@ -27,4 +29,7 @@ pub mod status;
 pub mod text;
 pub mod traffic;
 
-pub use cluster::{Answer, Cluster, Environment, Node, Nodes, ReportError};
+pub use answer::Answer;
+pub use cluster::{Cluster, Node, Nodes};
+pub use error::ReportError;
+pub use text::Environment;

@@ -15,11 +15,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::cached_images::CachedImages;
-use crate::cluster::{Cluster, ReportError};
+use crate::cluster::Cluster;
+use crate::error::ReportError;
 use crate::images::{Catalog, Listing};
 use crate::sources::{self, Source};
 use crate::text::now_ms;
-use crate::{status, traffic};
+use crate::traffic;
 pub use details::{ImageDetails, ObjectDetails};
 
 /// A node that takes longer counts as unreachable, so that it does not freeze the view.
@@ -134,7 +135,7 @@ impl Monitor {
     /// # Errors
     /// If no node responds.
     pub async fn sources(&self, period: Period) -> Result<(Vec<Source>, bool), ReportError> {
-        let (status, traffic) = (status::fetch(&self.cluster), traffic::fetch(&self.cluster, period));
+        let (status, traffic) = (self.cluster.status(), traffic::fetch(&self.cluster, period));
         let (status, traffic, images) = tokio::try_join!(status, traffic, self.images())?;
         let sources = sources::list(&status, &traffic, &images.catalog);
         Ok((sources, images.is_loading))

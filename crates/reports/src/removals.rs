@@ -5,7 +5,9 @@ use std::cmp::Reverse;
 use proto::report::RemovedImage;
 use serde::Serialize;
 
-use crate::cluster::{Answer, Cluster, ReportError};
+use crate::answer::Answer;
+use crate::cluster::Cluster;
+use crate::error::ReportError;
 
 /// A removal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -16,7 +16,8 @@ use proto::report::{
 use proto::shared_machine::SharedMachine;
 use serde::Serialize;
 
-use crate::cluster::{Answer, Cluster, Environment, ReportError, is_latest_epoch};
+use crate::answer::{Answer, is_latest_epoch};
+use crate::text::Environment;
 pub use backlog::Backlog;
 pub use object_store::text as object_store_text;
 pub use stopping::MayStop;
@@ -109,17 +110,6 @@ pub struct FillStatus {
     pub node: String,
     #[serde(flatten)]
     pub progress: FillProgress,
-}
-
-/// Asks all nodes for their status.
-///
-/// # Errors
-/// If no node responds.
-pub async fn fetch(cluster: &Cluster) -> Result<ClusterStatus, ReportError> {
-    let mut status = merge(cluster.ask("/status").await?);
-    status.environment = cluster.environment();
-    cluster.nodes().complete(&mut status).await;
-    Ok(status)
 }
 
 impl MemberStatus {

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proto::report::FailureKind;
 pub use proto::units::size;
-
-use crate::cluster::Environment;
+use serde::Serialize;
 
 /// The width of a terminal that output should fit.
 const WIDTH_MAX: usize = 120;
@@ -205,6 +204,17 @@ pub fn list<T: AsRef<str>>(items: &[T]) -> String {
         return "-".to_owned();
     }
     items.iter().map(AsRef::as_ref).collect::<Vec<_>>().join(",")
+}
+
+/// Where the cluster runs, which decides what advice is given.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Environment {
+    /// Processes of `kuik up`.
+    #[default]
+    Machine,
+    /// Pods of the chart.
+    Kubernetes,
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use proto::traffic::{Period, RateLimit, Traffic, TrafficReport};
 use serde::Serialize;
 
-use crate::cluster::{Answer, Cluster, ReportError};
+use crate::answer::Answer;
+use crate::cluster::Cluster;
+use crate::error::ReportError;
 use crate::text::now_ms;
 
 /// The traffic of a cluster in a period.

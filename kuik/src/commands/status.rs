@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::{Ended, Phase, Shutdown};
-use reports::status;
 use tokio::time::{Instant, sleep};
 
 use crate::args::{ClusterArguments, QueryArguments, duration};
@@ -40,7 +39,7 @@ pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
     let running = RunningCluster::find(&arguments.query.cluster)
         .await
         .map_err(Failure::failed)?;
-    let mut status = status::fetch(&running).await.map_err(Failure::failed)?;
+    let mut status = running.status().await.map_err(Failure::failed)?;
     status.lists_all_jobs = arguments.jobs;
     if let Some((cluster, _)) = running.local() {
         // The nodes do not report their process ids. Both lists are in the order of ordinals.
@@ -58,7 +57,7 @@ pub(crate) async fn wait_until_settled(arguments: &ClusterArguments, time_max: D
     let (running, console) = (following.await.map_err(Failure::failed)?, Console::new());
     let (began_at, mut busy_at) = (Instant::now(), Instant::now());
     let result = loop {
-        let status = status::fetch(&running).await;
+        let status = running.status().await;
         let (work, left, detail) = match status.map(|status| status.backlog) {
             Ok(None) if busy_at.elapsed() >= SETTLED_AFTER => break Ok(()),
             Ok(None) => {

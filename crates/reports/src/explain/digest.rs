@@ -6,7 +6,8 @@ use proto::report::Image;
 use super::platform::PlatformFilter;
 use super::{Explanation, explain_replicas};
 use crate::cached_images::CachedImages;
-use crate::cluster::{Cluster, ReportError};
+use crate::cluster::Cluster;
+use crate::error::ReportError;
 use crate::images::{self, IMAGES_MAX};
 
 /// Nodes look a digest up in all repositories, so the name in the request does not matter.

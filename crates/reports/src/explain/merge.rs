@@ -7,9 +7,9 @@ use proto::report::{ExplainReport, ManifestHeld, NodeStatus, SourceTrouble};
 
 use super::platform::PlatformFilter;
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
-use crate::cluster::{Answer, Environment, is_latest_epoch};
+use crate::answer::{Answer, is_latest_epoch};
 use crate::status;
-use crate::text::OBJECT_STORE;
+use crate::text::{Environment, OBJECT_STORE};
 
 /// A report and the name of the node it is from.
 #[derive(Clone, Copy)]

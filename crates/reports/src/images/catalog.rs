@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{Facts, Listing, Outlook};
 use crate::cached_images::{CachedImage, CachedImages};
-use crate::cluster::Environment;
+use crate::text::Environment;
 
 /// All images of a cluster at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use tokio::time::timeout;
 
 use super::Monitor;
 use crate::cached_images::{CachedImage, NotRewritten, UsedBy};
-use crate::cluster::{Environment, ReportError};
+use crate::error::ReportError;
 use crate::explain::{Explanation, PlatformFilter, explain_known};
 use crate::images::{Facts, Outlook};
-use crate::text::{OBJECT_STORE, advice};
+use crate::text::{Environment, OBJECT_STORE, advice};
 use crate::{proxy_name, removals};
 
 /// After this, the CachedImage from the list is good enough.

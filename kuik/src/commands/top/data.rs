@@ -5,7 +5,7 @@ use std::sync::Arc;
 use reports::ReportError;
 use reports::monitor::{ImageDetails, Monitor, Snapshot};
 use reports::sources::{self, Source};
-use reports::status::{self, ClusterStatus};
+use reports::status::ClusterStatus;
 use reports::traffic::{self, ClusterTraffic};
 
 use super::controls::Subject;
@@ -30,7 +30,7 @@ impl Data {
             Ok(Some((name, details)))
         };
         let cluster = monitor.cluster();
-        let (status, traffic) = (status::fetch(cluster), traffic::fetch(cluster, subject.period));
+        let (status, traffic) = (cluster.status(), traffic::fetch(cluster, subject.period));
         let (status, traffic, images, image) = tokio::try_join!(status, traffic, monitor.images(), image)?;
         Ok(Self {
             sources: sources::list(&status, &traffic, &images.catalog),
