@@ -43,7 +43,7 @@ fn package(directory: &Path) {
 
 /// krew validates the manifest, and compares the archive with the checksum in it.
 fn assert_krew_installs(root: &Root, dist: &Path, archive: &str) {
-    let home = root.path("/root/.krew");
+    let home = root.path("/opt/krew");
     // krew wants a clone of an index, even for a manifest in a file.
     run(Command::new("git").arg("init").arg(home.join("index/default")));
     let mut krew = root.on_network(&testkit::installed("KUIK_KREW"));
