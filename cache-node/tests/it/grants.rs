@@ -16,6 +16,7 @@ use proto::access::Role;
 use proto::node_http::Hops;
 use proto::v1 as pb;
 use proto::v1::control_client::ControlClient;
+use proto::v1::peer_client::PeerClient;
 use proto::v1::{Admission, GrantOutcome, ImagePhase};
 use testkit::{FakeRegistry, Fault, On, Stage, eventually};
 use tonic::transport::Channel;
@@ -375,6 +376,45 @@ async fn admin_port_without_tls_shows_only_public_images() {
     for path in images[1..].iter().chain([&elsewhere]) {
         let response = get(admin, path).await;
         assert!(response.contains("is not known to this node"), "{path}: {response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn admin_port_without_tls_shows_only_the_removals_of_public_images() {
+    let open = FakeRegistry::start().await;
+    open.push(&secret_image());
+    for (source, is_public) in [(open, true), (private_source().await, false)] {
+        let cluster = Cluster::of(1, &source).await;
+        let mut controller = cluster.control(0, Role::Controller).await;
+        live(&mut controller).await;
+        if is_public {
+            becomes(&controller, "team", "1", Admission::Admitted).await;
+        } else {
+            grant_with(&mut controller, "team", PASSWORD).await.unwrap();
+        }
+        cache(&mut controller).await;
+
+        let images = vec![format!("{REPOSITORY}:1")];
+        let undesire = pb::ChangeDesiredRequest {
+            drop: images.clone(),
+            ..pb::ChangeDesiredRequest::default()
+        };
+        controller.change_desired(undesire).await.unwrap();
+        let remove = pb::ChangeImagesRequest {
+            remove: images,
+            collect: true,
+            ..pb::ChangeImagesRequest::default()
+        };
+        let mut peer = PeerClient::new(cluster.channel(0, Role::CacheNode).await);
+        let reply = peer.change_images(remove).await.unwrap().into_inner();
+        assert_eq!(reply.n_collected, Some(1), "{reply:?}");
+
+        let response = get(&cluster.nodes[0].admin, "/removals").await;
+        if is_public {
+            assert!(response.contains(REPOSITORY), "{response}");
+        } else {
+            assert_eq!(response.trim(), "[]");
+        }
     }
 }
 

@@ -193,14 +193,18 @@ impl Cluster {
     }
 
     pub(crate) async fn control(&self, node: usize, role: Role) -> ControlClient<Channel> {
+        ControlClient::new(self.channel(node, role).await)
+    }
+
+    /// Connects to a node's gRPC port with the certificate of `role`.
+    pub(crate) async fn channel(&self, node: usize, role: Role) -> Channel {
         let files = self.ca.issue(&self.dir(&format!("{role:?}")), role);
         let read = |path: &Path| std::fs::read(path).unwrap();
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(read(&files.ca)))
             .identity(Identity::from_pem(read(&files.cert), read(&files.key)));
         let endpoint = Endpoint::from_shared(format!("https://{}", self.nodes[node].grpc)).unwrap();
-        let channel = endpoint.tls_config(tls).unwrap().connect().await.unwrap();
-        ControlClient::new(channel)
+        endpoint.tls_config(tls).unwrap().connect().await.unwrap()
     }
 
     /// Returns the registry client of a Kubernetes node's proxy.
