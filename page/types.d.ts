@@ -82,7 +82,7 @@ export interface Status {
   }[];
 }
 
-export type Traffic = Record<"hits" | "misses" | "stale" | "failed" | "served_bytes" | "saved_bytes", number>;
+export type Traffic = Record<"hits" | "misses" | "stale" | "failed" | "served_bytes" | "saved_bytes" | "peer_bytes", number>;
 
 export interface TrafficDocument {
   step_s: number;
@@ -139,6 +139,7 @@ export interface ImageDetails extends Image {
   why_it_stays: string | null;
   caveat: string | null;
   did_you_mean: string[];
+  exchanged: { cache_node_bytes: number; peer_bytes: number };
   manifests: {
     platform: string | null;
     cached: boolean;

@@ -16,6 +16,7 @@ CONTAINERD_VERSION=v2.3.4
 # The peers of the benchmarks.
 DISTRIBUTION_VERSION=v3.1.1
 ETCD_VERSION=v3.6.14
+SPEGEL_VERSION=v0.8.1
 # The tests of the packages install the plugin with it.
 KREW_VERSION=v0.4.3
 

@@ -16,6 +16,7 @@ mod scratch;
 mod size;
 mod statistics;
 mod store;
+mod swarm;
 mod throughput;
 
 use std::fmt::Display;
@@ -66,6 +67,8 @@ enum Command {
     Size(size::Plan),
     /// Benchmark a cache node with an object store against distribution's S3 driver
     Store(store::Plan),
+    /// Benchmark a rollout on capped links against direct pulls and Spegel; needs root
+    Swarm(swarm::Plan),
 }
 
 fn main() -> Result<()> {
@@ -77,6 +80,8 @@ fn main() -> Result<()> {
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),
+        Some(Command::Swarm(_)) if !e2e::isolation::is_inside() => return swarm::run_isolated(),
+        Some(Command::Swarm(plan)) => return report(&swarm::run(&plan)?, Path::new("bench-swarm.json")),
         None => {}
     }
     if arguments.rounds == 0 || arguments.connections == 0 || arguments.blob_mib == 0 || arguments.seconds <= 0.0 {

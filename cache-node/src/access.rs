@@ -2,7 +2,8 @@
 //!
 //! A namespace that has shown working credentials for a repository has a *grant* for it. The credentials are in the
 //! replicated state, encrypted with a key that is not in that state. [`admission`] admits pods whose namespace has a
-//! grant. [`read_access`] serves a private repository to the nodes that run such pods.
+//! grant. [`read_access`] serves a private repository to the nodes that run such pods, and to mirror requests with the
+//! login of a grant.
 //!
 //! The [`rules`] of the configuration make repositories private too, and admit namespaces without a grant. For the
 //! registry of a cloud, [`cloud_tokens`] has the credentials.
@@ -17,6 +18,7 @@ pub(crate) mod granting;
 pub(crate) mod hosts;
 mod key_rotation;
 pub(crate) mod keys;
+mod logins;
 pub(crate) mod privacy;
 pub(crate) mod provisional_node_access;
 pub(crate) mod read_access;

@@ -29,6 +29,9 @@ pub(crate) enum PullError {
     /// The source registry or the cache denies access; the text says which.
     #[error("{0}")]
     Denied(String),
+    /// A mirror request for a private repository has no login.
+    #[error("the repository is private")]
+    LoginNeeded,
     /// No source can send the content now.
     #[error("{why}")]
     Unavailable {
@@ -118,6 +121,7 @@ impl PullError {
             },
             Self::LastSeenMissing => RegistryError::ManifestLastSeenMissing,
             Self::Denied(why) => RegistryError::Denied { why },
+            Self::LoginNeeded => RegistryError::LoginNeeded,
             Self::Unavailable { why, after } => RegistryError::Unavailable {
                 why,
                 retry_after: after,

@@ -8,14 +8,14 @@
 //! | [`admin`] | the commands for administrators: backup, restore, recover, pin, gc and so on |
 //! | [`node`] | starts and stops everything in order; ports and certificates |
 //! | [`api`], [`config`] | answers registry clients, other nodes, proxies and the controller; reads the configuration |
-//! | [`traffic`] | counts the hits and misses of clients by source registry, and keeps their history |
+//! | [`traffic`], [`swarms`] | counts the hits and misses of clients, and keeps their history; tracks peer exchange |
 //! | [`membership`], [`object_store`] | joining, restarting and decommissioning; uploads and deletes objects, and holds the lease |
 //! | [`replicas`] | makes, scrubs and deletes the replicas of blobs on this disk |
 //! | [`images`] | completes images, caches desired images, expires and evicts unused images |
 //! | [`pull`], [`access`] | one client's request for a tag, manifest or blob; permission to read private images |
 //! | [`fill`], [`peers`], [`sources`] | one fetch with many readers; the other cache nodes; source registries |
 //! | [`blob_store`], [`object_store_client`], [`proposals`] | this node's disk; requests to S3, GCS or Azure; writes to the Raft log |
-//! | [`cloud`] | identities and HTTP for the services of a cloud |
+//! | [`cloud`], [`zones`] | identities and HTTP for the services of a cloud; the zones of Kubernetes nodes |
 //! | [`worker`] | runs the periodic background jobs, and tracks their status |
 
 mod access;
@@ -40,8 +40,10 @@ mod replicas;
 mod request;
 mod retries;
 mod sources;
+mod swarms;
 mod traffic;
 mod worker;
+mod zones;
 
 pub use admin::NodeCommand;
 pub use admin::finalize_upgrade::finalize_upgrade;

@@ -52,6 +52,9 @@ const CLUSTER_GATE: &str = "cluster";
 /// The reason that `/readyz` and the report endpoints give until this node is a member.
 const NOT_A_MEMBER: &str = "not a member of a cluster yet";
 
+/// Maximum number of connections to a registry port: three from each proxy of a zone with 2 500 nodes.
+const CONNECTIONS_MAX: usize = 8192;
+
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -278,7 +281,10 @@ impl Starting {
     ) {
         let tasks = self.shutdown.tasks(Phase::Serve);
         let limits = Limits::with_answers_after(self.config.source_timeouts().manifest_behind(2));
-        let limits = self.descriptors.bound_connections(limits);
+        let limits = self.descriptors.bound_connections(Limits {
+            connections_max: CONNECTIONS_MAX,
+            ..limits
+        });
         let mut server = Server::new(Arc::clone(&registry)).limits(limits.clone()).routes(routes);
         if let Some(tls) = &self.tls {
             server = server.tls(tls.registry_server());

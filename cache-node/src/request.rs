@@ -42,6 +42,12 @@ impl RequestScope {
         Self { urgency, ..self }
     }
 
+    /// Returns the scope for a request that does not wait for the source unless the content is cached.
+    pub(crate) fn cached_only(self) -> Self {
+        let urgency = Urgency::CachedOnly;
+        Self { urgency, ..self }
+    }
+
     /// Returns the scope of a background request by this node itself that goes to the source, not to the owner.
     pub(crate) fn background_at_source() -> Self {
         Self {
@@ -121,6 +127,9 @@ mod tests {
             client,
             certificate: None,
             node: None,
+            authorization: None,
+            login: None,
+            swarm: None,
         }
     }
 

@@ -43,6 +43,7 @@ struct Counters {
     failed: Counter,
     served_bytes: Counter,
     saved_bytes: Counter,
+    peer_bytes: Counter,
 }
 
 impl TrafficMeter {
@@ -113,6 +114,7 @@ impl Counters {
             failed: counter!("kube_image_keeper_node_traffic_failed_total", "registry" => host()),
             served_bytes: counter!("kube_image_keeper_node_traffic_served_bytes_total", "registry" => host()),
             saved_bytes: counter!("kube_image_keeper_node_traffic_saved_bytes_total", "registry" => host()),
+            peer_bytes: counter!("kube_image_keeper_node_traffic_peer_bytes_total", "registry" => host()),
         }
     }
 
@@ -123,6 +125,7 @@ impl Counters {
         self.failed.increment(traffic.failed);
         self.served_bytes.increment(traffic.served_bytes);
         self.saved_bytes.increment(traffic.saved_bytes);
+        self.peer_bytes.increment(traffic.peer_bytes);
     }
 }
 

@@ -142,6 +142,37 @@ ownImage:
   # -- NodePort, from 30000 to 32767, on which the cache serves kuik's own image and nothing else. New nodes can then pull it even if its registry is down. 0 disables it
   nodePort: 0
 
+# -- How pulls reach the cache: `rewrite` (a webhook changes the images of pods), `mirror` (container runtimes use the proxies as mirrors, and no pod is changed), or `both`, to switch between them (docs/guides/mirror.md)
+mode: rewrite
+
+mirror:
+  # -- Keeps kuik's entries in the runtimes' files, from a container that runs as root. Set it to false if the platform configures the mirror
+  write: true
+  # -- Registries whose existing directories of containerd get kuik as their first mirror. Other registries with a directory bypass the cache
+  prepend: []
+  # -- Registries that are always pulled directly
+  skip: []
+  containerd:
+    # -- containerd's `config_path` for registries, exactly as in its configuration; empty if no node has containerd
+    configPath: /etc/containerd/certs.d:/etc/docker/certs.d
+  crio:
+    # -- Registries that CRI-O pulls through the cache; public images only
+    registries: []
+
+peers:
+  # -- Lets proxies get large layers from one another, and read containerd's content store for that (docs/guides/peer-exchange.md)
+  enabled: false
+  # -- Proxies to which a proxy or a cache node sends the same layer, from 1 to 16. Use 1 if the network is no faster than one node's pull
+  fanOut: 3
+  # -- Port on every node for other proxies
+  port: 7442
+  # -- containerd's content store on the nodes; if empty, proxies only receive
+  contentStore: /var/lib/containerd/io.containerd.content.v1.content
+
+zones:
+  # -- Lets proxies read layers from the cache nodes of their own zone (docs/guides/zones.md)
+  localReads: true
+
 prefetch:
   # -- Executes Prefetch objects, which pull images onto nodes before pods need them (docs/guides/prefetch.md). Allows the controllers to create and delete pods in the release's namespace
   enabled: false

@@ -6,6 +6,7 @@ pub(crate) mod connections;
 pub(crate) mod heartbeat;
 mod image_watch;
 pub(crate) mod tag_rules;
+pub(crate) mod zones;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

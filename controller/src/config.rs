@@ -62,6 +62,8 @@ pub struct Config {
     pub bootstrap_namespaces: Option<Vec<String>>,
     /// Whether pods that cannot pull get their original images back, or fall back to the cache.
     pub restore: bool,
+    /// Whether pods are rewritten. Otherwise the container runtimes use the proxies as mirrors.
+    pub rewrites: bool,
     /// Whether to replace the volume of a cache node whose machine was removed from the cluster.
     pub replace_lost_volumes: bool,
     /// Where nodes get kuik's own image while its registry is down. `None` turns this off.
@@ -210,6 +212,8 @@ struct RawConfig {
     certificates: RawCertificates,
     #[serde(default)]
     restore: RawRestore,
+    /// `false` if pods keep their images, so that none falls back to the cache. Default: `true`. Chart: `mode`.
+    rewrites: Option<bool>,
     /// Replaces volumes on lost machines. Chart: `registry.persistence.replaceLost`.
     #[serde(default)]
     replace_lost_volumes: bool,
@@ -315,6 +319,7 @@ impl RawConfig {
             ignored_namespaces: self.ignored_namespaces,
             bootstrap_namespaces: self.bootstrap_namespaces,
             restore: self.restore.enabled,
+            rewrites: self.rewrites.unwrap_or(true),
             replace_lost_volumes: self.replace_lost_volumes,
             own_image: self.own_image,
             prefetch: self.prefetch,

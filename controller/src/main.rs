@@ -1,6 +1,6 @@
 //! The binary `kuik-controller`: parses arguments, reads the configuration and runs the controller.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -48,23 +48,7 @@ enum Command {
         config: PathBuf,
     },
     /// Check the webhook by a dry run, and that proxies and cache nodes are ready, for `helm test`
-    SelfTest {
-        /// Namespace whose pods are rewritten
-        #[arg(long, default_value = "default")]
-        namespace: String,
-        /// Port of the proxy on this node, which is checked if --proxies is not given
-        #[arg(long, default_value_t = 7439)]
-        proxy_port: u16,
-        /// DaemonSet of the proxies, all of which must be ready
-        #[arg(long, value_name = "NAMESPACE/NAME")]
-        proxies: Option<ObjectName>,
-        /// StatefulSet of the cache nodes, all of which must be ready
-        #[arg(long, value_name = "NAMESPACE/NAME")]
-        cache_nodes: Option<ObjectName>,
-        /// Admin ports of the cache nodes, which must have a quorum
-        #[arg(long, value_name = "HOST:PORT")]
-        cache_status: Option<String>,
-    },
+    SelfTest(SelfTestArguments),
     /// Serve the web page, behind a login
     Page(PageArguments),
     /// The first container of a prefetch pod: check that the images fit on the node's disk
@@ -75,6 +59,34 @@ enum Command {
         #[arg(long)]
         max_percent: u8,
     },
+}
+
+#[derive(Args)]
+struct SelfTestArguments {
+    /// Namespace whose pods are rewritten
+    #[arg(long, default_value = "default")]
+    namespace: String,
+    /// Port of the proxy on this node, which is checked if --proxies is not given
+    #[arg(long, default_value_t = 7439)]
+    proxy_port: u16,
+    /// DaemonSet of the proxies, all of which must be ready
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    proxies: Option<ObjectName>,
+    /// StatefulSet of the cache nodes, all of which must be ready
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    cache_nodes: Option<ObjectName>,
+    /// Admin ports of the cache nodes, which must have a quorum
+    #[arg(long, value_name = "HOST:PORT")]
+    cache_status: Option<String>,
+    /// Do not check the webhook, which rewrites no pods in mirror mode
+    #[arg(long)]
+    no_webhook: bool,
+    /// Admin port of this node's proxy, which must be the mirror of the container runtime
+    #[arg(long, value_name = "PORT", requires = "node_address")]
+    mirror_report_port: Option<u16>,
+    /// Address of this node
+    #[arg(long, value_name = "IP")]
+    node_address: Option<IpAddr>,
 }
 
 #[derive(Args)]
@@ -98,24 +110,7 @@ fn main() -> ExitCode {
     match (arguments.command, arguments.config) {
         (Some(Command::Crds { rules }), _) => print_definitions(rules),
         (Some(Command::Cleanup { config }), _) => daemon::runtime::run_on(THREADS_MAX, clean_up(config)),
-        (
-            Some(Command::SelfTest {
-                namespace,
-                proxy_port,
-                proxies,
-                cache_nodes,
-                cache_status,
-            }),
-            _,
-        ) => {
-            let targets = SelfTestTargets {
-                cache_nodes,
-                proxies,
-                proxy_port,
-                cache_status,
-            };
-            daemon::runtime::run_on(THREADS_MAX, self_test(namespace, targets))
-        }
+        (Some(Command::SelfTest(arguments)), _) => daemon::runtime::run_on(THREADS_MAX, self_test(arguments)),
         (Some(Command::Page(arguments)), _) => daemon::runtime::run_on(THREADS_MAX, serve_page(arguments)),
         (Some(Command::PreparePrefetch { bytes, max_percent }), _) => prepare_prefetch(bytes, max_percent),
         (None, Some(config)) => {
@@ -210,13 +205,27 @@ async fn clean_up(path: PathBuf) -> Result<Ended, Failure> {
     })
 }
 
-async fn self_test(namespace: String, targets: SelfTestTargets) -> Result<Ended, Failure> {
+async fn self_test(arguments: SelfTestArguments) -> Result<Ended, Failure> {
+    let namespace = arguments.namespace;
+    let targets = SelfTestTargets {
+        cache_nodes: arguments.cache_nodes,
+        proxies: arguments.proxies,
+        proxy_port: arguments.proxy_port,
+        cache_status: arguments.cache_status,
+        skips_webhook: arguments.no_webhook,
+        mirror_report: arguments
+            .node_address
+            .zip(arguments.mirror_report_port)
+            .map(SocketAddr::from),
+    };
     telemetry::init().map_err(Failure::bad_start)?;
     let client = controller::connect().await.map_err(Failure::failed)?;
     let cache_status = targets.cache_status.clone();
     let result = controller::self_test(&client, &namespace, &targets).await;
     let report = result.map_err(Failure::failed)?;
-    println!("the webhook answers for namespace {namespace}");
+    if !targets.skips_webhook {
+        println!("the webhook answers for namespace {namespace}");
+    }
     match targets.proxies {
         Some(_) => println!("all proxies are ready"),
         None => println!("the proxy answers at localhost:{}", targets.proxy_port),
@@ -229,6 +238,12 @@ async fn self_test(namespace: String, targets: SelfTestTargets) -> Result<Ended,
         (None, Some(address)) => {
             println!("quorum not checked: no cache node responds at {address}, perhaps because of a network policy");
         }
+        (None, None) => {}
+    }
+    match (report.is_mirror_used, targets.mirror_report) {
+        (Some(true), _) => println!("the container runtime of this node uses kuik as its mirror"),
+        (Some(false), _) => println!("this node has not pulled through its mirror yet: run kubectl kuik preflight"),
+        (None, Some(address)) => println!("mirror not checked: the proxy does not respond at {address}"),
         (None, None) => {}
     }
     Ok(Ended {

@@ -46,6 +46,8 @@ pub(crate) struct Policy {
     pub(crate) architectures: Architectures,
     /// Whether pods that cannot pull get their original images back, or fall back to the cache.
     pub(crate) restore: bool,
+    /// Whether pods are rewritten. Otherwise the container runtimes use the proxies as mirrors.
+    pub(crate) rewrites: bool,
     /// Port of the proxies on every node.
     pub(crate) proxy_port: u16,
     pub(crate) own_image: Option<OwnImage>,

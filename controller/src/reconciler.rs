@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use kube::ResourceExt;
+use proto::v1::SetZonesRequest;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -26,6 +27,7 @@ use self::pending_events::PendingEvents;
 use self::prefetching::Prefetching;
 use self::removals::Removals;
 use self::schedule::Schedule;
+use crate::config::Install;
 use crate::kubernetes::pod::PodKey;
 use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
@@ -65,6 +67,8 @@ pub(crate) struct Reconciler {
     images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     bad_object_reports: BadObjectReports,
     bootstrap: Option<Bootstrap>,
+    /// The install whose zones are followed, and the zones once they are known.
+    zones: Option<(Install, watch::Sender<Option<SetZonesRequest>>)>,
     /// The rules for tags, once all Repositories are known.
     tag_rules: watch::Sender<Option<RuleList>>,
     /// The API server's clock. Images expire only while it agrees with the clock of this machine.
@@ -102,6 +106,7 @@ impl Reconciler {
             images_with_bad_objects,
             bad_object_reports: BadObjectReports::default(),
             bootstrap: None,
+            zones: None,
             tag_rules: watch::Sender::default(),
             server_clock: ServerClock::default(),
         }
@@ -117,6 +122,13 @@ impl Reconciler {
     pub(crate) fn follow_bootstrap_images(&mut self, namespaces: Vec<String>) -> watch::Receiver<Option<Vec<String>>> {
         let (images, receiver) = watch::channel(None);
         self.bootstrap = Some(Bootstrap { namespaces, images });
+        receiver
+    }
+
+    /// Returns a receiver for the zones of the Kubernetes nodes and of the cache nodes of `install`.
+    pub(crate) fn follow_zones(&mut self, install: Install) -> watch::Receiver<Option<SetZonesRequest>> {
+        let (zones, receiver) = watch::channel(None);
+        self.zones = Some((install, zones));
         receiver
     }
 
@@ -190,9 +202,7 @@ impl Reconciler {
     }
 
     fn send_tag_rules(&self) {
-        let now = self.state.tag_rules();
-        self.tag_rules
-            .send_if_modified(|known| std::mem::replace(known, now) != *known);
+        publish(&self.tag_rules, self.state.tag_rules());
     }
 
     /// Sends new node access as soon as the previous change has been acknowledged.
@@ -213,8 +223,10 @@ impl Reconciler {
             self.state.touch(part);
             metrics::state(&self.state);
             if let Some(Bootstrap { namespaces, images }) = &self.bootstrap {
-                let now = self.state.bootstrap_images(namespaces);
-                images.send_if_modified(|known| std::mem::replace(known, now) != *known);
+                publish(images, self.state.bootstrap_images(namespaces));
+            }
+            if let Some((install, zones)) = &self.zones {
+                publish(zones, self.state.zones(install));
             }
             self.last_scan = Some(Instant::now());
         }
@@ -351,6 +363,11 @@ impl Reconciler {
     }
 }
 
+/// Sends `value` if it differs from the last one.
+fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
+    channel.send_if_modified(|known| std::mem::replace(known, value) != *known);
+}
+
 fn whole_seconds(now: Timestamp) -> Timestamp {
     Timestamp::from_second(now.as_second()).unwrap_or(Timestamp::UNIX_EPOCH)
 }
@@ -388,6 +405,7 @@ mod tests {
             ignored_namespaces: BTreeSet::new(),
             architectures: Architectures::Auto,
             restore: true,
+            rewrites: true,
             proxy_port: 7439,
             own_image: None,
         };

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache_nodes::heartbeat::{Liveness, send_heartbeats};
-use crate::cache_nodes::{CacheNodes, bootstrap, connections, follow_images, tag_rules};
+use crate::cache_nodes::{CacheNodes, bootstrap, connections, follow_images, tag_rules, zones};
 use crate::config::{Certificates, Config, RulesFile};
 use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
@@ -92,10 +92,11 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
         ignored_namespaces: config.ignored_namespaces,
         architectures: config.architectures,
         restore: config.restore,
+        rewrites: config.rewrites,
         own_image: config.own_image,
         proxy_port: config.proxy_port,
     };
-    let executor = Executor::new(client, cache_nodes.clone(), config.install);
+    let executor = Executor::new(client, cache_nodes.clone(), config.install.clone());
     let mut reconciler = Reconciler::new(
         policy,
         executor,
@@ -115,6 +116,8 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
             bootstrap::keep_sending(cache_nodes.clone(), images),
         );
     }
+    let zones = zones::keep_sending(cache_nodes.clone(), reconciler.follow_zones(config.install));
+    spawn(tasks, "zones", zones);
     let rules = tag_rules::keep_sending(cache_nodes.clone(), reconciler.follow_tag_rules(), changes_tx.clone());
     spawn(tasks, "tag-rules", rules);
     let liveness = Liveness {

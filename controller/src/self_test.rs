@@ -1,7 +1,8 @@
 //! `kuik-controller self-test`: checks that an install works. `helm test` runs it.
 //!
 //! It checks that the API server calls the webhook for a new pod (by a dry run, which creates no pod), that the cache nodes
-//! and proxies are ready, and that the cache has a quorum. Each check is retried for a minute, because the
+//! and proxies are ready, that the cache has a quorum, and in mirror mode that the container runtime of its node is
+//! configured. Each check is retried for a minute, because the
 //! components need a moment after an install.
 
 use std::net::SocketAddr;
@@ -12,6 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource, ResourceExt};
+use proto::mirror::{self, MirrorReport};
 use proto::pod::LABEL_MANAGED;
 use proto::report::{NO_QUORUM, NodeStatus};
 use serde::de::DeserializeOwned;
@@ -62,6 +64,9 @@ pub enum SelfTestError {
     /// The cache nodes are ready, but have no quorum and so cannot record anything.
     #[error("{NO_QUORUM}; kubectl kuik status shows which cache nodes are missing")]
     NoQuorum,
+    /// The container runtime of this node does not know the proxy.
+    #[error("kuik is not the mirror of this node: {0}; kubectl kuik preflight checks all nodes")]
+    NoMirror(String),
     /// The proxy does not respond, or not as a registry does.
     #[error("proxy at {address}: {reason}")]
     Proxy {
@@ -83,6 +88,10 @@ pub struct SelfTestTargets {
     pub proxy_port: u16,
     /// Address of the cache nodes' admin ports, `host:port`, where the name has an address for each node.
     pub cache_status: Option<String>,
+    /// Whether the webhook is not checked, because it rewrites no pods.
+    pub skips_webhook: bool,
+    /// The admin port of this node's proxy, in mirror mode.
+    pub mirror_report: Option<SocketAddr>,
 }
 
 /// The result of the checks.
@@ -91,6 +100,9 @@ pub struct SelfTestReport {
     /// Number of cache nodes that can still be lost. `None` if their status was not checked, or cannot be reached from
     /// here, for example because of a network policy.
     pub failure_tolerance: Option<u32>,
+    /// Whether this node's container runtime has used the proxy as its mirror. `None` if that was not checked, or the
+    /// proxy cannot be reached from here.
+    pub is_mirror_used: Option<bool>,
 }
 
 /// Runs all checks. `namespace` must be one whose pods the webhook rewrites.
@@ -102,7 +114,9 @@ pub async fn self_test(
     namespace: &str,
     targets: &SelfTestTargets,
 ) -> Result<SelfTestReport, SelfTestError> {
-    retry(|| check_webhook(client, namespace)).await?;
+    if !targets.skips_webhook {
+        retry(|| check_webhook(client, namespace)).await?;
+    }
     match &targets.proxies {
         Some(daemon_set) => retry(|| check_proxies(client, daemon_set)).await?,
         None => retry(|| check_proxy(targets.proxy_port)).await?,
@@ -114,7 +128,25 @@ pub async fn self_test(
         Some(address) => retry(|| check_quorum(address)).await?,
         None => None,
     };
-    Ok(SelfTestReport { failure_tolerance })
+    let is_mirror_used = match targets.mirror_report {
+        Some(address) => retry(|| check_mirror(address)).await?,
+        None => None,
+    };
+    Ok(SelfTestReport {
+        failure_tolerance,
+        is_mirror_used,
+    })
+}
+
+/// Returns whether the container runtime has used the proxy with this admin port; `None` if the port does not respond.
+async fn check_mirror(proxy: SocketAddr) -> Result<Option<bool>, SelfTestError> {
+    let Some(report) = document::<MirrorReport>(proxy, mirror::REPORT_PATH).await else {
+        return Ok(None);
+    };
+    match report.files.and_then(|files| files.problem) {
+        Some(problem) => Err(SelfTestError::NoMirror(problem)),
+        None => Ok(Some(report.used)),
+    }
 }
 
 /// Returns how many cache nodes can be lost, according to the nodes that see a quorum.
@@ -123,7 +155,7 @@ async fn check_quorum(address: &str) -> Result<Option<u32>, SelfTestError> {
     let mut answered = false;
     let mut survived = None;
     for node in nodes {
-        let Ok(Ok(status)) = tokio::time::timeout(ANSWER, node_status(node)).await else {
+        let Some(status) = document::<NodeStatus>(node, "/status").await else {
             continue;
         };
         answered = true;
@@ -137,10 +169,10 @@ async fn check_quorum(address: &str) -> Result<Option<u32>, SelfTestError> {
     }
 }
 
-async fn node_status(node: SocketAddr) -> std::io::Result<NodeStatus> {
-    let answer = exchange(&node.to_string(), "/status", STATUS_BYTES_MAX).await?;
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-    serde_json::from_str(body).map_err(std::io::Error::other)
+/// Reads a JSON document from an admin port. `None` if the port does not respond with one in time.
+async fn document<T: DeserializeOwned>(server: SocketAddr, path: &str) -> Option<T> {
+    let answer = tokio::time::timeout(ANSWER, exchange(&server.to_string(), path, STATUS_BYTES_MAX)).await;
+    serde_json::from_str(answer.ok()?.ok()?.split_once("\r\n\r\n")?.1).ok()
 }
 
 async fn check_cache_nodes(client: &Client, stateful_set: &ObjectName) -> Result<(), SelfTestError> {
@@ -323,6 +355,19 @@ mod tests {
         let error = checked(&[NO_QUORUM], 0).await.unwrap_err().to_string();
         assert!(error.starts_with("no quorum"), "{error}");
         assert_eq!(check_quorum("127.0.0.1:1").await.unwrap(), None, "a network policy");
+    }
+
+    #[tokio::test]
+    async fn mirror_that_is_not_written_fails_the_test() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let report = json!({"files": {"problem": "the disk is read-only"}});
+        let routes = Router::new().route(mirror::REPORT_PATH, routing::get(async move || Json(report)));
+        let error = tokio::select! {
+            served = axum::serve(listener, routes) => panic!("{served:?}"),
+            result = check_mirror(address) => result.unwrap_err().to_string(),
+        };
+        assert!(error.contains("the disk is read-only"), "{error}");
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod store;
 mod tag_rules;
 mod touched;
 mod workloads;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -56,6 +57,8 @@ pub(crate) struct State {
     pub(crate) images: CachedImages,
     pub(crate) repositories: Repositories,
     pub(crate) platforms: Platforms,
+    /// The zone of each node; empty if it has none.
+    node_zones: store::Store<String, String>,
     pub(crate) image_states: ImageStates,
     pub(crate) acknowledged: Acknowledged,
     pub(crate) node_access_sync: NodeAccessSync,
@@ -87,6 +90,7 @@ pub(crate) enum Change {
     Image(WatchEvent<String, CachedImage>),
     Repository(WatchEvent<String, Repository>),
     Node(WatchEvent<String, String>),
+    NodeZone(WatchEvent<String, String>),
     Workload(WorkloadKind, WatchEvent<WorkloadKey, Template>),
     Prefetch(WatchEvent<String, Prefetch>),
     /// The next two are only watched if prefetching is on.
@@ -115,7 +119,8 @@ impl Change {
             Self::Node(event) => matches!(event, WatchEvent::ListEnds),
             Self::Workload(_, event) => matches!(event, WatchEvent::ListEnds),
             Self::Prefetch(event) => matches!(event, WatchEvent::ListEnds),
-            Self::NodeFacts(_)
+            Self::NodeZone(_)
+            | Self::NodeFacts(_)
             | Self::PrefetchPod(_)
             | Self::ImageStates(_)
             | Self::SentRules(_)
@@ -134,6 +139,7 @@ impl State {
             images: CachedImages::new(proxy_port),
             repositories: Repositories::default(),
             platforms: Platforms::default(),
+            node_zones: store::Store::default(),
             image_states: ImageStates::default(),
             acknowledged: Acknowledged::default(),
             node_access_sync: NodeAccessSync::default(),
@@ -186,6 +192,10 @@ impl State {
         match change {
             Change::Pod(event) => return self.pods.apply(event, touched),
             Change::Node(event) => return self.platforms.apply(event),
+            Change::NodeZone(event) => {
+                self.node_zones.apply(event, |_, _, _| ());
+                return false;
+            }
             Change::Workload(kind, event) => {
                 if !self.workloads.apply(kind, event, touched) {
                     return false;

@@ -32,6 +32,7 @@ use crate::state::{Change, WatchEvent};
 /// Objects in one page of a list. A page of large pods is dropped as soon as it has been reduced.
 const PAGE: u32 = 250;
 const LABEL_ARCHITECTURE: &str = "kubernetes.io/arch";
+const LABEL_ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The settings that all watches share, and the channel for what they report.
 #[derive(Clone)]
@@ -66,7 +67,7 @@ pub(crate) fn start(
     let repositories = settings.clone().follow(all::<Repository>(client), repository);
     run("watch-repositories", Box::pin(repositories));
     let nodes = Api::all_with(client.clone(), &ApiResource::erase::<Node>(&()));
-    let nodes = settings.clone().follow(nodes, move |event| node(event, prefetches));
+    let nodes = settings.clone().follow(nodes, move |event| node(&event, prefetches));
     run("watch-nodes", Box::pin(nodes));
     // Without prefetching, Prefetches are only told so, and their CRD need not be installed.
     let of_prefetches = WatchSettings {
@@ -155,18 +156,32 @@ fn prefetch_pod(event: Event<prefetch_pod::Pod>) -> Option<Change> {
     watch_event(event, |pod| Some((pod.name_any(), PrefetchPod::of(&pod)?))).map(Change::PrefetchPod)
 }
 
-fn node(event: Event<node::Node>, prefetches: bool) -> Vec<Change> {
-    let platform = |node: node::Node| {
+fn node(event: &Event<node::Node>, prefetches: bool) -> Vec<Change> {
+    let borrowed = || match event {
+        Event::Init => Event::Init,
+        Event::InitApply(node) => Event::InitApply(node),
+        Event::InitDone => Event::InitDone,
+        Event::Apply(node) => Event::Apply(node),
+        Event::Delete(node) => Event::Delete(node),
+    };
+    let platform = |node: &node::Node| {
         let labels = node.labels();
         let os = labels.get(LABEL_OS).map_or("linux", String::as_str);
         let architecture = labels.get(LABEL_ARCHITECTURE)?;
         Some((node.name_any(), format!("{os}/{architecture}")))
     };
-    let facts = |node: node::Node| Some((node.name_any(), NodeFacts::of(&node)));
-    let facts = prefetches.then(|| watch_event(event.clone(), facts)).flatten();
+    let zone = |node: &node::Node| {
+        Some((
+            node.name_any(),
+            node.labels().get(LABEL_ZONE).cloned().unwrap_or_default(),
+        ))
+    };
+    let facts = |node: &node::Node| Some((node.name_any(), NodeFacts::of(node)));
+    let facts = prefetches.then(|| watch_event(borrowed(), facts)).flatten();
     let changes = [
         facts.map(Change::NodeFacts),
-        watch_event(event, platform).map(Change::Node),
+        watch_event(borrowed(), platform).map(Change::Node),
+        watch_event(borrowed(), zone).map(Change::NodeZone),
     ];
     changes.into_iter().flatten().collect()
 }

@@ -12,6 +12,7 @@ mod images;
 mod page;
 mod pin_and_remove;
 mod prefetch;
+mod preflight;
 mod recover;
 mod status;
 mod tag_rule;
@@ -58,6 +59,10 @@ pub(crate) enum Command {
     ///
     /// Creates a Prefetch, which also serves nodes that join later. Needs the chart's value prefetch.enabled.
     Prefetch(prefetch::PrefetchArguments),
+    /// Check on each Kubernetes node that the container runtime uses kuik as its mirror
+    ///
+    /// Creates a short pod on each node. Needs the chart's mode both or mirror. Exits with 3 if a node fails.
+    Preflight(preflight::PreflightArguments),
     /// Ask the source registries whether they still provide the images in use
     ///
     /// Sends one HEAD request per image, fetches nothing, and moves no tag. Exits with 3 if an image is gone or access
@@ -103,6 +108,7 @@ impl Command {
             Self::Explain(arguments) => explain::run(arguments).await,
             Self::Warm(arguments) => warm::run(arguments).await,
             Self::Prefetch(arguments) => prefetch::run(arguments).await,
+            Self::Preflight(arguments) => preflight::run(arguments).await,
             Self::Check(arguments) => check::run(arguments).await,
             Self::History(arguments) => tags::history(arguments).await,
             Self::Freeze(arguments) => tags::freeze(arguments).await,

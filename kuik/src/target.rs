@@ -5,5 +5,6 @@ mod forwarded_nodes;
 pub(crate) mod kubectl;
 mod local_nodes;
 pub(crate) mod node_command;
+pub(crate) mod proxies;
 pub(crate) mod query;
 pub(crate) mod rule_store;

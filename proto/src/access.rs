@@ -8,6 +8,13 @@ use crate::node_list::NodeList;
 /// pod is on that node. Cache nodes ignore the header unless the client certificate is a proxy's.
 pub const NODE_HEADER: &str = "kuik-node";
 
+/// Request header of a proxy's mirror request: the `Authorization` header of the container runtime, or [`NO_LOGIN`]. The
+/// login then decides about private repositories, and the node's access does not count.
+pub const LOGIN_HEADER: &str = "x-kuik-login";
+
+/// The value of [`LOGIN_HEADER`] for a request without a login. A private repository is then refused with 401.
+pub const NO_LOGIN: &str = "none";
+
 /// Path of the [`TierFacts`].
 pub const FACTS_PATH: &str = "/kuik/v1/facts";
 /// Path of the [`SourceAuthorization`] with which a proxy can pull from a source registry itself. The query has
@@ -67,6 +74,12 @@ pub struct TierFacts {
     /// repository. Older nodes omit this field, and so do all nodes for a client that is not the proxy of a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub private_repositories: Option<Vec<String>>,
+    /// Whether all cache nodes know [`LOGIN_HEADER`].
+    #[serde(default)]
+    pub logins: bool,
+    /// The zone of the proxy's node, which is empty if the node has none. `None` if the cache node does not know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 /// A short-lived delegated token, with which a proxy can pull one repository from its source registry.

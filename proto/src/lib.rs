@@ -5,6 +5,7 @@ pub mod access_rules;
 pub mod chart;
 pub mod cloud;
 pub mod freshness;
+pub mod mirror;
 pub mod node_http;
 pub mod node_list;
 pub mod object_names;
@@ -18,6 +19,7 @@ pub mod shared_machine;
 pub mod shortage;
 #[cfg(feature = "grpc")]
 pub mod status;
+pub mod swarm;
 pub mod tag_rules;
 pub mod traffic;
 pub mod units;

@@ -19,6 +19,9 @@ pub struct NodeList {
     /// Ordinals of decommissioned nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<u32>,
+    /// The zones of the nodes that have one, by ordinal. Only proxies get them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub zones: BTreeMap<u32, String>,
 }
 
 /// One cache node of a [`NodeList`].
@@ -170,6 +173,7 @@ mod wire {
                 log_index: reply.log_index,
                 nodes: reply.nodes.into_iter().map(node).collect(),
                 left: reply.left,
+                ..Self::default()
             }
         }
     }
@@ -189,7 +193,7 @@ mod tests {
             epoch,
             log_index,
             nodes: nodes.iter().map(node).collect(),
-            left: Vec::new(),
+            ..NodeList::default()
         }
     }
 

@@ -121,6 +121,8 @@ pub struct Traffic {
     pub served_bytes: u64,
     /// Size of the responses that were hits, which the source registry did not have to send.
     pub saved_bytes: u64,
+    /// The part of `served_bytes` that proxies sent to each other.
+    pub peer_bytes: u64,
 }
 
 impl AddAssign for Traffic {
@@ -131,6 +133,7 @@ impl AddAssign for Traffic {
         self.failed = self.failed.saturating_add(other.failed);
         self.served_bytes = self.served_bytes.saturating_add(other.served_bytes);
         self.saved_bytes = self.saved_bytes.saturating_add(other.saved_bytes);
+        self.peer_bytes = self.peer_bytes.saturating_add(other.peer_bytes);
     }
 }
 

@@ -2,13 +2,16 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
-use daemon::readiness::Readiness;
+use daemon::readiness::{Gate, Readiness};
 use daemon::shutdown::{Phase, Shutdown};
 use daemon::task::TaskSet;
 use daemon::tls::{Tls, TlsError};
 use oci::Repository;
+use proto::access::TierFacts;
+use proto::mirror::MirrorReport;
 use tokio::sync::mpsc;
 use upstream::{DelegatedAuthorizations, RegistryClient};
 
@@ -16,15 +19,18 @@ use crate::backend_client::BackendClient;
 use crate::backend_client::network::{NODES_TO_SOURCE, NetworkBackends};
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
+use crate::check::{self, CheckError};
 use crate::config::Config;
 use crate::delegated_tokens::DelegatedTokens;
 use crate::http_totals::{self, HttpTotals};
 use crate::known_hosts::KnownHosts;
 use crate::listener::{self, BoundSocket, Bounds, ListenError};
 use crate::metrics::Metrics;
+use crate::mirror_mode::{self, MirrorMode};
 use crate::mirrors::WithoutCacheNodes;
 use crate::missed_manifests::MissedManifests;
 use crate::node_memory::NodeMemory;
+use crate::peers::Peers;
 use crate::pull::Pull;
 use crate::registry::ProxyRegistry;
 use crate::tag_tokens::TagTokens;
@@ -38,18 +44,26 @@ pub enum StartError {
     /// Another process began to listen on an address in the meantime.
     #[error(transparent)]
     Listen(#[from] ListenError),
+    /// The socket for `kuik-proxy mirror` cannot be created.
+    #[error(transparent)]
+    Check(#[from] CheckError),
 }
 
 /// A running proxy. It stops with the [`Shutdown`] that it was started with.
-#[derive(Debug)]
 pub struct Proxy {
     addresses: Vec<SocketAddr>,
+    mirror: Arc<MirrorMode>,
 }
 
 impl Proxy {
     /// Returns the addresses for container runtimes.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
+    }
+
+    /// Returns the state of mirror mode.
+    pub fn mirror_report(&self) -> MirrorReport {
+        self.mirror.report()
     }
 }
 
@@ -79,7 +93,8 @@ pub fn start(
     registries.start_reload(config.file, shutdown.tasks(Phase::Work));
     // The extra hop leaves a short time for the source registry after the cache nodes have timed out.
     let answer_max = registries.timeouts().manifest_behind(NODES_TO_SOURCE + 1);
-    let cache_nodes = Arc::new(CacheNodes::new(&config.nodes, &config.seeds, tls.is_some()));
+    let cache_nodes = CacheNodes::new(&config.nodes, &config.seeds, tls.is_some());
+    let cache_nodes = Arc::new(cache_nodes.with_zone_reads(config.zone_reads));
     let has_cache_nodes = !cache_nodes.is_empty();
     let known_hosts = Arc::new(KnownHosts::for_node(config.node_name.as_ref()));
     let metrics = Metrics::new();
@@ -105,7 +120,19 @@ pub fn start(
             match memory.keep().await {}
         });
     }
+    let peers = config.peers.zip(tls.as_ref()).map(|(settings, tls)| {
+        let trackers = (Arc::clone(&cache_nodes), backends.node_client().clone());
+        Peers::start(settings, tls, trackers, (config.reuse_port, config.drain), shutdown)
+    });
+    let is_mirror = config.mirror.is_some();
+    let skip = config.mirror.unwrap_or_default().skip;
+    let mirror = Arc::new(MirrorMode::new(skip, config.check_socket.as_deref(), peers.clone()));
+    let mirror_socket = config.check_socket.as_deref().filter(|_| is_mirror);
+    let logins = mirror_socket
+        .map(|socket| start_mirror_mode(&mirror, socket, shutdown))
+        .transpose()?;
     let pull = Arc::new(Pull {
+        peers,
         breakers,
         tag_tokens: TagTokens::default(),
         delegated_tokens,
@@ -116,14 +143,14 @@ pub fn start(
         backends,
         cache_nodes,
     });
-    start_background(&pull, &known_hosts, token_requests, shutdown);
     let hosts = Arc::clone(&known_hosts);
     let registry = Arc::new(ProxyRegistry {
-        pull,
+        pull: Arc::clone(&pull),
+        mirror: Arc::clone(&mirror),
         totals: HttpTotals::default(),
         knows_host: Box::new(move |host| registries.knows(host) || hosts.knows(host)),
         has_cache_nodes,
-        known_hosts,
+        known_hosts: Arc::clone(&known_hosts),
     });
     let bounds = Bounds {
         connections_max: config.connections_max,
@@ -131,16 +158,31 @@ pub fn start(
         answer_max,
     };
     let addresses = listener::serve(&registry, sockets, bounds, shutdown)?;
+    start_background(&pull, &known_hosts, token_requests, logins, shutdown);
     gate.open();
-    Ok(Proxy { addresses })
+    Ok(Proxy { addresses, mirror })
+}
+
+/// Starts to answer `kuik-proxy mirror`, which points the runtime at this proxy while the returned gate is open.
+fn start_mirror_mode(mirror: &Arc<MirrorMode>, check_socket: &Path, shutdown: &Shutdown) -> Result<Gate, CheckError> {
+    let readiness = Readiness::new(shutdown);
+    let gate = readiness.gate("cache nodes");
+    gate.close("none has responded yet");
+    check::serve(&mirror_mode::socket_beside(check_socket), readiness, shutdown)?;
+    let mirror = Arc::clone(mirror);
+    spawn_until_stopped(shutdown.tasks(Phase::Work), "mirror gauge", async move {
+        match mirror.export().await {}
+    });
+    Ok(gate)
 }
 
 /// Starts the background tasks: probes of unhealthy nodes, queries for known hosts, requests for delegated tokens, and
-/// requests to cache missed manifests.
+/// requests to cache missed manifests. `logins` is open while all cache nodes judge mirror requests by their logins.
 fn start_background<S: BackendClient>(
     pull: &Arc<Pull<S>>,
     known_hosts: &Arc<KnownHosts>,
     token_requests: mpsc::Receiver<Repository>,
+    logins: Option<Gate>,
     shutdown: &Shutdown,
 ) {
     let tasks = shutdown.tasks(Phase::Work);
@@ -150,7 +192,12 @@ fn start_background<S: BackendClient>(
     });
     let (querying, known_hosts) = (Arc::clone(pull), Arc::clone(known_hosts));
     spawn_until_stopped(tasks, "known hosts", async move {
-        match known_hosts.run(&querying).await {}
+        let on_facts = |facts: &TierFacts| match &logins {
+            Some(gate) if facts.logins => gate.open(),
+            Some(gate) => gate.close("some run an earlier version"),
+            None => {}
+        };
+        match known_hosts.run(&querying, on_facts).await {}
     });
     let requesting = Arc::clone(pull);
     spawn_until_stopped(tasks, "delegated tokens", async move {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use distribution::{CacheIndex, ManifestAnswer, ReferrersAnswer, Source, TagList};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
+use http::HeaderValue;
 use oci::{Digest, ManifestReference, Repository, Tag};
 use proto::access::{SourceAuthorization, TierFacts};
 
@@ -98,23 +99,50 @@ pub(crate) struct FailureReasons {
     pub(crate) upstream: Option<Arc<str>>,
 }
 
+/// The client of a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Client {
+    pub(crate) fallback: ClientFallback,
+    pub(crate) access: ClientAccess,
+}
+
 /// Whether the client has another host to pull from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ClientFallback {
     /// The client has no other host, so it waits as long as necessary.
     None,
-    /// A mirror request: the client has a next host, so it gets an error early. The request never uses a delegated token.
-    /// Any pod on the node can cause one, and the runtime has that pod's credentials for its next host.
+    /// A mirror request: the client has a next host, so it gets an error early.
     NextHost,
     /// A mirror request that gets the error immediately unless the content is cached.
     NextHostImmediately,
+}
+
+/// What gives a client access to private repositories.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ClientAccess {
+    /// The access of this node, since the webhook has admitted the pod.
+    OfNode,
+    /// The client's `Authorization` header, if it has one. Any pod on the node can cause a mirror request, so such a
+    /// request never uses a delegated token. The runtime has that pod's credentials for its next host.
+    OfLogin(Option<HeaderValue>),
+}
+
+#[cfg(test)]
+impl From<ClientFallback> for Client {
+    fn from(fallback: ClientFallback) -> Self {
+        let access = match fallback {
+            ClientFallback::None => ClientAccess::OfNode,
+            ClientFallback::NextHost | ClientFallback::NextHostImmediately => ClientAccess::OfLogin(None),
+        };
+        Self { fallback, access }
+    }
 }
 
 /// A request for a manifest.
 #[derive(Debug, Clone)]
 pub(crate) struct ManifestRequest {
     pub(crate) repository: Repository,
-    pub(crate) fallback: ClientFallback,
+    pub(crate) client: Client,
     pub(crate) reference: ManifestReference,
     /// Whether only its digest, length and media type are needed.
     pub(crate) head: bool,
@@ -128,10 +156,12 @@ pub(crate) struct ManifestRequest {
 #[derive(Debug, Clone)]
 pub(crate) struct BlobRequest {
     pub(crate) repository: Repository,
-    pub(crate) fallback: ClientFallback,
+    pub(crate) client: Client,
     pub(crate) digest: Digest,
     /// Whether the request is for the rest of a body that has broken off.
     pub(crate) is_resumed: bool,
+    /// The header with which the first request asks a cache node to join the blob's swarm.
+    pub(crate) swarm: Option<HeaderValue>,
 }
 
 /// A range of a blob: `start..end`, or from `start` to its end.
@@ -161,6 +191,22 @@ pub(crate) struct OpenBlob {
 }
 
 impl OpenBlob {
+    /// Returns the response of a cache node that sends no bytes, because the proxy is to get them from peers.
+    pub(crate) fn referral(size_bytes: u64, source: Source) -> Self {
+        Self {
+            size: Some(size_bytes),
+            start: 0,
+            end: Some(0),
+            frames: stream::empty().boxed(),
+            source,
+        }
+    }
+
+    /// Whether this is a [`referral`](Self::referral).
+    pub(crate) fn is_referral(&self) -> bool {
+        self.end == Some(0)
+    }
+
     /// Waits for the first bytes.
     ///
     /// # Errors
@@ -187,7 +233,7 @@ pub(crate) struct BlobStat {
 #[derive(Debug, Clone)]
 pub(crate) struct TagsRequest {
     pub(crate) repository: Repository,
-    pub(crate) fallback: ClientFallback,
+    pub(crate) client: Client,
     pub(crate) limit: Option<usize>,
     pub(crate) last: Option<Tag>,
 }
@@ -196,7 +242,7 @@ pub(crate) struct TagsRequest {
 #[derive(Debug, Clone)]
 pub(crate) struct ReferrersRequest {
     pub(crate) repository: Repository,
-    pub(crate) fallback: ClientFallback,
+    pub(crate) client: Client,
     pub(crate) digest: Digest,
     pub(crate) artifact_type: Option<String>,
     pub(crate) last: Option<Digest>,

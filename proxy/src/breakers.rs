@@ -226,7 +226,9 @@ fn verdict(backend: Backend, failure: Failure) -> Verdict {
         }
         // However many of its sources fail, the node's cached content is available.
         (Backend::Node(_), Failure::SourceFailed) => Verdict::Answered,
-        (_, Failure::Outdated | Failure::CacheMiss | Failure::NotFound | Failure::Denied) => Verdict::Answered,
+        (_, Failure::Outdated | Failure::CacheMiss | Failure::NotFound | Failure::Denied | Failure::LoginNeeded) => {
+            Verdict::Answered
+        }
         // Either the node correctly waited for its source, or the node hangs and the proxy did not wait long enough to
         // find out.
         (Backend::Node(_), Failure::SourceTimedOut) => Verdict::Unknown,

@@ -21,6 +21,10 @@ pub(crate) struct CacheNodes {
     /// Whether this proxy has a certificate. If so, it learns only nodes with TLS, and otherwise only nodes without
     /// TLS.
     has_tls: bool,
+    /// The zone of this node; empty if it has none, or until it is known.
+    zone: RwLock<String>,
+    /// Whether blobs are read from the cache nodes of that zone.
+    zone_reads: bool,
 }
 
 impl CacheNodes {
@@ -33,7 +37,23 @@ impl CacheNodes {
             configured: urls,
             known: RwLock::new(KnownNodes::new(configured, seeds.iter().cloned())),
             has_tls,
+            zone: RwLock::default(),
+            zone_reads: true,
         }
+    }
+
+    /// Sets whether blobs are read from the cache nodes of this node's zone.
+    pub(crate) fn with_zone_reads(self, zone_reads: bool) -> Self {
+        Self { zone_reads, ..self }
+    }
+
+    /// Returns the zone of this node; empty if it has none.
+    pub(crate) fn zone(&self) -> String {
+        self.zone.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_zone(&self, zone: &str) {
+        zone.clone_into(&mut self.zone.write().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Returns the URLs of the nodes and seeds of the configuration.
@@ -72,6 +92,16 @@ impl CacheNodes {
     /// Returns all nodes, the most likely owner of `key` first.
     pub(crate) fn ranked(&self, key: &[u8]) -> Vec<Ordinal> {
         placement::rank(self.ordinals(), key)
+    }
+
+    /// Returns all nodes for a blob, the nodes of this node's zone first. The first node of a zone has its replica.
+    pub(crate) fn nearest(&self, key: &[u8]) -> Vec<Ordinal> {
+        let (mut ranked, zone) = (self.ranked(key), self.zone());
+        if self.zone_reads {
+            let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+            ranked.sort_by_key(|node| known.newest().zones.get(node) != Some(&zone));
+        }
+        ranked
     }
 
     /// Returns the URL of a node; `None` if it was decommissioned.

@@ -4,7 +4,9 @@
 //! since the proxy pulls from sources without them. A TCP port would not do for this check: during a handover, two
 //! proxies share each port.
 
+use std::fs::Permissions;
 use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -85,7 +87,10 @@ pub fn serve(socket: &Path, readiness: Readiness, shutdown: &Shutdown) -> Result
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        UnixListener::bind(socket)
+        let listener = UnixListener::bind(socket)?;
+        // The directory decides who may connect: `kuik-proxy mirror` runs as another user.
+        std::fs::set_permissions(socket, Permissions::from_mode(0o666))?;
+        Ok(listener)
     };
     let listener = listen().map_err(|source| CheckError::Listen {
         path: socket.to_owned(),

@@ -2,6 +2,8 @@
 //!
 //! Every default is defined here only. An unknown key is refused with its name and line.
 
+mod peers;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,8 +14,12 @@ use daemon::descriptors;
 use daemon::tls::TlsFiles;
 use http::HeaderValue;
 use node_client::NodeUrl;
+use oci::SourceHost;
 use serde::Deserialize;
 use upstream::{RawUpstreamConfig, UpstreamConfig};
+
+pub use peers::PeersConfig;
+use peers::RawPeers;
 
 /// Environment variable with the name of this Kubernetes node.
 pub const NODE_NAME_ENV: &str = "KUIK_NODE_NAME";
@@ -65,6 +71,21 @@ pub struct Config {
     pub connections_max: usize,
     /// Time for answers in flight after a shutdown begins.
     pub drain: Duration,
+    /// Whether blobs are read from the cache nodes of this node's zone.
+    pub zone_reads: bool,
+    /// The settings of mirror mode; `None` if it is off. Mirror requests are served either way.
+    pub mirror: Option<MirrorConfig>,
+    /// The settings of peer exchange; `None` if it is off.
+    pub peers: Option<PeersConfig>,
+}
+
+/// The section `[mirror]`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MirrorConfig {
+    /// Registries whose mirror requests get an immediate 404. Chart: `mirror.skip`.
+    #[serde(default)]
+    pub skip: BTreeSet<SourceHost>,
 }
 
 /// Address of one cache node.
@@ -136,6 +157,12 @@ struct RawConfig {
     upstream: RawUpstreamConfig,
     #[serde(default)]
     limits: RawLimits,
+    /// Reads blobs from the cache nodes of this node's zone. Default: `true`. Chart: `zones.localReads`.
+    zone_reads: Option<bool>,
+    /// Lets `kuik-proxy mirror` point the runtime at this proxy. Chart: `mode`.
+    mirror: Option<MirrorConfig>,
+    /// Exchanges large layers with other proxies; needs `tls`. Chart: `peers.enabled`.
+    peers: Option<RawPeers>,
 }
 
 #[derive(Deserialize)]
@@ -209,6 +236,9 @@ impl RawConfig {
             check_socket: self.check_socket,
             nodes,
             seeds,
+            zone_reads: self.zone_reads.unwrap_or(true),
+            mirror: self.mirror,
+            peers: self.peers.map(|peers| peers.check(self.tls.is_some())).transpose()?,
             tls: self.tls,
             upstream: self.upstream.load_tolerantly().map_err(ConfigError::Upstream)?,
             next_host_after,

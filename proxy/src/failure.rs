@@ -22,6 +22,8 @@ pub(crate) enum Failure {
     /// The source registry refused the backend's credentials, or the cache nodes refuse this node a private
     /// repository.
     Denied,
+    /// The cache nodes serve a private repository only to a mirror request with a login.
+    LoginNeeded,
     /// The rules forbid requests to the source registry.
     Forbidden,
     /// The answer is not the requested content, or is invalid.

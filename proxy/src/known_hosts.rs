@@ -140,8 +140,8 @@ impl KnownHosts {
         let _unknown = timeout(FIRST_QUERY_TIMEOUT, query.wait_for(Option::is_some)).await;
     }
 
-    /// Queries the cache nodes regularly, until dropped.
-    pub(crate) async fn run<S: BackendClient>(&self, pull: &Pull<S>) -> Infallible {
+    /// Queries the cache nodes regularly, until dropped. `on_facts` gets each answer.
+    pub(crate) async fn run<S: BackendClient>(&self, pull: &Pull<S>, on_facts: impl Fn(&TierFacts)) -> Infallible {
         loop {
             let began = Instant::now();
             let facts = pull.facts(&self.node_name).await;
@@ -149,6 +149,7 @@ impl KnownHosts {
                 Some(facts) => {
                     self.replace(facts);
                     pull.learn_nodes(facts);
+                    on_facts(facts);
                     if let Some(allowed) = &facts.private_repositories {
                         pull.delegated_tokens.allow_only(allowed);
                     }

@@ -18,14 +18,17 @@ mod http_totals;
 mod known_hosts;
 mod listener;
 mod metrics;
+pub mod mirror_files;
+mod mirror_mode;
 mod mirrors;
 mod missed_manifests;
 mod node_memory;
+mod peers;
 mod pull;
 mod refusal;
 mod registry;
 mod tag_tokens;
 
 pub use app::{Proxy, StartError, start};
-pub use config::{Config, ConfigError, NODE_NAME_ENV, NodeAddress};
+pub use config::{Config, ConfigError, MirrorConfig, NODE_NAME_ENV, NodeAddress, PeersConfig};
 pub use listener::{BoundSocket, ListenError, bind_all};

@@ -5,15 +5,17 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use daemon::admin::Admin;
+use daemon::admin::{Admin, AdminError};
 use daemon::readiness::Readiness;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::{Ended, Phase, Shutdown};
 use daemon::telemetry::{self, Metrics};
-use proxy::{BoundSocket, Config, StartError, bind_all, check};
+use proxy::mirror_files::{self, MirrorSettings};
+use proxy::{BoundSocket, Config, Proxy, StartError, bind_all, check};
 
 /// Maximum number of threads. Four fill the network of most nodes, and each further one costs memory on every node of a
 /// cluster. Two instead of one raise the throughput of a single client by a third, for a tenth more CPU time.
@@ -53,12 +55,15 @@ enum Command {
         #[arg(long, value_name = "PATH")]
         socket: Option<PathBuf>,
     },
+    /// Points the container runtime at the running proxy while that is healthy, and undoes this at the end
+    Mirror(MirrorSettings),
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match (arguments.command, arguments.config) {
         (Some(Command::Check { config, socket }), _) => check(config.as_deref(), socket),
+        (Some(Command::Mirror(settings)), _) => daemon::runtime::run_on(1, keep_mirror_files(settings)),
         (None, config) => {
             let config = config.unwrap_or_default();
             daemon::runtime::run_on(THREADS_MAX, run(config, arguments.exit_with_stdin))
@@ -80,6 +85,14 @@ fn check(config: Option<&Path>, socket: Option<PathBuf>) -> ExitCode {
     }
 }
 
+async fn keep_mirror_files(settings: MirrorSettings) -> Result<Ended, Failure> {
+    telemetry::init().map_err(Failure::bad_start)?;
+    let shutdown = Shutdown::new();
+    shutdown.begin_on_signals().map_err(Failure::failed)?;
+    mirror_files::start(settings, shutdown.tasks(Phase::Work));
+    Ok(shutdown.run(AFTER_DRAIN).await)
+}
+
 async fn run(config: PathBuf, exit_with_stdin: bool) -> Result<Ended, Failure> {
     telemetry::init().map_err(Failure::bad_start)?;
     let metrics = Metrics::install().map_err(Failure::failed)?;
@@ -93,12 +106,19 @@ async fn run(config: PathBuf, exit_with_stdin: bool) -> Result<Ended, Failure> {
     // The admin port answers before anything else does. `start` opens this gate once the proxy listens.
     readiness.gate("proxy");
     metrics.start_upkeep(shutdown.tasks(Phase::Flush));
+    let started = Arc::new(OnceLock::<Proxy>::new());
     if let Some(address) = config.admin {
         let listener = BoundSocket::bind(address, config.reuse_port).and_then(BoundSocket::listen);
         let listener = listener.map_err(Failure::failed)?;
         // If two proxies share the port, scrapes must not alternate between the old proxy and the new one.
         let phase = if config.reuse_port { Phase::Serve } else { Phase::Flush };
-        Admin::new(readiness.clone(), metrics).start(listener, shutdown.tasks(phase));
+        let started = Arc::clone(&started);
+        let mirror_report = move |_| {
+            let report = started.get().map(Proxy::mirror_report);
+            std::future::ready(report.ok_or_else(|| AdminError::Unavailable("the proxy is starting".to_owned())))
+        };
+        let admin = Admin::new(readiness.clone(), metrics).json(proto::mirror::REPORT_PATH, mirror_report);
+        admin.start(listener, shutdown.tasks(phase));
     }
     if let Some(socket) = &config.check_socket {
         check::serve(socket, readiness.clone(), &shutdown).map_err(Failure::failed)?;
@@ -110,5 +130,6 @@ async fn run(config: PathBuf, exit_with_stdin: bool) -> Result<Ended, Failure> {
         error => Failure::bad_start(error),
     })?;
     tracing::info!(addresses = ?proxy.addresses(), "listening");
+    started.set(proxy).ok();
     Ok(shutdown.run(grace).await)
 }

@@ -48,9 +48,10 @@ pub(crate) struct Metrics(Arc<Handles>);
 struct Handles {
     found_at_node: [Counter; 3],
     found_upstream: Counter,
-    refused: [Counter; 4],
+    refused: [Counter; 5],
     bytes_from_nodes: Counter,
     bytes_from_upstream: Counter,
+    bytes_from_peers: Counter,
     resumed_at_node: Counter,
     resumed_upstream: Counter,
     ended: [Counter; 3],
@@ -79,9 +80,11 @@ impl Metrics {
                 request("denied"),
                 request("unavailable"),
                 request("timed_out"),
+                request("login_needed"),
             ],
             bytes_from_nodes: bytes("node"),
             bytes_from_upstream: bytes("upstream"),
+            bytes_from_peers: bytes("peer"),
             resumed_at_node: resumed("node"),
             resumed_upstream: resumed("upstream"),
             ended: [ended("whole"), ended("cut"), ended("dropped")],
@@ -103,6 +106,7 @@ impl Metrics {
             Outcome::Refused(Refusal::Denied) => &handles.refused[1],
             Outcome::Refused(Refusal::Unavailable) => &handles.refused[2],
             Outcome::Refused(Refusal::TimedOut) => &handles.refused[3],
+            Outcome::Refused(Refusal::LoginNeeded) => &handles.refused[4],
         };
         counter.increment(1);
     }
@@ -113,6 +117,11 @@ impl Metrics {
             Backend::Node(_) => self.0.bytes_from_nodes.increment(n_bytes),
             Backend::Upstream => self.0.bytes_from_upstream.increment(n_bytes),
         }
+    }
+
+    /// Counts bytes that came from other proxies, and were sent to clients.
+    pub(crate) fn sent_from_peers(&self, n_bytes: u64) {
+        self.0.bytes_from_peers.increment(n_bytes);
     }
 
     /// Counts a body that continues from another backend.

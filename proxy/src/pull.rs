@@ -27,8 +27,8 @@ pub(crate) use body::Body;
 use search::Search;
 
 use crate::backend_client::{
-    Backend, BackendClient, BackendFuture, BlobRequest, BlobStat, ClientFallback, ManifestRequest, OpenBlob, Part,
-    ReferrersRequest, TagsRequest,
+    Backend, BackendClient, BackendFuture, BlobRequest, BlobStat, Client, ClientAccess, ClientFallback,
+    ManifestRequest, OpenBlob, Ordinal, Part, ReferrersRequest, TagsRequest,
 };
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
@@ -36,6 +36,7 @@ use crate::delegated_tokens::DelegatedTokens;
 use crate::failure::Failure;
 use crate::metrics::{Metrics, Outcome};
 use crate::missed_manifests::MissedManifests;
+use crate::peers::{Invitation, Peers};
 use crate::refusal::Refusal;
 use crate::tag_tokens::{Judgement, TagTokens};
 
@@ -47,6 +48,8 @@ pub(crate) struct Pull<S> {
     pub(crate) tag_tokens: TagTokens,
     pub(crate) delegated_tokens: Arc<DelegatedTokens>,
     pub(crate) missed_manifests: MissedManifests,
+    /// `None` without peer exchange.
+    pub(crate) peers: Option<Arc<Peers>>,
     pub(crate) metrics: Metrics,
     /// The timeout of a request whose client has a next host.
     pub(crate) next_host_limit: Duration,
@@ -62,7 +65,7 @@ impl<S: BackendClient> Pull<S> {
             .as_ref()
             .and_then(|tag| self.tag_tokens.get(&request.repository, tag));
         let key = manifest_key(&request.repository, &request.reference);
-        let mut search = self.search(&key, &request.repository, request.fallback);
+        let mut search = self.search(&self.cache_nodes.ranked(&key), &request.repository, &request.client);
         let mut behind = None;
         loop {
             let result = self
@@ -75,6 +78,7 @@ impl<S: BackendClient> Pull<S> {
                 }
                 Ok((backend, answer)) => {
                     match backend {
+                        Backend::Node(_) if !search.uses_tokens() => {}
                         Backend::Node(_) => self.delegated_tokens.request(&request.repository, Instant::now()),
                         Backend::Upstream if self.cache_nodes.is_empty() => {}
                         Backend::Upstream => {
@@ -92,7 +96,7 @@ impl<S: BackendClient> Pull<S> {
                 }
                 Err(refusal) => {
                     // The client pulls the image from its next host, and the cache should still get it.
-                    if refusal == Refusal::TimedOut && request.fallback != ClientFallback::None {
+                    if refusal == Refusal::TimedOut && request.client.fallback != ClientFallback::None {
                         self.missed_manifests
                             .add(&request.repository, &request.reference, Instant::now());
                     }
@@ -105,7 +109,7 @@ impl<S: BackendClient> Pull<S> {
     /// Finds a blob and opens it at the start of `range`. The reader then selects what it sends.
     pub(crate) async fn blob(
         self: &Arc<Self>,
-        request: BlobRequest,
+        mut request: BlobRequest,
         range: Option<RangeHeader>,
     ) -> Result<(BlobStat, Body<S>), Refusal> {
         let mut search = self.blob_search(&request);
@@ -114,9 +118,13 @@ impl<S: BackendClient> Pull<S> {
             Some(range) if range.start().is_none() => self.part_by_size(&mut search.clone(), &request, range).await?,
             Some(range) => part_from_start(range),
         };
+        let peers = self.peers.as_ref().filter(|_| range.is_none());
+        let invitation = peers.and_then(|peers| peers.invite(&request.digest));
+        request.swarm = invitation.as_ref().and_then(Invitation::header);
         let result = self
             .find(&mut search, &|backend| self.open(backend, &request, part))
             .await;
+        request.swarm = None;
         let (backend, opened) = result.map_err(|refusal| self.refused(&search, refusal))?;
         let stat = BlobStat {
             size: opened.size,
@@ -124,7 +132,11 @@ impl<S: BackendClient> Pull<S> {
         };
         self.metrics
             .answered(Outcome::Found(backend, opened.source), search.elapsed());
-        Ok((stat, Body::new(Arc::clone(self), request, search, backend, opened)))
+        let member = invitation.and_then(|invitation| invitation.accept(&request, &opened, (backend, search.nodes())));
+        Ok((
+            stat,
+            Body::new(Arc::clone(self), request, search, (backend, opened), member),
+        ))
     }
 
     /// Finds a blob's properties without its bytes.
@@ -141,11 +153,8 @@ impl<S: BackendClient> Pull<S> {
 
     /// Lists tags.
     pub(crate) async fn tags(&self, request: &TagsRequest) -> Result<TagList, Refusal> {
-        let mut search = self.search(
-            request.repository.to_string().as_bytes(),
-            &request.repository,
-            request.fallback,
-        );
+        let nodes = self.cache_nodes.ranked(request.repository.to_string().as_bytes());
+        let mut search = self.search(&nodes, &request.repository, &request.client);
         let result = self
             .find(&mut search, &|backend| self.backends.tags(backend, request))
             .await;
@@ -154,11 +163,8 @@ impl<S: BackendClient> Pull<S> {
 
     /// Lists a manifest's referrers. `None` if its source registry does not support that.
     pub(crate) async fn referrers(&self, request: &ReferrersRequest) -> Result<Option<ReferrersAnswer>, Refusal> {
-        let mut search = self.search(
-            &placement::digest_key(&request.digest),
-            &request.repository,
-            request.fallback,
-        );
+        let nodes = self.cache_nodes.ranked(&placement::digest_key(&request.digest));
+        let mut search = self.search(&nodes, &request.repository, &request.client);
         let result = self
             .find(&mut search, &|backend| self.backends.referrers(backend, request))
             .await;
@@ -175,22 +181,21 @@ impl<S: BackendClient> Pull<S> {
         }
     }
 
-    fn search(&self, key: &[u8], repository: &Repository, fallback: ClientFallback) -> Search {
-        let limit = (fallback != ClientFallback::None).then_some(self.next_host_limit);
-        let mut search = Search::new(&self.cache_nodes.ranked(key), repository, &self.breakers, limit);
-        if fallback == ClientFallback::NextHostImmediately {
+    fn search(&self, nodes: &[Ordinal], repository: &Repository, client: &Client) -> Search {
+        let limit = (client.fallback != ClientFallback::None).then_some(self.next_host_limit);
+        let mut search = Search::new(nodes, repository, &self.breakers, limit);
+        if client.fallback == ClientFallback::NextHostImmediately {
             search.failed(Backend::Upstream, Failure::SourceTimedOut);
         }
-        search
+        match client.access {
+            ClientAccess::OfNode => search,
+            ClientAccess::OfLogin(_) => search.without_tokens(),
+        }
     }
 
     fn blob_search(&self, request: &BlobRequest) -> Search {
-        self.search(
-            &placement::digest_key(&request.digest),
-            &request.repository,
-            request.fallback,
-        )
-        .for_blob()
+        let nodes = self.cache_nodes.nearest(&placement::digest_key(&request.digest));
+        self.search(&nodes, &request.repository, &request.client).for_blob()
     }
 
     /// Resolves a range that counts from the end of the blob.

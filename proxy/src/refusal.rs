@@ -7,6 +7,8 @@ pub(crate) enum Refusal {
     NotFound,
     /// The source registry refused the credentials. The client gets no challenge to send its own credentials.
     Denied,
+    /// The repository is private, and the mirror request has no login.
+    LoginNeeded,
     /// No backend that could know was reachable, or all are busy: the client should try another host, or retry.
     Unavailable,
     /// The same, after a timeout.

@@ -1,7 +1,8 @@
 //! Answers the read requests of the distribution protocol with [`Pull`]: turns names into repositories, and refusals
 //! into error documents.
 //!
-//! Guarantees that no answer of a backend reaches the client as a challenge or as "too many requests".
+//! Guarantees that no answer of a backend reaches the client as "too many requests", and that only a mirror request
+//! for a private repository gets a challenge.
 
 use std::io;
 use std::sync::Arc;
@@ -17,11 +18,12 @@ use oci::{ByteRange, Repository, RepositoryName, SourceHost, only_host_and_port}
 use tokio::time::Instant;
 
 use crate::backend_client::{
-    BackendClient, BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest, ReferrersRequest,
-    TagsRequest,
+    BackendClient, BlobRequest, BlobStat, Client, ClientAccess, ClientFallback, FailureReasons, ManifestRequest,
+    ReferrersRequest, TagsRequest,
 };
 use crate::http_totals::{HttpEnd, HttpTotals};
 use crate::known_hosts::KnownHosts;
+use crate::mirror_mode::{self, MirrorMode};
 use crate::pull::{Body, Pull};
 use crate::refusal::Refusal;
 
@@ -39,13 +41,38 @@ pub(crate) struct ProxyRegistry<S> {
     pub(crate) has_cache_nodes: bool,
     /// The hosts that the cache nodes know; refreshed if a path may name an unknown host.
     pub(crate) known_hosts: Arc<KnownHosts>,
+    pub(crate) mirror: Arc<MirrorMode>,
 }
 
 impl<S> ProxyRegistry<S> {
-    async fn repository(&self, name: &RepositoryName, context: &RequestContext) -> Result<Repository, RegistryError> {
-        if let Some(ns) = &context.ns {
-            return Ok(Repository::from_mirror_path(name, ns));
+    /// Returns the repository that a request names, and what its client may and can do. `unknown` is the error for a
+    /// mirror request that the runtime is to send to its next host.
+    async fn resolve(
+        &self,
+        name: &RepositoryName,
+        context: &RequestContext,
+        unknown: RegistryError,
+    ) -> Result<(Repository, Client), RegistryError> {
+        let (repository, login) = match (&context.ns, mirror_mode::from_crio_path(name)) {
+            (Some(ns), _) => (Repository::from_mirror_path(name, ns), context.authorization.clone()),
+            (None, Some(repository)) => (repository, None),
+            (None, None) => {
+                let (fallback, access) = (ClientFallback::None, ClientAccess::OfNode);
+                return Ok((self.repository(name).await?, Client { fallback, access }));
+            }
+        };
+        if !self.mirror.serves(&repository, &self.knows_host) {
+            return Err(unknown);
         }
+        let fallback = match self.pull.breakers.slow_sources.contains(&repository, Instant::now()) {
+            true => ClientFallback::NextHostImmediately,
+            false => ClientFallback::NextHost,
+        };
+        let access = ClientAccess::OfLogin(login);
+        Ok((repository, Client { fallback, access }))
+    }
+
+    async fn repository(&self, name: &RepositoryName) -> Result<Repository, RegistryError> {
         if let Some(host) = Repository::host_with_port(name).filter(|host| !(self.knows_host)(host))
             && !self.can_read(name).await
         {
@@ -59,15 +86,6 @@ impl<S> ProxyRegistry<S> {
         }
         Repository::from_path(name, None, &self.knows_host)
             .map_err(|error| RegistryError::NameInvalid { why: error.to_string() })
-    }
-
-    fn fallback(&self, repository: &Repository, context: &RequestContext) -> ClientFallback {
-        let slow_sources = &self.pull.breakers.slow_sources;
-        match context.ns {
-            None => ClientFallback::None,
-            Some(_) if slow_sources.contains(repository, Instant::now()) => ClientFallback::NextHostImmediately,
-            Some(_) => ClientFallback::NextHost,
-        }
     }
 
     /// Returns whether a path that begins like an unknown host with a port can be interpreted unambiguously.
@@ -102,10 +120,12 @@ impl<S: BackendClient> ProxyRegistry<S> {
 
 impl<S: BackendClient> Registry for ProxyRegistry<S> {
     async fn manifest(&self, query: ManifestQuery) -> Result<ManifestAnswer, RegistryError> {
-        let repository = self.repository(&query.name, &query.context).await?;
+        let (repository, client) = self
+            .resolve(&query.name, &query.context, RegistryError::ManifestUnknown)
+            .await?;
         let request = ManifestRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&repository, &query.context),
+            client,
             reference: query.reference,
             head: query.head,
             continues_pull: query.context.continues_pull,
@@ -120,17 +140,24 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
     }
 
     async fn blob(&self, query: BlobQuery) -> Result<BlobAnswer, RegistryError> {
-        let repository = self.repository(&query.name, &query.context).await?;
+        let (repository, mut client) = self
+            .resolve(&query.name, &query.context, RegistryError::BlobUnknown)
+            .await?;
         if query.digest.verifier().is_err() {
             return Err(RegistryError::Unsupported {
                 what: "a digest that is neither sha256 nor sha512",
             });
         }
+        // CRI-O stays with the host that sent the manifest.
+        if query.context.ns.is_none() {
+            client.fallback = ClientFallback::None;
+        }
         let request = BlobRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&repository, &query.context),
+            client,
             digest: query.digest.clone(),
             is_resumed: false,
+            swarm: None,
         };
         let (partial, digest) = (query.range.is_some(), query.digest.clone());
         let result = self.open(request, &query).await;
@@ -148,10 +175,12 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
     }
 
     async fn tags(&self, query: TagsQuery) -> Result<TagList, RegistryError> {
-        let repository = self.repository(&query.name, &query.context).await?;
+        let (repository, client) = self
+            .resolve(&query.name, &query.context, RegistryError::NameUnknown)
+            .await?;
         let request = TagsRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&repository, &query.context),
+            client,
             limit: query.limit,
             last: query.last,
         };
@@ -160,10 +189,12 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
     }
 
     async fn referrers(&self, query: ReferrersQuery) -> Result<ReferrersAnswer, RegistryError> {
-        let repository = self.repository(&query.name, &query.context).await?;
+        let (repository, client) = self
+            .resolve(&query.name, &query.context, RegistryError::NameUnknown)
+            .await?;
         let request = ReferrersRequest {
             repository: repository.clone(),
-            fallback: self.fallback(&repository, &query.context),
+            client,
             digest: query.digest,
             artifact_type: query.artifact_type,
             last: query.last,
@@ -210,6 +241,7 @@ fn error<S: BackendClient>(
     match refusal {
         Refusal::NotFound => unknown,
         Refusal::Denied => RegistryError::Denied { why: why() },
+        Refusal::LoginNeeded => RegistryError::LoginNeeded,
         Refusal::Unavailable => RegistryError::Unavailable {
             why: why(),
             retry_after: Some(RETRY_AFTER),

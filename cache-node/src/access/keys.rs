@@ -101,6 +101,16 @@ impl KeyRing {
         self.decrypt(id, &stored.key_id, &stored.sealed).is_some()
     }
 
+    /// Whether a stored credential is this login. Its id alone cannot tell: the key that derived the id may be gone.
+    pub(crate) fn is_login(&self, id: CredentialId, stored: &CredentialRecord, login: &Login) -> bool {
+        let Some(key) = self.keys().and_then(|keys| keys.keys.get(&stored.key_id).cloned()) else {
+            return false;
+        };
+        // The time that a comparison of keyed hashes takes says nothing about the password.
+        let own = key.decrypt(id, &stored.sealed).map(|own| key.credential_id(&own));
+        own == Some(key.credential_id(login))
+    }
+
     fn keys(&self) -> Option<Arc<Keys>> {
         self.keys.as_ref()?.borrow().clone()
     }

@@ -2,19 +2,23 @@
 //!
 //! Other cache nodes may read it, because they have already checked the client on whose behalf they ask. The proxy of a
 //! Kubernetes node may read it while an admitted pod on that node uses the repository. A newly scheduled pod is
-//! recorded a moment later, so an early request of its proxy waits.
+//! recorded a moment later, so an early request of its proxy waits. Any pod on a node can cause a mirror request, so
+//! such a request needs the login of a grant instead.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use distribution::{Client, PeerCertificate, RequestContext};
+use distribution::{Client, RequestContext};
 use meta::{ReadError, Visibility, view};
 use oci::Repository;
 use proto::access::Role;
 use raft::MetaHandle;
 use tokio::time::{Instant, timeout_at};
 
+use super::encryption::Login;
+use super::keys::KeyRing;
+use super::logins;
 use super::provisional_node_access::ProvisionalNodeAccess;
 use super::role::role_of;
 use super::rules::Rules;
@@ -31,22 +35,25 @@ pub(crate) enum Reader {
     CacheNode,
     /// The proxy of the Kubernetes node with this name. Without a name it may read no private repository.
     Proxy(Option<Arc<str>>),
+    /// A proxy with a mirror request, and the login that the container runtime has sent.
+    Mirror(Option<Login>),
     /// Any other client.
     Anonymous,
 }
 
 impl Reader {
-    /// Identifies the client by its certificate, and a proxy also by the node name in its header.
+    /// Identifies the client by its certificate, and a proxy also by its headers.
     pub(crate) fn of(context: &RequestContext) -> Self {
-        Self::from_parts(context.client, context.certificate.as_ref(), context.node.clone())
-    }
-
-    /// Does the same as [`Reader::of`], from the parts of a request.
-    pub(crate) fn from_parts(client: Client, certificate: Option<&PeerCertificate>, node: Option<Arc<str>>) -> Self {
-        let verified = certificate.filter(|_| client == Client::TlsVerified);
+        let verified = context
+            .certificate
+            .as_ref()
+            .filter(|_| context.client == Client::TlsVerified);
         match verified.and_then(|certificate| role_of(&certificate.0)) {
             Some(Role::CacheNode) => Self::CacheNode,
-            Some(Role::Proxy) => Self::Proxy(node),
+            Some(Role::Proxy) => match &context.login {
+                Some(login) => Self::Mirror(logins::parse(login)),
+                None => Self::Proxy(context.node.clone()),
+            },
             Some(Role::Webhook | Role::Controller) | None => Self::Anonymous,
         }
     }
@@ -57,6 +64,7 @@ impl Reader {
 pub(crate) struct ReadAccess {
     metadata: MetaHandle,
     provisional_access: Arc<ProvisionalNodeAccess>,
+    keys: Arc<KeyRing>,
     rules: Rules,
     enforce: bool,
     /// The only repositories that anonymous clients may read, and only by digest. If `None`, they may read all public
@@ -69,12 +77,14 @@ impl ReadAccess {
     pub(crate) fn new(
         metadata: MetaHandle,
         provisional_access: Arc<ProvisionalNodeAccess>,
+        keys: Arc<KeyRing>,
         rules: Rules,
         access: &AccessConfig,
     ) -> Self {
         Self {
             metadata,
             provisional_access,
+            keys,
             rules,
             enforce: access.enforce,
             open_repositories: access.open_images.clone().map(Arc::new),
@@ -90,7 +100,8 @@ impl ReadAccess {
     /// `by_digest` tells that the content is requested by its digest, which the reader must know already.
     ///
     /// # Errors
-    /// [`PullError::Denied`] if the reader has no access. [`PullError::Unavailable`] if another cache node may know of
+    /// [`PullError::Denied`] or [`PullError::LoginNeeded`] if the reader has no access.
+    /// [`PullError::Unavailable`] if another cache node may know of
     /// the node access, or this cache node has just joined. [`PullError::Internal`] if the state cannot be read.
     pub(crate) async fn authorize(
         &self,
@@ -123,6 +134,9 @@ impl ReadAccess {
         if !self.enforce || *reader == Reader::CacheNode || is_own_image || !self.is_private(repository)? {
             return Ok(());
         }
+        if let Reader::Mirror(login) = reader {
+            return self.check_login(login.as_ref(), repository);
+        }
         let Reader::Proxy(Some(node)) = reader else {
             return Err(denied(
                 repository,
@@ -143,6 +157,14 @@ impl ReadAccess {
         }
         tracing::info!(%repository, node = &**node, "private image denied, node runs no admitted pod");
         Err(denied(repository, "this node runs no pod that may use it"))
+    }
+
+    fn check_login(&self, login: Option<&Login>, repository: &Repository) -> Result<(), PullError> {
+        let login = login.ok_or(PullError::LoginNeeded)?;
+        match logins::has_grant(&self.metadata.local(), &self.keys, repository, login).map_err(unreadable)? {
+            true => Ok(()),
+            false => Err(denied(repository, "no namespace has a grant with this login")),
+        }
     }
 
     /// Whether everyone may read `repository`. Returns `false` if the state cannot be read.
@@ -213,27 +235,40 @@ fn unreadable(error: ReadError) -> PullError {
 
 #[cfg(test)]
 mod tests {
+    use distribution::PeerCertificate;
+
     use super::*;
 
-    fn certificate(name: &str) -> PeerCertificate {
-        let made = rcgen::generate_simple_self_signed(vec![name.to_owned()]).unwrap();
-        PeerCertificate(Arc::new(made.cert.der().clone()))
+    fn reader(client: Client, certificate_name: &str, login: Option<&str>) -> Reader {
+        let made = rcgen::generate_simple_self_signed(vec![certificate_name.to_owned()]).unwrap();
+        let mut request = http::Request::builder()
+            .extension(PeerCertificate(Arc::new(made.cert.der().clone())))
+            .header(proto::access::NODE_HEADER, "worker-1");
+        if let Some(login) = login {
+            request = request.header(proto::access::LOGIN_HEADER, login);
+        }
+        let (head, ()) = request.body(()).unwrap().into_parts();
+        Reader::of(&RequestContext::of(&head, None, client))
     }
 
     #[test]
     fn node_name_is_trusted_only_from_a_proxy_with_a_certificate() {
-        let node: Option<Arc<str>> = Some("worker-1".into());
-        let reader = |client, name: &str| Reader::from_parts(client, Some(&certificate(name)), node.clone());
         let proxy = Role::Proxy.dns_name();
-        assert_eq!(reader(Client::TlsVerified, proxy), Reader::Proxy(node.clone()));
-        assert_eq!(reader(Client::TlsAnonymous, proxy), Reader::Anonymous);
-        assert_eq!(reader(Client::TlsVerified, "other.example"), Reader::Anonymous);
-        assert_eq!(reader(Client::TlsVerified, Role::Webhook.dns_name()), Reader::Anonymous);
-        assert_eq!(
-            reader(Client::TlsVerified, Role::CacheNode.dns_name()),
-            Reader::CacheNode
-        );
-        assert_eq!(Reader::from_parts(Client::Plain, None, node), Reader::Anonymous);
+        let verified = |name| reader(Client::TlsVerified, name, None);
+        assert_eq!(verified(proxy), Reader::Proxy(Some("worker-1".into())));
+        assert_eq!(verified("other.example"), Reader::Anonymous);
+        assert_eq!(verified(Role::Webhook.dns_name()), Reader::Anonymous);
+        assert_eq!(verified(Role::CacheNode.dns_name()), Reader::CacheNode);
+        assert_eq!(reader(Client::TlsAnonymous, proxy, None), Reader::Anonymous);
+        assert_eq!(reader(Client::Plain, proxy, None), Reader::Anonymous);
+    }
+
+    #[test]
+    fn mirror_request_does_not_get_the_access_of_its_node() {
+        let proxy = Role::Proxy.dns_name();
+        for login in [proto::access::NO_LOGIN, "Bearer abc", "Basic ???"] {
+            assert_eq!(reader(Client::TlsVerified, proxy, Some(login)), Reader::Mirror(None));
+        }
     }
 
     #[test]

@@ -1,37 +1,44 @@
-//! The endpoints for proxies beside the distribution protocol: the facts that every proxy needs, and a delegated token
-//! with which a proxy can pull from the source registry itself.
+//! The endpoints for proxies beside the distribution protocol: the facts that every proxy needs, a delegated token
+//! with which a proxy can pull from the source registry itself, and the reports of peer exchange.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use daemon::runtime::one_line;
-use distribution::{Body, Client, PeerCertificate, Routes};
+use distribution::{Body, Client, RequestContext, Routes};
 use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode, header};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use meta::view;
+use meta::{FeatureLevel, Read, ReadError, view};
 use oci::{Repository, SourceHost};
-use proto::access::{
-    AUTHORIZATION_PATH, AUTHORIZATION_SECONDS_MAX, FACTS_PATH, NODE_HEADER, SourceAuthorization, TierFacts,
-};
+use proto::access::{AUTHORIZATION_PATH, AUTHORIZATION_SECONDS_MAX, FACTS_PATH, SourceAuthorization, TierFacts};
+use proto::swarm::{Assignment, REPORT_INTERVAL, REPORT_PATH, Report};
 use raft::MetaHandle;
 use serde::Serialize;
 use tokio::time::timeout;
 use upstream::RegistryClient;
 
+use super::registry::Registry;
 use crate::access::hosts;
 use crate::access::read_access::{ReadAccess, Reader};
 use crate::peers::node_list;
-use crate::sources::Sources;
+use crate::zones::NodeZones;
 
 /// Timeout of the source's token server.
 const TOKEN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
+/// Maximum size of a report, which has a few short names and numbers.
+const REPORT_BYTES_MAX: usize = 4096;
+
 /// Serves the endpoints for proxies.
 pub(crate) struct ProxyRoutes {
-    metadata: MetaHandle,
-    read_access: ReadAccess,
-    client: RegistryClient,
+    pub metadata: MetaHandle,
+    pub read_access: ReadAccess,
+    /// Has the credentials from which delegated tokens come.
+    pub client: RegistryClient,
+    pub registry: Arc<Registry>,
+    pub zones: Arc<NodeZones>,
 }
 
 /// Why a request fails.
@@ -45,16 +52,7 @@ enum Refusal {
 }
 
 impl ProxyRoutes {
-    /// Creates the endpoints. Delegated tokens come from the credentials of `sources`.
-    pub(crate) fn new(metadata: MetaHandle, read_access: ReadAccess, sources: &Arc<Sources>) -> Self {
-        Self {
-            metadata,
-            read_access,
-            client: sources.client().clone(),
-        }
-    }
-
-    fn facts(&self, reader: &Reader) -> Result<TierFacts, Refusal> {
+    fn facts(&self, context: &RequestContext) -> Result<TierFacts, Refusal> {
         let unreadable = |error| Refusal::Unavailable(one_line(&error));
         let state = self.metadata.local();
         let configured = self.client.configured_hosts();
@@ -63,8 +61,8 @@ impl ProxyRoutes {
         let configured = configured.into_iter().filter(|host| host.port().is_some());
         let with_port: BTreeSet<SourceHost> = known.into_iter().chain(configured).collect();
         let texts = |hosts: BTreeSet<SourceHost>| hosts.iter().map(ToString::to_string).collect();
-        let private_repositories = match reader {
-            Reader::Proxy(Some(node)) => Some(self.read_access.private_repositories(node).map_err(unreadable)?),
+        let private_repositories = match Reader::of(context) {
+            Reader::Proxy(Some(node)) => Some(self.read_access.private_repositories(&node).map_err(unreadable)?),
             _ => None,
         };
         Ok(TierFacts {
@@ -72,7 +70,21 @@ impl ProxyRoutes {
             hosts_with_port: texts(with_port),
             hosts_like_port: Some(texts(hosts_like_port)),
             cache_nodes: Some(node_list(&self.metadata).map_err(unreadable)?),
+            logins: all_know_logins(&state).map_err(unreadable)?,
+            zone: context.node.as_ref().and_then(|node| self.zones.of(node)),
         })
+    }
+
+    async fn report(&self, context: &RequestContext, body: Incoming) -> Result<Assignment, Refusal> {
+        if context.client != Client::TlsVerified {
+            return Err(Refusal::NotAProxy);
+        }
+        let body = timeout(REPORT_INTERVAL, Limited::new(body, REPORT_BYTES_MAX).collect()).await;
+        let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes());
+        let report: Option<Report> = body.and_then(|body| serde_json::from_slice(&body).ok());
+        let report = report.ok_or_else(|| Refusal::BadRequest("invalid report".to_owned()))?;
+        let assignment = self.registry.report(context, &report).await;
+        assignment.map_err(|error| Refusal::Unavailable(one_line(&error)))
     }
 
     async fn authorization(&self, reader: &Reader, query: Option<&str>) -> Result<SourceAuthorization, Refusal> {
@@ -100,6 +112,16 @@ impl ProxyRoutes {
     }
 }
 
+/// Whether no cache node runs a version that would serve a mirror request by the access of its node.
+fn all_know_logins(state: &impl Read) -> Result<bool, ReadError> {
+    let nodes = view::layout(state)?.nodes().into_iter().map(|id| view::node(state, id));
+    let nodes: Vec<_> = nodes.collect::<Result<_, _>>()?;
+    Ok(nodes
+        .iter()
+        .flatten()
+        .all(|node| node.feature_level >= FeatureLevel::ZONES))
+}
+
 fn repository_of(query: Option<&str>) -> Result<Repository, Refusal> {
     let missing = || Refusal::BadRequest("query parameter missing: repository=host/name".to_owned());
     let value = query
@@ -116,20 +138,19 @@ fn repository_of(query: Option<&str>) -> Result<Repository, Refusal> {
 
 impl Routes for ProxyRoutes {
     fn claims(&self, head: &Parts) -> bool {
-        matches!(head.uri.path(), FACTS_PATH | AUTHORIZATION_PATH)
+        matches!(head.uri.path(), FACTS_PATH | AUTHORIZATION_PATH | REPORT_PATH)
     }
 
-    async fn handle(&self, head: Parts, _body: Incoming, client: Client) -> Response<Body> {
-        if head.method != Method::GET {
-            return response(StatusCode::METHOD_NOT_ALLOWED, Body::empty());
+    async fn handle(&self, head: Parts, body: Incoming, client: Client) -> Response<Body> {
+        let context = RequestContext::of(&head, None, client);
+        match (&head.method, head.uri.path()) {
+            (&Method::GET, FACTS_PATH) => json(self.facts(&context)),
+            (&Method::GET, AUTHORIZATION_PATH) => {
+                json(self.authorization(&Reader::of(&context), head.uri.query()).await)
+            }
+            (&Method::POST, REPORT_PATH) => json(self.report(&context, body).await),
+            _ => response(StatusCode::METHOD_NOT_ALLOWED, Body::empty()),
         }
-        let node = head.headers.get(NODE_HEADER).and_then(|node| node.to_str().ok());
-        let certificate: Option<&PeerCertificate> = head.extensions.get();
-        let reader = Reader::from_parts(client, certificate, node.map(Arc::from));
-        if head.uri.path() == FACTS_PATH {
-            return json(self.facts(&reader));
-        }
-        json(self.authorization(&reader, head.uri.query()).await)
     }
 }
 

@@ -6,6 +6,7 @@ mod desired;
 mod size;
 mod tag_rules;
 pub(super) mod wire;
+mod zones;
 
 use std::sync::{Arc, OnceLock};
 
@@ -33,6 +34,7 @@ use crate::peers::{Peers, node_list};
 use crate::pull::source_checks::SourceChecks;
 use crate::pull::tags::Tags;
 use crate::replicas::extra::ExtraReplicas;
+use crate::zones::NodeZones;
 use desired::Changes;
 use wire::{REFERENCES_MAX, grant_status, parse_reference, parse_references, parse_repository};
 
@@ -55,6 +57,7 @@ pub(crate) struct ControlParts {
     pub(crate) restart_order: Arc<RestartOrder>,
     pub(crate) gc_requests: GcRequests,
     pub(crate) extra_copies: Arc<ExtraReplicas>,
+    pub(crate) zones: Arc<NodeZones>,
 }
 
 /// Serves the controller and the webhook.
@@ -238,6 +241,14 @@ impl pb::control_server::Control for ControlApi {
         let parts = self.parts(&request, &[Role::Controller])?;
         desired::set_bootstrap_images(&parts.metadata, &request.into_inner().references).await?;
         Ok(Response::new(pb::SetBootstrapImagesReply {}))
+    }
+
+    async fn set_zones(&self, request: Request<pb::SetZonesRequest>) -> Result<Response<pb::SetZonesReply>, Status> {
+        let parts = self.parts(&request, &[Role::Controller])?;
+        let request = request.into_inner();
+        parts.zones.replace(request.nodes.into_iter().collect());
+        zones::record(&parts.metadata, request.cache_nodes.into_iter().collect()).await?;
+        Ok(Response::new(pb::SetZonesReply {}))
     }
 
     async fn set_tag_rules(

@@ -10,6 +10,7 @@ use distribution::{
 };
 use meta::view::RESERVED_HOST;
 use oci::{Digest, ManifestReference, RawManifest, Repository, RepositoryName, SourceHost};
+use proto::swarm::{Assignment, Join, Report};
 use raft::MetaHandle;
 use tokio::time::timeout;
 use upstream::RegistryClient;
@@ -25,6 +26,7 @@ use crate::pull::manifests::Manifests;
 use crate::pull::referrers::{Referrers, ReferrersRequest};
 use crate::pull::tags::Tags;
 use crate::request::{NEXT_HOST_TIMEOUT, RequestScope, Urgency};
+use crate::swarms::Swarms;
 use crate::traffic::requests::RequestCounter;
 
 /// The registry API of this cache node.
@@ -46,6 +48,7 @@ pub(crate) struct RegistryParts {
     pub manifests: Arc<Manifests>,
     pub tags: Arc<Tags>,
     pub blobs: Arc<Blobs>,
+    pub swarms: Arc<Swarms>,
     pub listings: Listings,
     pub referrers: Referrers,
     /// Takes note of the images that clients pull.
@@ -68,6 +71,16 @@ impl Registry {
         by_digest: bool,
     ) -> Result<Repository, PullError> {
         let repository = self.parse_name(name, context)?;
+        self.authorize(&repository, context, by_digest).await?;
+        Ok(repository)
+    }
+
+    async fn authorize(
+        &self,
+        repository: &Repository,
+        context: &RequestContext,
+        by_digest: bool,
+    ) -> Result<(), PullError> {
         // Blobs that are copied between nodes are recorded under this host. It would give clients access to blobs of
         // any repository.
         if repository.host.as_str() == RESERVED_HOST && self.scope(context).needs_proof() {
@@ -75,9 +88,46 @@ impl Registry {
         }
         self.parts
             .read_access
-            .authorize(&Reader::of(context), &repository, by_digest)
-            .await?;
-        Ok(repository)
+            .authorize(&Reader::of(context), repository, by_digest)
+            .await
+    }
+
+    /// Takes the report of a swarm's member. A proxy that is not a member yet passes the checks of a request for the blob.
+    ///
+    /// # Errors
+    /// [`PullError`], as for that request.
+    pub(crate) async fn report(&self, context: &RequestContext, report: &Report) -> Result<Assignment, PullError> {
+        let repository = report.repository.parse().map_err(PullError::Name)?;
+        let blob = (repository, report.digest.parse().map_err(|_| PullError::NotFound)?);
+        let swarms = &self.parts.swarms;
+        if !swarms.is_member(&blob, &report.member) {
+            self.authorize(&blob.0, context, true).await?;
+            // A report must not cost the source a request.
+            let request = self.scope(context).limited_to_proxy().cached_only();
+            let size_bytes = self.parts.blobs.stat(&blob.0, &blob.1, request).await?.size;
+            swarms.take_over(&blob, size_bytes.ok_or(PullError::NotFound)?, &report.member);
+        }
+        let not_tracked = || PullError::unavailable("this node does not track the blob");
+        let (assignment, peer_bytes) = swarms.report(&blob, report).ok_or_else(not_tracked)?;
+        self.parts.traffic.sent_by_peers(&blob.0, peer_bytes);
+        Ok(assignment)
+    }
+
+    /// Adds a proxy to the blob's swarm if it asks for that. Returns the referral if it is to read from peers.
+    fn referral(&self, query: &BlobQuery, answer: &BlobAnswer) -> Option<RegistryError> {
+        let is_whole = !query.head && query.range.is_none();
+        let join = query
+            .context
+            .swarm
+            .as_ref()
+            .filter(|_| is_whole && self.scope(&query.context).is_from_proxy())?;
+        let join: Join = serde_json::from_slice(join.as_bytes()).ok()?;
+        let blob = (self.parse_name(&query.name, &query.context).ok()?, query.digest.clone());
+        let (size_bytes, notes) = (answer.size?, answer.notes);
+        self.parts
+            .swarms
+            .join(&blob, size_bytes, &join)
+            .then_some(RegistryError::Referred { size_bytes, notes })
     }
 
     fn parse_name(&self, name: &RepositoryName, context: &RequestContext) -> Result<Repository, PullError> {
@@ -218,6 +268,9 @@ impl distribution::Registry for Registry {
         let answer = within_client_timeout(request, answer).await;
         let answer = answer.map_err(|error| error.into_registry_error(RequestedObject::Blob));
         self.metrics.blob(answer.as_ref().map(|found| &found.notes));
+        if let Some(referral) = answer.as_ref().ok().and_then(|answer| self.referral(&query, answer)) {
+            return Err(referral);
+        }
         let reference = ManifestReference::Digest(query.digest);
         answer.inspect_err(|error| self.count_failure(&query.name, &reference, &query.context, error))
     }

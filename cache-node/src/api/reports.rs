@@ -43,6 +43,7 @@ use crate::pull::manifests::Manifests;
 use crate::replicas::repair::ReplicaScans;
 use crate::replicas::scrub::Scrub;
 use crate::sources::Sources;
+use crate::swarms::Swarms;
 use crate::worker::Workers;
 use lost_volumes::LostVolumes;
 
@@ -66,6 +67,7 @@ pub(crate) struct ReportParts {
     pub peers: Peers,
     /// Stored blobs, and fills in progress.
     pub blobs: Arc<Blobs>,
+    pub swarms: Arc<Swarms>,
     /// Knows which manifests could not be cached.
     pub manifests: Arc<Manifests>,
     pub store: Arc<dyn BlobStore>,

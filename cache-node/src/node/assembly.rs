@@ -42,6 +42,7 @@ use crate::pull::tags::{TagParts, Tags};
 use crate::replicas::extra::{self, ExtraReplicaParts, ExtraReplicas, OwnReplicas};
 use crate::replicas::repair::{self, RepairParts, ReplicaScans};
 use crate::replicas::unneeded::{UnneededDeletions, UnneededReplicas};
+use crate::swarms::Swarms;
 use crate::traffic::TrafficMeter;
 use crate::traffic::requests::RequestCounter;
 
@@ -121,6 +122,7 @@ impl Domain {
         let read_access = ReadAccess::new(
             base.metadata.clone(),
             Arc::clone(&provisional_access),
+            Arc::clone(&base.keys),
             base.rules.clone(),
             &config.access,
         );
@@ -138,7 +140,10 @@ impl Domain {
             base.workers.start(RegularChecks::new(source_checks(base), interval));
         }
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
+        let is_on_one_machine = config.listen.registry.ip().is_loopback();
+        let swarms = Arc::new(Swarms::new(Arc::clone(&blobs), is_on_one_machine, base.tasks.clone()));
         let reports = Arc::new(Reports::new(ReportParts {
+            swarms: Arc::clone(&swarms),
             gc_requests: base.gc_requests.clone(),
             metadata: base.metadata.clone(),
             peers: base.peers.clone(),
@@ -166,12 +171,12 @@ impl Domain {
             Arc::clone(&reports),
             extra_copies,
         );
-        let routes = ProxyRoutes::new(base.metadata.clone(), read_access.clone(), &base.sources);
         let registry = Arc::new(Registry::new(RegistryParts {
             metadata: base.metadata.clone(),
             client: base.sources.client().clone(),
             trusts_plain: config.tls.is_none(),
-            read_access,
+            read_access: read_access.clone(),
+            swarms,
             manifests,
             tags,
             blobs: Arc::clone(&blobs),
@@ -186,6 +191,13 @@ impl Domain {
                 tasks: base.tasks.clone(),
             },
         }));
+        let routes = ProxyRoutes {
+            metadata: base.metadata.clone(),
+            read_access,
+            client: base.sources.client().clone(),
+            registry: Arc::clone(&registry),
+            zones: Arc::clone(&control.zones),
+        };
         Self {
             control,
             routes: Arc::new(routes),
@@ -239,6 +251,7 @@ fn control_parts(
         restart_order: Arc::clone(&base.restart_order),
         gc_requests: base.gc_requests.clone(),
         extra_copies,
+        zones: Arc::default(),
     })
 }
 

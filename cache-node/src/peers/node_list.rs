@@ -53,6 +53,7 @@ fn list(state: &impl Read, log_index: u64) -> Result<NodeList, ReadError> {
             .into_iter()
             .filter(|ordinal| !layout.slots.contains_key(ordinal))
             .collect(),
+        zones: layout.zones,
     })
 }
 

@@ -1,10 +1,11 @@
-//! Which cache nodes store the replicas of a blob: the first nodes in the blob's ranking. Pure.
+//! Which cache nodes store the replicas of a blob: the first node of each zone in the blob's ranking, and then the
+//! remaining nodes. Pure.
 //!
 //! Two questions need different nodes as the input. [`PeerView::current_replicas`] says where replicas are made, and
 //! replaces nodes that are gone. [`assigned_replicas`] says which replicas may be deleted, so it ignores health: all
 //! nodes must agree on its answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 
 use meta::{LayoutRecord, placement};
@@ -16,11 +17,21 @@ use super::view::{Ordinal, PeerView};
 fn replica_nodes(
     digest: &Digest,
     nodes: impl IntoIterator<Item = Ordinal>,
+    zones: &BTreeMap<Ordinal, String>,
     n_replicas: usize,
     is_avoided: impl Fn(Ordinal) -> bool,
 ) -> Vec<Ordinal> {
     let mut ranking = placement::rank(nodes, digest.as_str().as_bytes());
     ranking.sort_by_key(|ordinal| is_avoided(*ordinal));
+    // A node without a zone shares it with no other node.
+    let mut seen = BTreeSet::new();
+    let mut shares_zone = |ordinal| zones.get(&ordinal).is_some_and(|zone| !seen.insert(zone));
+    let seconds: BTreeSet<Ordinal> = ranking
+        .iter()
+        .copied()
+        .filter(|ordinal| shares_zone(*ordinal))
+        .collect();
+    ranking.sort_by_key(|ordinal| (is_avoided(*ordinal), seconds.contains(ordinal)));
     ranking.truncate(n_replicas);
     ranking
 }
@@ -32,7 +43,13 @@ pub(crate) fn assigned_replicas(
     layout: &LayoutRecord,
     n_replicas: NonZeroU8,
 ) -> Option<BTreeSet<Ordinal>> {
-    let nodes = replica_nodes(digest, layout.slots.keys().copied(), n_replicas.get().into(), |_| false);
+    let nodes = replica_nodes(
+        digest,
+        layout.slots.keys().copied(),
+        &layout.zones,
+        n_replicas.get().into(),
+        |_| false,
+    );
     let all_stay = !nodes.is_empty() && !nodes.iter().any(|ordinal| layout.is_surplus(*ordinal));
     all_stay.then(|| nodes.into_iter().collect())
 }
@@ -43,7 +60,9 @@ impl PeerView {
     pub(crate) fn current_replicas(&self, digest: &Digest) -> Vec<Ordinal> {
         let nodes = self.peers.iter().map(|peer| peer.ordinal);
         let staying = nodes.filter(|ordinal| !self.is_leaving(*ordinal));
-        replica_nodes(digest, staying, self.copies(), |ordinal| self.is_gone(ordinal))
+        replica_nodes(digest, staying, &self.zones, self.copies(), |ordinal| {
+            self.is_gone(ordinal)
+        })
     }
 
     /// Whether this node is among the [`current_replicas`](Self::current_replicas) of a blob.
@@ -98,5 +117,29 @@ mod tests {
             .take(3)
             .collect();
         assert_eq!(view.current_replicas(&key), expected);
+    }
+
+    #[test]
+    fn replicas_are_spread_over_zones_and_the_owner_keeps_one() {
+        let mut view = view(0, 6);
+        view.zones = (0..).zip(["a", "a", "a", "b", "b", "c"].map(str::to_owned)).collect();
+        let layout = LayoutRecord {
+            slots: (0..6)
+                .map(|slot| (slot, meta::NodeId::new(u64::from(slot) + 1)))
+                .collect(),
+            zones: view.zones.clone(),
+            ..LayoutRecord::default()
+        };
+        for digest in (0..=255_u8).map(|number| Digest::sha256(&[number])) {
+            let replicas = view.current_replicas(&digest);
+            let zones: BTreeSet<&String> = replicas.iter().map(|node| &view.zones[node]).collect();
+            assert_eq!((zones.len(), replicas[0]), (3, view.ranking(digest.as_str())[0]));
+            let assigned = assigned_replicas(&digest, &layout, view.replicas_max());
+            assert_eq!(
+                assigned,
+                Some(replicas.into_iter().collect()),
+                "nodes would copy and delete in circles"
+            );
+        }
     }
 }

@@ -76,10 +76,11 @@ impl Updates {
         let has_tls = self.has_tls;
         let has_changed = self.known.learn(&list, |node| address(node, has_tls));
         let before = Arc::clone(&self.view.borrow());
-        if !has_changed && before.leaving == ordinals {
+        if !has_changed && before.leaving == ordinals && before.zones == list.zones {
             return;
         }
-        let view = before.with_nodes(self.known.nodes().values(), ordinals);
+        let mut view = before.with_nodes(self.known.nodes().values(), ordinals);
+        view.zones = list.zones;
         let ordinals: Vec<Ordinal> = view.peers.iter().map(|peer| peer.ordinal).collect();
         tracing::info!(?ordinals, leaving = ?view.leaving, "cache nodes changed");
         self.view.send_replace(Arc::new(view));

@@ -1,6 +1,6 @@
 //! The cache nodes as this node sees them at one moment: their ordinals, addresses and health.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU8;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -27,6 +27,8 @@ pub(crate) struct PeerView {
     pub(super) peers: Vec<Arc<Peer>>,
     /// The nodes that are being decommissioned. Other nodes copy blobs from them, and no new blobs are placed on them.
     pub(super) leaving: BTreeSet<Ordinal>,
+    /// The zones of the nodes that have one.
+    pub(super) zones: BTreeMap<Ordinal, String>,
     restarted_at: Option<Instant>,
 }
 
@@ -85,6 +87,7 @@ impl PeerView {
             replicas_max,
             peers: peers.collect::<Result<_, _>>()?,
             leaving: BTreeSet::new(),
+            zones: BTreeMap::new(),
             restarted_at: None,
         })
     }
@@ -111,6 +114,7 @@ impl PeerView {
         Self {
             peers: addresses.into_iter().filter_map(peer).collect(),
             leaving,
+            zones: self.zones.clone(),
             ..*self
         }
     }
@@ -125,6 +129,10 @@ impl PeerView {
     /// The configured number of replicas of each blob.
     pub(crate) fn replicas_max(&self) -> NonZeroU8 {
         self.replicas_max
+    }
+
+    pub(crate) fn zones(&self) -> &BTreeMap<Ordinal, String> {
+        &self.zones
     }
 
     pub(crate) fn is_leaving(&self, ordinal: Ordinal) -> bool {

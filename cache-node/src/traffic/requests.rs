@@ -76,6 +76,17 @@ impl RequestCounter {
         }
     }
 
+    /// Counts bytes of a blob that one proxy has sent to another one.
+    pub(crate) fn sent_by_peers(&self, repository: &Repository, peer_bytes: u64) {
+        if peer_bytes > 0 {
+            let sent = Traffic {
+                peer_bytes,
+                ..Traffic::default()
+            };
+            self.meter.add(self.meter.place(&repository.host, || false), sent);
+        }
+    }
+
     /// Counts a request that failed with a server error. A proxy tries one node after the other, so its request counts
     /// only on the first node, which owns the tag or the digest.
     pub(crate) fn failure(&self, repository: &Repository, reference: &ManifestReference, request: RequestScope) {

@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-/// The host of the source registry in image names.
-pub(crate) const SOURCE_HOST: &str = "registry.test";
+pub(crate) use e2e::rollout::SOURCE_HOST;
+
 /// Plain HTTP, for health checks and reports.
 pub(crate) const ADMIN_PORT: u16 = 8080;
 /// The proxy's port on its host's loopback address.
@@ -57,15 +57,19 @@ impl Addresses {
 
     /// Returns the configuration of the proxy. Two proxies may share its port, so that a new one can take over.
     pub(crate) fn proxy_config(&self, admin: &str, tls: &str) -> String {
+        format!(
+            "listen = [\"127.0.0.1:{PROXY_PORT}\"]\nadmin = \"{admin}\"\nreuse_port = true\n\
+             limits = {{ drain_seconds = 15 }}\n{}",
+            self.proxy_links(tls)
+        )
+    }
+
+    /// Returns the sections of a proxy's configuration with the cache nodes, its certificate and the source registry.
+    pub(crate) fn proxy_links(&self, tls: &str) -> String {
         let nodes = self.nodes.iter().enumerate().map(|(ordinal, address)| {
             format!("[[nodes]]\nordinal = {ordinal}\nregistry = \"https://{address}:{REGISTRY_PORT}\"\n")
         });
-        format!(
-            "listen = [\"127.0.0.1:{PROXY_PORT}\"]\nadmin = \"{admin}\"\nreuse_port = true\n\
-             limits = {{ drain_seconds = 15 }}\n{}{tls}{}",
-            nodes.collect::<String>(),
-            self.upstream()
-        )
+        nodes.collect::<String>() + tls + &self.upstream()
     }
 
     fn upstream(&self) -> String {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use e2e::Host;
 use proto::v1::control_client::ControlClient;
 use proto::v1::{RepositoryRules, SetSizeRequest, SetTagRulesRequest};
 use tonic::Status;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
 use crate::configuration::GRPC_PORT;
-use crate::network::Host;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -5,7 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// A fault and the nodes that it affects; none if it affects the source registry.
+/// A fault and the nodes that it affects; none if it affects the source registry or a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) kind: Kind,
@@ -55,6 +55,12 @@ pub enum Kind {
     SourceStopped,
     /// Drops all packets to the source registry.
     SourceUnreachable,
+    /// Kills a proxy while other proxies read a layer from it.
+    PeerDies,
+    /// Pauses such a proxy.
+    PeerHangs,
+    /// Lets such a proxy send wrong bytes.
+    PeerLies,
 }
 
 /// The part of the cluster that a kind of fault affects.
@@ -66,10 +72,12 @@ pub(crate) enum Scope {
     /// The nodes with the highest ordinals, but never all.
     Highest,
     Source,
+    /// A proxy in a rollout with peer exchange.
+    Peer,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 19] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::Kill,
         Self::KillMajority,
         Self::KillAll,
@@ -89,6 +97,9 @@ impl Kind {
         Self::Resize,
         Self::SourceStopped,
         Self::SourceUnreachable,
+        Self::PeerDies,
+        Self::PeerHangs,
+        Self::PeerLies,
     ];
 
     pub(crate) fn scope(self) -> Scope {
@@ -107,6 +118,7 @@ impl Kind {
             Self::KillAll | Self::PowerCutAll | Self::ReplaceAll | Self::RollingRestart => Scope::AllNodes,
             Self::Resize => Scope::Highest,
             Self::SourceStopped | Self::SourceUnreachable => Scope::Source,
+            Self::PeerDies | Self::PeerHangs | Self::PeerLies => Scope::Peer,
         }
     }
 
@@ -143,6 +155,9 @@ impl fmt::Display for Kind {
             Self::Resize => "removal",
             Self::SourceStopped => "source stopped",
             Self::SourceUnreachable => "source unreachable",
+            Self::PeerDies => "peer dies",
+            Self::PeerHangs => "peer hangs",
+            Self::PeerLies => "peer lies",
         })
     }
 }

@@ -7,7 +7,8 @@ mod replacement;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
+use e2e::rollout::PeerFault;
 use e2e::wait;
 use tokio::time::Instant;
 
@@ -17,6 +18,7 @@ use crate::fault::{Fault, Kind};
 use crate::network::PacketFilter;
 use crate::processes::Processes;
 use crate::site::Site;
+use crate::workers::Rollouts;
 
 use disk::PowerCut;
 
@@ -62,6 +64,14 @@ pub(crate) struct Targets<'run, 'site> {
     pub(crate) site: &'site Site,
     pub(crate) processes: &'run mut Processes<'site>,
     pub(crate) acknowledged: &'run AcknowledgedImages,
+    /// `None` in a round without a fault of a peer.
+    pub(crate) rollouts: Option<Rollouts<'run>>,
+}
+
+impl Targets<'_, '_> {
+    fn roll_out(&self, fault: PeerFault) -> Result<Evidence> {
+        self.rollouts.as_ref().context("no rollout was prepared")?.run(fault)
+    }
 }
 
 impl<'site> Injection<'site> {
@@ -105,6 +115,9 @@ impl<'site> Injection<'site> {
                 site.source.stop();
                 State::SourceStopped
             }
+            Kind::PeerDies => State::Over(targets.roll_out(PeerFault::Dies)?),
+            Kind::PeerHangs => State::Over(targets.roll_out(PeerFault::Hangs)?),
+            Kind::PeerLies => State::Over(targets.roll_out(PeerFault::Lies)?),
         };
         let fault = fault.clone();
         Ok(Self { fault, state })

@@ -9,6 +9,7 @@
 //! | `injection` | injects each fault and proves that it happened |
 //! | `site`, `network`, `source`, `processes` | the machines, and the processes on them |
 //! | `clients`, `observer`, `prober` | pull, watch and write all the time, and record what they see |
+//! | `workers` | proxies that roll out a layer among themselves while one of them fails |
 //! | `held_tags` | freezes a tag, gives another a cool-down, and moves both at the source |
 //! | `history`, `acknowledged` | the observations, and the images that the cluster must not lose |
 //! | `checks`, `gaps` | judge the history, and find the times without a commit; pure |
@@ -24,7 +25,6 @@
 //! | another cluster, such as a user's own | `site`, `processes` and `injection`; the rest only sees their results |
 
 mod acknowledged;
-mod certificates;
 mod checks;
 mod clients;
 mod configuration;
@@ -34,7 +34,6 @@ mod gaps;
 mod held_tags;
 mod history;
 mod injection;
-mod isolation;
 mod network;
 mod observer;
 pub mod operator;
@@ -46,9 +45,9 @@ mod report;
 mod run;
 mod site;
 mod source;
+mod workers;
 
 pub use fault::Kind;
-pub use isolation::{is_inside, obstacle, run_inside};
 pub use options::Options;
 pub use report::Report;
 pub use run::{prepare, run};

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use e2e::isolation;
 use serde::Serialize;
 use suite::operator::{self, Action, Length};
 use suite::{Kind, Options};
@@ -54,15 +55,15 @@ struct Arguments {
 
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
-    if suite::is_inside() {
+    if isolation::is_inside() {
         return run(arguments);
     }
-    if let Some(obstacle) = suite::obstacle() {
+    if let Some(obstacle) = isolation::obstacle() {
         eprintln!("the chaos suite cannot run: {obstacle}");
         return Ok(ExitCode::FAILURE);
     }
     suite::prepare(arguments.upgrade)?;
-    let status = suite::run_inside()?;
+    let status = isolation::run_inside(&[])?;
     Ok(if status.success() {
         ExitCode::SUCCESS
     } else {

@@ -1,33 +1,10 @@
-//! The network of a run: hosts on a bridge, each in its own network namespace, and packet filters that cut them off.
-//!
-//! All of it exists only inside the namespaces of this process, so runs cannot collide and nothing has to be removed.
+//! Packet filters that cut hosts off. They exist only inside the hosts' namespaces, so nothing has to be removed.
 
-use std::fs::File;
 use std::io::Write;
-use std::net::Ipv4Addr;
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::{Process, wait};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-
-const BRIDGE: &str = "bridge";
-const PREFIX_BITS: u8 = 24;
-const START_DEADLINE: Duration = Duration::from_secs(10);
-
-/// A machine of the network. A process that is started inside [`Host::enter`] stays in its namespace.
-#[derive(Debug)]
-pub(crate) struct Host {
-    pub(crate) name: String,
-    pub(crate) address: Ipv4Addr,
-    namespace: File,
-    /// Keeps the namespace until the host is connected.
-    _first_process: Process,
-}
+use e2e::Host;
 
 /// Packets that a host does not receive.
 #[derive(Clone, Copy, Debug)]
@@ -44,67 +21,6 @@ pub(crate) struct Blocked<'hosts> {
 pub(crate) struct PacketFilter<'hosts> {
     blocked: Vec<Blocked<'hosts>>,
     chain: String,
-}
-
-/// Creates the bridge that connects all hosts, in the namespace of this process.
-pub(crate) fn create_bridge() -> Result<()> {
-    run(&["ip", "link", "set", "lo", "up"])?;
-    run(&["ip", "link", "add", BRIDGE, "type", "bridge"])?;
-    run(&["ip", "link", "set", BRIDGE, "up"])
-}
-
-impl Host {
-    /// Creates a host and connects it to the bridge. `directory` is for the log of its first process.
-    pub(crate) fn create(name: &str, address: Ipv4Addr, directory: &Path) -> Result<Self> {
-        let mut holder = Command::new("unshare");
-        holder.args(["--net", "sleep", "infinity"]);
-        let mut holder = Process::start(&mut holder, &directory.join(format!("{name}.host.log")))?;
-        let pid = holder.pid();
-        let own = std::fs::metadata("/proc/self/ns/net").context("read this namespace")?;
-        let namespace = wait::until(START_DEADLINE, "a network namespace", || {
-            holder.check()?;
-            let namespace = File::open(format!("/proc/{pid}/ns/net")).context("open a namespace")?;
-            let is_new = namespace.metadata().context("read a namespace")?.ino() != own.ino();
-            Ok(is_new.then_some(namespace))
-        })?;
-        let host = Self {
-            name: name.to_owned(),
-            address,
-            namespace,
-            _first_process: holder,
-        };
-        host.connect(pid)?;
-        Ok(host)
-    }
-
-    fn connect(&self, pid: u32) -> Result<()> {
-        let port = format!("to-{}", self.name);
-        let (pid, address) = (pid.to_string(), format!("{}/{PREFIX_BITS}", self.address));
-        run(&[
-            "ip", "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &pid,
-        ])?;
-        run(&["ip", "link", "set", &port, "master", BRIDGE, "up"])?;
-        self.enter(|| {
-            run(&["ip", "link", "set", "lo", "up"])?;
-            run(&["ip", "address", "add", &address, "dev", "eth0"])?;
-            run(&["ip", "link", "set", "eth0", "up"])
-        })?
-    }
-
-    /// Calls `action` on a thread in the host's namespace. Its sockets and child processes stay there.
-    pub(crate) fn enter<T: Send>(&self, action: impl FnOnce() -> T + Send) -> Result<T> {
-        std::thread::scope(|scope| {
-            let inside = scope.spawn(|| self.move_this_thread().map(|()| action()));
-            inside.join().expect("an action panics only where a test would")
-        })
-    }
-
-    /// Moves the calling thread into the host's namespace for good.
-    pub(crate) fn move_this_thread(&self) -> Result<()> {
-        let namespace = self.namespace.as_fd();
-        let moved = move_into_link_name_space(namespace, Some(LinkNameSpaceType::Network));
-        moved.with_context(|| format!("enter the network namespace of {}", self.name))
-    }
 }
 
 impl<'hosts> Blocked<'hosts> {
@@ -201,15 +117,6 @@ fn restore(host: &Host, rules: &str) -> Result<()> {
 fn dropped_in(list: &str) -> u64 {
     let counts = list.lines().skip(2).filter_map(|line| line.split_whitespace().next());
     counts.filter_map(|count| count.parse::<u64>().ok()).sum()
-}
-
-fn run(command: &[&str]) -> Result<()> {
-    let output = Command::new(command[0]).args(&command[1..]).output();
-    let output = output.with_context(|| format!("start {}", command[0]))?;
-    if !output.status.success() {
-        bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -40,14 +40,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
+use e2e::{Host, isolation};
 use tokio::time::Instant;
 
 pub use action::Action;
 pub use item::{Image, Item, Part, Shape};
 pub use report::{Report, Rule, ScenarioReport, Violation};
 
-use crate::isolation;
-use crate::network::{self, Host};
 use plan::Plan;
 use scenario::Scenario;
 
@@ -87,7 +86,7 @@ struct Stage {
 pub fn run(options: &Options) -> Result<Report> {
     clock::library()?;
     let directory = isolation::mount_directory()?;
-    network::create_bridge()?;
+    Host::create_bridge()?;
     let stages = (0..options.parallel).map(|number| Stage::create(number, directory));
     let stages = stages.collect::<Result<Vec<_>>>()?;
     let (began, n_begun) = (Instant::now(), AtomicU64::new(0));

@@ -28,7 +28,7 @@ pub(crate) struct PlanOptions {
 /// Faults that start and end together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Round {
-    /// At most one fault of the nodes and one of the source.
+    /// One fault, or two that affect different parts: the nodes, the source or a peer.
     pub(crate) faults: Vec<Fault>,
     pub(crate) lasts: Duration,
 }
@@ -65,7 +65,7 @@ impl Plan {
             Scope::OneNode => 1,
             Scope::Majority => n_nodes / 2 + 1,
             Scope::AllNodes => n_nodes,
-            Scope::Source => 0,
+            Scope::Source | Scope::Peer => 0,
             Scope::Highest => return (self.random.usize(1..n_nodes)..n_nodes).collect(),
         };
         let mut nodes: Vec<usize> = (0..n_nodes).collect();
@@ -73,6 +73,13 @@ impl Plan {
         nodes.truncate(n_affected);
         nodes.sort_unstable();
         nodes
+    }
+
+    /// Returns a fault of one node, half of the time. That node may be the one that tracks a rollout.
+    fn node_fault(&mut self) -> Option<Fault> {
+        let kind = self.random.choice([Kind::Kill, Kind::Pause, Kind::Isolate])?;
+        let nodes = self.targets(Scope::OneNode);
+        self.random.bool().then_some(Fault { kind, nodes })
     }
 
     fn source_fault(&mut self, beside: &Fault) -> Option<Fault> {
@@ -95,9 +102,21 @@ impl Iterator for Plan {
         let kind = self.next_kind();
         let nodes = self.targets(kind.scope());
         let first = Fault { kind, nodes };
-        let second = self.source_fault(&first);
+        let faults = match kind.scope() {
+            // The rollout takes place when its fault begins, so the other fault must have begun.
+            Scope::Peer => self
+                .source_fault(&first)
+                .or_else(|| self.node_fault())
+                .into_iter()
+                .chain([first])
+                .collect(),
+            _ => {
+                let second = self.source_fault(&first);
+                [first].into_iter().chain(second).collect()
+            }
+        };
         Some(Round {
-            faults: [first].into_iter().chain(second).collect(),
+            faults,
             lasts: Duration::from_millis(self.random.u64(LASTS_MS)),
         })
     }
@@ -123,7 +142,7 @@ mod tests {
     #[test]
     fn every_kind_occurs_before_any_occurs_again() {
         let first = rounds(1, 3).into_iter().take(Kind::ALL.len());
-        let found: BTreeSet<Kind> = first.map(|round| round.faults[0].kind).collect();
+        let found: BTreeSet<Kind> = first.flat_map(|round| round.faults).map(|fault| fault.kind).collect();
         assert_eq!(found, Kind::ALL.into());
     }
 
@@ -154,6 +173,7 @@ mod tests {
             let (source, nodes): (Vec<_>, Vec<_>) = round
                 .faults
                 .iter()
+                .filter(|fault| fault.kind.scope() != Scope::Peer)
                 .partition(|fault| fault.kind.scope() == Scope::Source);
             assert!(source.len() <= 1 && nodes.len() <= 1, "{round:?}");
             assert!(

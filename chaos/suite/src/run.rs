@@ -8,17 +8,16 @@ use std::thread::{self, sleep};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::{FIRST_RELEASE, current_programs, released, wait};
+use e2e::{FIRST_RELEASE, current_programs, isolation, released, wait};
 use fastrand::Rng;
 
 use crate::acknowledged::AcknowledgedImages;
 use crate::checks::{self, Promise};
 use crate::clients::{ClientContext, N_CLIENTS};
-use crate::fault::Kind;
+use crate::fault::{Kind, Scope};
 use crate::held_tags;
 use crate::history::{FailedStep, InjectedFault, Recorder};
 use crate::injection::{Injection, Targets};
-use crate::isolation;
 use crate::observer::Observer;
 use crate::options::Options;
 use crate::plan::{Plan, PlanOptions, Round};
@@ -26,6 +25,7 @@ use crate::prober::Prober;
 use crate::processes::Processes;
 use crate::report::{Report, Summary};
 use crate::site::Site;
+use crate::workers::Workers;
 
 /// How often processes that ended by themselves are restarted during a fault.
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,7 +58,9 @@ pub fn run(options: &Options) -> Result<Report> {
     let directory = isolation::mount_directory()?;
     let site = Site::create(directory, options.nodes, options.seed, !options.upgrade)?;
     let mut processes = Processes::start(&site, programs(options.upgrade)?).context("start the cluster")?;
+    let has_workers = options.kinds().iter().any(|kind| kind.scope() == Scope::Peer);
     let run = Run {
+        workers: has_workers.then(|| Workers::start(&site, options.seed)).transpose()?,
         options,
         site: &site,
         acknowledged: AcknowledgedImages::default(),
@@ -91,6 +93,7 @@ impl Options {
         let is_included = |kind: &Kind| match kind {
             _ if !self.faults.is_empty() => self.faults.contains(kind),
             Kind::WipedDisk | Kind::ReplaceAll | Kind::Resize => !self.upgrade,
+            _ if kind.scope() == Scope::Peer => !self.upgrade,
             Kind::WipedMajority => !self.upgrade && self.lose_quorum,
             _ => true,
         };
@@ -101,6 +104,7 @@ impl Options {
 struct Run<'site> {
     options: &'site Options,
     site: &'site Site,
+    workers: Option<Workers>,
     acknowledged: AcknowledgedImages,
     recorder: Recorder,
 }
@@ -173,10 +177,16 @@ impl<'site> Run<'site> {
 
     /// Injects the faults of a round, ends them, and waits until the cluster has recovered.
     fn run_round(&self, number: usize, round: &Round, processes: &mut Processes<'site>) -> Result<()> {
+        let has_peer = round.faults.iter().any(|fault| fault.kind.scope() == Scope::Peer);
+        let workers = self.workers.as_ref().filter(|_| has_peer);
+        let is_degraded = round.faults.iter().any(|fault| !fault.nodes.is_empty());
         let mut targets = Targets {
             site: self.site,
             processes,
             acknowledged: &self.acknowledged,
+            rollouts: workers
+                .map(|workers| workers.prepare(self.site, number, is_degraded))
+                .transpose()?,
         };
         let mut injected = Vec::new();
         for (position, fault) in round.faults.iter().enumerate() {

@@ -4,17 +4,17 @@
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use e2e::{SmallDisk, http};
+use e2e::{CertificateAuthority, Host, SmallDisk, http};
+use proto::access::Role;
 use proto::report::{ImagesReport, NodeStatus};
 use serde::de::DeserializeOwned;
 use tonic::transport::ClientTlsConfig;
 
-use crate::certificates::CertificateAuthority;
 use crate::configuration::{ADMIN_PORT, Addresses};
-use crate::network::{self, Host};
 use crate::source::Source;
 
 /// All images of a run, the databases and the ballast file fit, and a copy of it in memory is small.
@@ -37,9 +37,11 @@ pub(crate) const PROXY_ADMIN_PORTS: [u16; 2] = [8080, 8081];
 pub(crate) struct Site {
     pub(crate) directory: PathBuf,
     pub(crate) nodes: Vec<NodeMachine>,
-    pub(crate) proxy: Host,
+    pub(crate) proxy: Arc<Host>,
     /// The proxy's configurations, one per port in [`PROXY_ADMIN_PORTS`].
     pub(crate) proxy_configs: [PathBuf; 2],
+    /// The part of a configuration that all proxies have in common.
+    pub(crate) proxy_links: String,
     pub(crate) source: Source,
     /// The identity for calls of a controller.
     pub(crate) controller: ClientTlsConfig,
@@ -58,9 +60,9 @@ impl Site {
     /// Creates the machines, without processes of kuik. Nodes of the first release, which only run without
     /// `is_current`, can neither leave the cluster, nor stop in turn, nor use a mirror.
     pub(crate) fn create(directory: &Path, n_nodes: usize, seed: u64, is_current: bool) -> Result<Self> {
-        network::create_bridge()?;
+        Host::create_bridge()?;
         let source = Source::start(Host::create("source", SOURCE_ADDRESS, directory)?, seed)?;
-        let proxy = Host::create("proxy", PROXY_ADDRESS, directory)?;
+        let proxy = Arc::new(Host::create("proxy", PROXY_ADDRESS, directory)?);
         let first = u32::from(FIRST_NODE_ADDRESS);
         let addresses = Addresses {
             nodes: (first..).take(n_nodes).map(Ipv4Addr::from).collect(),
@@ -73,7 +75,7 @@ impl Site {
             let (name, address) = (format!("node-{ordinal}"), addresses.nodes[ordinal]);
             let data = directory.join(&name);
             let disk = SmallDisk::create(&data, DISK_BYTES)?;
-            let tls = authority.issue(&name, address)?;
+            let tls = authority.issue(Role::CacheNode, &name, address)?;
             let text = addresses.node_config(ordinal, &data, n_nodes.min(COPIES_MAX), &tls);
             Ok(NodeMachine {
                 host: Host::create(&name, address, directory)?,
@@ -82,7 +84,7 @@ impl Site {
                 disk,
             })
         };
-        let tls = authority.issue("proxy", PROXY_ADDRESS)?;
+        let tls = authority.issue(Role::Proxy, "proxy", PROXY_ADDRESS)?;
         let proxy_config = |port: u16| {
             let text = addresses.proxy_config(&format!("{PROXY_ADDRESS}:{port}"), &tls);
             write_config(directory, &format!("proxy-{port}"), &text)
@@ -91,6 +93,7 @@ impl Site {
             directory: directory.to_owned(),
             nodes: (0..n_nodes).map(node).collect::<Result<_>>()?,
             proxy_configs: [proxy_config(PROXY_ADMIN_PORTS[0])?, proxy_config(PROXY_ADMIN_PORTS[1])?],
+            proxy_links: addresses.proxy_links(&tls),
             proxy,
             source,
             controller: authority.controller()?,
@@ -105,7 +108,7 @@ impl Site {
     /// Returns all hosts.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = &Host> {
         let nodes = self.nodes.iter().map(|node| &node.host);
-        nodes.chain([&self.proxy, &self.source.host])
+        nodes.chain([&*self.proxy, &self.source.host])
     }
 }
 

@@ -5,12 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use e2e::Host;
 use e2e::image::ImageDigests;
 use oci::Digest;
 use testkit::{FakeRegistry, Fault, On};
 use tokio::runtime::Runtime;
-
-use crate::network::Host;
 
 const PORT: u16 = 5000;
 const MIRROR_PORT: u16 = 5001;
@@ -108,6 +107,12 @@ impl Source {
         self.published
             .lock()
             .expect("no thread panics while it holds the images")
+    }
+
+    /// Publishes an image that the clients do not pull.
+    pub(crate) fn publish_unlisted(&self, image: &testkit::Image) {
+        self.registry().push(image);
+        self.mirror.push(image);
     }
 
     /// Publishes another image under the tag of an image.

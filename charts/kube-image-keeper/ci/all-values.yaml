@@ -76,6 +76,10 @@ controllers:
   webhook:
     skipOwners: [example.org/Database]
     skipLabels: [example.org/role]
+mode: both
+mirror: {prepend: [registry.corp], skip: [quay.io], crio: {registries: [docker.io]}}
+peers: {enabled: true, fanOut: 2}
+zones: {localReads: false}
 prefetch: {enabled: true, nodesAtOnce: 7, podAnnotations: {a: b}, podLabels: {c: d}}
 registryUI:
   enabled: true

@@ -140,6 +140,22 @@
       annotations:
         summary: A cache node is unreachable for proxies
         description: "Cache node {{ $labels.cache_node }} does not respond to {{ $value }} proxies. Check its pod, and the network between it and the proxies."
+    - alert: KubeImageKeeperMirrorNotWritten
+      expr: sum by (namespace) (kube_image_keeper_proxy_mirror{state="not_written"}) > 0
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: Nodes pull without the cache
+        description: "kuik is not the mirror of the container runtime on {{ $value }} nodes. kubectl kuik preflight names the nodes and the cause."
+    - alert: KubeImageKeeperPeersUnreachable
+      expr: count by (namespace) (increase(kube_image_keeper_proxy_peer_pauses_total[1h]) > 0)
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: Proxies cannot reach one another
+        description: "{{ $value }} proxies have paused peer exchange, and read from the cache nodes. Check that the nodes can reach one another at peers.port."
     - alert: KubeImageKeeperPullsFail
       expr: sum by (namespace) (rate(kube_image_keeper_proxy_requests_total{outcome=~"unavailable|timed_out"}[10m])) > 0
       for: 15m

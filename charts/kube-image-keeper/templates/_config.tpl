@@ -174,6 +174,15 @@ reuse_port = true
 check_socket = "/run/kuik/proxy.sock"
 limits = { drain_seconds = {{ sub (int .Values.proxy.terminationGracePeriodSeconds) 15 | max 1 }} }
 tls = {{ include "kuik.tlsFiles" . }}
+{{- if not (dig "localReads" true (.Values.zones | default dict)) }}
+zone_reads = false
+{{- end }}
+{{- with include "kuik.mirror" . | fromJson }}
+mirror = { skip = {{ toJson .skip }} }
+{{- end }}
+{{- with include "kuik.peerExchange" . | fromJson }}
+peers = { listen = "{{ $.Values.listenAddress }}:{{ int .port }}", fan_out = {{ int .fanOut }}{{ if .contentStore }}, content_store = "/var/lib/content-store"{{ end }} }
+{{- end }}
 {{ include "kuik.registryNodes" . }}
 {{ include "kuik.config.upstream" . }}
 {{- end -}}
@@ -241,6 +250,9 @@ architectures = {{ toJson .Values.architectures }}
 max_concurrent_reconciles = {{ int .Values.controllers.maxConcurrentCachedImageReconciles }}
 ignored_namespaces = {{ include "kuik.uncachedNamespaces" . }}
 restore = { enabled = {{ .Values.controllers.restoreImages }} }
+{{- if not (include "kuik.rewrites" .) }}
+rewrites = false
+{{- end }}
 {{- if include "kuik.storeProvider" . }}
 bootstrap_namespaces = {{ concat (include "kuik.bootstrapNamespaces" . | fromJsonArray) (include "kuik.fallbackNamespaces" . | fromJsonArray) | uniq | toJson }}
 {{- end }}

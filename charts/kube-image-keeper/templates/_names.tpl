@@ -45,9 +45,16 @@
 {{- concat (include "kuik.systemNamespaces" . | fromJsonArray) $named | uniq | toJson -}}
 {{- end -}}
 
-{{/* The namespaces that are not rewritten, but whose images are cached, and whose pods fall back to the cache. Never kuik's own. */}}
+{{/*
+The namespaces that are not rewritten, but whose images are cached, and whose pods fall back to the cache. Never kuik's own. A mirror
+serves kube-system like any other namespace.
+*/}}
 {{- define "kuik.fallbackNamespaces" -}}
-{{- without (.Values.controllers.webhook.fallbackNamespaces | default list) .Release.Namespace (include "kuik.proxyNamespace" .) | toJson -}}
+{{- $names := .Values.controllers.webhook.fallbackNamespaces | default list -}}
+{{- if and (include "kuik.mirror" . | fromJson) (not (has "kube-system" (.Values.controllers.webhook.ignoredNamespaces | default list))) -}}
+{{- $names = append $names "kube-system" | uniq -}}
+{{- end -}}
+{{- without $names .Release.Namespace (include "kuik.proxyNamespace" .) | toJson -}}
 {{- end -}}
 
 {{/* The namespaces that are not rewritten, and whose images are not cached. */}}

@@ -115,6 +115,12 @@ env:
     valueFrom:
       fieldRef:
         fieldPath: metadata.namespace
+  {{- if and (eq .component "proxy") (include "kuik.peerExchange" .root | fromJson) }}
+  - name: KUIK_NODE_ADDRESS
+    valueFrom:
+      fieldRef:
+        fieldPath: status.hostIP
+  {{- end }}
   {{- if and (.root.Values.rootCertificateAuthorities | default dict).keys (has .component (list "registry" "proxy")) }}
   - name: SSL_CERT_DIR
     value: /etc/ssl/certs:/etc/kuik/authorities

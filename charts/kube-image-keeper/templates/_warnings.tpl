@@ -51,6 +51,13 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- if and .Values.controllers.webhook.fallbackNamespaces (not .Values.controllers.restoreImages) }}
 - controllers.webhook.fallbackNamespaces: their pods never use the cache, because controllers.restoreImages is false
 {{- end -}}
+{{- if not (include "kuik.mirror" . | fromJson) -}}
+{{- range $path := list "mirror.prepend" "mirror.skip" "mirror.crio.registries" }}{{ if include "kuik.valueAt" (dict "values" $root.Values "path" $path) }}
+- {{ $path }}: not used, because mode is rewrite
+{{- end }}{{ end -}}
+{{- else if (.Values.access | default dict).rules }}
+- access.rules: a mirror does not know the namespace of a pull, so it does not serve the repositories of these rules. Only rewritten pods get them from the cache
+{{- end -}}
 {{- if eq (toString .Values.proxy.hostNetwork) "false" }}
 - proxy.hostNetwork: not used: the proxies always use the host network; their metrics are on port {{ include "kuik.metricsPort" . }}
 {{- end -}}

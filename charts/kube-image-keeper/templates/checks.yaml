@@ -39,6 +39,8 @@
 
 {{- if include "kuik.storeProvider" . }}{{ include "kuik.checkStore" . }}{{ end }}
 
+{{- include "kuik.checkMirror" . }}
+
 {{- range (.Values.access | default dict).rules }}
 {{- if not (regexMatch "^([*]|[a-z0-9*][a-z0-9._:*-]*(/[a-z0-9*][a-z0-9._*-]*)+)$" .repositories) }}
 {{- fail (printf "\n\naccess.rules: write repositories like registry.corp/* or registry.corp/team/*, in lower case and without https:// or a tag, not %q\n" .repositories) }}
@@ -57,7 +59,7 @@
 {{- /* Without this check, a port conflict shows only when a pod fails to listen. */}}
 {{- $ports := list }}
 {{- if .Values.webhook.hostNetwork }}
-{{- $ports = list (int .Values.proxy.hostPort) (include "kuik.metricsPort" . | int) }}
+{{- $ports = list (int .Values.proxy.hostPort) (include "kuik.metricsPort" . | int) ((include "kuik.peerExchange" . | fromJson).port | int) }}
 {{- end }}
 {{- range list (include "kuik.webhookPort" . | int) (include "kuik.adminPort" (dict "root" . "component" "webhook") | int) }}
 {{- if has . $ports }}

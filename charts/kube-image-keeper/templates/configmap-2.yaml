@@ -3,7 +3,7 @@ The configuration for pods of commit 8a36b19e that restart while an upgrade repl
 with an unknown key. It is today's configuration without the values that were added since, so a new key must be written
 only if its value is set.
 */ -}}
-{{- $values := omit (deepCopy .Values) "access" "prefetch" -}}
+{{- $values := omit (deepCopy .Values) "access" "prefetch" "mode" "peers" "zones" -}}
 {{- $_ := unset $values.freshness "checkInterval" -}}
 {{- range $values.upstream.hosts }}{{ $_ := unset . "mirrors" }}{{ end -}}
 {{- $root := set (omit . "Values") "Values" $values -}}

@@ -3,7 +3,8 @@ caBundle is set here only with existing certificates. Otherwise the controllers 
 upgrade that does not mention the field leaves it as it is.
 The first webhook handles pods that are created with images behind the proxy, even if the second webhook's selectors exclude them: a
 label must not give access to other namespaces' private images. It is first, so that it sees pods before the second rewrites them.
-Add no webhook here: after a rollback with server-side apply, its caBundle would remain as an invalid entry.
+Add or remove no webhook here: with server-side apply, its caBundle would remain as an invalid entry. So in mirror mode the second
+webhook stays, and is idle: it has no rules.
 */}}
 {{- define "kuik.webhookCall" -}}
 admissionReviewVersions: [v1]
@@ -20,6 +21,9 @@ failurePolicy: Ignore
 matchPolicy: Equivalent
 sideEffects: None
 timeoutSeconds: {{ .root.Values.webhook.timeoutSeconds }}
+{{- if .isIdle }}
+rules: []
+{{- else }}
 rules:
   - apiGroups: [""]
     apiVersions: [v1]
@@ -31,6 +35,7 @@ rules:
     operations: [UPDATE]
     resources: [pods/ephemeralcontainers]
     scope: Namespaced
+{{- end }}
 {{- end -}}
 
 {{- /* Selects the pods that have not opted out. Arguments: root, ignored (namespaces, as JSON), label (that pods must have; optional). */}}
@@ -110,7 +115,7 @@ webhooks:
           {{- include "kuik.namesTheProxy" . | nindent 10 }}
     {{- end }}
   - name: pods.kuik.enix.io
-    {{- include "kuik.webhookCall" (dict "root" . "path" "/mutate-core-v1-pod") | nindent 4 }}
+    {{- include "kuik.webhookCall" (dict "root" . "path" "/mutate-core-v1-pod" "isIdle" (not (include "kuik.rewrites" .))) | nindent 4 }}
     reinvocationPolicy: IfNeeded
     {{- include "kuik.webhookSelectors" (dict "root" . "ignored" (include "kuik.ignoredNamespaces" .)) | nindent 4 }}
     {{- if semverCompare ">=1.30-0" (include "kuik.kubeVersion" .) }}

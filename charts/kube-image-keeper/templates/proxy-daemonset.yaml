@@ -1,4 +1,6 @@
 {{- $it := dict "root" . "component" "proxy" }}
+{{- $mirrorMounts := include "kuik.mirrorMounts" . | fromJsonArray }}
+{{- $contentStore := (include "kuik.peerExchange" . | fromJson).contentStore }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -6,7 +8,9 @@ metadata:
   namespace: {{ include "kuik.proxyNamespace" . }}
   labels:
     {{- include "kuik.labels" $it | nindent 4 }}
-  {{- with .Values.proxy.annotations }}
+  {{- $annotations := deepCopy (.Values.proxy.annotations | default dict) }}
+  {{- if include "kuik.mirror" . | fromJson }}{{ $_ := set $annotations "kuik.enix.io/mirror-report-port" (include "kuik.metricsPort" .) }}{{ end }}
+  {{- with $annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -47,14 +51,23 @@ spec:
           {{- $check := dict "exec" (dict "command" (list "/usr/bin/kuik-proxy" "check" "--config" "/etc/kuik/config/proxy.toml")) }}
           startupProbe:
             {{- include "kuik.probe" (dict "handler" $check "timing" dict "defaults" (dict "periodSeconds" 1 "timeoutSeconds" 5 "failureThreshold" 120)) | nindent 12 }}
+          {{- /* Pulls wait for a proxy that hangs, so it gets no time to finish them. */}}
           livenessProbe:
-            {{- include "kuik.probe" (dict "handler" $check "timing" .Values.proxy.livenessProbe "defaults" (dict "periodSeconds" 20 "timeoutSeconds" 5 "failureThreshold" 3)) | nindent 12 }}
+            {{- include "kuik.probe" (dict "handler" $check "timing" .Values.proxy.livenessProbe "defaults" (dict "periodSeconds" 20 "timeoutSeconds" 5 "failureThreshold" 3 "terminationGracePeriodSeconds" 2)) | nindent 12 }}
           readinessProbe:
             {{- include "kuik.probe" (dict "handler" $check "timing" .Values.proxy.readinessProbe "defaults" (dict "periodSeconds" 5 "timeoutSeconds" 5 "failureThreshold" 2)) | nindent 12 }}
           volumeMounts:
             {{- include "kuik.volumeMounts" $it | nindent 12 }}
             - name: run
               mountPath: /run/kuik
+            {{- if $contentStore }}
+            - name: content-store
+              mountPath: /var/lib/content-store
+              readOnly: true
+            {{- end }}
+        {{- if $mirrorMounts }}
+        {{- include "kuik.mirrorContainer" . | nindent 8 }}
+        {{- end }}
         {{- with .Values.proxy.extraContainers }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -64,3 +77,12 @@ spec:
           emptyDir:
             medium: Memory
             sizeLimit: 1Mi
+        {{- /* A hostPath that does not exist would stop the whole pod, as on a node with another runtime. */}}
+        {{- range $at, $path := $mirrorMounts }}
+        - name: runtime-{{ $at }}
+          hostPath: {path: {{ quote $path }}, type: DirectoryOrCreate}
+        {{- end }}
+        {{- with $contentStore }}
+        - name: content-store
+          hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}
+        {{- end }}

@@ -16,7 +16,7 @@ use crate::kubernetes::pod::{PodFacts, PodImage, PodKey, Waiting};
 const PULL_FAILS: Duration = Duration::from_secs(20);
 
 pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
-    if !view.policy.restore || !view.state.pods.is_synced() {
+    if !view.policy.restore || !view.policy.rewrites || !view.state.pods.is_synced() {
         return Vec::new();
     }
     let pods = view.state.pods.notable();

@@ -43,7 +43,8 @@ fn one(view: &View<'_>, image: &Image, object: &CachedImage) -> Option<Action> {
     let mut after = before.clone();
     if view.state.pods.is_synced() {
         after.used_by = Some(used_by(view.usage.get(image)));
-        after.not_rewritten = not_rewritten(&view.state.pods, image, &view.policy.ignored_namespaces);
+        let not_rewritten = || not_rewritten(&view.state.pods, image, &view.policy.ignored_namespaces);
+        after.not_rewritten = view.policy.rewrites.then(not_rewritten).flatten();
     }
     if let Some(expiry) = Expiry::of(view, image, object) {
         after.unused_since = expiry.unused_since.map(Time);

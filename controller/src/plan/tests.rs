@@ -27,6 +27,7 @@ fn policy() -> Policy {
         ignored_namespaces: BTreeSet::new(),
         architectures: Architectures::Auto,
         restore: true,
+        rewrites: true,
         proxy_port: 7439,
         own_image: None,
     }

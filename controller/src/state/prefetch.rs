@@ -75,18 +75,28 @@ impl Prefetches {
             self.resolved_at = None;
             self.refusals.remove(name);
             self.status_written_at.remove(name);
-            let before = self.settings.remove(name).and_then(Result::ok);
-            for (image, _) in before.iter().flat_map(|settings| &settings.images) {
-                self.by_image.remove(image, name, 1);
+            // An invalid edit must not let the valid images of a Prefetch expire.
+            let kept = |object: &Prefetch| {
+                settings::valid_images(&object.spec, port)
+                    .filter(|_| self.is_enabled)
+                    .collect::<Vec<_>>()
+            };
+            for image in self
+                .settings
+                .remove(name)
+                .and(before)
+                .iter()
+                .flat_map(|object| kept(object))
+            {
+                self.by_image.remove(&image, name, 1);
                 touched.repositories.insert(image.repository().to_string());
             }
             let Some(after) = after else { return };
-            let settings = Settings::parse(&after.spec, port).map(Arc::new);
-            let used = settings.iter().filter(|_| self.is_enabled);
-            for (image, _) in used.flat_map(|settings| &settings.images) {
-                self.by_image.insert(image, name, 1);
+            for image in kept(after) {
+                self.by_image.insert(&image, name, 1);
                 touched.repositories.insert(image.repository().to_string());
             }
+            let settings = Settings::parse(&after.spec, port).map(Arc::new);
             self.settings.insert(name.clone(), settings);
         });
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use oci::ErrorCode;
-use proto::node_http::NodeFailure;
+use proto::node_http::{NodeFailure, Notes};
 use thiserror::Error;
 
 /// The reason why a registry does not return the requested object, named for how the client should react.
@@ -39,6 +39,18 @@ pub enum RegistryError {
     Unauthorized {
         /// Shown to the client.
         why: String,
+    },
+    /// 401 `UNAUTHORIZED` with a `Basic` challenge: a mirror request for a private repository has no login. The
+    /// container runtime repeats the request with the login of its pull, or tries its next host.
+    #[error("this repository is private, and the cache serves it only to pulls with a login")]
+    LoginNeeded,
+    /// 300: a cache node has the blob, but the proxy is to get it from the swarm that it has asked to join.
+    #[error("referred to a swarm")]
+    Referred {
+        /// Length of the blob.
+        size_bytes: u64,
+        /// The notes that the blob's response would have had.
+        notes: Notes,
     },
     /// 403 `DENIED`: the client has no access to the repository.
     #[error("access denied: {why}")]
@@ -102,6 +114,8 @@ impl RegistryError {
             | Self::ManifestLastSeenMissing
             | Self::BlobUnknown
             | Self::NoReferrersApi
+            | Self::LoginNeeded
+            | Self::Referred { .. }
             | Self::Unsupported { .. }
             | Self::Internal { .. } => None,
         }
@@ -124,6 +138,8 @@ impl RegistryError {
             | Self::ManifestUnknown
             | Self::BlobUnknown
             | Self::NoReferrersApi
+            | Self::LoginNeeded
+            | Self::Referred { .. }
             | Self::Unauthorized { .. }
             | Self::Denied { .. }
             | Self::Unsupported { .. } => None,
@@ -140,7 +156,8 @@ impl RegistryError {
                 (StatusCode::NOT_FOUND, ErrorCode::ManifestUnknown)
             }
             Self::BlobUnknown => (StatusCode::NOT_FOUND, ErrorCode::BlobUnknown),
-            Self::Unauthorized { .. } => (StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized),
+            Self::Unauthorized { .. } | Self::LoginNeeded => (StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized),
+            Self::Referred { .. } => (StatusCode::MULTIPLE_CHOICES, ErrorCode::Unknown),
             Self::Denied { .. } => (StatusCode::FORBIDDEN, ErrorCode::Denied),
             Self::Unsupported { .. } => (StatusCode::METHOD_NOT_ALLOWED, ErrorCode::Unsupported),
             Self::NoReferrersApi => (StatusCode::NOT_FOUND, ErrorCode::Unsupported),

@@ -38,5 +38,11 @@ pub const X_KUIK_CAUSE: HeaderName = HeaderName::from_static(node_http::CAUSE_HE
 /// The Kubernetes node on which a proxy runs, as reported by the proxy.
 pub const KUIK_NODE: HeaderName = HeaderName::from_static(proto::access::NODE_HEADER);
 
+/// The login of a mirror request; see [`proto::access::LOGIN_HEADER`].
+pub const X_KUIK_LOGIN: HeaderName = HeaderName::from_static(proto::access::LOGIN_HEADER);
+/// The wish of a proxy to join a swarm; see [`proto::swarm`].
+pub const X_KUIK_SWARM: HeaderName = HeaderName::from_static(proto::swarm::JOIN_HEADER);
+/// The length of the blob in a referral to a swarm.
+pub const X_KUIK_SIZE: HeaderName = HeaderName::from_static(proto::swarm::SIZE_HEADER);
 /// The [`NodeFailure`](node_http::NodeFailure) of a response without the requested content.
 pub const X_KUIK_FAILURE: HeaderName = HeaderName::from_static(node_http::FAILURE_HEADER);

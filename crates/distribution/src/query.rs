@@ -2,11 +2,18 @@
 
 use std::sync::Arc;
 
+use http::HeaderValue;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
 use oci::{Digest, ManifestReference, RangeHeader, RepositoryName, SourceHost, Tag};
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use proto::node_http::{CacheIndex, Hops, Urgency};
+
+use crate::header::{
+    KUIK_NODE, X_CACHE_INDEX, X_KUIK_CONTINUES, X_KUIK_HOP, X_KUIK_LOGIN, X_KUIK_SWARM, X_KUIK_URGENCY,
+};
 
 /// The data that every request has in addition to its endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +36,37 @@ pub struct RequestContext {
     pub certificate: Option<PeerCertificate>,
     /// The Kubernetes node on which the proxy claims to run (`Kuik-Node`). It is not verified.
     pub node: Option<Arc<str>>,
+    /// The `Authorization` header, which `Debug` does not show.
+    pub authorization: Option<HeaderValue>,
+    /// The login of a mirror request, as a proxy passes it on (`X-Kuik-Login`). `Debug` does not show it.
+    pub login: Option<HeaderValue>,
+    /// The wish of a proxy to join the swarm of a blob (`X-Kuik-Swarm`), which `Debug` does not show.
+    pub swarm: Option<HeaderValue>,
+}
+
+impl RequestContext {
+    /// Reads the common headers. Invalid values count as absent: they are only hints, and any client may send them.
+    pub fn of(head: &Parts, ns: Option<SourceHost>, client: Client) -> Self {
+        let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+        let secret = |name| {
+            let mut value = head.headers.get(name)?.clone();
+            value.set_sensitive(true);
+            Some(value)
+        };
+        Self {
+            ns,
+            hop: Hops::parse(text(X_KUIK_HOP)),
+            urgency: Urgency::parse(text(X_KUIK_URGENCY)),
+            cache_index: text(X_CACHE_INDEX).and_then(|index| index.parse().ok()),
+            continues_pull: text(X_KUIK_CONTINUES).is_some(),
+            client,
+            certificate: head.extensions.get().cloned(),
+            node: text(KUIK_NODE).map(Arc::from),
+            authorization: secret(AUTHORIZATION),
+            login: secret(X_KUIK_LOGIN),
+            swarm: secret(X_KUIK_SWARM),
+        }
+    }
 }
 
 /// The client certificate, verified according to the server configuration. It is also an extension of each request that

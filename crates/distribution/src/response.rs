@@ -8,7 +8,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use http::header::{
     ACCEPT_RANGES, ALLOW, CONNECTION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, LINK, RETRY_AFTER,
-    WARNING,
+    WARNING, WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use hyper::ext::ReasonPhrase;
@@ -19,7 +19,7 @@ use crate::conditional::EntityTag;
 use crate::error::RegistryError;
 use crate::header::{
     DOCKER_CONTENT_DIGEST, DOCKER_DISTRIBUTION_API_VERSION, OCI_FILTERS_APPLIED, OCI_NAMESPACE, X_CACHE_INDEX,
-    X_KUIK_CAUSE, X_KUIK_FAILURE, X_KUIK_SOURCE,
+    X_KUIK_CAUSE, X_KUIK_FAILURE, X_KUIK_SIZE, X_KUIK_SOURCE,
 };
 use crate::query::{ReferrersQuery, RequestContext, TagsQuery};
 use crate::registry::{ManifestAnswer, ReferrersAnswer, TagList};
@@ -29,6 +29,7 @@ const VERSION: HeaderValue = HeaderValue::from_static("registry/2.0");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static(MediaType::OCTET_STREAM);
 const OCI_INDEX: HeaderValue = HeaderValue::from_static(MediaType::OCI_INDEX);
+const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"kube-image-keeper\"");
 const BYTES: HeaderValue = HeaderValue::from_static("bytes");
 
 /// More than the number of headers in any response, including the two that hyper adds, so that the map never grows.
@@ -199,17 +200,19 @@ pub(crate) fn unsatisfiable(size: u64, tag: &EntityTag, notes: &Notes) -> Respon
 /// Returns the response for an error of the registry. `detail` is the requested path.
 pub(crate) fn failure(err: &RegistryError, detail: Option<String>, head: bool) -> Response<Body> {
     let (status, code) = err.status();
-    let mut reply = Reply::new(status);
-    if let RegistryError::Unavailable {
-        retry_after: Some(after),
-        ..
-    } = err
-    {
-        reply = reply.header(
+    let reply = Reply::new(status);
+    let mut reply = match err {
+        RegistryError::Unavailable {
+            retry_after: Some(after),
+            ..
+        } => reply.header(
             RETRY_AFTER,
             HeaderValue::from(after.as_millis().div_ceil(1000).max(1) as u64),
-        );
-    }
+        ),
+        RegistryError::LoginNeeded => reply.header(WWW_AUTHENTICATE, CHALLENGE),
+        RegistryError::Referred { size_bytes, notes } => reply.header(X_KUIK_SIZE, (*size_bytes).into()).notes(notes),
+        _ => reply,
+    };
     if let Some(failure) = err.node_failure() {
         reply = reply.header(X_KUIK_FAILURE, HeaderValue::from_static(failure.as_str()));
     }

@@ -20,14 +20,13 @@ use crate::body::Body;
 use crate::conditional::EntityTag;
 use crate::error::RegistryError;
 use crate::extra_routes::Routes;
-use crate::header::{KUIK_NODE, X_CACHE_INDEX, X_KUIK_CONTINUES, X_KUIK_HOP, X_KUIK_URGENCY};
 use crate::limits::Limits;
 use crate::progress::{Busy, Progress};
 use crate::pulls::Pulls;
 use crate::query::{BlobQuery, Client, ManifestQuery, PeerCertificate, ReferrersQuery, RequestContext, TagsQuery};
 use crate::registry::Registry;
 use crate::response::{self, Reply};
-use proto::node_http::{Hops, Urgency};
+use proto::node_http::Hops;
 
 /// A registry and routes, ready to answer requests of any connection.
 pub(crate) struct Service<R, H> {
@@ -129,7 +128,7 @@ impl<R: Registry> Protocol<R> {
         client: Client,
     ) -> Response<Body> {
         let head = parts.method == Method::HEAD;
-        let context = context(ns, parts, client);
+        let context = RequestContext::of(parts, ns, client);
         let echo = context.clone();
         let answered = if !head && parts.method != Method::GET {
             Ok(response::method_not_allowed(head))
@@ -241,21 +240,6 @@ impl<R: Registry> Protocol<R> {
     async fn referrers(&self, query: ReferrersQuery, head: bool) -> Result<Response<Body>, RegistryError> {
         let answer = self.registry.referrers(query.clone()).await?;
         Ok(response::referrers(answer, query, head))
-    }
-}
-
-/// Reads the common headers. Invalid values count as absent: they are only hints, and any client may send them.
-fn context(ns: Option<SourceHost>, parts: &Parts, client: Client) -> RequestContext {
-    let text = |name| parts.headers.get(name).and_then(|value| value.to_str().ok());
-    RequestContext {
-        ns,
-        hop: Hops::parse(text(X_KUIK_HOP)),
-        urgency: Urgency::parse(text(X_KUIK_URGENCY)),
-        cache_index: text(X_CACHE_INDEX).and_then(|index| index.parse().ok()),
-        continues_pull: text(X_KUIK_CONTINUES).is_some(),
-        client,
-        certificate: parts.extensions.get().cloned(),
-        node: text(KUIK_NODE).map(Arc::from),
     }
 }
 

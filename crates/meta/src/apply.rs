@@ -109,6 +109,7 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::SetNodeAccess(command) => access::set_node_access(tx, command),
         Command::KnowHosts(command) => access::know_hosts(tx, command),
         Command::SetSize(command) => nodes::set_size(tx, command),
+        Command::SetZones(command) => nodes::set_zones(tx, command),
         Command::RemoveNodes(command) => nodes::remove(tx, command),
         Command::NoteUsage(command) => usage::note(tx, command),
         Command::CollectGarbage(command) => collection::collect(tx, command),

@@ -29,7 +29,7 @@ pub use desired::{ChangeDesired, DESIRED_AT_ONCE_MAX, DESIRED_MAX, DesiredImage,
 pub use lookups::{LOOKUPS_MAX, PutLookup};
 pub use manifests::{Candidate, CompleteManifest, Link, ManifestContent, PutManifest, references_max};
 pub use merge::{Merge, MergeStep, MergedLink, MergedObject, NoteSaves, SAVES_MAX};
-pub use nodes::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize};
+pub use nodes::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize, SetZones};
 pub use objects::{
     BOOTSTRAP_BLOBS_MAX, BeginUpload, ChangeBootstrapSet, EndUpload, ForgetObjects, OBJECT_SUMS_MAX,
     OBJECTS_AT_ONCE_MAX, ReleaseObjects, SetObjectStore,
@@ -161,6 +161,9 @@ pub enum Command {
     /// Records whether the cache has the only copy of an image.
     #[n(38)]
     NoteOnlyCopy(#[n(0)] NoteOnlyCopy),
+    /// Records the zones of cache nodes.
+    #[n(39)]
+    SetZones(#[n(0)] SetZones),
     /// A command that this version is too old to decode. This variant is never encoded: the command's original bytes
     /// are written instead.
     #[n(65535)]
@@ -209,6 +212,7 @@ impl Command {
             Self::Merge(merge) if merge.has_tag_rules() => FeatureLevel::TAG_RULES,
             Self::Merge(_) | Self::NoteSaves(_) => FeatureLevel::KEEPING,
             Self::SetTagRules(_) | Self::NoteOnlyCopy(_) => FeatureLevel::TAG_RULES,
+            Self::SetZones(_) => FeatureLevel::ZONES,
             _ => FeatureLevel::FIRST,
         }
     }
@@ -260,6 +264,7 @@ impl Command {
             Self::SetNodeAccess(_) => "set_placements",
             Self::KnowHosts(_) => "know_hosts",
             Self::SetSize(_) => "set_size",
+            Self::SetZones(_) => "set_zones",
             Self::RemoveNodes(_) => "remove_nodes",
             Self::NoteUsage(_) => "note_usage",
             Self::CollectGarbage(_) => "collect_garbage",

@@ -37,8 +37,10 @@ impl FeatureLevel {
     pub const KEEPING: Self = Self(10);
     /// Tags can be frozen and have a cool-down, and the state knows of which images the cache has the only copy.
     pub const TAG_RULES: Self = Self(11);
+    /// The layout has the zones of the cache nodes, and the replicas of a blob are spread over them.
+    pub const ZONES: Self = Self(12);
     /// The highest level that this version supports.
-    pub const SUPPORTED: Self = Self::TAG_RULES;
+    pub const SUPPORTED: Self = Self::ZONES;
 
     /// Returns the level with that number.
     pub const fn new(level: u32) -> Self {

@@ -44,8 +44,8 @@ pub use command::{
     Link, ManifestContent, MarkGrants, MarkLost, NewerCommand, NodeAccess, NoteDesired, NoteUsage, OBJECT_SUMS_MAX,
     OBJECTS_AT_ONCE_MAX, PLACED_REPOSITORIES_MAX, PLATFORMS_MAX, PromoteTag, PutGrant, PutLookup, PutManifest,
     RegisterNode, ReleaseObjects, RemoveNodes, RepositoryItem, ResealCredential, RevokeGrants, SEALED_BYTES_MAX,
-    SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess, SetObjectStore, SetSize, SetVisibility, TagCheck,
-    TagChecked, USAGE_AT_ONCE_MAX, UnusedImage, references_max,
+    SetCandidate, SetFeatureLevel, SetLayout, SetNodeAccess, SetObjectStore, SetSize, SetVisibility, SetZones,
+    TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage, references_max,
 };
 pub use command::{
     FRESHNESS_BYTES_MAX, Merge, MergeStep, MergedLink, MergedObject, NoteOnlyCopy, NoteSaves, SAVES_MAX, SetTagRules,

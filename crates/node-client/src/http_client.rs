@@ -8,6 +8,7 @@
 
 mod node_url;
 mod notes;
+mod swarm;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -19,6 +20,7 @@ use http::{HeaderMap, HeaderValue, Method, Response};
 use hyper::body::Incoming;
 use oci::{Digest, Endpoint, MANIFEST_SIZE_BYTES_MAX, ManifestReference, MediaType, Repository};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use proto::access::{LOGIN_HEADER, NO_LOGIN};
 use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
 use upstream::liveness::{self, Silence, SilencePolicy};
@@ -31,6 +33,7 @@ use notes::text;
 
 pub use node_url::{NodeUrl, NodeUrlError};
 pub use notes::{NodeCall, node_failure, node_notes};
+pub use swarm::{JoinedBlob, PeerClient};
 
 /// Timeout for connections to cache nodes. A live node accepts in a millisecond, and there are other nodes to try.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -156,6 +159,14 @@ impl NodeClient {
         client
     }
 
+    /// Returns the client for a mirror request, with the `Authorization` header of the container runtime if it sent one.
+    pub fn with_login(&self, authorization: Option<&HeaderValue>) -> Self {
+        let mut client = self.clone();
+        let login = authorization.cloned().unwrap_or(HeaderValue::from_static(NO_LOGIN));
+        client.headers.insert(LOGIN_HEADER, login);
+        client
+    }
+
     /// Returns the nodes' reason why `repository` is unavailable, if their last response had one.
     pub fn failure_cause(&self, repository: &Repository) -> Option<Arc<str>> {
         self.failures.of(repository)
@@ -185,6 +196,16 @@ impl NodeClient {
         let response = self
             .request(node, Method::GET, (repository, &endpoint), headers, call, &target)
             .await?;
+        self.blob_in(response, wanted, node, target).await
+    }
+
+    async fn blob_in(
+        &self,
+        response: Response<Incoming>,
+        wanted: BlobPart,
+        node: &NodeUrl,
+        target: Target,
+    ) -> Result<NodeBlob, UpstreamError> {
         let notes = node_notes(response.headers());
         match found(&response, wanted, &target)? {
             Some(found) => {
@@ -309,12 +330,38 @@ impl NodeClient {
         bytes_max: usize,
         deadline: Duration,
     ) -> Result<Bytes, UpstreamError> {
+        self.exchange((node, path), None, bytes_max, deadline).await
+    }
+
+    /// Does the same as [`NodeClient::get_document`], with a `POST` of `body`.
+    ///
+    /// # Errors
+    /// The same as [`NodeClient::get_document`].
+    pub async fn post_document(
+        &self,
+        (node, path): (&NodeUrl, &str),
+        body: Bytes,
+        bytes_max: usize,
+        deadline: Duration,
+    ) -> Result<Bytes, UpstreamError> {
+        self.exchange((node, path), Some(body), bytes_max, deadline).await
+    }
+
+    async fn exchange(
+        &self,
+        (node, path): (&NodeUrl, &str),
+        body: Option<Bytes>,
+        bytes_max: usize,
+        deadline: Duration,
+    ) -> Result<Bytes, UpstreamError> {
         let target = node.target(path.to_owned());
-        let uri = node.uri(path);
-        let mut outgoing = Outgoing::new(
-            Method::GET,
-            uri.map_err(|e| UpstreamError::protocol(&target, e.to_string()))?,
-        );
+        let uri = node
+            .uri(path)
+            .map_err(|e| UpstreamError::protocol(&target, e.to_string()))?;
+        let mut outgoing = match body {
+            Some(body) => Outgoing::post(uri, body),
+            None => Outgoing::new(Method::GET, uri),
+        };
         outgoing.headers = self.headers.clone();
         let fetching = async {
             let response = self.transport.send(&outgoing, &target, deadline).await?;

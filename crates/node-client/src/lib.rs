@@ -14,5 +14,6 @@ mod http_client;
 pub use grpc_client::{ControlNode, ControlNodes, Failover, Timeouts};
 #[cfg(feature = "http")]
 pub use http_client::{
-    NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError, node_failure, node_notes,
+    JoinedBlob, NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError, PeerClient,
+    node_failure, node_notes,
 };

@@ -12,6 +12,7 @@ mod view;
 
 use oci::{ImageReference, ManifestReference, Repository};
 use proto::report::{FailureKind, MissingReport, OnlyCopy, Removal, SourceTrouble, TagHistory};
+use proto::swarm::Exchanged;
 use serde::Serialize;
 
 use crate::cached_images::{CachedImage, CachedImages};
@@ -76,6 +77,8 @@ pub struct Explanation {
     pub used_at_ms: Option<u64>,
     /// Number of nodes that should have a replica of each blob.
     pub copies_per_blob: Option<u32>,
+    /// Where nodes got the large layers from with peer exchange, since the cache nodes started.
+    pub exchanged: Exchanged,
     /// All known manifests, including manifests for other platforms. An index comes first.
     pub manifests: Vec<ManifestExplained>,
     /// Why the last request to its source registry failed.

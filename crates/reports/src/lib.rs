@@ -28,6 +28,7 @@ pub mod explain;
 pub mod images;
 pub mod monitor;
 pub mod prefetches;
+pub mod preflight;
 pub mod proxy_name;
 pub mod removals;
 pub mod repositories;

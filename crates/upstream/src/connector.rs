@@ -75,6 +75,8 @@ struct Shared {
     proxies: ProxyRules,
     roots: Arc<SystemRoots>,
     default_tls: LazyTls,
+    /// The name that the certificate of every server must have, instead of the host in its URL.
+    server_name: Option<&'static str>,
     tcp_timeout: Duration,
 }
 
@@ -158,16 +160,27 @@ impl Connector {
     /// Creates a connector for requests that any of kuik's own servers may answer. It allows any address, uses no
     /// proxy, and uses `tls`. `timeout` is for DNS, TCP and TLS together.
     pub fn between_components(tls: Option<Arc<ClientConfig>>, timeout: Duration) -> Self {
-        Self::to_components(tls, timeout, Some(DNS_TIMEOUT_INTERNAL))
+        Self::to_components(tls, timeout, Some(DNS_TIMEOUT_INTERNAL), None)
+    }
+
+    /// Creates a connector for servers of kuik that are known by their address, and prove only their role: their
+    /// certificate must have the name `role`.
+    pub fn to_role(tls: Option<Arc<ClientConfig>>, timeout: Duration, role: &'static str) -> Self {
+        Self::to_components(tls, timeout, None, Some(role))
     }
 
     /// Creates a connector for requests that must reach one particular server of kuik. It never tries an old address,
     /// which may belong to another server by now: the certificates of all servers may be valid for the same name.
     pub fn to_one_component(tls: Arc<ClientConfig>, timeout: Duration) -> Self {
-        Self::to_components(Some(tls), timeout, None)
+        Self::to_components(Some(tls), timeout, None, None)
     }
 
-    fn to_components(tls: Option<Arc<ClientConfig>>, timeout: Duration, dns_timeout: Option<Duration>) -> Self {
+    fn to_components(
+        tls: Option<Arc<ClientConfig>>,
+        timeout: Duration,
+        dns_timeout: Option<Duration>,
+        server_name: Option<&'static str>,
+    ) -> Self {
         let shared = Shared {
             allowed: Destinations::All,
             resolver: Resolver::default(),
@@ -175,6 +188,7 @@ impl Connector {
             proxies: ProxyRules::default(),
             roots: Arc::default(),
             default_tls: tls.map(LazyTls::ready).unwrap_or_default(),
+            server_name,
             tcp_timeout: TCP_TIMEOUT_INTERNAL,
         };
         Self::new(shared, timeout)
@@ -242,6 +256,7 @@ impl Shared {
             proxies: config.proxies.clone(),
             roots,
             default_tls: LazyTls::default(),
+            server_name: None,
             tcp_timeout: config.connect_timeout,
         }
     }
@@ -341,7 +356,8 @@ impl Shared {
         }
         let tls = to.tls.get(&self.roots).await;
         let tls = tls.map_err(|error| ConnectError::Settings(Box::new(error)))?;
-        let name = ServerName::try_from(to.origin.host().to_owned()).map_err(|_| ConnectError::Destination)?;
+        let name = self.server_name.unwrap_or(to.origin.host());
+        let name = ServerName::try_from(name.to_owned()).map_err(|_| ConnectError::Destination)?;
         let stream = TlsConnector::from(tls)
             .connect(name, stream::buffered(socket))
             .await

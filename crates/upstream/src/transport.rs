@@ -87,6 +87,13 @@ impl Outgoing {
             body: Bytes::new(),
         }
     }
+
+    pub fn post(uri: Uri, body: Bytes) -> Self {
+        Self {
+            body,
+            ..Self::new(Method::POST, uri)
+        }
+    }
 }
 
 impl Transport {

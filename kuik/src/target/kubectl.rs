@@ -145,35 +145,7 @@ impl Installation {
 
     /// Forwards the admin port of a cache node.
     pub(crate) async fn forward_to(&self, pod: &str, arguments: &ClusterArguments) -> Result<Forward, RequestError> {
-        let mut command = kubectl(arguments);
-        command
-            .args(["port-forward", "--address", "127.0.0.1", "--namespace", &self.namespace])
-            .args([format!("pod/{pod}"), format!(":{}", self.admin_port)])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let unreachable = |reason: String| RequestError::Unreachable(reason);
-        let mut kubectl = command.spawn().map_err(|error| unreachable(error.to_string()))?;
-        let output = kubectl.stdout.take().expect("standard output is piped");
-        let mut output = BufReader::new(output).lines();
-        let forwarding = async {
-            while let Ok(Some(line)) = output.next_line().await {
-                if let Some(address) = forwarded(&line) {
-                    return Some(address);
-                }
-            }
-            None
-        };
-        match timeout(FORWARD_TIMEOUT, forwarding).await {
-            Ok(Some(address)) => Ok(Forward {
-                address,
-                kubectl,
-                output,
-            }),
-            Ok(None) => Err(unreachable(last_message(&mut kubectl).await)),
-            Err(_elapsed) => Err(unreachable(format!(
-                "kubectl port-forward timed out after {FORWARD_TIMEOUT:?}"
-            ))),
-        }
+        forward(arguments, &self.namespace, pod, self.admin_port).await
     }
 
     /// Returns the command that runs `binary` in a pod, with the command's own input and output.
@@ -181,6 +153,44 @@ impl Installation {
         let mut command = kubectl(arguments);
         command.args(["exec", "--stdin", "--namespace", &self.namespace, pod, "--", binary]);
         command
+    }
+}
+
+/// Forwards a port of a pod.
+pub(crate) async fn forward(
+    arguments: &ClusterArguments,
+    namespace: &str,
+    pod: &str,
+    port: u16,
+) -> Result<Forward, RequestError> {
+    let mut command = kubectl(arguments);
+    command
+        .args(["port-forward", "--address", "127.0.0.1", "--namespace", namespace])
+        .args([format!("pod/{pod}"), format!(":{port}")])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let unreachable = |reason: String| RequestError::Unreachable(reason);
+    let mut kubectl = command.spawn().map_err(|error| unreachable(error.to_string()))?;
+    let output = kubectl.stdout.take().expect("standard output is piped");
+    let mut output = BufReader::new(output).lines();
+    let forwarding = async {
+        while let Ok(Some(line)) = output.next_line().await {
+            if let Some(address) = forwarded(&line) {
+                return Some(address);
+            }
+        }
+        None
+    };
+    match timeout(FORWARD_TIMEOUT, forwarding).await {
+        Ok(Some(address)) => Ok(Forward {
+            address,
+            kubectl,
+            output,
+        }),
+        Ok(None) => Err(unreachable(last_message(&mut kubectl).await)),
+        Err(_elapsed) => Err(unreachable(format!(
+            "kubectl port-forward timed out after {FORWARD_TIMEOUT:?}"
+        ))),
     }
 }
 

@@ -151,6 +151,7 @@ function notes(details) {
 function facts(details) {
   const cached = details.manifests.filter((manifest) => manifest.cached && manifest.platform);
   const expiresAt = details.cached_image?.expires_at;
+  const { peer_bytes: fromPeers, cache_node_bytes: fromCache } = details.exchanged;
   /** @type {[string, Child][]} */
   const all = [
     ["Digest", h("code", null, details.digest)],
@@ -160,6 +161,10 @@ function facts(details) {
     ["Checked", details.checked_at_ms && `${ago(details.checked_at_ms)} at its registry`],
     ["Last use", !details.cached_image?.used_by.count && details.used_at_ms && ago(details.used_at_ms)],
     ["Expires", details.pinned ? "never" : expiresAt && `in ${duration(Date.parse(expiresAt) - Date.now())}`],
+    [
+      "Peer exchange",
+      fromPeers > 0 && `Nodes got ${size(fromPeers)} from each other, and ${size(fromCache)} from cache nodes.`,
+    ],
     ["State", sentence(details.reason)],
   ];
   return card("Details", null, factList(all));

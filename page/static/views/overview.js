@@ -143,7 +143,7 @@ function figures({ total }, status) {
       "Saved",
       size(total.saved_bytes),
       total.served_bytes > 0
-        ? `${percent(total.saved_bytes, total.served_bytes)} of ${size(total.served_bytes)} served`
+        ? `${percent(total.saved_bytes, total.served_bytes)} of ${size(total.served_bytes)} served${byPeers(total)}`
         : "not downloaded again",
     ],
     ["Pulls rescued", number(total.stale), "tags served without their registry"],
@@ -190,4 +190,9 @@ function storage({ nodes, object_store: store, backlog }) {
   }
   const work = backlog && backlog.left > 0 && h("p.muted", null, sentence(`${backlog.work}: ${backlog.detail}`));
   return card("Storage", h("a", { href: link("nodes") }, "All nodes"), h("dl.facts", null, rows), work);
+}
+
+/** @param {Documents["traffic"]["total"]} total */
+function byPeers(total) {
+  return total.peer_bytes > 0 ? `; peers sent ${size(total.peer_bytes)}` : "";
 }

@@ -184,6 +184,9 @@ pub struct ExplainReport {
     /// `None` if the image is named by digest, and in reports of earlier releases.
     #[serde(default)]
     pub history: Option<TagHistory>,
+    /// Where the swarms that this node has tracked since its start got the image's blobs from.
+    #[serde(default)]
+    pub exchanged: crate::swarm::Exchanged,
     /// The manifest itself, or the index followed by its known children.
     pub manifests: Vec<ManifestHeld>,
 }

@@ -17,8 +17,8 @@ use oci::{Digest, ManifestReference, Repository};
 use proto::access::{NODE_HEADER, SourceAuthorization, TierFacts};
 
 use super::{
-    Backend, BackendClient, BackendFuture, BlobRequest, BlobStat, ClientFallback, FailureReasons, ManifestRequest,
-    OpenBlob, Ordinal, Part, ReferrersRequest, TagsRequest,
+    Backend, BackendClient, BackendFuture, BlobRequest, BlobStat, Client, ClientAccess, ClientFallback, FailureReasons,
+    ManifestRequest, OpenBlob, Ordinal, Part, ReferrersRequest, TagsRequest,
 };
 use crate::cache_nodes::CacheNodes;
 use crate::failure::Failure;
@@ -73,22 +73,25 @@ impl NetworkBackends {
         &self.client
     }
 
-    fn registries(&self, fallback: ClientFallback) -> &RegistryClient {
-        match fallback {
-            ClientFallback::None => &self.registries_with_tokens,
-            ClientFallback::NextHost | ClientFallback::NextHostImmediately => &self.registries,
+    fn registries(&self, access: &ClientAccess) -> &RegistryClient {
+        match access {
+            ClientAccess::OfNode => &self.registries_with_tokens,
+            ClientAccess::OfLogin(_) => &self.registries,
         }
     }
 
-    fn with_mirrors(&self, fallback: ClientFallback) -> MirroredClient {
-        self.registries(fallback).with_mirrors(Arc::clone(&self.mirrors))
+    fn with_mirrors(&self, access: &ClientAccess) -> MirroredClient {
+        self.registries(access).with_mirrors(Arc::clone(&self.mirrors))
     }
 
     /// Returns a node for the request of a client.
-    fn node_for(&self, node: Ordinal, fallback: ClientFallback) -> Result<Node, Failure> {
+    fn node_for(&self, node: Ordinal, client: &Client) -> Result<Node, Failure> {
         let mut node = self.node(node)?;
-        if fallback == ClientFallback::NextHostImmediately {
+        if client.fallback == ClientFallback::NextHostImmediately {
             node.client = node.client.with_urgency(Urgency::CachedOnly);
+        }
+        if let ClientAccess::OfLogin(login) = &client.access {
+            node.client = node.client.with_login(login.as_ref());
         }
         Ok(node)
     }
@@ -111,39 +114,37 @@ impl From<Part> for BlobPart {
 impl BackendClient for NetworkBackends {
     fn manifest<'a>(&'a self, from: Backend, request: &'a ManifestRequest) -> BackendFuture<'a, ManifestAnswer> {
         match from {
-            Backend::Node(node) => {
-                async move { self.node_for(node, request.fallback)?.manifest(request).await }.boxed()
-            }
+            Backend::Node(node) => async move { self.node_for(node, &request.client)?.manifest(request).await }.boxed(),
             // A mirror's copy of a tag may be older than the one that this proxy has served from the cache.
             Backend::Upstream if request.cache_index.is_some() => {
-                upstream::manifest(self.with_mirrors(request.fallback).without_mirrors(), request).boxed()
+                upstream::manifest(self.with_mirrors(&request.client.access).without_mirrors(), request).boxed()
             }
-            Backend::Upstream => upstream::manifest(self.with_mirrors(request.fallback), request).boxed(),
+            Backend::Upstream => upstream::manifest(self.with_mirrors(&request.client.access), request).boxed(),
         }
     }
 
     fn blob<'a>(&'a self, from: Backend, request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob> {
         match from {
             Backend::Node(node) => {
-                async move { self.node_for(node, request.fallback)?.blob(request, part).await }.boxed()
+                async move { self.node_for(node, &request.client)?.blob(request, part).await }.boxed()
             }
-            Backend::Upstream => upstream::blob(self.with_mirrors(request.fallback), request, part).boxed(),
+            Backend::Upstream => upstream::blob(self.with_mirrors(&request.client.access), request, part).boxed(),
         }
     }
 
     fn stat<'a>(&'a self, from: Backend, request: &'a BlobRequest) -> BackendFuture<'a, BlobStat> {
         match from {
-            Backend::Node(node) => async move { self.node_for(node, request.fallback)?.stat(request).await }.boxed(),
+            Backend::Node(node) => async move { self.node_for(node, &request.client)?.stat(request).await }.boxed(),
             Backend::Upstream => {
-                async move { upstream::stat(&self.with_mirrors(request.fallback), request).await }.boxed()
+                async move { upstream::stat(&self.with_mirrors(&request.client.access), request).await }.boxed()
             }
         }
     }
 
     fn tags<'a>(&'a self, from: Backend, request: &'a TagsRequest) -> BackendFuture<'a, TagList> {
         match from {
-            Backend::Node(node) => async move { self.node(node)?.tags(request).await }.boxed(),
-            Backend::Upstream => upstream::tags(self.registries(request.fallback), request).boxed(),
+            Backend::Node(node) => async move { self.node_for(node, &request.client)?.tags(request).await }.boxed(),
+            Backend::Upstream => upstream::tags(self.registries(&request.client.access), request).boxed(),
         }
     }
 
@@ -154,9 +155,9 @@ impl BackendClient for NetworkBackends {
     ) -> BackendFuture<'a, Option<ReferrersAnswer>> {
         match from {
             Backend::Node(node) => {
-                async move { self.node_for(node, request.fallback)?.referrers(request).await }.boxed()
+                async move { self.node_for(node, &request.client)?.referrers(request).await }.boxed()
             }
-            Backend::Upstream => upstream::referrers(self.registries(request.fallback), request).boxed(),
+            Backend::Upstream => upstream::referrers(self.registries(&request.client.access), request).boxed(),
         }
     }
 
@@ -170,7 +171,7 @@ impl BackendClient for NetworkBackends {
     }
 
     fn note_wrong_bytes(&self, digest: &Digest) {
-        self.with_mirrors(ClientFallback::None).note_wrong_bytes(digest);
+        self.with_mirrors(&ClientAccess::OfNode).note_wrong_bytes(digest);
     }
 
     fn trusts(&self, backend: Backend) -> bool {

@@ -1,11 +1,11 @@
-//! Sends the bytes of one blob to a client, from any backend.
+//! Sends the bytes of one blob to a client, from any backend and from peers.
 //!
 //! Guarantees:
 //! - If a backend dies during the body, another one replaces it, and the client gets the same bytes without a gap.
 //! - A complete body ends cleanly only if it has the right length and is verified. Otherwise it is cut short.
 //! - A backend that failed is queried again only after more bytes have arrived. So a body ends once no backend makes
 //!   progress, and it is reopened at most [`RESUMES_MAX`] times.
-//! - Frames are not copied.
+//! - Frames of backends are not copied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +25,7 @@ use crate::backend_client::network::NODES_TO_SOURCE;
 use crate::backend_client::{Backend, BackendClient, BlobRequest, Frames, OpenBlob};
 use crate::failure::Failure;
 use crate::metrics::BodyEnd;
+use crate::peers::Member;
 use crate::refusal::Refusal;
 
 /// Maximum number of backend changes within one body. If the cache nodes restart one by one during a 20 GB layer, it
@@ -44,6 +45,8 @@ pub(crate) struct Body<S: BackendClient> {
     frames: Option<Frames>,
     /// Offset at which the frames end, if the request was to end before the end of the blob.
     frames_end: Option<u64>,
+    /// The membership in the blob's swarm. While it has a parent, `frames` is `None`.
+    member: Option<Member>,
     provenance: Provenance,
     progress: Progress,
     /// Whether bytes came since this backend was opened.
@@ -60,10 +63,14 @@ impl<S: BackendClient> Body<S> {
     pub(super) fn new(
         pull: Arc<Pull<S>>,
         request: BlobRequest,
-        search: Search,
-        backend: Backend,
-        opened: OpenBlob,
+        mut search: Search,
+        (backend, opened): (Backend, OpenBlob),
+        member: Option<Member>,
     ) -> Self {
+        if opened.is_referral() {
+            // The cache has the blob. The client must not be sent to its next host because a peer is slow.
+            search.drop_limit();
+        }
         let provenance = Provenance {
             trusted: pull.backends.trusts(backend),
             source: opened.source,
@@ -77,6 +84,7 @@ impl<S: BackendClient> Body<S> {
             backend,
             frames: Some(opened.frames),
             frames_end: opened.end,
+            member,
             provenance,
             moved: false,
             silent_for: Duration::ZERO,
@@ -108,33 +116,47 @@ impl<S: BackendClient> Body<S> {
         }
         let next = self.advance().await;
         match &next {
-            Ok(Some(bytes)) => self.n_bytes_sent += bytes.len() as u64,
+            Ok(Some(_)) => {}
             Ok(None) => self.end = BodyEnd::Whole,
             Err(_) => self.end = BodyEnd::Cut,
         }
         if next.is_ok() && self.progress.is_complete() {
             self.end = BodyEnd::Whole;
+            if let Some(member) = self.member.take() {
+                member.finish();
+            }
         }
         next
     }
 
     async fn advance(&mut self) -> Result<Option<Bytes>, Refusal> {
-        if self.frames.is_none() {
-            self.open().await?;
-        }
         loop {
+            if let Some(chunk) = self.chunk_from_peers().await {
+                match self.take(chunk) {
+                    FrameOutcome::Send(bytes) => {
+                        self.pull.metrics.sent_from_peers(bytes.len() as u64);
+                        return Ok(Some(bytes));
+                    }
+                    FrameOutcome::Hold => continue,
+                    // The chunks had the hashes of the cache node's fill, so that fill is wrong.
+                    FrameOutcome::Corrupt => return Err(Refusal::Unavailable),
+                }
+            }
+            if self.frames.is_none() {
+                self.open().await?;
+            }
             let waiting_since = Instant::now();
             let frame = self.frame().await?;
             self.silent_for += waiting_since.elapsed();
             let failure = match frame {
                 Ok(Some(frame)) if frame.is_empty() => continue,
                 Ok(Some(frame)) => match self.take(frame) {
-                    FrameOutcome::Send(bytes) => return Ok(Some(bytes)),
+                    FrameOutcome::Send(bytes) => return Ok(Some(self.counted(bytes))),
                     FrameOutcome::Hold => continue,
                     FrameOutcome::Corrupt => Failure::Invalid,
                 },
                 Ok(None) => match self.progress.ended() {
-                    EndOutcome::Complete(last) => return Ok(last),
+                    EndOutcome::Complete(last) => return Ok(last.map(|last| self.counted(last))),
                     EndOutcome::TooShort => Failure::Unreachable,
                     EndOutcome::Corrupt => Failure::Invalid,
                 },
@@ -142,6 +164,27 @@ impl<S: BackendClient> Body<S> {
             };
             self.resume(failure).await?;
         }
+    }
+
+    /// Returns the next verified bytes from a peer; `None` if they are to come from a backend.
+    async fn chunk_from_peers(&mut self) -> Option<Bytes> {
+        let member = self.member.as_mut()?;
+        member.begin_waiting();
+        if !member.reads_from_peers() {
+            return None;
+        }
+        self.frames = None;
+        let chunk = member.next_chunk(self.progress.received()).await;
+        if chunk.is_none() {
+            self.request.is_resumed = true;
+            self.search.reset(&self.pull.breakers);
+        }
+        chunk
+    }
+
+    fn counted(&mut self, bytes: Bytes) -> Bytes {
+        self.n_bytes_sent += bytes.len() as u64;
+        bytes
     }
 
     /// Returns the next frame of the backend, or times out if the client has a next host and no bytes yet.
@@ -165,7 +208,11 @@ impl<S: BackendClient> Body<S> {
         self.moved = true;
         self.silent_for = Duration::ZERO;
         self.search.drop_limit();
-        self.progress.take(frame)
+        let outcome = self.progress.take(frame);
+        if let Some(member) = &self.member {
+            member.end_waiting(self.progress.received());
+        }
+        outcome
     }
 
     async fn resume(&mut self, failure: Failure) -> Result<(), Refusal> {

@@ -151,7 +151,7 @@ impl<S: BackendClient> Pull<S> {
     /// Returns whether to repeat a refused request with a delegated token. If a cache node refused it, the token for
     /// the repository is dropped.
     async fn has_other_credentials(&self, backend: Backend, failure: Failure, search: &mut Search) -> bool {
-        if !failure.may_lack_credentials(backend) {
+        if !failure.may_lack_credentials(backend) || !search.uses_tokens() {
             return false;
         }
         match backend {

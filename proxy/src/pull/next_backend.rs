@@ -3,7 +3,7 @@
 //! Guarantees:
 //! - The search ends: each call returns an untried backend, or the answer.
 //! - A cache node with an open breaker is queried only after all cache nodes with a closed breaker.
-//! - A refusal of the cache nodes leads to one request to the source registry.
+//! - A refusal of the cache nodes leads to one request to the source registry, unless they ask for a login.
 //! - The source registry is queried before any answer that says "unavailable".
 //! - No answer is "too many requests".
 
@@ -49,6 +49,9 @@ pub(crate) enum Step {
 
 /// Returns the next step.
 pub(crate) fn next(state: &SearchState) -> Step {
+    if state.any(Failure::LoginNeeded) {
+        return Step::Answer(Refusal::LoginNeeded);
+    }
     let is_not_found = state.any(Failure::NotFound);
     // If a source fails and then says that it has no such content, a cache node may still have the content.
     if is_not_found && !(state.any(Failure::SourceFailed) && state.untried_node(false).is_some()) {

@@ -71,6 +71,9 @@ impl<S: BackendClient> Pull<S> {
     /// Uses the cache nodes that the facts list, if the list is newer than the last one. Nodes of the first release have no
     /// list.
     pub(crate) fn learn_nodes(&self, facts: &TierFacts) {
+        if let Some(zone) = &facts.zone {
+            self.cache_nodes.set_zone(zone);
+        }
         if facts
             .cache_nodes
             .as_ref()

@@ -27,6 +27,7 @@ pub(crate) struct Search {
     nodes: Vec<Ordinal>,
     repository: oci::Repository,
     content: Content,
+    uses_tokens: bool,
     /// The cache nodes' answer to the request for a delegated token; `None` before it.
     token_reply: Option<TokenReply>,
     started: Instant,
@@ -67,8 +68,8 @@ impl Search {
             nodes,
             repository: repository.clone(),
             content: Content::Document,
-            // A mirror request never uses a token.
-            token_reply: limit.map(|_| TokenReply::Refused),
+            uses_tokens: true,
+            token_reply: None,
             started: Instant::now(),
             rest_limit: None,
         };
@@ -82,6 +83,25 @@ impl Search {
             content: Content::Blob,
             ..self
         }
+    }
+
+    /// Makes this the search of a mirror request, which neither uses nor revokes a delegated token.
+    pub(crate) fn without_tokens(self) -> Self {
+        Self {
+            uses_tokens: false,
+            token_reply: Some(TokenReply::Refused),
+            ..self
+        }
+    }
+
+    /// Whether the request has the access of this node, with its delegated tokens.
+    pub(crate) fn uses_tokens(&self) -> bool {
+        self.uses_tokens
+    }
+
+    /// Returns the cache nodes in the order of preference.
+    pub(crate) fn nodes(&self) -> &[Ordinal] {
+        &self.nodes
     }
 
     /// Resets every backend to untried, with the current state of its breaker.

@@ -13,7 +13,6 @@ use distribution::Source;
 use oci::{ByteRange, Digest, RangeHeader, Repository};
 
 use super::*;
-use crate::backend_client::Ordinal;
 use crate::backend_client::scripted::{Behaviour, Break, Script, ScriptedBackends};
 use crate::cache_nodes::tests::nodes;
 
@@ -28,6 +27,7 @@ fn pull_over(backends: ScriptedBackends) -> Arc<Pull<ScriptedBackends>> {
         tag_tokens: TagTokens::default(),
         delegated_tokens: Arc::new(DelegatedTokens::new().0),
         missed_manifests: MissedManifests::default(),
+        peers: None,
         metrics,
         next_host_limit: Duration::from_secs(3),
         source_timeouts: upstream::Timeouts::default(),
@@ -66,10 +66,11 @@ async fn fetch(
     fallback: ClientFallback,
 ) -> Result<(Bytes, Result<(), Refusal>), Refusal> {
     let request = BlobRequest {
-        fallback,
+        client: fallback.into(),
         repository: repository(),
         digest: Digest::sha256(body),
         is_resumed: false,
+        swarm: None,
     };
     let range = range.map(|range| RangeHeader::parse(range).unwrap());
     let (stat, mut found) = pull.blob(request, range).await?;

@@ -4,23 +4,29 @@
 //! programs are those that were built with the test (`target/debug`), or those in `KUIK_BIN_DIR`; `make test`
 //! builds them first. `chaos/sim` covers faults inside one process.
 
+mod certificates;
 pub mod client;
 pub mod cluster;
+mod host;
 pub mod http;
 pub mod image;
 pub mod imitation;
+pub mod isolation;
 mod observe;
 mod process;
 mod relay;
 mod release;
+pub mod rollout;
 mod small_disk;
 pub mod source;
 mod store_server;
 pub mod wait;
 
+pub use certificates::CertificateAuthority;
 pub use cluster::{Cluster, ClusterBuilder, NodeStatus, is_store_mode};
+pub use host::Host;
 pub use observe::stored_blobs;
-pub use process::{Process, cpu_seconds, program, resident_bytes, with_children};
+pub use process::{Process, cpu_seconds, peak_resident_bytes, program, resident_bytes, with_children};
 pub use relay::{ConnectionLimit, Fault, Relay};
 pub use release::{FIRST_RELEASE, Programs, SECOND_RELEASE, current_programs, released};
 pub use small_disk::SmallDisk;

@@ -202,13 +202,22 @@ pub fn with_children(pid: u32) -> Vec<u32> {
 /// # Errors
 /// If the process does not exist.
 pub fn resident_bytes(pid: u32) -> Result<u64> {
+    status_bytes(pid, "VmRSS:")
+}
+
+/// Returns the most resident memory that a process has had.
+///
+/// # Errors
+/// If the process does not exist.
+pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
+    status_bytes(pid, "VmHWM:")
+}
+
+fn status_bytes(pid: u32, key: &str) -> Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).with_context(|| format!("process {pid}"))?;
-    let line = text
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))
-        .context("no VmRSS")?;
-    let kibibytes: u64 = line.trim().trim_end_matches(" kB").parse().context("VmRSS")?;
-    Ok(kibibytes * 1024)
+    let line = text.lines().find_map(|line| line.strip_prefix(key));
+    let kibibytes: Option<u64> = line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok());
+    Ok(kibibytes.with_context(|| format!("process {pid} has no {key}"))? * 1024)
 }
 
 /// Returns the fields of `/proc/PID/stat`, starting with the third one, the state.

@@ -256,6 +256,14 @@ impl Infrastructure {
         self.run(&["ctr", node, "tasks", "kill", "--signal", "SIGKILL", id])
     }
 
+    /// Pauses the program of a container. Its connections stay open.
+    ///
+    /// # Errors
+    /// If the container does not exist.
+    pub fn pause_container(&self, node: &str, id: &str) -> Result<()> {
+        self.run(&["ctr", node, "tasks", "kill", "--signal", "SIGSTOP", id])
+    }
+
     /// Pulls an image on a node with `ctr`, which needs neither the kubelet nor the API server.
     ///
     /// # Errors

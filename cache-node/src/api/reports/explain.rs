@@ -1,5 +1,7 @@
 //! `/explain`, `/missing` and `/removals`: whether this node has an image, and why not.
 
+use std::collections::BTreeSet;
+
 use daemon::admin::AdminError;
 use daemon::runtime::one_line;
 use futures::future::join_all;
@@ -100,7 +102,11 @@ impl Reports {
         let is_held_back = history
             .as_ref()
             .is_some_and(|history| history.frozen || history.held_back.is_some());
+        let blobs = manifests.iter().flat_map(|manifest| &manifest.blobs);
+        let blobs: BTreeSet<Digest> = blobs.filter_map(|blob| blob.digest.parse().ok()).collect();
+        let exchanged = |digest| self.parts.swarms.exchanged(&(reference.repository.clone(), digest));
         Ok(ExplainReport {
+            exchanged: blobs.into_iter().map(exchanged).sum(),
             epoch: view::cluster(&state)?.map(|cluster| cluster.epoch),
             image: full_name(&reference.repository, &reference.manifest()),
             applied_index: *self.parts.metadata.applied().borrow(),

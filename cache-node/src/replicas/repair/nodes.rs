@@ -1,6 +1,6 @@
 //! A snapshot of the cache nodes, as far as they affect the replicas on this node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meta::ReadError;
 
@@ -12,6 +12,7 @@ use crate::replicas::placement::Placement;
 pub(super) struct Nodes {
     /// The nodes that share the blobs. Excludes this node until it is listed, and while it is being decommissioned.
     sharing: BTreeSet<Ordinal>,
+    zones: BTreeMap<Ordinal, String>,
     up: BTreeSet<Ordinal>,
     /// Decides which replicas are extra.
     placement: Option<Placement>,
@@ -34,6 +35,7 @@ impl Nodes {
         let is_sharing = |peer: &Ordinal| !peers.is_gone(*peer) && !peers.is_leaving(*peer);
         Self {
             sharing: ordinals().filter(is_sharing).collect(),
+            zones: peers.zones().clone(),
             up: ordinals().filter(|peer| peers.is_up(*peer)).collect(),
             placement,
         }
@@ -41,7 +43,7 @@ impl Nodes {
 
     /// Whether each node should have the same replicas as `before`.
     pub(super) fn share_as(&self, before: &Self) -> bool {
-        self.sharing == before.sharing && self.placement == before.placement
+        self.sharing == before.sharing && self.zones == before.zones && self.placement == before.placement
     }
 
     /// Whether failed transfers may succeed now.

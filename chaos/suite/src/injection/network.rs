@@ -1,7 +1,9 @@
 //! The packets that each kind of partition blocks.
 
+use e2e::Host;
+
 use crate::fault::{Fault, Kind};
-use crate::network::{Blocked, Host};
+use crate::network::Blocked;
 use crate::site::Site;
 
 /// The loss that still lets TCP connections make progress.

@@ -7,13 +7,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::Process;
+use e2e::{Host, Process};
 use proto::settings::QUOTA_BYTES_MIN;
 
 use super::item::SOURCE_HOST;
 use super::status::Status;
 use super::step::{Setup, Volumes};
-use crate::network::Host;
 
 pub(super) const PROXY_ADDRESS: &str = "127.0.0.1:7439";
 

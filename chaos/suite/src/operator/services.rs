@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
+use e2e::Host;
 use e2e::imitation::{Imitation, Request, error};
 use oci::Digest;
 use testkit::{FakeRegistry, ImageBuilder};
@@ -12,7 +13,6 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::item::{Image, Item, Part, SOURCE_HOST, Shape, TAG};
 use super::step::Condition;
-use crate::network::Host;
 
 const SOURCE_PORT: u16 = 5000;
 const SMALL_BYTES: usize = 50_000;

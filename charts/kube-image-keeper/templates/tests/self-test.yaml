@@ -121,7 +121,18 @@ spec:
         - --cache-nodes={{ .Release.Namespace }}/{{ $cacheNodes }}
         - --proxies={{ $proxyNamespace }}/{{ $proxies }}
         - --cache-status={{ $cacheNodes }}-peers.{{ .Release.Namespace }}.svc:8080
+        {{- if not (include "kuik.rewrites" .) }}
+        - --no-webhook
+        {{- end }}
+        {{- if include "kuik.mirror" . | fromJson }}
+        - --mirror-report-port={{ include "kuik.metricsPort" . }}
+        - --node-address=$(NODE_ADDRESS)
+        {{- end }}
       env:
+        - name: NODE_ADDRESS
+          valueFrom:
+            fieldRef:
+              fieldPath: status.hostIP
         - name: KUIK_LOG_FORMAT
           value: {{ .Values.logFormat | quote }}
       {{- include "kuik.securityContext" $it | nindent 6 }}

@@ -151,3 +151,15 @@ fn new_leader_tries_a_fallback_without_the_cache_if_images_are_prefetched() {
         assert_eq!(changed_after(&mut cluster, &policy(), 20).len(), n_changed);
     }
 }
+
+#[test]
+fn pod_keeps_its_image_in_mirror_mode() {
+    let mirror_mode = Policy {
+        rewrites: false,
+        ..policy()
+    };
+    for (policy, n_changed) in [(policy(), 1), (mirror_mode, 0)] {
+        let mut cluster = cluster(failing(false), ImagePhase::Ready);
+        assert_eq!(changed_after(&mut cluster, &policy, 60).len(), n_changed);
+    }
+}

@@ -69,6 +69,16 @@ fn no_image_expires_before_the_prefetches_are_known() {
 }
 
 #[test]
+fn invalid_edit_of_a_prefetch_keeps_its_valid_images() {
+    let mut world = World::new(1);
+    world.apply("p", json!({"images": [A]}));
+    world.apply("p", json!({"images": [A, "No Image"], "refreshInterval": "soon"}));
+    assert_eq!(world.state.prefetches.by_image().iter().count(), 1);
+    world.apply("p", json!({"images": ["No Image"]}));
+    assert_eq!(world.state.prefetches.by_image().iter().count(), 0);
+}
+
+#[test]
 fn limits_hold_for_each_prefetch_and_for_all_and_the_prefetches_take_turns() {
     let mut world = World::new(9);
     world.nodes_at_once = 5;

@@ -103,6 +103,13 @@ impl Settings {
     }
 }
 
+/// Returns the listed images that are valid, even if the rest of the specification is not.
+pub(super) fn valid_images(spec: &PrefetchSpec, proxy_port: u16) -> impl Iterator<Item = Image> {
+    spec.images
+        .iter()
+        .filter_map(move |written| parse_image(written, proxy_port).ok())
+}
+
 fn parse_image(written: &str, proxy_port: u16) -> Result<Image, String> {
     let cause = |error: &dyn Error| error.source().map_or_else(|| error.to_string(), one_line);
     let image = Image::parse(written).map_err(|error| format!("is not a valid image: {}", cause(&error)))?;

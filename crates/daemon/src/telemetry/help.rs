@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 92] = [
+pub const HELP: [(&str, &str); 97] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -236,6 +236,10 @@ pub const HELP: [(&str, &str); 92] = [
         "Requests of clients for manifests and blobs that needed a download from the source registry",
     ),
     (
+        "kube_image_keeper_node_traffic_peer_bytes_total",
+        "Bytes of blobs that proxies read from one another instead of from this cache node",
+    ),
+    (
         "kube_image_keeper_node_traffic_saved_bytes_total",
         "Size of the responses that were hits, which the source registry did not have to send",
     ),
@@ -268,12 +272,28 @@ pub const HELP: [(&str, &str); 92] = [
         "Requests by registry, status code and whether the cache had the content",
     ),
     (
+        "kube_image_keeper_proxy_mirror",
+        "1 for the state of mirror mode on this node: used, unused or not_written",
+    ),
+    (
         "kube_image_keeper_proxy_mirror_requests_total",
         "Requests to the mirrors of source registries, by outcome: found, missing or failed",
     ),
     (
         "kube_image_keeper_proxy_node_breaker_open",
         "1 while this proxy avoids a failing cache node; cache_node is the number of the node",
+    ),
+    (
+        "kube_image_keeper_proxy_peer_failures_total",
+        "Failed reads from other proxies, by cause: unreachable, refused, broke_off, wrong_bytes or timed_out",
+    ),
+    (
+        "kube_image_keeper_proxy_peer_pauses_total",
+        "Times that this proxy paused peer exchange because it could not connect to other proxies",
+    ),
+    (
+        "kube_image_keeper_proxy_peer_served_bytes_total",
+        "Bytes that this proxy sent to other proxies",
     ),
     (
         "kube_image_keeper_proxy_requests_total",
@@ -285,7 +305,7 @@ pub const HELP: [(&str, &str); 92] = [
     ),
     (
         "kube_image_keeper_proxy_sent_bytes_total",
-        "Bytes sent to clients, by source",
+        "Bytes sent to clients, by source: a cache node, a peer or the source registry",
     ),
     (
         "kube_image_keeper_proxy_upstream_breaker_opened_total",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::Refusal;
 use super::transaction::Transaction;
-use crate::command::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize};
+use crate::command::{BootNode, LAYOUT_SLOTS_MAX, RegisterNode, RemoveNodes, SetLayout, SetSize, SetZones};
 use crate::feature_level::FeatureLevel;
 use crate::id::NodeId;
 use crate::outcome::{Outcome, Rejected};
@@ -116,6 +116,20 @@ pub(super) fn set_size<R: Read>(tx: &mut Transaction<R>, command: &SetSize) -> R
     }
     layout.size = Some(command.size);
     Ok(put_layout(tx, layout))
+}
+
+pub(super) fn set_zones<R: Read>(tx: &mut Transaction<R>, command: &SetZones) -> Result<Outcome, Refusal> {
+    let layout = view::layout(tx)?;
+    command.zones.values().try_for_each(|zone| check_length("zone", zone))?;
+    if command.zones.keys().any(|slot| *slot as usize >= LAYOUT_SLOTS_MAX) {
+        return Err(Rejected::LayoutInvalid.into());
+    }
+    let zones = layout.zones_after(&command.zones);
+    if zones == layout.zones {
+        let version = layout.version;
+        return Ok(Outcome::LayoutSet { version });
+    }
+    Ok(put_layout(tx, LayoutRecord { zones, ..layout }))
 }
 
 pub(super) fn remove<R: Read>(tx: &mut Transaction<R>, command: &RemoveNodes) -> Result<Outcome, Refusal> {

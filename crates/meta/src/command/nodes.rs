@@ -75,6 +75,14 @@ pub struct SetSize {
     pub size: ClusterSize,
 }
 
+/// Records the zones of cache nodes. The layout keeps its version if nothing changes.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SetZones {
+    /// The zone of each ordinal; empty if it has none. Other ordinals keep their zones.
+    #[n(0)]
+    pub zones: BTreeMap<u32, String>,
+}
+
 /// Decommissions nodes. They lose their votes and their ordinals, so that other nodes take over their replicas. A node
 /// that returns later gets an ordinal from [`SetLayout`], and then no longer counts as decommissioned.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -26,6 +26,9 @@ pub struct LayoutRecord {
     /// Nodes that are decommissioned or being decommissioned, and the ordinals they had.
     #[cbor(n(3), skip_if = "BTreeMap::is_empty")]
     pub left: BTreeMap<NodeId, u32>,
+    /// The zone of each ordinal that has one.
+    #[cbor(n(4), skip_if = "BTreeMap::is_empty")]
+    pub zones: BTreeMap<u32, String>,
 }
 
 /// How many nodes there should be. This never removes a running node: a surplus node is decommissioned when it is
@@ -55,6 +58,14 @@ impl LayoutRecord {
     /// Returns the nodes that have an ordinal.
     pub fn nodes(&self) -> BTreeSet<NodeId> {
         self.slots.values().copied().collect()
+    }
+
+    /// Returns the zones as they are after [`SetZones`](crate::SetZones) with these changes.
+    pub fn zones_after(&self, changes: &BTreeMap<u32, String>) -> BTreeMap<u32, String> {
+        let mut zones = self.zones.clone();
+        zones.extend(changes.clone());
+        zones.retain(|_, zone| !zone.is_empty());
+        zones
     }
 
     /// Whether the wanted number of nodes does not include this ordinal.

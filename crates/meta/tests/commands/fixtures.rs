@@ -701,6 +701,17 @@ fn tag_rules_and_only_copies_keep_their_bytes() {
     assert_same(&lines, include_str!("fixtures/records-level-11.txt"));
 }
 
+#[test]
+fn zones_keep_their_bytes() {
+    let zones = [(0, "a".to_owned()), (2, "b".to_owned())].into();
+    let envelopes = [envelope(100, 1000, Command::SetZones(meta::SetZones { zones }))];
+    let mut replica = Replica::raised();
+    apply_all(&mut replica, &envelopes);
+    let lines =
+        record_lines(&replica, |family| family == Family::Layout) + &line(&["set_zones"], &envelopes[0].encode());
+    assert_same(&lines, include_str!("fixtures/records-level-12.txt"));
+}
+
 /// A script that continues after [`script_of_level_9`], keeps an image by its digest, and removes a tag.
 fn script_of_level_10() -> Vec<Command> {
     let reference = |name: &str| format!("{}{name}", repository(0)).parse::<ImageReference>().unwrap();

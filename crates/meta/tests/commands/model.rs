@@ -117,6 +117,7 @@ impl Model {
             Command::BootNode(command) => self.boot(command),
             Command::SetLayout(command) => self.set_layout(command),
             Command::SetSize(command) => self.set_size(&command.size),
+            Command::SetZones(command) => self.set_zones(&command.zones),
             Command::RemoveNodes(command) => self.remove_nodes(&command.nodes),
             Command::PutManifest(command) => self.put(command),
             Command::CommitBlob(command) => self.commit(command),
@@ -248,6 +249,21 @@ impl Model {
         }
         self.layout.size = Some(*size);
         Ok(self.next_layout())
+    }
+
+    fn set_zones(&mut self, zones: &BTreeMap<u32, String>) -> Answer {
+        let before = self.layout.zones.clone();
+        for (slot, zone) in zones {
+            match zone.is_empty() {
+                true => self.layout.zones.remove(slot),
+                false => self.layout.zones.insert(*slot, zone.clone()),
+            };
+        }
+        let version = self.layout.version;
+        Ok(match self.layout.zones == before {
+            true => Outcome::LayoutSet { version },
+            false => self.next_layout(),
+        })
     }
 
     fn remove_nodes(&mut self, nodes: &BTreeMap<NodeId, u32>) -> Answer {

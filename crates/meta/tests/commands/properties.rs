@@ -3,7 +3,8 @@
 use meta::{
     AbandonGens, BootNode, Candidate, ClusterSize, Command, CommitBlob, CompleteManifest, Envelope, FeatureLevel, Gen,
     Link, LogPosition, MarkLost, MemoryState, NodeId, Outcome, Overlay, PromoteTag, PutManifest, RemoveNodes,
-    SetCandidate, SetFeatureLevel, SetLayout, SetSize, StateHash, TagCheck, TagChecked, apply, invariant, snapshot,
+    SetCandidate, SetFeatureLevel, SetLayout, SetSize, SetZones, StateHash, TagCheck, TagChecked, apply, invariant,
+    snapshot,
 };
 use oci::{Digest, Repository, Tag};
 use proptest::collection::{btree_map, vec};
@@ -99,6 +100,7 @@ fn about_nodes() -> impl Strategy<Value = Command> {
             };
             Command::SetSize(SetSize { size })
         }),
+        btree_map(0..3_u32, "[ab]?", 0..3).prop_map(|zones| Command::SetZones(SetZones { zones })),
         btree_map((1..4_u64).prop_map(NodeId::new), 0..3_u32, 0..3)
             .prop_map(|nodes| Command::RemoveNodes(RemoveNodes { nodes })),
         (1..4_u64, 0..3_u64).prop_map(|(node, boots_below)| Command::AbandonGens(AbandonGens {

@@ -2,7 +2,7 @@
 
 use meta::{
     Addresses, BootNode, ClusterSize, Command, FeatureLevel, JoinNonce, LogPosition, NodeId, Outcome, RegisterNode,
-    Rejected, RemoveNodes, SetSize, view,
+    Rejected, RemoveNodes, SetSize, SetZones, view,
 };
 
 use crate::replica::{Replica, commit, generation, init, layout, register};
@@ -181,4 +181,24 @@ fn removed_node_gives_up_its_slot_until_it_claims_one_again() {
     );
     replica.accept(layout(removed.version, &[1, 2, 3]));
     assert!(view::layout(&replica.state).unwrap().left.is_empty());
+}
+
+#[test]
+fn zones_stay_until_they_are_changed_and_only_a_change_makes_a_new_layout() {
+    let mut replica = cluster_of_three();
+    let mut set = |zones: &[(u32, &str)]| {
+        let zones = zones.iter().map(|(slot, zone)| (*slot, (*zone).to_owned())).collect();
+        replica.accept(Command::SetZones(SetZones { zones }));
+        let layout = view::layout(&replica.state).unwrap();
+        (layout.version, layout.zones.into_values().collect::<String>())
+    };
+    let (version, zones) = set(&[(0, "a"), (1, "b")]);
+    assert_eq!(zones, "ab");
+    assert_eq!(set(&[(1, "b"), (2, "")]), (version, "ab".to_owned()));
+    assert_eq!(set(&[(0, ""), (2, "c")]), (version + 1, "bc".to_owned()));
+    let zones = [(1 << 20, "a".to_owned())].into();
+    assert_eq!(
+        replica.refuse(Command::SetZones(SetZones { zones })),
+        Rejected::LayoutInvalid
+    );
 }

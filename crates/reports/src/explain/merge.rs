@@ -55,6 +55,7 @@ pub(super) fn merge(image: &str, platform: &PlatformFilter, answers: &[Answer<Ex
         history,
         used_at_ms: newest.and_then(|newest| newest.used_at_ms),
         copies_per_blob: reports.iter().find_map(|report| report.report.copies_per_blob),
+        exchanged: reports.iter().map(|report| report.report.exchanged).sum(),
         has_reason: false,
         manifests,
         source_failure: None,

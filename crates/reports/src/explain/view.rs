@@ -86,6 +86,13 @@ impl Explanation {
         if let Some(used_at_ms) = self.used_at_ms.filter(|_| !self.desired) {
             writeln!(f, "used     {} ago", since(used_at_ms))?;
         }
+        if self.exchanged.peer_bytes > 0 {
+            let (from_peers, from_cache) = (size(self.exchanged.peer_bytes), size(self.exchanged.cache_node_bytes));
+            writeln!(
+                f,
+                "peers    nodes got {from_peers} from each other, and {from_cache} from cache nodes"
+            )?;
+        }
         if self.removed {
             writeln!(
                 f,

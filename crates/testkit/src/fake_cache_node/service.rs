@@ -7,7 +7,7 @@ use proto::v1::{
     GrantReply, GrantRequest, ImageChanges, ListGrantsReply, ListGrantsRequest, ListNodesReply, ListNodesRequest,
     PlaceReply, PlaceRequest, RefreshReply, RefreshRequest, RepositoryRules, RevokeReply, RevokeRequest,
     SetBootstrapImagesReply, SetBootstrapImagesRequest, SetSizeReply, SetSizeRequest, SetTagRulesReply,
-    SetTagRulesRequest, WatchImagesRequest,
+    SetTagRulesRequest, SetZonesReply, SetZonesRequest, WatchImagesRequest,
 };
 use tokio::sync::broadcast;
 use tokio::time::sleep;
@@ -173,6 +173,11 @@ impl Control for FakeCacheNode {
     ) -> Reply<SetBootstrapImagesReply> {
         self.state().received.bootstrap_images = request.into_inner().references;
         Ok(Response::new(SetBootstrapImagesReply {}))
+    }
+
+    async fn set_zones(&self, request: Request<SetZonesRequest>) -> Reply<SetZonesReply> {
+        self.state().received.zones = request.into_inner();
+        Ok(Response::new(SetZonesReply {}))
     }
 
     async fn set_tag_rules(&self, request: Request<SetTagRulesRequest>) -> Reply<SetTagRulesReply> {

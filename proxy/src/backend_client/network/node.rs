@@ -8,7 +8,7 @@ use distribution::{Hops, ManifestAnswer, ReferrersAnswer, Source, TagList, Urgen
 use futures::{StreamExt, stream};
 use http::header::LINK;
 use http::{HeaderValue, Method, Response, StatusCode};
-use node_client::{NodeCall, NodeClient, NodeManifest, NodeUrl, node_failure, node_notes};
+use node_client::{JoinedBlob, NodeCall, NodeClient, NodeManifest, NodeUrl, node_failure, node_notes};
 use oci::{Digest, Endpoint, ErrorCode, ErrorDocument, ManifestReference, RawManifest, Repository, Tag};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{AUTHORIZATION_PATH, FACTS_PATH, SourceAuthorization, TierFacts};
@@ -85,14 +85,24 @@ impl Node {
     }
 
     pub(super) async fn blob(&self, request: &BlobRequest, part: Part) -> Result<OpenBlob, Failure> {
-        let resuming = request.is_resumed.then(|| self.client.with_urgency(Urgency::Resumed));
-        let answer = resuming
-            .as_ref()
-            .unwrap_or(&self.client)
-            .get_blob(&self.url, &request.repository, &request.digest, part, &call())
-            .await;
+        let (resuming, call) = (
+            request.is_resumed.then(|| self.client.with_urgency(Urgency::Resumed)),
+            call(),
+        );
+        let client = resuming.as_ref().unwrap_or(&self.client);
+        let (repository, digest) = (&request.repository, &request.digest);
+        let answer = match request.swarm.clone() {
+            Some(join) => client.join_swarm(&self.url, (repository, digest), join, &call).await,
+            None => client
+                .get_blob(&self.url, repository, digest, part, &call)
+                .await
+                .map(JoinedBlob::Sent),
+        };
         let answer = match answer {
-            Ok(answer) => answer,
+            Ok(JoinedBlob::Sent(answer)) => answer,
+            Ok(JoinedBlob::Referred { size_bytes, notes }) => {
+                return Ok(OpenBlob::referral(size_bytes, notes.source.unwrap_or(Source::Peer)));
+            }
             Err(UpstreamError::Protocol { .. }) if part.start > 0 => return self.past_the_end(request, part).await,
             Err(error) => return Err(failure(error)),
         };
@@ -215,7 +225,8 @@ fn check_status(response: Response<BodyStream>) -> Result<Response<BodyStream>, 
     match response.status() {
         StatusCode::OK => Ok(response),
         StatusCode::NOT_FOUND => Err(Failure::CacheMiss),
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(Failure::Denied),
+        StatusCode::UNAUTHORIZED => Err(Failure::LoginNeeded),
+        StatusCode::FORBIDDEN => Err(Failure::Denied),
         status => Err(from_node(node_failure(status, response.headers()))),
     }
 }
@@ -268,6 +279,7 @@ fn failure(error: UpstreamError) -> Failure {
     match &error {
         // A cache node's "not found" is not final; the source registry is queried next.
         UpstreamError::NotFound { .. } => Failure::CacheMiss,
+        UpstreamError::Denied { status: 401, .. } => Failure::LoginNeeded,
         UpstreamError::Denied { .. } => Failure::Denied,
         UpstreamError::Corrupt { .. } => Failure::Invalid,
         UpstreamError::Timeout { phase, .. } if phase.is_before_request() => Failure::Unreachable,

@@ -25,7 +25,7 @@ fn answer(index: Option<u64>) -> ManifestAnswer {
 fn by_tag() -> ManifestRequest {
     let reference = ManifestReference::Tag("v1".parse().unwrap());
     ManifestRequest {
-        fallback: ClientFallback::None,
+        client: ClientFallback::None.into(),
         repository: repository(),
         reference,
         head: false,

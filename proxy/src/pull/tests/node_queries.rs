@@ -9,7 +9,8 @@ use crate::known_hosts::KnownHosts;
 fn blob_request(body: &Bytes) -> BlobRequest {
     BlobRequest {
         is_resumed: false,
-        fallback: ClientFallback::None,
+        swarm: None,
+        client: ClientFallback::None.into(),
         repository: repository(),
         digest: Digest::sha256(body),
     }
@@ -35,7 +36,7 @@ async fn known_hosts_are_kept_during_an_outage() {
         assert!(known_hosts.knows(&host));
     };
     tokio::select! {
-        never = known_hosts.run(&pull) => match never {},
+        never = known_hosts.run(&pull, |_| {}) => match never {},
         () = scenario => (),
     }
 }

@@ -13,6 +13,7 @@ mod helm;
 mod isolation;
 mod kube_image_keeper_v1;
 mod metrics;
+mod mirror;
 mod object_store;
 mod objects;
 mod platforms;

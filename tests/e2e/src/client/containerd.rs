@@ -17,7 +17,8 @@ const START_DEADLINE: Duration = Duration::from_secs(30);
 /// Plugins that need devices, networks or mounts, which the tests do not use.
 const DISABLED_PLUGINS: &str = r#"["io.containerd.grpc.v1.cri", "io.containerd.snapshotter.v1.aufs",
   "io.containerd.snapshotter.v1.btrfs", "io.containerd.snapshotter.v1.devmapper", "io.containerd.snapshotter.v1.zfs",
-  "io.containerd.internal.v1.opt", "io.containerd.internal.v1.tracing", "io.containerd.tracing.processor.v1.otlp"]"#;
+  "io.containerd.internal.v1.opt", "io.containerd.internal.v1.tracing", "io.containerd.tracing.processor.v1.otlp",
+  "io.containerd.nri.v1.nri"]"#;
 
 /// A running containerd with an empty store.
 #[derive(Debug)]
@@ -41,7 +42,7 @@ impl Containerd {
     /// # Errors
     /// As [`Containerd::start`].
     pub fn start_with(names: &Names, store: &Path) -> Result<Self> {
-        let socket = store.join("containerd.sock");
+        let socket = Self::socket(store);
         let config = store.join("config.toml");
         std::fs::write(&config, configuration(store, &socket)).context("write containerd's configuration")?;
         let mut command = names.command("containerd");
@@ -56,6 +57,16 @@ impl Containerd {
             socket,
             _process: process,
         })
+    }
+
+    /// Returns the socket of a daemon with this `store`.
+    pub fn socket(store: &Path) -> PathBuf {
+        store.join("containerd.sock")
+    }
+
+    /// Returns the content store of a daemon with this `store`.
+    pub fn content_store(store: &Path) -> PathBuf {
+        store.join("root/io.containerd.content.v1.content")
     }
 
     /// Fetches all platforms of `image`; `options` of `ctr` configure the connection to the registry.

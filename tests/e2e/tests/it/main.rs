@@ -23,6 +23,7 @@ mod pull;
 mod relay;
 mod releases;
 mod resize;
+mod rollouts;
 mod scrub;
 mod source;
 mod source_answers;

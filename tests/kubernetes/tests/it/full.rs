@@ -14,6 +14,7 @@ mod freshness;
 mod installs;
 mod issuer;
 mod leak;
+mod mirror_mode;
 mod mirrors;
 mod nodes;
 pub(crate) mod object_store;

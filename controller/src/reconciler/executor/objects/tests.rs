@@ -41,6 +41,7 @@ fn planned(object: &Value) -> Vec<Action> {
         ignored_namespaces: BTreeSet::new(),
         architectures: Architectures::Auto,
         restore: false,
+        rewrites: true,
         proxy_port: 7439,
         own_image: None,
     };

@@ -43,7 +43,11 @@ const CACHE_NODE: File = File {
 const PROXY: File = File {
     package: "proxy",
     root: "RawConfig",
-    minimal: r#"upstream.hosts.HOST.url = "https://localhost""#,
+    minimal: r#"
+        tls = { ca = "ca.crt", cert = "tls.crt", key = "tls.key" }
+        mirror.skip = []
+        peers.listen = "127.0.0.1:1"
+        upstream.hosts.HOST.url = "https://localhost""#,
     load: |path| {
         let mut config = proxy::Config::load(path).unwrap();
         config.upstream.written = RawUpstreamConfig::default();

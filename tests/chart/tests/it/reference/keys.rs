@@ -12,7 +12,7 @@ use super::sources;
 /// The crates with sections that several components have.
 const SHARED: [&str; 3] = ["proto", "crates/daemon", "crates/upstream"];
 /// The enums and other types that are parsed from a string.
-const STRINGS: [&str; 5] = ["String", "Url", "Home", "Mode", "Repository"];
+const STRINGS: [&str; 6] = ["String", "Url", "Home", "Mode", "Repository", "SourceHost"];
 
 pub(super) struct Key {
     /// The name with its tables, such as `listen.grpc`.

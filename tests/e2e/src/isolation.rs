@@ -9,10 +9,10 @@ use std::process::{Command, ExitStatus, Stdio};
 use anyhow::{Context, Result, ensure};
 
 /// Environment variable that is set inside the namespaces.
-const INSIDE_VARIABLE: &str = "KUIK_CHAOS_INSIDE";
+const INSIDE_VARIABLE: &str = "KUIK_ISOLATED";
 
 /// A directory that every Linux machine has. Inside the namespaces a tmpfs for the run's files covers it.
-pub(crate) const DIRECTORY: &str = "/dev/shm";
+pub const DIRECTORY: &str = "/dev/shm";
 
 /// The programs that a run needs, besides those of kuik.
 const PROGRAMS: [&str; 7] = [
@@ -36,7 +36,7 @@ const NAMESPACES: [&str; 7] = [
     "--propagation=private",
 ];
 
-/// Returns why this machine cannot run the suite, or `None` if it can.
+/// Returns why this machine cannot run a program this way, or `None` if it can.
 pub fn obstacle() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("only root can create namespaces and mount disks".to_owned());
@@ -62,22 +62,29 @@ pub fn is_inside() -> bool {
     std::env::var_os(INSIDE_VARIABLE).is_some()
 }
 
-/// Runs this program with the same arguments in its own namespaces, and returns its exit status.
+/// Runs this program with the same arguments and these further `variables` in its own namespaces, and returns its exit
+/// status.
 ///
 /// # Errors
 /// If it cannot be started.
-pub fn run_inside() -> Result<ExitStatus> {
+pub fn run_inside(variables: &[(&str, &str)]) -> Result<ExitStatus> {
     let program = std::env::current_exe().context("find this program")?;
     // Without setpriv, unshare would continue when this process is killed.
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare"]).args(NAMESPACES);
     command.arg("--").arg(program).args(std::env::args_os().skip(1));
-    command.env(INSIDE_VARIABLE, "1").stdin(Stdio::null());
+    command
+        .envs(variables.iter().copied())
+        .env(INSIDE_VARIABLE, "1")
+        .stdin(Stdio::null());
     command.status().context("start setpriv")
 }
 
 /// Mounts the directory for the run's files.
-pub(crate) fn mount_directory() -> Result<&'static Path> {
+///
+/// # Errors
+/// If `mount` fails.
+pub fn mount_directory() -> Result<&'static Path> {
     let mounted = Command::new("mount").args(["-t", "tmpfs", "tmpfs", DIRECTORY]).status();
     let mounted = mounted.context("start mount")?;
     ensure!(mounted.success(), "mount a tmpfs on {DIRECTORY}: {mounted}");

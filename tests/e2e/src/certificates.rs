@@ -18,18 +18,21 @@ struct SignedPair {
 }
 
 /// Signs the certificates of a run.
-pub(crate) struct CertificateAuthority {
+pub struct CertificateAuthority {
     directory: PathBuf,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl CertificateAuthority {
     /// Creates a CA whose files are in `directory`.
-    pub(crate) fn create(directory: &Path) -> Result<Self> {
+    ///
+    /// # Errors
+    /// If they cannot be written.
+    pub fn create(directory: &Path) -> Result<Self> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.distinguished_name.push(DnType::CommonName, "chaos");
+        params.distinguished_name.push(DnType::CommonName, "test");
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
         std::fs::write(directory.join("ca.pem"), issuer.pem()).context("write the CA")?;
         let directory = directory.to_owned();
@@ -37,21 +40,27 @@ impl CertificateAuthority {
     }
 
     /// Creates a certificate for a process, and returns the section `tls` of its configuration.
-    pub(crate) fn issue(&self, name: &str, address: Ipv4Addr) -> Result<String> {
+    ///
+    /// # Errors
+    /// If its files cannot be written.
+    pub fn issue(&self, role: Role, name: &str, address: Ipv4Addr) -> Result<String> {
         let path = |file: String| self.directory.join(file).display().to_string();
         let (ca, cert, key) = (
             path("ca.pem".to_owned()),
             path(format!("{name}.pem")),
             path(format!("{name}-key.pem")),
         );
-        let pair = self.sign(name, vec![name.to_owned(), address.to_string()])?;
+        let pair = self.sign(name, vec![role.dns_name().to_owned(), address.to_string()])?;
         std::fs::write(&cert, pair.certificate).context("write a certificate")?;
         std::fs::write(&key, pair.key).context("write a key")?;
         Ok(format!("[tls]\nca = \"{ca}\"\ncert = \"{cert}\"\nkey = \"{key}\"\n"))
     }
 
     /// Creates the identity of a controller.
-    pub(crate) fn controller(&self) -> Result<ClientTlsConfig> {
+    ///
+    /// # Errors
+    /// If no key can be generated.
+    pub fn controller(&self) -> Result<ClientTlsConfig> {
         let pair = self.sign("controller", vec![Role::Controller.dns_name().to_owned()])?;
         Ok(ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(self.issuer.pem()))

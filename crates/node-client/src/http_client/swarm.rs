@@ -1,0 +1,95 @@
+//! The requests for blobs in peer exchange: to a cache node that may refer the proxy to a swarm, and to another proxy.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use oci::{Digest, Endpoint, Repository};
+use proto::access::Role;
+use proto::node_http::Notes;
+use proto::swarm::{JOIN_HEADER, PEER_TIMEOUT, Parent, SIZE_HEADER};
+use rustls::ClientConfig;
+use upstream::low_level::{Outgoing, Transport, USER_AGENT_DEFAULT, body, range_headers};
+use upstream::{BlobPart, BodyStream, Connector, Target, UpstreamError};
+
+use super::notes::text;
+use super::{NodeBlob, NodeCall, NodeClient, NodeUrl, failure, node_notes};
+
+/// A cache node's response to a proxy that asks to join a swarm.
+#[derive(Debug)]
+pub enum JoinedBlob {
+    /// The cache node sends the blob itself.
+    Sent(NodeBlob),
+    /// The proxy is to get the blob from peers.
+    Referred {
+        /// Length of the blob.
+        size_bytes: u64,
+        /// The notes from the response's headers.
+        notes: Notes,
+    },
+}
+
+impl NodeClient {
+    /// Requests a complete blob, and asks to join its swarm. `join` is the value of [`JOIN_HEADER`].
+    ///
+    /// # Errors
+    /// The same as [`NodeClient::get_blob`].
+    pub async fn join_swarm(
+        &self,
+        node: &NodeUrl,
+        (repository, digest): (&Repository, &Digest),
+        join: HeaderValue,
+        call: &NodeCall,
+    ) -> Result<JoinedBlob, UpstreamError> {
+        let endpoint = Endpoint::Blob {
+            name: repository.name.clone(),
+            digest: digest.clone(),
+        };
+        let target = node.target(format!("blob {digest} of {repository}"));
+        let mut headers = HeaderMap::new();
+        headers.insert(JOIN_HEADER, join);
+        let request = self.request(node, Method::GET, (repository, &endpoint), headers, call, &target);
+        let response = request.await?;
+        let size_bytes = text(response.headers(), SIZE_HEADER).and_then(|size| size.parse().ok());
+        if let Some(size_bytes) = size_bytes.filter(|_| response.status() == StatusCode::MULTIPLE_CHOICES) {
+            let notes = node_notes(response.headers());
+            body::discard(response.into_body()).await;
+            return Ok(JoinedBlob::Referred { size_bytes, notes });
+        }
+        let whole = BlobPart { start: 0, end: None };
+        self.blob_in(response, whole, node, target).await.map(JoinedBlob::Sent)
+    }
+}
+
+/// A client for the peer ports of other proxies. It keeps no idle connections.
+#[derive(Clone, Debug)]
+pub struct PeerClient(Transport);
+
+impl PeerClient {
+    /// Creates a client that only accepts servers with the certificate of a proxy.
+    pub fn new(tls: Arc<ClientConfig>) -> Self {
+        let connector = Connector::to_role(Some(tls), PEER_TIMEOUT, Role::Proxy.dns_name());
+        Self(Transport::new(connector, 0, USER_AGENT_DEFAULT))
+    }
+
+    /// Fetches a blob from the offset `start` on. The caller verifies the bytes, and limits the wait for each.
+    ///
+    /// # Errors
+    /// [`UpstreamError`], of the same kinds as from a cache node.
+    pub async fn get_blob(&self, parent: Parent, digest: &Digest, start: u64) -> Result<BodyStream, UpstreamError> {
+        let target = Target::new(parent.address.to_string(), format!("blob {digest}"));
+        let (address, ticket) = (parent.address, String::from(parent.ticket));
+        let uri = format!("https://{address}/v2/{ticket}/blobs/{digest}").parse();
+        let uri = uri.map_err(|_| UpstreamError::protocol(&target, "invalid address"))?;
+        let mut outgoing = Outgoing::new(Method::GET, uri);
+        outgoing.headers = range_headers(BlobPart { start, end: None });
+        let response = self.0.send(&outgoing, &target, PEER_TIMEOUT).await?;
+        if !response.status().is_success() {
+            return Err(failure(response, &target).await);
+        }
+        let frames = body::frames(response.into_body());
+        Ok(BodyStream::new(
+            frames.map(move |frame| frame.map_err(|error| error.named(&target))),
+        ))
+    }
+}

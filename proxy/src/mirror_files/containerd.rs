@@ -1,0 +1,197 @@
+//! Decides which `hosts.toml` files of containerd get kuik's entry.
+//!
+//! containerd takes the first directory of `config_path` that has a directory for the registry or `_default`. kuik creates
+//! `_default`, and changes other people's directories only on request: they may name a mirror that kuik would bypass.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use toml::{Table, Value};
+
+use super::MirrorSettings;
+use super::block::{self, Found, Plan};
+
+pub(super) const FILE: &str = "hosts.toml";
+/// The directory for all registries that have none of their own.
+const DEFAULT: &str = "_default";
+
+/// A directory of `config_path`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    /// The number of components at the end of `path` that do not exist.
+    pub(super) n_missing: usize,
+    /// Its directories, by name.
+    pub(super) hosts: BTreeMap<String, HostDirectory>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct HostDirectory {
+    pub(super) file: Found,
+    /// The names of its remaining files, in order.
+    pub(super) others: Vec<String>,
+}
+
+/// Plans the entries. `directories` are [`MirrorSettings::containerd_directories`].
+pub(super) fn plan(directories: &[Directory], settings: &MirrorSettings) -> Plan {
+    let (listed, literal) = directories.split_at(directories.len() - usize::from(settings.is_list()));
+    // `_default` hides the registries of all later directories, with their certificates.
+    let has_hosts = |directory: &Directory| directory.hosts.keys().any(|name| name != DEFAULT);
+    let for_default = listed
+        .iter()
+        .rev()
+        .find(|directory| has_hosts(directory))
+        .or(listed.first());
+    let is_for_default = |directory: &Directory| {
+        for_default
+            .into_iter()
+            .chain(literal)
+            .any(|one| one.path == directory.path)
+    };
+    let has_foreign_default = directories.iter().any(Directory::has_foreign_default);
+    let mut plan = Plan::default();
+    for directory in directories {
+        for (name, found) in directory
+            .hosts
+            .iter()
+            .filter(|(name, _)| *name != DEFAULT || directory.has_foreign_default())
+        {
+            plan_foreign(&mut plan, (directory, name, found), settings);
+        }
+        if !directory.has_foreign_default() {
+            let missing = Found::Missing(directory.n_missing + 1);
+            let found = directory.hosts.get(DEFAULT).map_or(&missing, |default| &default.file);
+            let wanted = match found.original() {
+                Found::Missing(n_directories) if is_for_default(directory) && !has_foreign_default => {
+                    Some(block::new_file(&entry(settings.port), n_directories))
+                }
+                _ => None,
+            };
+            plan.set(directory.path.join(DEFAULT).join(FILE), found, wanted);
+        }
+    }
+    plan
+}
+
+/// Plans the removal of all entries.
+pub(super) fn plan_removal(directory: &Directory) -> Plan {
+    let mut plan = Plan::default();
+    for (name, found) in &directory.hosts {
+        plan.set(directory.path.join(name).join(FILE), &found.file, None);
+    }
+    plan
+}
+
+impl Directory {
+    fn has_foreign_default(&self) -> bool {
+        let is_foreign = |default: &HostDirectory| {
+            !matches!(default.file.original(), Found::Missing(_)) || !default.others.is_empty()
+        };
+        self.hosts.get(DEFAULT).is_some_and(is_foreign)
+    }
+}
+
+/// Plans the entry in somebody else's directory, or reports why there is none.
+fn plan_foreign(
+    plan: &mut Plan,
+    (directory, name, found): (&Directory, &str, &HostDirectory),
+    settings: &MirrorSettings,
+) {
+    let (path, host, lines) = (
+        directory.path.join(name).join(FILE),
+        host_of(name),
+        entry(settings.port),
+    );
+    let on_node = settings.on_node(&path);
+    let wanted = match found.file.original() {
+        Found::Text(text) if names_proxy(&text, settings.port) => Ok(None),
+        _ if !settings.prepend.contains(&host) => {
+            let directory = settings.on_node(&directory.path.join(name));
+            Err(format!(
+                "{directory} is not kuik's; to put the proxy first there, add {host} to mirror.prepend"
+            ))
+        }
+        Found::Missing(n_directories) => Ok(Some(block::new_file(
+            &(certificates(&found.others) + &lines),
+            n_directories,
+        ))),
+        Found::Text(text) => prepended(&text, settings.port)
+            .map(Some)
+            .ok_or(format!("{on_node} is not TOML to which a host can be added")),
+        Found::Untouchable(reason) => Err(format!("{on_node} {reason}")),
+    };
+    match &wanted {
+        Err(reason) if name == DEFAULT => plan.report.problem = Some(reason.clone()),
+        Err(reason) => plan.skip(&host, reason.clone()),
+        Ok(_) => {}
+    }
+    plan.set(path, &found.file, wanted.ok().flatten());
+}
+
+/// The host must be `localhost`: containerd then sends a rewritten image without `ns`, as it does without this entry.
+fn proxy_url(port: u16) -> String {
+    format!("http://localhost:{port}")
+}
+
+fn entry(port: u16) -> String {
+    let url = proxy_url(port);
+    format!("[host.\"{url}\"]\n  capabilities = [\"pull\", \"resolve\"]\n  dial_timeout = \"200ms\"\n")
+}
+
+/// Returns the registry of a directory. containerd accepts `host_5000_` for `host:5000`.
+fn host_of(name: &str) -> String {
+    let with_port = name.strip_suffix('_').and_then(|rest| rest.rsplit_once('_'));
+    with_port.map_or_else(|| name.to_owned(), |(host, port)| format!("{host}:{port}"))
+}
+
+fn names_proxy(text: &str, port: u16) -> bool {
+    let table = text.parse::<Table>().ok();
+    table.is_some_and(|table| table.get("host").and_then(|hosts| hosts.get(proxy_url(port))).is_some())
+}
+
+/// Returns the keys for the certificates in a directory, which containerd ignores once there is a `hosts.toml`.
+fn certificates(files: &[String]) -> String {
+    let authorities: Vec<&str> = files
+        .iter()
+        .map(String::as_str)
+        .filter(|name| name.ends_with(".crt"))
+        .collect();
+    let pair = |stem: &str| {
+        let key = format!("{stem}.key");
+        vec![
+            format!("{stem}.cert"),
+            if files.contains(&key) { key } else { String::new() },
+        ]
+    };
+    let clients: Vec<_> = files
+        .iter()
+        .filter_map(|name| name.strip_suffix(".cert"))
+        .map(pair)
+        .collect();
+    let keys = [("ca", Value::from(authorities)), ("client", Value::from(clients))];
+    let keys = keys
+        .into_iter()
+        .filter(|(_, value)| value.as_array().is_some_and(|all| !all.is_empty()));
+    keys.map(|(key, value)| format!("{key} = {value}\n")).collect()
+}
+
+/// Inserts the entry before the first table. A line may also begin with a bracket within a value, so the result must
+/// mean the same as the text, but for the entry.
+fn prepended(text: &str, port: u16) -> Option<String> {
+    let without_proxy = |text: &str| {
+        let mut table: Table = text.parse().ok()?;
+        let hosts = table
+            .entry("host")
+            .or_insert_with(|| Table::new().into())
+            .as_table_mut()?;
+        let entry = hosts.remove(&proxy_url(port));
+        Some((table, entry))
+    };
+    let expected = (without_proxy(text)?.0, without_proxy(&entry(port))?.1);
+    let starts = std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1));
+    let tables = starts.filter(|at| text[*at..].trim_start_matches([' ', '\t']).starts_with('['));
+    let mut candidates = tables
+        .chain([text.len()])
+        .map(|at| block::insert(text, at, &entry(port)));
+    candidates.find(|candidate| without_proxy(candidate).as_ref() == Some(&expected))
+}

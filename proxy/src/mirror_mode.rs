@@ -1,0 +1,148 @@
+//! The proxy's part in mirror mode: which mirror requests it serves, when the runtime may be pointed at it, and what it
+//! reports about that. Another process writes the runtime's files; see [`crate::mirror_files`].
+
+use std::collections::{BTreeSet, VecDeque};
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use metrics::gauge;
+use oci::rewritten::is_on_node;
+use oci::{Repository, RepositoryName, SourceHost};
+use proto::mirror::{FilesReport, MirrorReport, PROBE_PREFIX};
+use tokio::time::sleep;
+
+use crate::peers::Peers;
+
+/// The first component of the path of a mirror request from CRI-O, which does not send `ns`. The registry follows.
+const CRIO_PREFIX: &str = "mirror.kuik.internal/";
+/// Stands for the colon before a port in that path. No host name contains it.
+const CRIO_PORT_SEPARATOR: &str = "__";
+/// Number of probes that are remembered: those of several preflights at once.
+const PROBES_MAX: usize = 16;
+/// Interval between updates of the gauge.
+const GAUGE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The state of mirror mode in this proxy.
+#[derive(Default)]
+pub(crate) struct MirrorMode {
+    /// The registries that are always pulled directly.
+    skip: BTreeSet<SourceHost>,
+    /// The file with the report of the process that writes the runtime's files.
+    files_report: Option<PathBuf>,
+    peers: Option<Arc<Peers>>,
+    is_used: AtomicBool,
+    probes: Mutex<VecDeque<String>>,
+}
+
+impl MirrorMode {
+    pub(crate) fn new(skip: BTreeSet<SourceHost>, check_socket: Option<&Path>, peers: Option<Arc<Peers>>) -> Self {
+        Self {
+            skip,
+            files_report: check_socket.map(files_report_beside),
+            peers,
+            ..Self::default()
+        }
+    }
+
+    /// Notes a mirror request, and returns whether it is served. A registry on the node itself is not, unless it
+    /// `is_known`: the same name is another server for the cache nodes.
+    pub(crate) fn serves(&self, repository: &Repository, is_known: impl Fn(&SourceHost) -> bool) -> bool {
+        self.is_used.store(true, Ordering::Relaxed);
+        let (host, name) = (&repository.host, repository.name.as_str());
+        if name.starts_with(PROBE_PREFIX) {
+            let mut probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+            probes.retain(|probe| probe != name);
+            probes.push_front(name.to_owned());
+            probes.truncate(PROBES_MAX);
+            return false;
+        }
+        !self.skip.contains(host) && (!is_on_node(host.host()) || is_known(host))
+    }
+
+    pub(crate) fn report(&self) -> MirrorReport {
+        // The file is in memory.
+        let files = self.files_report.as_ref().and_then(|path| std::fs::read(path).ok());
+        let probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        MirrorReport {
+            files: files.and_then(|text| serde_json::from_slice::<FilesReport>(&text).ok()),
+            used: self.is_used.load(Ordering::Relaxed),
+            probes: probes.iter().cloned().collect(),
+            content_store_readable: self.peers.as_ref().map(|peers| peers.can_serve()),
+        }
+    }
+
+    /// Keeps the gauge up to date, until dropped.
+    pub(crate) async fn export(&self) -> Infallible {
+        loop {
+            let report = self.report();
+            let is_written = report.files.is_none_or(|files| files.problem.is_none());
+            let states = [
+                ("used", is_written && report.used),
+                ("unused", is_written && !report.used),
+                ("not_written", !is_written),
+            ];
+            for (state, applies) in states {
+                gauge!("kube_image_keeper_proxy_mirror", "state" => state).set(u8::from(applies));
+            }
+            sleep(GAUGE_INTERVAL).await;
+        }
+    }
+}
+
+/// Returns the socket that answers "ready" while the runtime may be pointed at the proxy with this check socket.
+pub(crate) fn socket_beside(check_socket: &Path) -> PathBuf {
+    check_socket.with_extension("mirror.sock")
+}
+
+/// Returns the file with the [`FilesReport`] for the proxy with this check socket.
+pub(crate) fn files_report_beside(check_socket: &Path) -> PathBuf {
+    check_socket.with_extension("mirror.json")
+}
+
+/// Returns the path at which the proxy is CRI-O's mirror of a registry.
+pub(crate) fn crio_path(host: &SourceHost) -> String {
+    format!("{CRIO_PREFIX}{}", host.as_str().replace(':', CRIO_PORT_SEPARATOR))
+}
+
+/// Returns the repository of a name below a [`crio_path`].
+pub(crate) fn from_crio_path(name: &RepositoryName) -> Option<Repository> {
+    let (host, name) = name.as_str().strip_prefix(CRIO_PREFIX)?.split_once('/')?;
+    Some(Repository::new(
+        host.replace(CRIO_PORT_SEPARATOR, ":").parse().ok()?,
+        name.parse().ok()?,
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_for_crio_names_the_registry_without_a_guess() {
+        for repository in [
+            "quay.io/a/b",
+            "registry:5000/a",
+            "registry.corp-5000/a",
+            "docker.io/library/nginx",
+        ] {
+            let repository: Repository = repository.parse().unwrap();
+            let name = format!("{}/{}", crio_path(&repository.host), repository.name)
+                .parse()
+                .unwrap();
+            assert_eq!(from_crio_path(&name), Some(repository));
+        }
+    }
+
+    #[test]
+    fn skipped_registries_the_node_itself_and_probes_are_not_served() {
+        let mode = MirrorMode::new(["skipped.test".parse().unwrap()].into(), None, None);
+        let serves = |repository: &str| mode.serves(&repository.parse().unwrap(), |host| host.port() == Some(5001));
+        assert!(!mode.report().used);
+        assert!(serves("quay.io/a") && serves("localhost:5001/a"));
+        assert!(!serves("skipped.test/a") && !serves("localhost:5000/a") && !serves("quay.io/kuik-preflight/1"));
+        assert_eq!(mode.report().probes, ["kuik-preflight/1"]);
+    }
+}

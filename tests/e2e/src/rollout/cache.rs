@@ -1,0 +1,171 @@
+//! Cache nodes with mutual TLS and access control, as on Kubernetes, and the calls of their controller.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use proto::access::Role;
+use proto::v1::control_client::ControlClient;
+use testkit::free_port;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+use super::{SOURCE_HOST, WorkerSettings};
+use crate::{CertificateAuthority, Host, Process, current_programs, http, wait};
+
+const START_DEADLINE: Duration = Duration::from_secs(90);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// A key for credentials, in base64.
+const KEY: &str = "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=";
+
+/// Running cache nodes.
+pub struct Cache {
+    directory: PathBuf,
+    authority: CertificateAuthority,
+    /// The section of a configuration with the source registry.
+    upstream: String,
+    nodes: Vec<Node>,
+    /// The processes, by ordinal.
+    pub processes: Vec<Process>,
+}
+
+struct Node {
+    host: Arc<Host>,
+    registry: SocketAddr,
+    grpc: SocketAddr,
+    admin: SocketAddr,
+}
+
+impl Cache {
+    /// Starts a cache node from `programs` on each host, and waits until all are ready.
+    ///
+    /// # Errors
+    /// If a node does not start.
+    pub fn start(directory: &Path, hosts: &[Arc<Host>], source_url: &str, programs: &Path) -> Result<Self> {
+        let keys = directory.join("keys");
+        fs::create_dir_all(&keys)?;
+        fs::write(keys.join("k1"), KEY)?;
+        fs::write(keys.join("active"), "k1")?;
+        let node = |host: &Arc<Host>| {
+            let [registry, grpc, admin] = [(); 3].map(|()| SocketAddr::from((host.address, free_port())));
+            let host = Arc::clone(host);
+            Node {
+                host,
+                registry,
+                grpc,
+                admin,
+            }
+        };
+        let mut cache = Self {
+            directory: directory.to_owned(),
+            authority: CertificateAuthority::create(directory)?,
+            upstream: format!("[upstream.hosts.{SOURCE_HOST:?}]\nurl = {source_url:?}\n"),
+            nodes: hosts.iter().map(node).collect(),
+            processes: Vec::new(),
+        };
+        let started = (0..hosts.len()).map(|ordinal| cache.spawn(ordinal, programs));
+        cache.processes = started.collect::<Result<_>>()?;
+        for ordinal in 0..hosts.len() {
+            wait::until(START_DEADLINE, "a cache node to be ready", || {
+                cache.processes[ordinal].check()?;
+                Ok(cache.document(ordinal, "readyz").ok())
+            })?;
+        }
+        Ok(cache)
+    }
+
+    fn spawn(&self, ordinal: usize, programs: &Path) -> Result<Process> {
+        let peers = self.nodes.iter().enumerate().map(|(ordinal, Node { registry, grpc, admin, .. })| {
+            format!("[[peers]]\nordinal = {ordinal}\nregistry = 'https://{registry}'\ngrpc = 'https://{grpc}'\nadmin = 'http://{admin}'\n")
+        });
+        let (
+            Node {
+                host,
+                registry,
+                grpc,
+                admin,
+            },
+            name,
+        ) = (&self.nodes[ordinal], format!("cache-{ordinal}"));
+        let (data, keys) = (self.directory.join(&name), self.directory.join("keys"));
+        let text = format!(
+            "ordinal = {ordinal}\ndata_dir = {data:?}\nallow_genesis = true\n\
+             listen = {{ registry = '{registry}', grpc = '{grpc}', admin = '{admin}' }}\n\
+             access = {{ enforce = true, keys_dir = {keys:?} }}\n{}{}{}",
+            peers.collect::<String>(),
+            self.authority.issue(Role::CacheNode, &name, host.address)?,
+            self.upstream,
+        );
+        fs::write(data.with_extension("toml"), text).context("write a configuration")?;
+        let mut command = Command::new(programs.join("kuik-cache-node"));
+        command.arg("--config").arg(data.with_extension("toml"));
+        host.enter(|| Process::start(&mut command, &data.with_extension("log")))?
+    }
+
+    /// Returns the settings of a worker of this cache, with the current programs.
+    ///
+    /// # Errors
+    /// If its certificate cannot be written.
+    pub fn worker(&self, name: &str, host: &Arc<Host>, fan_out: Option<u8>) -> Result<WorkerSettings> {
+        let nodes = self.nodes.iter().enumerate();
+        let nodes = nodes.map(|(ordinal, node)| {
+            format!(
+                "[[nodes]]\nordinal = {ordinal}\nregistry = 'https://{}'\n",
+                node.registry
+            )
+        });
+        let tls = self.authority.issue(Role::Proxy, name, host.address)?;
+        Ok(WorkerSettings {
+            name: name.to_owned(),
+            host: Arc::clone(host),
+            directory: self.directory.clone(),
+            programs: current_programs()?,
+            configuration: nodes.collect::<String>() + &tls + &self.upstream,
+            fan_out,
+            content_store: None,
+            is_unreachable: false,
+        })
+    }
+
+    /// Returns a document of a node's admin port.
+    ///
+    /// # Errors
+    /// If the node does not have it.
+    pub fn document(&self, ordinal: usize, name: &str) -> Result<String> {
+        let Node { host, admin, .. } = &self.nodes[ordinal];
+        Ok(String::from_utf8(
+            host.enter(|| http::get_bytes(&format!("http://{admin}/{name}")))??,
+        )?)
+    }
+
+    /// Calls a node as the controller does.
+    ///
+    /// # Errors
+    /// If the call fails.
+    pub fn call<T: Send>(
+        &self,
+        ordinal: usize,
+        send: impl AsyncFnOnce(ControlClient<Channel>) -> Result<tonic::Response<T>, Status> + Send,
+    ) -> Result<T> {
+        let node = &self.nodes[ordinal];
+        let endpoint = Endpoint::from_shared(format!("https://{}", node.grpc))?.timeout(CALL_TIMEOUT);
+        let endpoint = endpoint.tls_config(self.authority.controller()?)?;
+        node.host.enter(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(async { Ok(send(ControlClient::new(endpoint.connect().await?)).await?.into_inner()) })
+        })?
+    }
+}
+
+impl Drop for Cache {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // Nodes that are told to stop wait for one another. This only fails if the system refuses.
+            let _ = process.kill();
+        }
+    }
+}

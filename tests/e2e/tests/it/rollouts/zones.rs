@@ -1,0 +1,81 @@
+//! Zones: where replicas are, and from which cache node a proxy reads.
+
+use std::collections::BTreeSet;
+
+use e2e::{stored_blobs, wait};
+use meta::placement;
+use proto::v1::SetZonesRequest;
+
+use super::*;
+
+/// Returns the bytes that a cache node has served to proxies.
+fn served_bytes(world: &World, node: usize) -> u64 {
+    let metrics = world.cache.document(node, "metrics").unwrap();
+    let lines = metrics
+        .lines()
+        .filter(|line| line.starts_with("kube_image_keeper_node_traffic_served_bytes_total"));
+    lines
+        .map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
+        .sum()
+}
+
+#[test]
+fn replicas_move_to_all_zones_and_each_zone_reads_from_its_own() {
+    let world = World::start(5);
+    let (digest, _) = world.image.largest_blob();
+    let ranked = placement::rank(0..5, &placement::digest_key(digest));
+    let holders = || -> BTreeSet<u32> {
+        let has_layer = |node: &u32| {
+            let blobs = stored_blobs(&world.directory.path().join(format!("cache-{node}"))).unwrap_or_default();
+            blobs.iter().any(|blob| blob.ends_with(digest.encoded()))
+        };
+        (0..5).filter(has_layer).collect()
+    };
+    let workers = world.workers(3);
+    world.quick_rollout().run(&workers[..1]).unwrap();
+    let first_three = ranked[..3].iter().copied().collect();
+    wait::until(SOON, "three replicas", || Ok((holders() == first_three).then_some(()))).unwrap();
+
+    // All three replicas are in zone a.
+    let zones = SetZonesRequest {
+        nodes: ["a", "b", "c"]
+            .iter()
+            .enumerate()
+            .map(|(n, zone)| (format!("worker-{n}"), (*zone).to_owned()))
+            .collect(),
+        cache_nodes: ranked
+            .iter()
+            .copied()
+            .zip(["a", "a", "a", "b", "c"].map(str::to_owned))
+            .collect(),
+    };
+    let spread = BTreeSet::from([ranked[0], ranked[3], ranked[4]]);
+    wait::until(SOON * 2, "a replica in each zone", || {
+        for node in 0..5 {
+            world
+                .cache
+                .call(node, async |mut node| node.set_zones(zones.clone()).await)?;
+        }
+        Ok(holders().is_superset(&spread).then_some(()))
+    })
+    .unwrap();
+
+    // A proxy learns its zone within seconds.
+    wait::until(SOON, "each proxy to read from its own zone", || {
+        let served = || {
+            spread
+                .iter()
+                .map(|node| served_bytes(&world, *node as usize))
+                .collect::<Vec<_>>()
+        };
+        let before = served();
+        world.quick_rollout().run(&workers).unwrap();
+        let is_spread = served()
+            .iter()
+            .zip(before)
+            .all(|(after, before)| (after - before) / LAYER_BYTES == 1);
+        Ok(is_spread.then_some(()))
+    })
+    .unwrap();
+    assert_eq!(world.source.bytes_sent(digest), LAYER_BYTES);
+}
