@@ -116,15 +116,13 @@ impl Writer {
         if let Some(path) = settings.crio_directory() {
             plan.extend(crio::plan(&disk::read_drop_ins(&path)?, settings));
         }
-        // One file that cannot be written must not keep the entries out of the others.
-        let results: Vec<io::Result<()>> = plan.edits.iter().map(disk::apply).collect();
+        let result = disk::apply_all(&plan.edits);
         // A directory may have been created again, so the locks are renewed.
         let directories = settings.directories().filter_map(|path| File::open(path).ok());
         self.locks = directories
             .filter(|directory| directory.try_lock_shared().is_ok())
             .collect();
-        results.into_iter().collect::<io::Result<()>>()?;
-        Ok(plan.report)
+        result.map(|()| plan.report)
     }
 
     /// Removes the entries from each directory that no other process wants them in. Each process unlocks first, so one
@@ -135,11 +133,12 @@ impl Writer {
             let Some(_lock) = File::open(&path).ok().filter(|directory| directory.try_lock().is_ok()) else {
                 return Ok(());
             };
+            disk::remove_unfinished(&path);
             let plan: Plan = match self.settings.crio_directory() == Some(path.clone()) {
                 true => crio::plan_removal(&disk::read_drop_ins(&path)?),
                 false => containerd::plan_removal(&disk::read_hosts(&path)?),
             };
-            plan.edits.iter().try_for_each(disk::apply)
+            disk::apply_all(&plan.edits)
         };
         let results: Vec<io::Result<()>> = self.settings.directories().map(withdraw_from).collect();
         results.into_iter().collect()

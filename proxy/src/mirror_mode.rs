@@ -11,7 +11,7 @@ use std::time::Duration;
 use metrics::gauge;
 use oci::rewritten::is_on_node;
 use oci::{Repository, RepositoryName, SourceHost};
-use proto::mirror::{FilesReport, MirrorReport, PROBE_PREFIX};
+use proto::mirror::{FilesReport, MirrorReport, PROBE_PREFIX, SkippedHost};
 use tokio::time::sleep;
 
 use crate::peers::Peers;
@@ -66,8 +66,13 @@ impl MirrorMode {
         // The file is in memory.
         let files = self.files_report.as_ref().and_then(|path| std::fs::read(path).ok());
         let probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = files.and_then(|text| serde_json::from_slice::<FilesReport>(&text).ok());
+        for host in &self.skip {
+            let (host, reason) = (host.to_string(), "mirror.skip names it".to_owned());
+            files.get_or_insert_default().skipped.push(SkippedHost { host, reason });
+        }
         MirrorReport {
-            files: files.and_then(|text| serde_json::from_slice::<FilesReport>(&text).ok()),
+            files,
             used: self.is_used.load(Ordering::Relaxed),
             probes: probes.iter().cloned().collect(),
             content_store_readable: self.peers.as_ref().map(|peers| peers.can_serve()),
@@ -144,5 +149,6 @@ mod tests {
         assert!(serves("quay.io/a") && serves("localhost:5001/a"));
         assert!(!serves("skipped.test/a") && !serves("localhost:5000/a") && !serves("quay.io/kuik-preflight/1"));
         assert_eq!(mode.report().probes, ["kuik-preflight/1"]);
+        assert_eq!(mode.report().files.unwrap().skipped[0].host, "skipped.test");
     }
 }

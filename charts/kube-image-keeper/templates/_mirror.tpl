@@ -91,7 +91,7 @@ kuik can remove a directory that it has created, and because containerd may take
 {{- define "kuik.checkMirror" -}}
 {{- $values := .Values.mirror | default dict -}}
 {{- range $key, $hosts := dict "prepend" $values.prepend "skip" $values.skip "crio.registries" (dig "crio" "registries" list $values) -}}
-{{- range $host := $hosts }}{{ with include "kuik.sourceHostError" $host -}}
+{{- range $host := $hosts }}{{ with and (ne (printf "%s %s" $key $host) "prepend _default") (include "kuik.sourceHostError" $host) -}}
 {{- fail (printf "\n\nmirror.%s: %q %s\n" $key (include "kuik.withoutUser" $host) .) -}}
 {{- end }}{{ end -}}
 {{- end -}}

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use oci::SourceHost;
 use toml::{Table, Value};
 
 use super::MirrorSettings;
@@ -105,7 +106,11 @@ fn plan_foreign(
     let on_node = settings.on_node(&path);
     let wanted = match found.file.original() {
         Found::Text(text) if names_proxy(&text, settings.port) => Ok(None),
-        _ if !settings.prepend.contains(&host) => {
+        _ if !settings
+            .prepend
+            .iter()
+            .any(|listed| normalized(listed) == normalized(&host)) =>
+        {
             let directory = settings.on_node(&directory.path.join(name));
             Err(format!(
                 "{directory} is not kuik's; to put the proxy first there, add {host} to mirror.prepend"
@@ -115,6 +120,11 @@ fn plan_foreign(
             &(certificates(&found.others) + &lines),
             n_directories,
         ))),
+        // containerd 1.6 takes such a file for invalid, and uses the certificates instead. The entry would end that.
+        Found::Text(text) if !has_host_table(&text) && !certificates(&found.others).is_empty() => Err(format!(
+            "{on_node} has no table [host], so containerd may use the certificates beside it: list them in that file, \
+             with a host"
+        )),
         Found::Text(text) => prepended(&text, settings.port)
             .map(Some)
             .ok_or(format!("{on_node} is not TOML to which a host can be added")),
@@ -142,6 +152,17 @@ fn entry(port: u16) -> String {
 fn host_of(name: &str) -> String {
     let with_port = name.strip_suffix('_').and_then(|rest| rest.rsplit_once('_'));
     with_port.map_or_else(|| name.to_owned(), |(host, port)| format!("{host}:{port}"))
+}
+
+/// Returns the spelling of a registry that the chart uses.
+fn normalized(host: &str) -> String {
+    let host = host.strip_suffix(":443").unwrap_or(host);
+    host.parse::<SourceHost>()
+        .map_or_else(|_| host.to_owned(), |host| host.to_string())
+}
+
+fn has_host_table(text: &str) -> bool {
+    text.parse::<Table>().is_ok_and(|table| table.contains_key("host"))
 }
 
 fn names_proxy(text: &str, port: u16) -> bool {

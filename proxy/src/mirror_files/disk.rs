@@ -57,25 +57,52 @@ pub(super) fn read_drop_ins(path: &Path) -> io::Result<DropIns> {
     })
 }
 
-pub(super) fn apply(edit: &Edit) -> io::Result<()> {
+fn apply(edit: &Edit) -> io::Result<()> {
     match edit {
         Edit::Write(path, text) => {
+            let n_created = path.parent().map_or(0, n_missing);
             let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-            created
-                .and_then(|()| replace(path, text))
-                .map_err(|error| named("write", path, &error))
+            created.and_then(|()| replace(path, text)).map_err(|error| {
+                remove_parents(path, n_created);
+                named("write", path, &error)
+            })
         }
         Edit::Remove(path, n_directories) => {
             fs::remove_file(path).map_err(|error| named("remove", path, &error))?;
-            // A directory in which somebody has put a file since is no longer kuik's.
-            let _in_use = path
-                .ancestors()
-                .skip(1)
-                .take(*n_directories)
-                .try_for_each(fs::remove_dir);
+            remove_parents(path, *n_directories);
             Ok(())
         }
     }
+}
+
+/// Applies all edits, and returns the first error. One file that cannot be changed must not hold up the remaining files.
+pub(super) fn apply_all(edits: &[Edit]) -> io::Result<()> {
+    let results: Vec<io::Result<()>> = edits.iter().map(apply).collect();
+    results.into_iter().collect()
+}
+
+/// Removes the files that a killed process was writing in a directory or in its subdirectories. No other process may be
+/// writing there.
+pub(super) fn remove_unfinished(directory: &Path) {
+    let list = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
+    let is_directory = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
+    let below = list(directory)
+        .filter(is_directory)
+        .flat_map(|entry| list(&entry.path()));
+    for entry in list(directory).chain(below) {
+        if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+            fs::remove_file(entry.path()).ok();
+        }
+    }
+}
+
+/// Removes the directories that kuik has created for a file. One in which somebody has put a file is no longer kuik's.
+fn remove_parents(file: &Path, n_directories: usize) {
+    let _in_use = file
+        .ancestors()
+        .skip(1)
+        .take(n_directories)
+        .try_for_each(fs::remove_dir);
 }
 
 /// Replaces a file, and keeps its owner and mode. Neither a reader nor a power cut leaves a part of it.

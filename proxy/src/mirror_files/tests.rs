@@ -134,6 +134,26 @@ fn new_file_lists_the_certificates_that_it_would_hide() {
 }
 
 #[test]
+fn file_that_containerd_takes_for_invalid_keeps_its_certificates_in_effect() {
+    let files = [("hosts.toml", "server = \"https://a.test\"\n"), ("ca.crt", "")];
+    let node = Node::with(files.map(|(name, text)| (format!("{FIRST}/a.test/{name}"), text)));
+    assert_eq!(skipped(&node.writer(&["a.test"], &[]).write().unwrap()), ["a.test"]);
+}
+
+#[test]
+fn directories_are_listed_in_any_spelling_and_unfinished_files_are_removed() {
+    let directories = ["a.test:443", "b.test_443_", "registry-1.docker.io", "_default"];
+    let node = Node::with(directories.map(|name| (format!("{FIRST}/{name}/hosts.toml"), COMPANY)));
+    fs::create_dir_all(node.path("etc/docker")).unwrap();
+    let before = node.snapshot();
+    let mut writer = node.writer(&["a.test", "b.test", "docker.io", "_default"], &[]);
+    assert_eq!(writer.write().unwrap(), FilesReport::default());
+    fs::write(node.path(&format!("{FIRST}/_default/.kuik-unfinished-1")), "").unwrap();
+    writer.withdraw().unwrap();
+    assert_eq!(node.snapshot(), before);
+}
+
+#[test]
 fn symbolic_links_and_invalid_files_are_never_changed() {
     let node = Node::with([
         (format!("{FIRST}/a.test/hosts.toml"), "server = "),

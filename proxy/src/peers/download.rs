@@ -8,6 +8,9 @@ use proto::swarm::{
 };
 use tokio::time::Instant;
 
+/// How long a download waits for a chunk that its cache node is still fetching, before peers get the blame. Together with
+/// their time, it is less than the 30 s after which a response without progress is ended.
+pub(super) const FILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A download gives up on peers after this many timeouts, each of which has cost it seconds.
 const TIMEOUTS_MAX: u32 = 2;
 /// A download asks for hashes before its next regular report if it has fewer than this many left.
@@ -32,6 +35,8 @@ pub(super) struct Download {
     first_hash: u64,
     /// Whether the blob is not hashed as a whole on its way to the client, so that only verified hashes will do.
     needs_verified: bool,
+    /// Whether the cache node has answered the last report, and was still fetching the blob then.
+    is_filling: bool,
     waiting: Waiting,
 }
 
@@ -58,6 +63,7 @@ impl Download {
             hashes: VecDeque::new(),
             first_hash: 0,
             needs_verified,
+            is_filling: !needs_verified,
             waiting: Waiting {
                 measured_at: now,
                 waited: Duration::ZERO,
@@ -80,6 +86,16 @@ impl Download {
     pub(super) fn hash(&self, start: u64) -> Option<blake3::Hash> {
         let position = (start / CHUNK_BYTES).checked_sub(self.first_hash)?;
         self.hashes.get(usize::try_from(position).ok()?).copied()
+    }
+
+    /// Whether not even the cache node has the current chunk yet, so that no parent is to blame for the wait.
+    pub(super) fn awaits_fill(&self) -> bool {
+        self.is_filling && self.hashes.is_empty() && self.supplier != Some(Supplier::CacheNode)
+    }
+
+    /// Notes that no cache node has answered a report.
+    pub(super) fn lose_tracker(&mut self) {
+        self.is_filling = false;
     }
 
     /// Whether a report is due immediately.
@@ -129,7 +145,7 @@ impl Download {
     }
 
     pub(super) fn note_stall(&mut self) {
-        self.is_stalled = true;
+        self.is_stalled = !self.awaits_fill();
     }
 
     /// Asks for another parent, unless the download already has one.
@@ -161,7 +177,7 @@ impl Download {
         Progress {
             parent: parent.map(|parent| parent.ticket),
             offset: self.offset,
-            waits: self.waiting.measure(now),
+            waits: self.waiting.measure(now) && !self.awaits_fill(),
             refuses_parents: self.refuses_parents,
             event: self.event,
         }
@@ -169,6 +185,7 @@ impl Download {
 
     /// Takes the response to a report with this progress, which asked for the hashes from `hashes_from` on.
     pub(super) fn assign(&mut self, assignment: &Assignment, reported: &Progress, hashes_from: Option<u64>) {
+        self.is_filling = !assignment.verified && !self.needs_verified;
         // After a later event, the assignment is out of date.
         if self.event == reported.event {
             (self.failed, self.event) = (None, None);

@@ -9,10 +9,10 @@ use node_client::PeerClient;
 use oci::Digest;
 use proto::swarm::{CHUNK_BYTES, Event, PEER_TIMEOUT, Parent, STALL_TIMEOUT, Supplier};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use upstream::UpstreamError;
 
-use super::download::Download;
+use super::download::{Download, FILL_TIMEOUT};
 use super::health::{Health, ParentFailure};
 
 /// One download's membership in a swarm. Dropping it leaves the swarm.
@@ -80,7 +80,17 @@ impl Member {
     /// Returns the verified bytes from `offset` to the end of their chunk; `None` if they are to come from a cache node.
     pub(crate) async fn next_chunk(&mut self, offset: u64) -> Option<Bytes> {
         let start = offset - offset % CHUNK_BYTES;
-        let Ok(chunk) = timeout(PEER_TIMEOUT, self.chunk_at(start)).await else {
+        let mut changes = self.download.subscribe();
+        let patience = async {
+            let is_filled = async { changes.wait_for(|download| !download.awaits_fill()).await.is_ok() };
+            timeout(FILL_TIMEOUT, is_filled).await.ok();
+            sleep(PEER_TIMEOUT).await;
+        };
+        let read = tokio::select! {
+            chunk = self.chunk_at(start) => Some(chunk),
+            () = patience => None,
+        };
+        let Some(chunk) = read else {
             self.response = None;
             self.health.failed(ParentFailure::TimedOut, Instant::now());
             self.download.send_modify(|download| download.leave_peers(false));

@@ -26,6 +26,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::content_store;
+use super::download::FILL_TIMEOUT;
 
 /// Maximum number of offers. Each keeps a file open, and with it the disk space of a layer that containerd has deleted.
 const OFFERS_MAX: usize = 64;
@@ -214,7 +215,7 @@ impl BlobReader for GrowingFile {
 impl GrowingFile {
     /// Fails if the pull was cancelled, or the file has not grown for as long as a child waits.
     async fn next(mut self: Box<Self>) -> io::Result<Option<(Bytes, Box<Self>)>> {
-        let (deadline, mut pause) = (Instant::now() + PEER_TIMEOUT, Duration::ZERO);
+        let (deadline, mut pause) = (Instant::now() + FILL_TIMEOUT + PEER_TIMEOUT, Duration::ZERO);
         while !self.remaining.is_empty() {
             let (file, remaining) = (Arc::clone(&self.file), self.remaining.clone());
             let bytes = spawn_blocking(move || read_written(&file, remaining)).await??;

@@ -68,6 +68,9 @@ impl Reporter {
             if let Some(end @ (Event::Finished | Event::Left)) = report.progress.event {
                 return end;
             }
+            if assignment.is_none() {
+                self.download.send_modify(Download::lose_tracker);
+            }
             ask_again = assignment.map(|assignment| {
                 let assign =
                     |download: &mut Download| download.assign(&assignment, &report.progress, report.hashes_from);

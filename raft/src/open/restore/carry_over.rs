@@ -23,10 +23,9 @@ pub(super) fn keep(backup: &RocksState, present: Option<&LatestReader>) -> io::R
     if let Some(present) = present {
         copy(present, backup, Family::BootstrapBlobs)?;
         rewrite(present, backup, Family::Layout, |(key, value)| {
-            let LayoutRecord { size, zones, .. } = minicbor::decode(&value).map_err(other)?;
+            let LayoutRecord { size, .. } = minicbor::decode(&value).map_err(other)?;
             let layout = LayoutRecord {
                 size,
-                zones,
                 ..LayoutRecord::default()
             };
             Ok(put(Family::Layout, (key, encoded(&layout))))

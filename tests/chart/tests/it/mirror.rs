@@ -111,6 +111,17 @@ fn platform_that_configures_its_runtime_gets_no_writer() {
 
 #[test]
 #[ignore = "needs Helm"]
+fn directory_for_all_registries_can_be_listed() {
+    let objects = chart().set("mode=both,mirror.prepend={_default}").render();
+    assert!(
+        pod(&objects)["containers"][1]["args"]
+            .to_string()
+            .contains("--prepend=_default")
+    );
+}
+
+#[test]
+#[ignore = "needs Helm"]
 fn values_that_cannot_work_are_refused_by_name() {
     for (values, named) in [
         (

@@ -69,13 +69,25 @@ impl Cache {
         };
         let started = (0..hosts.len()).map(|ordinal| cache.spawn(ordinal, programs));
         cache.processes = started.collect::<Result<_>>()?;
-        for ordinal in 0..hosts.len() {
-            wait::until(START_DEADLINE, "a cache node to be ready", || {
-                cache.processes[ordinal].check()?;
-                Ok(cache.document(ordinal, "readyz").ok())
-            })?;
-        }
+        (0..hosts.len()).try_for_each(|ordinal| cache.wait_ready(ordinal))?;
         Ok(cache)
+    }
+
+    /// Kills a node, and starts it again from `programs`.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn restart(&mut self, ordinal: usize, programs: &Path) -> Result<()> {
+        self.processes[ordinal].kill()?;
+        self.processes[ordinal] = self.spawn(ordinal, programs)?;
+        self.wait_ready(ordinal)
+    }
+
+    fn wait_ready(&mut self, ordinal: usize) -> Result<()> {
+        wait::until(START_DEADLINE, "a cache node to be ready", || {
+            self.processes[ordinal].check()?;
+            Ok(self.document(ordinal, "readyz").ok().map(drop))
+        })
     }
 
     fn spawn(&self, ordinal: usize, programs: &Path) -> Result<Process> {

@@ -99,15 +99,23 @@ fn drop_in_for_crio_serves_a_public_image_in_an_outage() {
 }
 
 #[test]
-#[ignore = "long: 20 s, needs earlier releases"]
-fn no_entries_are_written_while_cache_nodes_cannot_check_logins() {
-    let old = e2e::released(e2e::SECOND_RELEASE).unwrap();
-    let world = World::of(1, Auth::Anonymous, &old);
+#[ignore = "long: 60 s, needs earlier releases"]
+fn upgrade_of_the_cache_nodes_fails_no_rollout_and_entries_wait_for_the_last_one() {
+    const ENTRY: &str = "etc/containerd/certs.d/_default/hosts.toml";
+    /// Longer than a proxy needs to ask the cache nodes, and its writer to ask the proxy.
+    const NOTICED: Duration = Duration::from_secs(8);
+    let mut world = World::of(3, Auth::Anonymous, &e2e::released(e2e::SECOND_RELEASE).unwrap());
     let node = Node::start(&world);
     let _writer = node.start_writer("writer", "--config-path=/etc/containerd/certs.d");
-    let problem = wait::until(SOON, "a report", || {
-        Ok(node.report().files.and_then(|files| files.problem))
-    });
-    assert!(problem.unwrap().contains("cache node"));
-    assert_eq!(fs::read_dir(node.root.join("etc/containerd")).unwrap().count(), 0);
+    let workers = [1, 2, 3].map(|number| Worker::start(world.settings(number, Some(1))).unwrap());
+    for ordinal in 0..3 {
+        world.rollout().run(&workers).unwrap();
+        std::thread::sleep(NOTICED);
+        assert!(node.report().files.unwrap().problem.unwrap().contains("cache node"));
+        assert!(!node.root.join(ENTRY).exists());
+        world.cache.restart(ordinal, &current_programs().unwrap()).unwrap();
+    }
+    node.wait_for_file(ENTRY, true);
+    world.rollout().run(&workers).unwrap();
+    assert!(received(&workers, "peer") > 0);
 }

@@ -5,7 +5,7 @@ use std::thread;
 use e2e::rollout::{PeerFault, WorkerSettings};
 use e2e::{FIRST_RELEASE, SECOND_RELEASE, released, wait};
 use meta::placement;
-use testkit::{Fault, On};
+use testkit::{Fault, On, Stage};
 
 use super::*;
 
@@ -62,6 +62,7 @@ fn pulls_survive_a_parent_that_dies_hangs_lies_or_cancels_in_an_outage() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn rollout_continues_when_its_cache_node_dies_and_then_when_all_do() {
     let mut world = World::start(3);
     let (workers, image) = (world.workers(3), world.image.clone());
@@ -90,6 +91,23 @@ fn rollout_continues_when_its_cache_node_dies_and_then_when_all_do() {
 }
 
 #[test]
+#[ignore = "long: 12 s"]
+fn pause_of_the_source_does_not_dissolve_the_swarm() {
+    let world = World::start(1);
+    let (workers, halfway) = (
+        world.workers(3),
+        Stage::Body {
+            after_bytes: LAYER_BYTES / 2,
+        },
+    );
+    let on = On::blob(world.image.largest_blob().0);
+    world.source.fault(on, Fault::Pause(halfway, Duration::from_secs(7)));
+    world.rollout().run(&workers).unwrap();
+    assert_eq!(total(&workers, "peer_failures_total"), 0);
+    assert!(received(&workers, "peer") > LAYER_BYTES);
+}
+
+#[test]
 fn wrong_layer_from_the_source_completes_on_no_node() {
     let world = World::start(1);
     let workers = world.workers(3);
@@ -113,6 +131,7 @@ fn wrong_layer_from_the_source_completes_on_no_node() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn proxy_that_reaches_no_peer_pauses_the_exchange_and_completes_its_pulls() {
     let world = World::start(1);
     let start = |number| {

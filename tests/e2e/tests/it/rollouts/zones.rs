@@ -20,6 +20,7 @@ fn served_bytes(world: &World, node: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "long: 40 s"]
 fn replicas_move_to_all_zones_and_each_zone_reads_from_its_own() {
     let world = World::start(5);
     let (digest, _) = world.image.largest_blob();

@@ -107,6 +107,23 @@ fn modes_switch_under_pulls_and_an_uninstall_leaves_the_files_as_they_were() {
     println!("{} pods started meanwhile", fixture.must(n_pods));
     assert_eq!(fixture.must(failed_pulls(cluster, "switch-")), [""; 0]);
 
+    let elsewhere = [
+        "--set",
+        "mode=both,mirror.containerd.configPath=/etc/containerd/unread.d",
+    ];
+    fixture.must(kuik.upgrade(cluster, &elsewhere, READY));
+    fixture.must(wait::until(RUNNING, "the preflight to notice", || {
+        let failed = cluster
+            .kubectl_kuik(&["preflight"])
+            .err()
+            .context("it passes")?
+            .to_string();
+        ensure!(
+            failed.matches("Ignored").count() == 3 && failed.contains("configPath"),
+            "{failed}"
+        );
+        Ok(Some(()))
+    }));
     fixture.must(switch("mirror"));
     fixture.must(Installer::Helm3.test(cluster));
     fixture.remove_kuik();
