@@ -123,6 +123,7 @@ fn configuration(store: &Path, socket: &Path) -> String {
     let socket = socket.display();
     format!(
         "version = 2\nroot = \"{store}/root\"\nstate = \"{store}/state\"\ndisabled_plugins = {DISABLED_PLUGINS}\n\
-         [grpc]\naddress = \"{socket}\"\n[ttrpc]\naddress = \"{socket}.ttrpc\"\n"
+         [grpc]\naddress = \"{socket}\"\n[ttrpc]\naddress = \"{socket}.ttrpc\"\n\
+         [[plugins.'io.containerd.transfer.v1.local'.unpack_config]]\nplatform = 'linux'\nsnapshotter = 'native'\n"
     )
 }

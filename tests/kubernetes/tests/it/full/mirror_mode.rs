@@ -16,6 +16,8 @@ const PREPEND: &str = "mirror.prepend={source.kuik.test,private.kuik.test}";
 /// Lists the runtime's configuration. The kubelet creates `/etc/docker` for the mount, and nothing can remove it.
 const LIST_FILES: &str = "find /etc/containerd /etc/docker -mindepth 1 -printf '%p %y %m %u\\n' -type f -exec sha256sum {} \\; \
                           2>/dev/null | sort";
+/// A layer of 20 MB takes ten seconds.
+const SOURCE_MEGABITS: u32 = 16;
 const INGESTS: &str = "/var/lib/containerd/io.containerd.content.v1.content/ingest";
 
 fn files(fixture: &Fixture) -> Result<Vec<String>> {
@@ -166,16 +168,26 @@ fn nodes_serve_one_another(fixture: &Fixture) -> Result<()> {
         let image = infra.publish_sized(Source::Public, &format!("shared-{round}:1"), 20)?;
         let pod = |node: &String| Pod::new(&format!("shared-{round}-{node}"), &image).on(node);
         let before = served_bytes(fixture, first)?;
-        cluster.start(&pod(first), RUNNING)?;
+        infra.limit_sources(Some(SOURCE_MEGABITS))?;
+        cluster.apply(&pod(first).manifest())?;
+        wait_for_a_part(fixture, first)?;
         let others: Vec<Pod> = nodes.iter().filter(|node| *node != first).map(pod).collect();
         cluster.create(&others.iter().map(Pod::manifest).collect::<Vec<_>>())?;
         others
             .iter()
             .try_for_each(|pod| cluster.wait_running(pod, RUNNING).map(drop))?;
+        infra.limit_sources(None)?;
         ensure!(served_bytes(fixture, first)? > before, "{first} has served no peer");
         println!("{}", cluster.kubectl_kuik(&["explain", &image])?);
     }
     Ok(())
+}
+
+/// Waits until containerd is in the middle of a layer.
+fn wait_for_a_part(fixture: &Fixture, node: &str) -> Result<()> {
+    let find = ["find", INGESTS, "-name", "data", "-size", "+2M"];
+    let has_part = || Ok((!fixture.infra().exec(node, &find)?.is_empty()).then_some(()));
+    wait::until(RUNNING, "a part of the layer", has_part).map(drop)
 }
 
 fn served_bytes(fixture: &Fixture, node: &str) -> Result<u64> {
@@ -253,15 +265,12 @@ fn proxy_fails_in_a_layer(fixture: &Fixture, how: &str) -> Result<()> {
     let (cluster, infra) = (fixture.cluster(), fixture.infra());
     let (nodes, proxies) = (cluster.nodes()?, pods_of(cluster, "proxy")?);
     let images = [0, 1].map(|n| infra.publish_sized(Source::Public, &format!("{how}-{n}:1"), 20));
-    infra.limit_sources(Some(16))?;
+    infra.limit_sources(Some(SOURCE_MEGABITS))?;
     let mut pods = Vec::new();
     for (node, image) in nodes.iter().zip(images) {
         pods.push(Pod::new(&format!("{how}-{node}"), &image?).on(node));
         cluster.apply(&pods[pods.len() - 1].manifest())?;
-        wait::until(RUNNING, "a part of the layer", || {
-            let found = infra.exec(node, &["find", INGESTS, "-name", "data", "-size", "+2M"])?;
-            Ok((!found.is_empty()).then_some(()))
-        })?;
+        wait_for_a_part(fixture, node)?;
         let proxy = proxies
             .iter()
             .find(|pod| node_of(pod).is_ok_and(|other| other == node))
