@@ -218,15 +218,22 @@ impl Members {
     fn count(&mut self, report: &Report, size_bytes: u64) -> Exchanged {
         let offset = report.progress.offset.min(size_bytes);
         let peer_bytes = report.peer_bytes.min(offset);
-        let now = Exchanged {
+        let reported = Exchanged {
             cache_node_bytes: offset - peer_bytes,
             peer_bytes,
         };
-        let before = self.counted.insert(report.member.ticket, now).unwrap_or(now);
-        Exchanged {
-            cache_node_bytes: now.cache_node_bytes.saturating_sub(before.cache_node_bytes),
-            peer_bytes: now.peer_bytes.saturating_sub(before.peer_bytes),
-        }
+        let counted = self.counted.entry(report.member.ticket).or_insert(reported);
+        // The offset includes the unverified part of a parent's chunk, which is no byte of a cache node.
+        let is_exact = report.progress.parent.is_none() || offset == size_bytes && report.progress.event.is_some();
+        let new = Exchanged {
+            cache_node_bytes: match is_exact {
+                true => reported.cache_node_bytes.saturating_sub(counted.cache_node_bytes),
+                false => 0,
+            },
+            peer_bytes: peer_bytes.saturating_sub(counted.peer_bytes),
+        };
+        *counted = [*counted, new].into_iter().sum();
+        new
     }
 }
 

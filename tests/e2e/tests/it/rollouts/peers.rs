@@ -26,7 +26,16 @@ fn nodes_serve_one_another_a_layer_that_is_still_being_fetched() {
         let report = world
             .cache
             .document(0, "explain?image=registry.test/library/app:latest")?;
-        Ok(report.contains(&format!("\"peer_bytes\":{from_peers}")).then_some(()))
+        let from_cache = 4 * LAYER_BYTES - from_peers;
+        let counts = [
+            format!("\"peer_bytes\":{from_peers}"),
+            format!("\"cache_node_bytes\":{from_cache}"),
+        ];
+        anyhow::ensure!(
+            counts.iter().all(|count| report.contains(count)),
+            "{counts:?}: {report}"
+        );
+        Ok(Some(()))
     })
     .unwrap();
 }

@@ -151,7 +151,11 @@ fn mirror_serves_by_login_shares_layers_and_survives_its_proxy() {
     );
     fixture.must(nodes_serve_one_another(&fixture));
     let prefetched = fixture.must(fixture.infra().publish(Source::Public, "prefetched:1"));
-    fixture.must(fixture.cluster().kubectl_kuik(&["prefetch", "--once", &prefetched]));
+    fixture.must(
+        fixture
+            .cluster()
+            .kubectl_kuik(&["prefetch", "--once", "--max-disk-percent=95", &prefetched]),
+    );
     fixture.must(outage_with_two_namespaces(&fixture));
     for signal in ["killed", "hung"] {
         fixture.must(proxy_fails_in_a_layer(&fixture, signal));
