@@ -129,6 +129,7 @@ impl Swarms {
             supplier,
             hashes,
             verified,
+            filling: hashes_from.is_some_and(|first| swarm.hashes.is_filling_at(first)),
             ask_again_ms: pause.as_millis() as u64,
         };
         Some((assignment, new.peer_bytes))

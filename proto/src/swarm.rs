@@ -157,6 +157,8 @@ pub struct Assignment {
     pub hashes: Vec<String>,
     /// Whether the hashes are those of verified bytes, and not of a fill that may still turn out wrong.
     pub verified: bool,
+    /// Whether the cache node is fetching the blob, and has come as far as the member. No parent is then ahead of it.
+    pub filling: bool,
     /// The pause before a member asks for more hashes. It grows with the swarm.
     pub ask_again_ms: u64,
 }

@@ -41,6 +41,13 @@ impl Hashes {
         )
     }
 
+    /// Whether a fill is under way that has nearly reached the chunk `first`. After the death of another tracker, the fill
+    /// may be far behind the members.
+    pub(super) fn is_filling_at(&self, first: u64) -> bool {
+        let known = lock(&self.known);
+        !known.are_verified && first <= known.hashes.len() as u64 + 1
+    }
+
     /// Whether the blob could not be read to its end.
     pub(super) fn have_failed(&self) -> bool {
         lock(&self.known).have_failed

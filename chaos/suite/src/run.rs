@@ -179,14 +179,11 @@ impl<'site> Run<'site> {
     fn run_round(&self, number: usize, round: &Round, processes: &mut Processes<'site>) -> Result<()> {
         let has_peer = round.faults.iter().any(|fault| fault.kind.scope() == Scope::Peer);
         let workers = self.workers.as_ref().filter(|_| has_peer);
-        let is_degraded = round.faults.iter().any(|fault| !fault.nodes.is_empty());
         let mut targets = Targets {
             site: self.site,
             processes,
             acknowledged: &self.acknowledged,
-            rollouts: workers
-                .map(|workers| workers.prepare(self.site, number, is_degraded))
-                .transpose()?,
+            rollouts: workers.map(|workers| workers.prepare(self.site, number)).transpose()?,
         };
         let mut injected = Vec::new();
         for (position, fault) in round.faults.iter().enumerate() {

@@ -1,9 +1,10 @@
 //! Further proxies with peer exchange, which roll out a large layer while one of them fails.
 
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use e2e::rollout::{PeerFault, Rollout, SOURCE_HOST, Worker, WorkerSettings};
 use e2e::{current_programs, wait};
 use testkit::Image;
@@ -13,11 +14,16 @@ use crate::site::Site;
 
 const N_WORKERS: usize = 4;
 const LAYER_BYTES: usize = 12 << 20;
-/// A pull takes three seconds, so the first worker has a child before its fault.
-const BYTES_PER_SECOND: u64 = 4 << 20;
+/// The fault comes after half a second. The first worker has a child by then, and the tracker has not yet moved that
+/// child to an idle cache node.
+const BYTES_PER_SECOND: u64 = 8 << 20;
 const STAGGER: Duration = Duration::from_millis(100);
-/// On a busy machine, another worker may overtake the first one, which then has no child.
+/// For some seconds after a fault of a cache node, the workers may disagree about their tracker, and form no chain.
 const ATTEMPTS_MAX: usize = 3;
+/// The pause before another attempt. With two of them, each proxy has probed a cache node that is back.
+const RETRY_AFTER: Duration = Duration::from_secs(4);
+/// Limit for a pull: its own time, two timeouts of peers, those of a cache node and the source, and a margin.
+const PULL_MAX: Duration = Duration::from_secs(20);
 const CACHED_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The workers, which form a chain.
@@ -33,8 +39,6 @@ pub(crate) struct Rollouts<'run> {
     workers: &'run [Worker],
     /// One layer in several repositories. Each has its own swarm, in which no worker has finished yet.
     images: Vec<Image>,
-    /// Whether a cache node has a fault in this round, so that the workers may get the layer without peers.
-    is_degraded: bool,
 }
 
 impl Workers {
@@ -62,7 +66,7 @@ impl Workers {
     }
 
     /// Caches the images for a round, before its faults begin.
-    pub(crate) fn prepare(&self, site: &Site, round: usize, is_degraded: bool) -> Result<Rollouts<'_>> {
+    pub(crate) fn prepare(&self, site: &Site, round: usize) -> Result<Rollouts<'_>> {
         let cache = |attempt| {
             let image = testkit::image(&format!("library/rollout-{round}-{attempt}"));
             let image = image.random_layer(LAYER_BYTES, self.seed).build();
@@ -82,7 +86,6 @@ impl Workers {
         Ok(Rollouts {
             workers: &self.workers,
             images: (0..ATTEMPTS_MAX).map(cache).collect::<Result<_>>()?,
-            is_degraded,
         })
     }
 }
@@ -104,15 +107,18 @@ impl Rollouts<'_> {
             let lies_before = self.n_lies()?;
             let outcome = rollout(image, &[(0, fault)]).run(self.workers)?;
             let n_lies = self.n_lies()? - lies_before;
-            if self.is_degraded || outcome.sent_by_faulty > 0 && (n_lies > 0 || fault != PeerFault::Lies) {
-                let slowest = outcome.times.iter().max().copied().unwrap_or_default();
+            let slowest = outcome.times.iter().max().copied().unwrap_or_default();
+            ensure!(slowest <= PULL_MAX, "a pull of 1.5 s took {slowest:.1?}");
+            if outcome.sent_by_faulty > 0 && (n_lies > 0 || fault != PeerFault::Lies) {
                 return Ok(format!(
                     "it had sent {} bytes; {n_lies} wrong chunks discarded; the other pulls took up to {slowest:.1?}",
                     outcome.sent_by_faulty
                 ));
             }
+            println!("the fault of the peer affected no proxy, repeating it");
+            sleep(RETRY_AFTER);
         }
-        bail!("no proxy read from the faulty one in {ATTEMPTS_MAX} rollouts")
+        bail!("the fault affected no proxy in {ATTEMPTS_MAX} rollouts")
     }
 
     fn n_lies(&self) -> Result<u64> {

@@ -43,13 +43,12 @@ pub(super) fn plan(directories: &[Directory], settings: &MirrorSettings) -> Plan
         .rev()
         .find(|directory| has_hosts(directory))
         .or(listed.first());
-    let is_for_default = |directory: &Directory| {
-        for_default
-            .into_iter()
-            .chain(literal)
-            .any(|one| one.path == directory.path)
-    };
     let has_foreign_default = directories.iter().any(Directory::has_foreign_default);
+    // A runtime that takes the list for one directory does not read somebody else's `_default`.
+    let is_literal_wanted = !has_foreign_default || settings.prepend.iter().any(|host| host == DEFAULT);
+    let wanted_in = for_default.filter(|_| !has_foreign_default).into_iter();
+    let wanted_in: Vec<&Directory> = wanted_in.chain(literal.iter().filter(|_| is_literal_wanted)).collect();
+    let is_for_default = |directory: &Directory| wanted_in.iter().any(|one| one.path == directory.path);
     let mut plan = Plan::default();
     for directory in directories {
         for (name, found) in directory
@@ -63,7 +62,7 @@ pub(super) fn plan(directories: &[Directory], settings: &MirrorSettings) -> Plan
             let missing = Found::Missing(directory.n_missing + 1);
             let found = directory.hosts.get(DEFAULT).map_or(&missing, |default| &default.file);
             let wanted = match found.original() {
-                Found::Missing(n_directories) if is_for_default(directory) && !has_foreign_default => {
+                Found::Missing(n_directories) if is_for_default(directory) => {
                     Some(block::new_file(&entry(settings.port), n_directories))
                 }
                 _ => None,

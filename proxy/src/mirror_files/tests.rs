@@ -148,6 +148,7 @@ fn directories_are_listed_in_any_spelling_and_unfinished_files_are_removed() {
     let before = node.snapshot();
     let mut writer = node.writer(&["a.test", "b.test", "docker.io", "_default"], &[]);
     assert_eq!(writer.write().unwrap(), FilesReport::default());
+    assert!(node.has_default(&LIST[1..]));
     fs::write(node.path(&format!("{FIRST}/_default/.kuik-unfinished-1")), "").unwrap();
     writer.withdraw().unwrap();
     assert_eq!(node.snapshot(), before);

@@ -185,7 +185,7 @@ impl Download {
 
     /// Takes the response to a report with this progress, which asked for the hashes from `hashes_from` on.
     pub(super) fn assign(&mut self, assignment: &Assignment, reported: &Progress, hashes_from: Option<u64>) {
-        self.is_filling = !assignment.verified && !self.needs_verified;
+        self.is_filling = assignment.filling && !self.needs_verified;
         // After a later event, the assignment is out of date.
         if self.event == reported.event {
             (self.failed, self.event) = (None, None);
@@ -233,6 +233,7 @@ mod tests {
             supplier: Some(Supplier::Peer(parent(number))),
             hashes: chunks.map(|chunk| blake3::hash(&[chunk]).to_string()).collect(),
             verified,
+            filling: !verified,
             ask_again_ms: 0,
         }
     }

@@ -3,6 +3,7 @@
 mod cache;
 mod worker;
 
+use std::sync::mpsc;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
@@ -68,7 +69,12 @@ impl Rollout<'_> {
         };
         let pulls: Vec<_> = thread::scope(|scope| {
             let start = |(position, worker): (usize, _)| {
-                let pull = scope.spawn(move || Worker::pull(worker, self, fault_of(position)));
+                let (has_begun, begun) = mpsc::channel::<()>();
+                let pull = scope.spawn(move || Worker::pull(worker, self, fault_of(position), has_begun));
+                // Otherwise a later worker may overtake the faulty one, which then has no child.
+                if position == 0 && fault_of(0).is_some() {
+                    begun.recv().ok();
+                }
                 sleep(self.stagger);
                 pull
             };

@@ -3,8 +3,9 @@
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::sleep;
 use std::time::Duration;
@@ -163,16 +164,22 @@ impl Worker {
     }
 
     /// Pulls the manifest and the layer, and compares each byte. It then deletes the layer, as containerd does with
-    /// `discard_unpacked_layers`.
-    pub(super) fn pull(&self, rollout: &Rollout<'_>, fault: Option<PeerFault>) -> Result<Pull> {
+    /// `discard_unpacked_layers`. `has_begun` is dropped when the response for the layer begins.
+    pub(super) fn pull(&self, rollout: &Rollout<'_>, fault: Option<PeerFault>, has_begun: Sender<()>) -> Result<Pull> {
         self.settings.host.move_this_thread()?;
         let ingest = self.content_store.join("ingest/layer");
-        let pull = self.download(rollout, fault, &ingest);
+        let pull = self.download(rollout, fault, &ingest, has_begun);
         fs::remove_dir_all(ingest).ok();
         pull.with_context(|| format!("pull on {}", self.settings.name))
     }
 
-    fn download(&self, rollout: &Rollout<'_>, fault: Option<PeerFault>, ingest: &std::path::Path) -> Result<Pull> {
+    fn download(
+        &self,
+        rollout: &Rollout<'_>,
+        fault: Option<PeerFault>,
+        ingest: &Path,
+        has_begun: Sender<()>,
+    ) -> Result<Pull> {
         let sent_before = fault.map_or(Ok(0), |_| self.counter(SERVED_BYTES))?;
         let (began, (digest, layer)) = (Instant::now(), rollout.image.largest_blob());
         self.get(rollout, &format!("manifests/{}", rollout.image.tag()))?
@@ -181,6 +188,7 @@ impl Worker {
         fs::write(ingest.join("ref"), format!("k8s.io/1/layer-{digest}"))?;
         let mut file = File::create(ingest.join("data"))?;
         let mut body = self.get(rollout, &format!("blobs/{digest}"))?.body;
+        drop(has_begun);
         let pause = Duration::from_secs_f64(PIECE_BYTES as f64 / rollout.bytes_per_second as f64);
         let (mut due, mut sent_bytes, mut is_right) = (Instant::now(), None, true);
         for (number, expected) in layer.chunks(PIECE_BYTES).enumerate() {

@@ -45,7 +45,7 @@ fn pulls_survive_a_parent_that_dies_hangs_lies_or_cancels_in_an_outage() {
     let mut world = World::start(1);
     let (alone, workers) = ([Worker::start(world.settings(9, None)).unwrap()], world.workers(3));
     for fault in [PeerFault::Dies, PeerFault::Hangs, PeerFault::Lies, PeerFault::Cancels] {
-        // On a busy machine, another worker may overtake the first one, which then has no child.
+        // On a busy machine, the fault may come before the first child does.
         wait::until(SOON * 2, "a rollout in which the faulty worker has a child", || {
             // Each repository has its own swarm, so no worker has finished this layer before.
             let repository = format!("library/app-{}", fastrand::u32(..));
@@ -58,6 +58,8 @@ fn pulls_survive_a_parent_that_dies_hangs_lies_or_cancels_in_an_outage() {
             let faults = [(0, fault)];
             let outcome = Rollout {
                 faults: &faults,
+                // The fault comes before the tracker moves a child to the idle cache node.
+                bytes_per_second: LAYER_BYTES * 2 / 3,
                 ..world.rollout()
             }
             .run(&workers)
