@@ -82,7 +82,10 @@ export interface Status {
   }[];
 }
 
-export type Traffic = Record<"hits" | "misses" | "stale" | "failed" | "served_bytes" | "saved_bytes" | "peer_bytes", number>;
+export type Traffic = Record<
+  "hits" | "misses" | "stale" | "failed" | "served_bytes" | "saved_bytes" | "peer_bytes",
+  number
+>;
 
 export interface TrafficDocument {
   step_s: number;

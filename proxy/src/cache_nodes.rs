@@ -53,6 +53,9 @@ impl CacheNodes {
     }
 
     pub(crate) fn set_zone(&self, zone: &str) {
+        if zone != self.zone() {
+            tracing::info!(zone, "zone of this node changed");
+        }
         zone.clone_into(&mut self.zone.write().unwrap_or_else(PoisonError::into_inner));
     }
 

@@ -69,7 +69,9 @@ impl MirrorMode {
         let mut files = files.and_then(|text| serde_json::from_slice::<FilesReport>(&text).ok());
         for host in &self.skip {
             let (host, reason) = (host.to_string(), "mirror.skip names it".to_owned());
-            files.get_or_insert_default().skipped.push(SkippedHost { host, reason });
+            let skipped = &mut files.get_or_insert_default().skipped;
+            skipped.retain(|other| other.host != host);
+            skipped.push(SkippedHost { host, reason });
         }
         MirrorReport {
             files,

@@ -9,7 +9,6 @@ use e2e::rollout::{PeerFault, Rollout, SOURCE_HOST, Worker, WorkerSettings};
 use e2e::{current_programs, wait};
 use testkit::Image;
 
-use crate::injection::Evidence;
 use crate::site::Site;
 
 const N_WORKERS: usize = 4;
@@ -102,7 +101,8 @@ fn rollout<'a>(image: &'a Image, faults: &'a [(usize, PeerFault)]) -> Rollout<'a
 
 impl Rollouts<'_> {
     /// Rolls the layer out while the first worker has a fault. Every other worker must get the right bytes.
-    pub(crate) fn run(&self, fault: PeerFault) -> Result<Evidence> {
+    /// Returns the proof of the fault.
+    pub(crate) fn run(&self, fault: PeerFault) -> Result<String> {
         for image in &self.images {
             let lies_before = self.n_lies()?;
             let outcome = rollout(image, &[(0, fault)]).run(self.workers)?;

@@ -97,6 +97,10 @@ kuik can remove a directory that it has created, and because containerd may take
 {{- end -}}
 {{- $mounts := include "kuik.mirrorMounts" . | fromJsonArray -}}
 {{- with include "kuik.mirror" . | fromJson -}}
+{{- $skip := .skip -}}
+{{- range concat .prepend .crio }}{{ if has . $skip -}}
+{{- fail (printf "\n\nmirror.skip: %s is also listed for the mirror, in mirror.prepend or mirror.crio.registries; keep one entry\n" .) -}}
+{{- end }}{{ end -}}
 {{- if and .write (not $mounts) -}}
 {{- fail "\n\nmirror: there is nothing to write; set mirror.containerd.configPath or mirror.crio.registries, or set mirror.write to false\n" -}}
 {{- end -}}

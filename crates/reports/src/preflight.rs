@@ -21,6 +21,8 @@ pub enum Verdict {
     NotWritten,
     /// The runtime pulled an image without asking the proxy.
     Ignored,
+    /// The registry that was checked bypasses the mirror.
+    Skipped,
     /// The check itself failed.
     Unknown,
     Works,
@@ -102,10 +104,15 @@ impl NodeCheck {
     }
 
     /// Returns the check of a node whose runtime has tried to pull the repository `probe`, if the entries are written.
-    pub fn new(node: &str, platform: &Platform, report: MirrorReport, probe: &str) -> Self {
-        let files = report.files.unwrap_or_default();
+    /// With a `registry`, the check is about that registry alone.
+    pub fn new(node: &str, platform: &Platform, report: MirrorReport, probe: &str, registry: Option<&str>) -> Self {
+        let mut files = report.files.unwrap_or_default();
+        files
+            .skipped
+            .retain(|skipped| registry.is_none_or(|registry| skipped.host == registry));
         let (verdict, detail) = match files.problem {
             Some(problem) => (Verdict::NotWritten, problem),
+            None if registry.is_some() && !files.skipped.is_empty() => (Verdict::Skipped, String::new()),
             None if report.probes.iter().any(|asked| asked == probe) => (Verdict::Works, String::new()),
             None => (
                 Verdict::Ignored,
@@ -197,7 +204,20 @@ mod tests {
             kubelet_version: kubelet.to_owned(),
             os_image: "Debian".to_owned(),
         };
-        NodeCheck::new(node, &platform, serde_json::from_value(report).unwrap(), "probe")
+        NodeCheck::new(node, &platform, serde_json::from_value(report).unwrap(), "probe", None)
+    }
+
+    #[test]
+    fn registry_that_bypasses_the_mirror_fails_its_own_check_only() {
+        let report = json!({"probes": ["probe"], "files": {"skipped": [{"host": "corp.test", "reason": "skip"}]}});
+        let verdict = |registry| {
+            let report = serde_json::from_value(report.clone()).unwrap();
+            NodeCheck::new("a", &Platform::default(), report, "probe", Some(registry)).verdict
+        };
+        assert_eq!(
+            [verdict("corp.test"), verdict("other.test")],
+            [Verdict::Skipped, Verdict::Works]
+        );
     }
 
     #[test]

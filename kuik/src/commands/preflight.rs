@@ -116,7 +116,10 @@ impl Probe<'_> {
         let failed = |verdict, detail| NodeCheck::without_report(&node.name, &node.platform, verdict, detail);
         let Some(proxy) = &node.proxy else {
             let namespace = &self.proxies.namespace;
-            let detail = format!("no proxy is ready: kubectl --namespace {namespace} describe pods tells why");
+            let detail = format!(
+                "no proxy is ready: kubectl --namespace {namespace} describe pods tells why; if the node has no such pod, \
+                 check proxy.nodeSelector, proxy.affinity and proxy.tolerations"
+            );
             return failed(Verdict::NoProxy, detail);
         };
         let repository = format!("{PROBE_PREFIX}{}", self.id);
@@ -124,7 +127,13 @@ impl Probe<'_> {
         // A failure is reported when all pods are deleted at the end.
         self.delete_pods(&[&pod]).await.ok();
         match report {
-            Ok(report) => NodeCheck::new(&node.name, &node.platform, report, &repository),
+            Ok(report) => NodeCheck::new(
+                &node.name,
+                &node.platform,
+                report,
+                &repository,
+                self.registry.as_ref().map(SourceHost::as_str),
+            ),
             Err(detail) => failed(Verdict::Unknown, detail),
         }
     }

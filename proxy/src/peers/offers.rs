@@ -110,7 +110,7 @@ impl Offers {
                 .unwrap_or(false);
             self.is_readable.store(is_readable, Ordering::Relaxed);
             if before.replace(is_readable) != Some(false) && !is_readable {
-                tracing::warn!(directory = ?self.root, "no readable content store, only receiving from peers");
+                tracing::warn!("no readable content store, only receiving from peers: check peers.contentStore");
             }
             sleep(CHECK_INTERVAL).await;
         }

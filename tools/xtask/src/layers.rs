@@ -49,7 +49,6 @@ const UNREACHABLE: &[(&str, &[&str])] = &[
     ("oci", &["tokio", "hyper"]),
     ("meta", &["tokio", "hyper", "tonic", "openraft", "rocksdb"]),
     ("docker-config", &["tokio", "hyper"]),
-    ("swarm", &["tokio", "hyper"]),
     ("proxy", &["openraft", "rocksdb", "librocksdb-sys"]),
     ("kuik", &["openraft", "rocksdb", "librocksdb-sys"]),
     ("webhook", &["openraft", "rocksdb", "librocksdb-sys"]),

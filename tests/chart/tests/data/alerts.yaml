@@ -279,6 +279,42 @@ tests:
       - alertname: KubeImageKeeperProxyGoesAround
         eval_time: 17m
         exp_alerts: []
+  - name: a node without the entries of the mirror
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_proxy_mirror{namespace="kuik-proxy",pod="proxy-a",state="not_written"}'
+        values: 1x40
+    alert_rule_test:
+      - alertname: KubeImageKeeperMirrorNotWritten
+        eval_time: 30m
+        exp_alerts: [{exp_labels: {severity: warning, namespace: kuik-proxy}}]
+  - name: a proxy that starts before the cache nodes
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_proxy_mirror{namespace="kuik-proxy",pod="proxy-a",state="not_written"}'
+        values: 1 1 0x40
+    alert_rule_test:
+      - alertname: KubeImageKeeperMirrorNotWritten
+        eval_time: 17m
+        exp_alerts: []
+  - name: a firewall between the nodes
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_proxy_peer_pauses_total{namespace="kuik-proxy",pod="proxy-a"}'
+        values: 0 0 1x40
+    alert_rule_test:
+      - alertname: KubeImageKeeperPeersUnreachable
+        eval_time: 30m
+        exp_alerts: [{exp_labels: {severity: warning, namespace: kuik-proxy}}]
+  - name: a pause of peer exchange long ago
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_proxy_peer_pauses_total{namespace="kuik-proxy",pod="proxy-a"}'
+        values: 0 0 1x100
+    alert_rule_test:
+      - alertname: KubeImageKeeperPeersUnreachable
+        eval_time: 90m
+        exp_alerts: []
   - name: pulls go on failing
     interval: 1m
     input_series:

@@ -134,6 +134,10 @@ fn values_that_cannot_work_are_refused_by_name() {
         ),
         ("mode=both,mirror.containerd.configPath=", "nothing to write"),
         ("mode=both,mirror.skip={quay.io/team}", "mirror.skip"),
+        (
+            "mode=both,mirror.skip={quay.io},mirror.prepend={quay.io}",
+            "keep one entry",
+        ),
         ("peers.enabled=true,peers.port=7440", "peers.port"),
         (
             "peers.enabled=true,peers.contentStore=/var/lib/containerd",
