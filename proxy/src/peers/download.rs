@@ -283,12 +283,23 @@ mod tests {
 
     #[test]
     fn only_time_spent_on_the_supplier_counts_as_waiting() {
-        let (mut download, began) = (referred(false), Instant::now());
+        let (mut download, began) = (referred(true), Instant::now());
         let at = |ms| began + Duration::from_millis(ms);
         download.begin_waiting(at(0));
         download.end_waiting(1, at(100));
         assert!(!download.progress(at(1000)).waits);
         download.begin_waiting(at(1500));
         assert!(download.progress(at(2000)).waits && download.progress(at(3000)).waits);
+    }
+
+    #[test]
+    fn parent_gets_no_blame_while_the_cache_node_lacks_the_chunk() {
+        let (mut download, began) = (referred(false), Instant::now());
+        download.begin_waiting(began);
+        download.note_stall();
+        assert!(!download.has_news() && !download.progress(began + Duration::from_secs(1)).waits);
+        download.lose_tracker();
+        download.note_stall();
+        assert!(download.has_news() && download.progress(began + Duration::from_secs(2)).waits);
     }
 }
