@@ -168,7 +168,7 @@ fn load_all(objects: &super::Objects) -> Result<(), Box<dyn std::error::Error>> 
     let cache_node = cache_node::Config::load(temporary(&format!("ordinal = 0\n{}", text("cache-node.toml"))).path())?;
     assert!(cache_node.access.enforce);
     // In the cluster, the address for peers comes from the pod's status.
-    proxy::Config::load(temporary(&text("proxy.toml").replace("[::]:7442", "127.0.0.1:7442")).path())?;
+    proxy::Config::load(temporary(&text("proxy.toml").replace("0.0.0.0:7442", "127.0.0.1:7442")).path())?;
     webhook::Config::load(temporary(&text("webhook.toml")).path())?;
     webhook::policy::Policy::parse(&text("policy.toml"))?;
     controller::Config::load(temporary(&text("controller.toml")).path())?;

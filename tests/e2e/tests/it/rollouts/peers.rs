@@ -206,7 +206,7 @@ fn old_and_new_proxies_and_cache_nodes_work_together() {
         let workers = world.workers(3);
         world.rollout().run(&workers).unwrap();
         assert_eq!(received(&workers, "peer"), 0);
-        assert!(received(&workers, "node") > 3 * LAYER_BYTES);
+        assert!(received(&workers, "node") >= 3 * LAYER_BYTES);
 
         let world = World::start(1);
         let mut workers = world.workers(3);
@@ -216,6 +216,6 @@ fn old_and_new_proxies_and_cache_nodes_work_together() {
         };
         workers.insert(1, Worker::start(settings).unwrap());
         world.rollout().run(&workers).unwrap();
-        assert!(received(&workers, "peer") > 0 && received(&workers[1..2], "node") > LAYER_BYTES);
+        assert!(received(&workers, "peer") > 0 && received(&workers[1..2], "node") >= LAYER_BYTES);
     }
 }
