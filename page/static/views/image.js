@@ -202,7 +202,9 @@ function blobs(manifest) {
   ];
   const rows = manifest.blobs.map((blob) => {
     const replicas = blob.nodes.filter((node) => node.here && node.source);
-    const [first] = replicas.sort((one, other) => (one.fetched_at_ms ?? 0) - (other.fetched_at_ms ?? 0));
+    replicas.sort((one, other) => (one.fetched_at_ms ?? 0) - (other.fetched_at_ms ?? 0));
+    // A node that copies a blob during its download may record it before the node that fetched it.
+    const first = replicas.find((node) => ORIGINS[node.source ?? ""]) ?? replicas[0];
     const holders = blob.held_by.map((name) => badge(ORIGINS[name] ?? name.replace(/^.*-(\d+)$/, "node-$1"), "plain"));
     // Most nodes only say where a replica belongs.
     const causes = blob.nodes.flatMap((node) => /^fill in progress|(?<=: ).*/.exec(node.reason ?? "")?.[0] ?? []);
