@@ -2,7 +2,8 @@
 //!
 //! It runs as root in a container of its own, without capabilities, listeners or certificates. During an upgrade, two
 //! of these processes share the files. Each holds a shared lock on a directory while it wants the entries, and removes
-//! them only if it then gets the exclusive lock. So an upgrade leaves no gap, and an uninstall needs no hook.
+//! them only if it then gets the exclusive lock. So the old process leaves the entries to a new one that has
+//! written them, and an uninstall needs no hook.
 //!
 //! | module | job |
 //! |---|---|

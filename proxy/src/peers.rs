@@ -2,8 +2,9 @@
 //!
 //! Guarantees:
 //! - A client gets a byte from a peer only after its chunk has matched the hash from a cache node.
-//! - A peer that dies, hangs or lies costs a pull at most [`PEER_TIMEOUT`](proto::swarm::PEER_TIMEOUT), and no pull waits
-//!   for the content store.
+//! - Peers that die, hang or lie delay a chunk by at most [`PEER_TIMEOUT`](proto::swarm::PEER_TIMEOUT) once the cache
+//!   node has it. After two such timeouts, the rest of the blob comes from the cache nodes.
+//! - No pull waits for the content store.
 //! - The peer port serves only blobs that this proxy has offered, and only to whoever has their ticket.
 //!
 //! | module | job |
