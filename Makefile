@@ -68,9 +68,12 @@ fix: ## Formats the code and applies clippy's automatic fixes
 	@tools/setup lint
 	@$(ENV) cargo xtask fix
 
-bench: build ## Benchmarks kuik against docker-registry, distribution and nginx
+# The benchmark of rollouts needs only three programs, and its own clients are too slow to gain from optimisation.
+IS_SWARM = $(filter swarm,$(ARGS))
+bench: ## Benchmarks kuik against docker-registry, distribution and nginx
 	@tools/setup bench
-	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked --release --package bench -- $(ARGS)
+	@tools/build-programs $(OPTIMISED) $(if $(IS_SWARM),kuik cache-node proxy)
+	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked $(if $(IS_SWARM),,--release --package bench) --bin bench -- $(ARGS)
 
 chaos: ## Injects random faults into a cluster while clients pull; needs root (options: ARGS="--seed N --duration 1h")
 	@tools/setup chaos

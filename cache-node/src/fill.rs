@@ -265,7 +265,17 @@ impl Fills {
 
     /// Returns the progress of the shared fill of `digest`, if one is in flight.
     pub(crate) fn status_of(&self, digest: &Digest) -> Option<FillStatus> {
-        let flight = self.shared.lock().get(&FillKey::shared(digest)).cloned()?;
+        self.status_by_key(&FillKey::shared(digest))
+    }
+
+    /// Returns the progress of the fills in flight to which a client of `repository` may be attached for `digest`.
+    pub(crate) fn statuses_for(&self, repository: &Repository, digest: &Digest) -> impl Iterator<Item = FillStatus> {
+        let keys = [FillKey::shared(digest), FillKey::exclusive(digest, repository)];
+        keys.into_iter().filter_map(|key| self.status_by_key(&key))
+    }
+
+    fn status_by_key(&self, key: &FillKey) -> Option<FillStatus> {
+        let flight = self.shared.lock().get(key).cloned()?;
         (!flight.is_failed()).then(|| flight.status())
     }
 

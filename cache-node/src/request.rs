@@ -68,6 +68,11 @@ impl RequestScope {
         self.hops == Hops::Proxy
     }
 
+    /// Whether the request comes from a cache node on which no client waits for the response.
+    pub(crate) fn is_background_copy(&self) -> bool {
+        self.hops == Hops::Peer && self.urgency == Urgency::Background
+    }
+
     /// Whether the repository in the request must be proven to have the requested blob. Requests from cache nodes for
     /// replicas need no proof: they are not made for a repository.
     pub(crate) fn needs_proof(&self) -> bool {

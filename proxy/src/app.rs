@@ -55,6 +55,13 @@ pub struct Proxy {
     mirror: Arc<MirrorMode>,
 }
 
+impl std::fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut proxy = f.debug_struct("Proxy");
+        proxy.field("addresses", &self.addresses).finish_non_exhaustive()
+    }
+}
+
 impl Proxy {
     /// Returns the addresses for container runtimes.
     pub fn addresses(&self) -> &[SocketAddr] {

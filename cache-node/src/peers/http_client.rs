@@ -2,7 +2,7 @@
 
 use daemon::runtime::one_line;
 use http::Method;
-use node_client::{NodeBlob, NodeCall};
+use node_client::{NodeBlob, NodeCall, NodeClient};
 use oci::{Digest, ManifestReference, RawManifest, Repository};
 use proto::node_http::{NodeFailure, Notes};
 use upstream::UpstreamError;
@@ -28,10 +28,7 @@ impl Peers {
             hop: Hops::Peer,
             cache_index: request.cache_index,
         };
-        let http = match request.urgency {
-            Urgency::Needed | Urgency::Resumed => self.http.clone(),
-            Urgency::Fresher | Urgency::Background | Urgency::CachedOnly => self.http.with_urgency(request.urgency),
-        };
+        let http = self.http_with(request.urgency);
         let manifest = http.manifest(&address.registry, Method::GET, repository, reference, &call);
         let manifest = manifest.await.map_err(|error| self.failed(peer, error))?;
         let raw = RawManifest::verified(manifest.bytes, manifest.media_type, &manifest.digest)
@@ -49,16 +46,23 @@ impl Peers {
     pub(crate) async fn blob(
         &self,
         peer: Ordinal,
-        repository: &Repository,
-        digest: &Digest,
+        (repository, digest): (&Repository, &Digest),
         offset: u64,
-        hop: Hops,
+        (hop, urgency): (Hops, Urgency),
     ) -> Result<NodeBlob, PullError> {
         let view = self.view();
         let address = view.peer(peer).ok_or_else(|| unknown(peer))?;
         let call = NodeCall { hop, cache_index: None };
-        let blob = self.http.get_blob(&address.registry, repository, digest, offset, &call);
+        let http = self.http_with(urgency);
+        let blob = http.get_blob(&address.registry, repository, digest, offset, &call);
         blob.await.map_err(|error| self.failed(peer, error))
+    }
+
+    fn http_with(&self, urgency: Urgency) -> NodeClient {
+        match urgency {
+            Urgency::Needed | Urgency::Resumed => self.http.clone(),
+            Urgency::Fresher | Urgency::Background | Urgency::CachedOnly => self.http.with_urgency(urgency),
+        }
     }
 
     fn failed(&self, peer: Ordinal, error: UpstreamError) -> PullError {

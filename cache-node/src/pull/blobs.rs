@@ -2,7 +2,7 @@
 //!
 //! A blob is stored once, however many repositories have it; [`claims`] decides which repositories may serve it.
 //! [`stored`] reads this node's disk, [`recorded`] reads the replicated state, and [`fetch_plan`] decides where a
-//! missing blob is fetched from.
+//! missing blob is fetched from. Clients have [`priority`] over the copies of other cache nodes.
 
 mod announce;
 mod answer;
@@ -13,6 +13,7 @@ mod fetch_plan;
 mod fill_sources;
 mod misses;
 mod object_source;
+mod priority;
 mod range_request;
 mod recorded;
 mod stored;
@@ -45,6 +46,7 @@ use claims::Claims;
 pub(crate) use copy_rate::CopyRate;
 use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
 use misses::Misses;
+use priority::Priority;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
 use recorded::RecordedBlob;
 
@@ -78,6 +80,7 @@ pub(crate) struct Blobs {
     parts: BlobParts,
     announcer: Announcer,
     claims: Claims,
+    priority: Priority,
     range_request_slots: Arc<Semaphore>,
     /// Locked while a background fill starts.
     background_start: Mutex<()>,
@@ -91,6 +94,7 @@ impl Blobs {
             parts,
             announcer,
             claims: Claims::default(),
+            priority: Priority::default(),
             range_request_slots: Arc::new(Semaphore::new(RANGE_REQUESTS_MAX)),
             background_start: Mutex::default(),
             misses: Misses::default(),
@@ -103,6 +107,26 @@ impl Blobs {
     /// [`PullError`]; [`PullError::NotFound`] if the source registry does not have the blob, or if another node
     /// requests a replica that this node does not have.
     pub(crate) async fn answer(
+        self: &Arc<Self>,
+        repository: &Repository,
+        digest: &Digest,
+        request: RequestScope,
+    ) -> Result<BlobAnswer, PullError> {
+        let answer = self.find_answer(repository, digest, request).await?;
+        let reader = if request.is_background_copy() {
+            let (fills, repository, digest) = (self.parts.fills.clone(), repository.clone(), digest.clone());
+            // The slowest reader of a blob that cannot be stored delays all its readers.
+            let is_storing = move || fills.statuses_for(&repository, &digest).all(|fill| fill.is_storing);
+            self.priority.of_copy(answer.reader, is_storing)
+        } else if request.may_ask_source() {
+            self.priority.of_client(answer.reader)
+        } else {
+            answer.reader
+        };
+        Ok(BlobAnswer { reader, ..answer })
+    }
+
+    async fn find_answer(
         self: &Arc<Self>,
         repository: &Repository,
         digest: &Digest,
@@ -366,7 +390,7 @@ impl Blobs {
             digest: digest.clone(),
             // The size is also zero if the manifest does not state it.
             size_bytes: size_bytes.filter(|size| *size > 0),
-            limits: *self.parts.fills.limits(),
+            fills: self.parts.fills.clone(),
             allowed,
             object: None,
             limit: None,

@@ -6,6 +6,7 @@
 //! keeps waiting for a node that answers pings. A node that does not is [`UpstreamError::Unavailable`] within
 //! two seconds.
 
+mod documents;
 mod node_url;
 mod notes;
 mod swarm;
@@ -23,7 +24,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{LOGIN_HEADER, NO_LOGIN};
 use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
-use upstream::liveness::{self, Silence, SilencePolicy};
+use upstream::liveness::{self, SilencePolicy};
 use upstream::low_level::{
     Outgoing, RegistryFailures, Transport, USER_AGENT_DEFAULT, body, content_length, found, range_headers, retry_after,
 };
@@ -317,61 +318,6 @@ impl NodeClient {
             parts,
             self.body_with_pings(node.clone(), incoming, target),
         ))
-    }
-
-    /// Fetches a small document outside the registry protocol. `deadline` is the timeout for the complete document.
-    ///
-    /// # Errors
-    /// The same as [`NodeClient::get_blob`], and [`UpstreamError::Protocol`] if it is longer than `bytes_max`.
-    pub async fn get_document(
-        &self,
-        node: &NodeUrl,
-        path: &str,
-        bytes_max: usize,
-        deadline: Duration,
-    ) -> Result<Bytes, UpstreamError> {
-        self.exchange((node, path), None, bytes_max, deadline).await
-    }
-
-    /// Does the same as [`NodeClient::get_document`], with a `POST` of `body`.
-    ///
-    /// # Errors
-    /// The same as [`NodeClient::get_document`].
-    pub async fn post_document(
-        &self,
-        (node, path): (&NodeUrl, &str),
-        body: Bytes,
-        bytes_max: usize,
-        deadline: Duration,
-    ) -> Result<Bytes, UpstreamError> {
-        self.exchange((node, path), Some(body), bytes_max, deadline).await
-    }
-
-    async fn exchange(
-        &self,
-        (node, path): (&NodeUrl, &str),
-        body: Option<Bytes>,
-        bytes_max: usize,
-        deadline: Duration,
-    ) -> Result<Bytes, UpstreamError> {
-        let target = node.target(path.to_owned());
-        let uri = node
-            .uri(path)
-            .map_err(|e| UpstreamError::protocol(&target, e.to_string()))?;
-        let mut outgoing = match body {
-            Some(body) => Outgoing::post(uri, body),
-            None => Outgoing::new(Method::GET, uri),
-        };
-        outgoing.headers = self.headers.clone();
-        let fetching = async {
-            let response = self.transport.send(&outgoing, &target, deadline).await?;
-            if !response.status().is_success() {
-                return Err(failure(response, &target).await);
-            }
-            body::read_whole(response.into_body(), bytes_max, &target, deadline).await
-        };
-        let result = tokio::time::timeout(deadline, fetching).await;
-        result.unwrap_or_else(|_elapsed| Err(body::silent(Silence::Stalled { quiet_for: deadline }, &target)))
     }
 
     /// Returns true if a node is alive: if it sends any response to `GET /v2/` before the ping timeout.

@@ -28,7 +28,7 @@ use super::copy_rate::LimitedCopy;
 use super::fill_sources::{PeerSource, UpstreamSource};
 use super::object_source::ObjectSource;
 use crate::error::PullError;
-use crate::fill::{FillLimits, Sharing, Source, SourceFailure, SourcePlan};
+use crate::fill::{FillLimits, Fills, Sharing, Source, SourceFailure, SourcePlan};
 use crate::peers::Peers;
 use crate::peers::{Ordinal, PeerView};
 use crate::request::Hops;
@@ -53,7 +53,7 @@ pub(super) struct FetchPlanParts {
     pub(super) size_bytes: Option<u64>,
     /// `None` if a fetch from the source registry is not announced to the other replica nodes.
     pub(super) announcer: Option<Announcer>,
-    pub(super) limits: FillLimits,
+    pub(super) fills: Fills,
     pub(super) allowed: AllowedSources,
     /// The limit of the rate at which other cache nodes send the blob; `None` if a client waits for it.
     pub(super) limit: Option<LimitedCopy>,
@@ -141,7 +141,7 @@ impl FetchPlan {
     pub(super) fn new(parts: FetchPlanParts) -> Self {
         let attempts = Attempts {
             is_store_next: true,
-            ..Attempts::new(parts.limits)
+            ..Attempts::new(*parts.fills.limits())
         };
         Self { parts, attempts }
     }
@@ -151,6 +151,7 @@ impl FetchPlan {
         let peer = |peer, hop, wait_max| PeerSource {
             peers: self.parts.peers.clone(),
             sources: Arc::clone(&self.parts.sources),
+            fills: self.parts.fills.clone(),
             peer,
             repository: repository.clone(),
             digest: digest.clone(),
@@ -165,7 +166,7 @@ impl FetchPlan {
             FetchFrom::OngoingFetch(ordinal) => Box::new(peer(ordinal, Hops::LocalOnly, Some(ONGOING_FETCH_TIMEOUT))),
             FetchFrom::SourceRegistry => Box::new(UpstreamSource {
                 sources: Arc::clone(&self.parts.sources),
-                limits: self.parts.limits,
+                limits: *self.parts.fills.limits(),
                 repository,
                 digest,
             }),

@@ -4,22 +4,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use oci::{Digest, Repository};
 use upstream::{Timeouts, UpstreamError};
 
 use super::copy_rate::LimitedCopy;
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
-use crate::fill::{FillLimits, Source, SourceName, SourceStream};
+use crate::fill::{FillLimits, Fills, Source, SourceName, SourceStream};
 use crate::peers::{Ordinal, Owner, Peers};
-use crate::request::Hops;
+use crate::request::{Hops, Urgency};
 use crate::sources::Sources;
 use crate::sources::downloads::Downloader;
 
+type SourceBytes = BoxStream<'static, Result<Bytes, PullError>>;
+
 /// Another cache node.
+#[derive(Clone)]
 pub(super) struct PeerSource {
     pub(super) peers: Peers,
     pub(super) sources: Arc<Sources>,
+    pub(super) fills: Fills,
     pub(super) peer: Ordinal,
     pub(super) repository: Repository,
     pub(super) digest: Digest,
@@ -38,6 +44,41 @@ pub(super) struct UpstreamSource {
     pub(super) digest: Digest,
 }
 
+impl PeerSource {
+    fn has_client(&self) -> bool {
+        let mut fills = self.fills.statuses_for(&self.repository, &self.digest);
+        fills.any(|fill| fill.n_readers > 0)
+    }
+
+    async fn request(&self, offset: u64, urgency: Urgency) -> Result<SourceStream, PullError> {
+        let blob = (&self.repository, &self.digest);
+        let response = self.peers.blob(self.peer, blob, offset, (self.hop, urgency)).await?;
+        Ok(SourceStream {
+            total: response.blob.total_bytes,
+            stream: response.blob.stream.map_err(interrupted).boxed(),
+        })
+    }
+
+    /// Returns the bytes of a background request, which [yields](super::priority) to the clients of the other node. Once
+    /// a client of this node waits for the blob, the rest is requested again without that mark.
+    fn renewed_for_client(self, bytes: SourceBytes, offset: u64) -> SourceBytes {
+        let next = |(mut bytes, offset, source): (SourceBytes, u64, Option<Self>)| async move {
+            let source = match source {
+                Some(source) if source.has_client() => {
+                    drop(bytes);
+                    bytes = source.request(offset, Urgency::Needed).await?.stream;
+                    None
+                }
+                source => source,
+            };
+            let chunk = bytes.try_next().await?;
+            let offset = offset + chunk.as_ref().map_or(0, Bytes::len) as u64;
+            Ok(chunk.map(|chunk| (chunk, (bytes, offset, source))))
+        };
+        stream::try_unfold((bytes, offset, Some(self)), next).boxed()
+    }
+}
+
 #[async_trait]
 impl Source for PeerSource {
     fn name(&self) -> SourceName {
@@ -45,8 +86,12 @@ impl Source for PeerSource {
     }
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
-        let (repository, digest) = (&self.repository, &self.digest);
-        let response = self.peers.blob(self.peer, repository, digest, offset, self.hop).await?;
+        let digest = &self.digest;
+        let urgency = match self.hop == Hops::Peer && !self.has_client() {
+            true => Urgency::Background,
+            false => Urgency::Needed,
+        };
+        let SourceStream { total, stream } = self.request(offset, urgency).await?;
         // A copy with a rate limit repairs a replica, and belongs to no pull.
         if offset == 0
             && self.limit.is_none()
@@ -54,11 +99,11 @@ impl Source for PeerSource {
         {
             self.sources.downloads().note(digest, Downloader::Peer(owner));
         }
-        let stream = response.blob.stream.map_err(interrupted).boxed();
         Ok(SourceStream {
-            total: response.blob.total_bytes,
+            total,
             stream: match self.limit.clone() {
                 Some(limit) => limit.limit(stream),
+                None if urgency == Urgency::Background => self.clone().renewed_for_client(stream, offset),
                 None => stream,
             },
         })

@@ -1,11 +1,15 @@
-//! Tests that many clients request the same uncached blob while its source hangs or the fetching node crashes.
+//! Tests that many clients request the same uncached blob while its source hangs or the fetching node crashes,
+//! and that its replicas yield to them.
 
 use std::io::Read;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use e2e::http::request;
+use e2e::wait;
 use http::Method;
+use meta::placement;
 use testkit::{Fault, On, Stage, image};
 
 use crate::faults::download::Download;
@@ -180,4 +184,47 @@ fn restarted_node_joins_a_fill_that_another_node_continued() {
         sent < SIZE / 100 * 105,
         "the source sent {sent} bytes of a blob of {SIZE}"
     );
+}
+
+#[test]
+fn replicas_yield_to_a_slow_client_unless_a_client_waits_for_them() {
+    assert!(
+        (0..ATTEMPTS).any(|_| replica_stays_behind_a_slow_client()),
+        "the replicas overtook the client in each attempt"
+    );
+}
+
+/// On a busy machine, the client may pause for so long that the replicas rightly continue.
+fn replica_stays_behind_a_slow_client() -> bool {
+    const LAYER_BYTES: u64 = 48 << 20;
+    let world = World::start(|cluster, _| cluster);
+    let image = image("library/app").random_layer(LAYER_BYTES as usize, 1).build();
+    world.source.push(&image);
+    world.source.limit_rate(Some(LAYER_BYTES / 3));
+    let (digest, _) = image.largest_blob();
+    let ranking = placement::rank(0..3, &placement::digest_key(digest));
+    let [owner, asked, idle] = [0, 1, 2].map(|rank| ranking[rank] as usize);
+    let open = |node: usize| Download::open(&blob_url(&world.listeners()[node], &image, digest), digest);
+    let wait_stored = |node: usize| {
+        let is_stored = || Ok(world.fill(digest, node).is_none().then_some(()));
+        wait::until(SILENCE * 3, "the end of a fill", is_stored).unwrap();
+    };
+    let (mut slow, may_hurry) = (open(owner), AtomicBool::new(false));
+    let stayed_behind = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !may_hurry.load(Ordering::Relaxed) && slow.n_bytes < LAYER_BYTES - (1 << 20) {
+                slow.read_past(slow.n_bytes + (128 << 10));
+                thread::sleep(Duration::from_millis(50));
+            }
+        });
+        wait_stored(owner);
+        open(asked).finish();
+        let stayed_behind = world.fill(digest, idle).is_some();
+        may_hurry.store(true, Ordering::Relaxed);
+        stayed_behind
+    });
+    let was_overtaken = slow.n_bytes < LAYER_BYTES - (1 << 20);
+    slow.finish();
+    wait_stored(idle);
+    stayed_behind && was_overtaken && world.source.bytes_sent(digest) == LAYER_BYTES
 }

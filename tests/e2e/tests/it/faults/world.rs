@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Returns the progress of a node with a blob, if it is fetching it.
-    fn fill(&self, digest: &Digest, node: usize) -> Option<FillProgress> {
+    pub(crate) fn fill(&self, digest: &Digest, node: usize) -> Option<FillProgress> {
         let status = self.cluster.node_status(node).ok()?;
         status.fills.into_iter().find(|fill| fill.digest == digest.as_str())
     }

@@ -1,0 +1,185 @@
+//! Gives clients priority on this node's link over cache nodes that copy a blob which this node is fetching.
+//!
+//! Such a copy runs at full speed while the clients' connections take all bytes immediately, which is the case if the
+//! source registry is the bottleneck. While a client's connection blocks, the copy slows to a trickle.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use distribution::{BlobReader, BlobStream};
+use futures::{StreamExt, stream};
+use oci::ByteRange;
+use tokio::time::{Instant, sleep_until};
+
+/// A connection counts as blocked if it takes this long to accept a chunk. Shorter delays come from the scheduler.
+const BLOCKED_MIN: Duration = Duration::from_millis(10);
+/// Limit of the pause that one blocked chunk causes, so that a client that has stalled costs little.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Limit of all pauses of one copy. Even under constant load, a blob must not have a single replica for long.
+const YIELD_MAX: Duration = Duration::from_secs(60);
+/// A paused copy still gets [`TRICKLE_BYTES`] at this interval. Its node then sees progress, and notices in time that a
+/// client of its own has begun to wait.
+const TRICKLE_INTERVAL: Duration = Duration::from_millis(100);
+const TRICKLE_BYTES: usize = 4096;
+
+/// The time until which copies are paused.
+#[derive(Clone, Default)]
+pub(super) struct Priority(Arc<Mutex<Option<Instant>>>);
+
+impl Priority {
+    /// Returns a reader for a client, which pauses the copies while its connection blocks.
+    pub(super) fn of_client(&self, reader: Box<dyn BlobReader>) -> Box<dyn BlobReader> {
+        let priority = self.clone();
+        Box::new(Adapted(reader, move |mut bytes: BlobStream| {
+            let mut handed_over: Option<Instant> = None;
+            let watched = stream::poll_fn(move |context| {
+                if let Some(since) = handed_over.take() {
+                    priority.note_accepted(since.elapsed());
+                }
+                let item = ready!(bytes.poll_next_unpin(context));
+                handed_over = Some(Instant::now());
+                Poll::Ready(item)
+            });
+            watched.boxed()
+        }))
+    }
+
+    /// Returns a reader for a copy, which yields to clients as long as `may_yield` holds.
+    pub(super) fn of_copy(
+        &self,
+        reader: Box<dyn BlobReader>,
+        may_yield: impl Fn() -> bool + Send + 'static,
+    ) -> Box<dyn BlobReader> {
+        let priority = self.clone();
+        Box::new(Adapted(reader, move |bytes| {
+            let copy = YieldingCopy {
+                bytes,
+                unsent: Bytes::new(),
+                priority,
+                may_yield: Box::new(may_yield),
+                yielded_for: Duration::ZERO,
+            };
+            stream::try_unfold(copy, YieldingCopy::next).boxed()
+        }))
+    }
+
+    /// The pause is twice as long as the connection has blocked, so that it lasts until the next chunk is accepted.
+    fn note_accepted(&self, blocked_for: Duration) {
+        if blocked_for >= BLOCKED_MIN {
+            let until = Instant::now() + (blocked_for * 2).min(PAUSE_MAX);
+            let mut paused_until = self.lock();
+            *paused_until = paused_until.max(Some(until));
+        }
+    }
+
+    fn paused_until(&self) -> Option<Instant> {
+        self.lock().filter(|until| *until > Instant::now())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A reader whose stream passes through a function.
+struct Adapted<F>(Box<dyn BlobReader>, F);
+
+impl<F: FnOnce(BlobStream) -> BlobStream + Send> BlobReader for Adapted<F> {
+    fn read(self: Box<Self>, range: Option<ByteRange>) -> BlobStream {
+        (self.1)(self.0.read(range))
+    }
+}
+
+struct YieldingCopy {
+    bytes: BlobStream,
+    unsent: Bytes,
+    priority: Priority,
+    may_yield: Box<dyn Fn() -> bool + Send>,
+    yielded_for: Duration,
+}
+
+impl YieldingCopy {
+    async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
+        if self.unsent.is_empty() {
+            match self.bytes.next().await {
+                Some(bytes) => self.unsent = bytes?,
+                None => return Ok(None),
+            }
+        }
+        let began = Instant::now();
+        let mut n_bytes = self.unsent.len();
+        while let Some(until) = self.priority.paused_until()
+            && self.yielded_for < YIELD_MAX
+            && (self.may_yield)()
+        {
+            if began.elapsed() >= TRICKLE_INTERVAL {
+                n_bytes = n_bytes.min(TRICKLE_BYTES);
+                break;
+            }
+            sleep_until(until.min(began + TRICKLE_INTERVAL)).await;
+        }
+        self.yielded_for += began.elapsed();
+        Ok(Some((self.unsent.split_to(n_bytes), self)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const CHUNK_BYTES: usize = 1 << 20;
+
+    /// A blob of this many chunks.
+    struct Chunks(usize);
+
+    impl BlobReader for Chunks {
+        fn read(self: Box<Self>, _: Option<ByteRange>) -> BlobStream {
+            let chunk = Bytes::from(vec![0; CHUNK_BYTES]);
+            stream::repeat(chunk).take(self.0).map(Ok).boxed()
+        }
+    }
+
+    /// Returns the time and the longest silence of a copy that begins a second after a client.
+    async fn copy_beside(n_client_chunks: usize, time_per_chunk: Duration, may_yield: bool) -> (Duration, Duration) {
+        let priority = Priority::default();
+        let client = priority.of_client(Box::new(Chunks(n_client_chunks))).read(None);
+        let copy = async {
+            sleep(Duration::from_secs(1)).await;
+            let mut bytes = priority.of_copy(Box::new(Chunks(8)), move || may_yield).read(None);
+            let began = Instant::now();
+            let (mut last, mut silence, mut n_bytes) = (began, Duration::ZERO, 0);
+            while let Some(chunk) = bytes.next().await {
+                (last, silence) = (Instant::now(), silence.max(last.elapsed()));
+                n_bytes += chunk.unwrap().len();
+            }
+            assert_eq!(n_bytes, 8 * CHUNK_BYTES);
+            (began.elapsed(), silence)
+        };
+        tokio::join!(copy, client.for_each(|_| sleep(time_per_chunk))).0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_trickles_until_a_blocked_client_is_done() {
+        let (time, silence) = copy_beside(100, Duration::from_millis(100), true).await;
+        assert_eq!((time.as_secs(), silence), (9, TRICKLE_INTERVAL));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_yields_for_a_minute_at_most() {
+        let (time, _) = copy_beside(10_000, Duration::from_millis(100), true).await;
+        assert_eq!(time.as_secs(), 60);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_does_not_yield_to_a_quick_or_a_stalled_client_or_if_it_may_not() {
+        for (milliseconds_per_chunk, may_yield) in [(2, true), (600_000, true), (100, false)] {
+            let (time, _) = copy_beside(1000, Duration::from_millis(milliseconds_per_chunk), may_yield).await;
+            assert_eq!(time, Duration::ZERO, "{milliseconds_per_chunk} ms");
+        }
+    }
+}
