@@ -93,11 +93,16 @@ impl PullError {
     /// Must be called before a request waits for a source with nothing cached to fall back on.
     ///
     /// # Errors
-    /// [`PullError::Timeout`] if the client does not want to wait, so that its proxy queries no other node.
+    /// [`PullError::Timeout`] if the client does not want to wait, so that its proxy queries no other node. A probe
+    /// gets the error of a source that is down.
     pub(crate) fn if_cached_only(urgency: Urgency) -> Result<(), Self> {
-        match urgency == Urgency::CachedOnly {
-            true => Err(Self::Timeout("not cached, try the next host".into())),
-            false => Ok(()),
+        match urgency {
+            Urgency::CachedOnly => Err(Self::Timeout("not cached, try the next host".into())),
+            Urgency::Probe => Err(Self::Unavailable {
+                why: "not cached".into(),
+                after: Some(SOURCE_RETRY_AFTER),
+            }),
+            Urgency::Needed | Urgency::Fresher | Urgency::Background | Urgency::Resumed => Ok(()),
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod backup;
 mod blobs;
+mod chaos;
 mod check;
 pub(crate) mod completions;
 mod explain;
@@ -68,6 +69,10 @@ pub(crate) enum Command {
     /// Sends one HEAD request per image, fetches nothing, and moves no tag. Exits with 3 if an image is gone or access
     /// to it is denied, and otherwise with 4 if a registry did not answer.
     Check(check::CheckArguments),
+    /// Run a fire drill: lose cache nodes while probes pull from the cache alone, and write a report
+    ///
+    /// Prints its plan, and asks before it begins. Exits with 3 if the drill fails, or if the cache is not redundant.
+    Chaos(chaos::ChaosArguments),
     /// List the images that a tag has served
     History(tags::HistoryArguments),
     /// Keep a tag at one image, whatever its source registry has; running pods are not restarted
@@ -92,6 +97,9 @@ pub(crate) enum Command {
     /// Write the man pages
     #[command(hide = true)]
     Man(completions::ManArguments),
+    /// Pull images for `kuik chaos`, in a pod
+    #[command(hide = true)]
+    ChaosProbe(chaos::probe::ProbeArguments),
     /// Serve the sample images of `kuik up --demo`
     #[command(hide = true)]
     DemoSource(up::args::DemoSourceArguments),
@@ -110,6 +118,8 @@ impl Command {
             Self::Prefetch(arguments) => prefetch::run(arguments).await,
             Self::Preflight(arguments) => preflight::run(arguments).await,
             Self::Check(arguments) => check::run(arguments).await,
+            Self::Chaos(arguments) => chaos::run(arguments).await,
+            Self::ChaosProbe(arguments) => chaos::probe::run(arguments).await,
             Self::History(arguments) => tags::history(arguments).await,
             Self::Freeze(arguments) => tags::freeze(arguments).await,
             Self::Rollback(arguments) => tags::rollback(arguments).await,

@@ -75,6 +75,9 @@ pub enum Urgency {
     CachedOnly,
     /// A client is waiting for the rest of a blob, as are all other clients of the cache node that failed.
     Resumed,
+    /// A probe of a drill is waiting. It gets only what is cached, and its request counts neither as a use nor as a hit.
+    /// This is the only urgency that a proxy accepts from its clients.
+    Probe,
 }
 
 impl Urgency {
@@ -86,12 +89,20 @@ impl Urgency {
             Self::Background => "background",
             Self::CachedOnly => "cached-only",
             Self::Resumed => "resumed",
+            Self::Probe => "probe",
         }
     }
 
     /// Parses the header's value. An unknown value counts as needed.
     pub fn parse(value: Option<&str>) -> Self {
-        let known = [Self::Fresher, Self::Background, Self::CachedOnly, Self::Resumed].into_iter();
+        let known = [
+            Self::Fresher,
+            Self::Background,
+            Self::CachedOnly,
+            Self::Resumed,
+            Self::Probe,
+        ]
+        .into_iter();
         let mut named = known.filter(|urgency| value == Some(urgency.as_str()));
         named.next().unwrap_or_default()
     }

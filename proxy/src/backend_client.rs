@@ -104,6 +104,8 @@ pub(crate) struct FailureReasons {
 pub(crate) struct Client {
     pub(crate) fallback: ClientFallback,
     pub(crate) access: ClientAccess,
+    /// Whether the client is a probe of a drill, which gets only what the cache nodes have.
+    pub(crate) is_probe: bool,
 }
 
 /// Whether the client has another host to pull from.
@@ -134,7 +136,12 @@ impl From<ClientFallback> for Client {
             ClientFallback::None => ClientAccess::OfNode,
             ClientFallback::NextHost | ClientFallback::NextHostImmediately => ClientAccess::OfLogin(None),
         };
-        Self { fallback, access }
+        let is_probe = false;
+        Self {
+            fallback,
+            access,
+            is_probe,
+        }
     }
 }
 

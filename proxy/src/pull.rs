@@ -1,7 +1,8 @@
 //! Finds what a runtime requests, at a cache node or at its source registry.
 //!
 //! Guarantees:
-//! - A pull is refused only after a request to the source registry itself, unless that was impossible.
+//! - A pull is refused only after a request to the source registry itself, unless that was impossible, or the
+//!   client is a probe.
 //! - The bytes for the client were verified here, or by a cache node behind an authenticated link.
 //! - A tag never goes back to an older version while any backend knows a newer version.
 //! - A client with a next host gets an error after [`Pull::next_host_limit`], so that it tries that host.
@@ -118,7 +119,10 @@ impl<S: BackendClient> Pull<S> {
             Some(range) if range.start().is_none() => self.part_by_size(&mut search.clone(), &request, range).await?,
             Some(range) => part_from_start(range),
         };
-        let peers = self.peers.as_ref().filter(|_| range.is_none());
+        let peers = self
+            .peers
+            .as_ref()
+            .filter(|_| range.is_none() && !request.client.is_probe);
         let invitation = peers.and_then(|peers| peers.invite(&request.digest));
         request.swarm = invitation.as_ref().and_then(Invitation::header);
         let result = self
@@ -188,6 +192,7 @@ impl<S: BackendClient> Pull<S> {
             search.failed(Backend::Upstream, Failure::SourceTimedOut);
         }
         match client.access {
+            _ if client.is_probe => search.without_tokens().without_source(),
             ClientAccess::OfNode => search,
             ClientAccess::OfLogin(_) => search.without_tokens(),
         }

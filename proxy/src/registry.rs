@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use distribution::{
     BlobAnswer, BlobQuery, BlobReader, BlobStream, ManifestAnswer, ManifestQuery, Notes, ReferrersAnswer,
-    ReferrersQuery, Registry, RegistryError, RequestContext, TagList, TagsQuery, UnreadBlob,
+    ReferrersQuery, Registry, RegistryError, RequestContext, TagList, TagsQuery, UnreadBlob, Urgency,
 };
 use futures::StreamExt;
 use futures::stream;
@@ -53,12 +53,20 @@ impl<S> ProxyRegistry<S> {
         context: &RequestContext,
         unknown: RegistryError,
     ) -> Result<(Repository, Client), RegistryError> {
+        let is_probe = context.urgency == Urgency::Probe;
         let (repository, login) = match (&context.ns, mirror_mode::from_crio_path(name)) {
             (Some(ns), _) => (Repository::from_mirror_path(name, ns), context.authorization.clone()),
             (None, Some(repository)) => (repository, None),
             (None, None) => {
                 let (fallback, access) = (ClientFallback::None, ClientAccess::OfNode);
-                return Ok((self.repository(name).await?, Client { fallback, access }));
+                return Ok((
+                    self.repository(name).await?,
+                    Client {
+                        fallback,
+                        access,
+                        is_probe,
+                    },
+                ));
             }
         };
         if !self.mirror.serves(&repository, &self.knows_host) {
@@ -69,7 +77,14 @@ impl<S> ProxyRegistry<S> {
             false => ClientFallback::NextHost,
         };
         let access = ClientAccess::OfLogin(login);
-        Ok((repository, Client { fallback, access }))
+        Ok((
+            repository,
+            Client {
+                fallback,
+                access,
+                is_probe,
+            },
+        ))
     }
 
     async fn repository(&self, name: &RepositoryName) -> Result<Repository, RegistryError> {

@@ -212,7 +212,7 @@ impl Registry {
 
 /// Whether a request counts as a use. Requests from other cache nodes do not, because those nodes note the use.
 fn is_pull(request: RequestScope) -> bool {
-    request.may_ask_owner() && request.urgency != Urgency::Background
+    request.may_ask_owner() && !matches!(request.urgency, Urgency::Background | Urgency::Probe)
 }
 
 fn manifest_answer(raw: &RawManifest, notes: Notes, head: bool) -> ManifestAnswer {

@@ -61,7 +61,9 @@ impl Peers {
     fn http_with(&self, urgency: Urgency) -> NodeClient {
         match urgency {
             Urgency::Needed | Urgency::Resumed => self.http.clone(),
-            Urgency::Fresher | Urgency::Background | Urgency::CachedOnly => self.http.with_urgency(urgency),
+            Urgency::Fresher | Urgency::Background | Urgency::CachedOnly | Urgency::Probe => {
+                self.http.with_urgency(urgency)
+            }
         }
     }
 

@@ -320,11 +320,12 @@ impl Blobs {
             let reader = fill.and_then(|_| self.parts.fills.attach_in_flight(digest));
             return reader.ok_or(PullError::NotFound);
         }
+        let is_probe = request.urgency == Urgency::Probe;
         let allowed = AllowedSources {
             copies: recorded.is_cached(),
-            owner: request.may_ask_owner(),
+            owner: request.may_ask_owner() && !is_probe,
             ongoing_fetches: self.parts.peers.view().has_restarted_recently() && self.is_claimed(repository, digest)?,
-            source_registry: true,
+            source_registry: !is_probe,
             sharing: Sharing::Shared,
         };
         self.attach(FetchPlanParts {

@@ -33,7 +33,7 @@ use crate::pull::freshness::{CacheAge, Freshness, FreshnessPolicies, TagDecision
 use crate::pull::lookups::Lookups;
 use crate::pull::manifests::Manifests;
 use crate::pull::source_checks::SourceChecks;
-use crate::request::RequestScope;
+use crate::request::{RequestScope, Urgency};
 use crate::sources::Sources;
 use crate::sources::health::{Health, Query};
 
@@ -118,6 +118,9 @@ impl Tags {
             is_outdated: cached.is_outdated(request),
         });
         match (decide(tag_request.policy, age, health == Health::Down), cached) {
+            (_, Some(cached)) if request.urgency == Urgency::Probe => {
+                self.serve(tag_request, &cached, Some(Warning::Stale)).await
+            }
             (TagDecision::ServeCached, Some(cached)) => {
                 self.serve(tag_request, &cached, self.warning_without_check()).await
             }

@@ -64,7 +64,7 @@ impl Sources {
         let retry = match urgency {
             Urgency::Needed | Urgency::Resumed => return self.client.clone(),
             Urgency::Background => timeouts.retry.without_long_waits(),
-            Urgency::Fresher | Urgency::CachedOnly => timeouts.retry.without_rate_limits(),
+            Urgency::Fresher | Urgency::CachedOnly | Urgency::Probe => timeouts.retry.without_rate_limits(),
         };
         self.client.with_timeouts(Timeouts {
             retry,

@@ -127,10 +127,10 @@ impl RequestCounter {
     }
 }
 
-/// Requests of other cache nodes and background requests do not count. A proxy that resumes a blob has been counted
-/// by the node that began it.
+/// Requests of other cache nodes, background requests and probes do not count. A proxy that resumes a blob has been
+/// counted by the node that began it.
 fn counts(request: RequestScope) -> bool {
-    request.may_ask_owner() && !matches!(request.urgency, Urgency::Background | Urgency::Resumed)
+    request.may_ask_owner() && !matches!(request.urgency, Urgency::Background | Urgency::Resumed | Urgency::Probe)
 }
 
 fn served(portion: Portion, is_miss: bool) -> Traffic {

@@ -10,10 +10,9 @@ metadata:
     {{- include "kuik.labels" $it | nindent 4 }}
   {{- $annotations := deepCopy (.Values.proxy.annotations | default dict) }}
   {{- if include "kuik.mirror" . | fromJson }}{{ $_ := set $annotations "kuik.enix.io/mirror-report-port" (include "kuik.metricsPort" .) }}{{ end }}
-  {{- with $annotations }}
+  {{- $_ := set $annotations "kuik.enix.io/proxy-port" (toString (int .Values.proxy.hostPort)) }}
   annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+    {{- toYaml $annotations | nindent 4 }}
 spec:
   revisionHistoryLimit: {{ .Values.global.revisionHistoryLimit }}
   selector:

@@ -92,7 +92,7 @@ impl Cluster {
     }
 
     /// Limits the time after which a node counts as unreachable.
-    pub(crate) fn waiting_at_most(mut self, timeout: Duration) -> Self {
+    pub fn waiting_at_most(mut self, timeout: Duration) -> Self {
         self.timeout = self.timeout.min(timeout);
         self
     }

@@ -32,6 +32,16 @@ impl PortOwner {
         }
     }
 
+    /// Whether the process is a child of a `kuik up` that restarts it when it ends.
+    pub(crate) fn is_restarted(&self) -> bool {
+        let parent = self.child_pid().and_then(parent_of);
+        let arguments = parent.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok());
+        arguments.is_some_and(|arguments| {
+            let has = |word| arguments.split('\0').any(|argument| argument == word);
+            has("up") && !has("--no-restart")
+        })
+    }
+
     /// Whether the process has the name of a child of `kuik up`.
     pub(crate) fn is_child(&self) -> bool {
         self.child_pid().is_some()

@@ -194,6 +194,19 @@ pub(crate) async fn forward(
     }
 }
 
+/// Follows the log of a pod from its beginning, until the returned process is dropped.
+pub(crate) fn follow_log(
+    arguments: &ClusterArguments,
+    namespace: &str,
+    pod: &str,
+) -> std::io::Result<(Child, ChildStdout)> {
+    let mut command = kubectl(arguments);
+    command.args(["logs", "--follow", "--namespace", namespace, pod]);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    let log = child.stdout.take().expect("standard output is piped");
+    Ok((child, log))
+}
+
 /// Returns the current context of the kubeconfig file; `None` if there is none, as in a pod.
 pub(crate) async fn current_context(arguments: &ClusterArguments) -> Option<String> {
     let output = run(arguments, &["config", "current-context"], "").await.ok()?;

@@ -87,7 +87,9 @@ impl NetworkBackends {
     /// Returns a node for the request of a client.
     fn node_for(&self, node: Ordinal, client: &Client) -> Result<Node, Failure> {
         let mut node = self.node(node)?;
-        if client.fallback == ClientFallback::NextHostImmediately {
+        if client.is_probe {
+            node.client = node.client.with_urgency(Urgency::Probe);
+        } else if client.fallback == ClientFallback::NextHostImmediately {
             node.client = node.client.with_urgency(Urgency::CachedOnly);
         }
         if let ClientAccess::OfLogin(login) = &client.access {

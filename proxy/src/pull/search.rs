@@ -28,6 +28,7 @@ pub(crate) struct Search {
     repository: oci::Repository,
     content: Content,
     uses_tokens: bool,
+    uses_source: bool,
     /// The cache nodes' answer to the request for a delegated token; `None` before it.
     token_reply: Option<TokenReply>,
     started: Instant,
@@ -69,6 +70,7 @@ impl Search {
             repository: repository.clone(),
             content: Content::Document,
             uses_tokens: true,
+            uses_source: true,
             token_reply: None,
             started: Instant::now(),
             rest_limit: None,
@@ -94,6 +96,13 @@ impl Search {
         }
     }
 
+    /// Makes this the search of a probe, which never queries the source registry.
+    pub(crate) fn without_source(mut self) -> Self {
+        self.uses_source = false;
+        self.failed(Backend::Upstream, Failure::Forbidden);
+        self
+    }
+
     /// Whether the request has the access of this node, with its delegated tokens.
     pub(crate) fn uses_tokens(&self) -> bool {
         self.uses_tokens
@@ -111,7 +120,9 @@ impl Search {
         };
         self.state.nodes = self.nodes.iter().map(state).collect();
         let suspect = breakers.suspects_upstream(&self.repository.host, self.started + self.elapsed());
-        self.state.upstream = BackendState::Untried { suspect };
+        if self.uses_source {
+            self.state.upstream = BackendState::Untried { suspect };
+        }
     }
 
     /// Returns the next step.

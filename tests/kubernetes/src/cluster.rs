@@ -10,6 +10,7 @@ use tempfile::TempDir;
 
 use crate::access::{Access, beside_this_test};
 use crate::infrastructure::Infrastructure;
+use crate::names::NAMESPACE;
 use crate::recording::Recording;
 use crate::{shell, wait};
 
@@ -74,6 +75,19 @@ impl Cluster {
     pub fn kubectl_kuik(&self, arguments: &[&str]) -> Result<String> {
         let (command, _plugins) = self.plugin(arguments)?;
         shell::output(command, None, COMMAND_DEADLINE)
+    }
+
+    /// Starts `kubectl kuik` in the background, with its messages in its output.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn start_kuik(&self, arguments: &[&str]) -> Result<Recording> {
+        let mut command = self.access.with_kubeconfig();
+        command
+            .args(["sh", "-c", "exec \"$@\" 2>&1", "sh"])
+            .arg(beside_this_test()?.join("kuik"));
+        command.args(arguments).args(["--namespace", NAMESPACE]);
+        Recording::start(command)
     }
 
     /// Returns a `kubectl kuik` command, and the directory with the plugin, which must stay until the command runs.

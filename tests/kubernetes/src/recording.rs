@@ -79,11 +79,27 @@ impl Recording {
     /// # Errors
     /// As [`Recording::finish`].
     pub(crate) fn interrupt(self) -> Result<String> {
-        self.end_by(|child| {
-            let mut kill = Command::new("sh");
-            kill.args(["-c", &format!("kill -INT {}", child.id())]);
-            shell::output(kill, None, END_DEADLINE).map(drop)
-        })
+        self.end_by(|child| send_interrupt(child))
+    }
+
+    /// Sends the signal of Ctrl-C.
+    ///
+    /// # Errors
+    /// If the command is gone.
+    pub fn send_interrupt(&self) -> Result<()> {
+        send_interrupt(&self.child)
+    }
+
+    /// Waits until the command exits by itself, and returns its exit code and its output.
+    ///
+    /// # Errors
+    /// After the deadline, with its output.
+    pub fn wait_exit(mut self, deadline: Duration) -> Result<(Option<i32>, String)> {
+        let ended = wait::until(deadline, &self.shown, || {
+            self.child.try_wait().context("check the child")
+        });
+        let output = self.so_far()?;
+        Ok((ended.with_context(|| output.clone())?.0.code(), output))
     }
 
     /// Closes the command's input, waits until it exits, and returns its output.
@@ -107,6 +123,12 @@ impl Recording {
         ensure!(status.success(), "{}: {status}", self.shown);
         self.so_far()
     }
+}
+
+fn send_interrupt(child: &Child) -> Result<()> {
+    let mut kill = Command::new("sh");
+    kill.args(["-c", &format!("kill -INT {}", child.id())]);
+    shell::output(kill, None, END_DEADLINE).map(drop)
 }
 
 impl Drop for Recording {

@@ -22,6 +22,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("swarm", 2),
     ("node-client", 3),
     ("page", 3),
+    ("drill", 3),
     ("cache-node", 4),
     ("proxy", 4),
     ("webhook", 4),

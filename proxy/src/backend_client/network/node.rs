@@ -86,7 +86,7 @@ impl Node {
 
     pub(super) async fn blob(&self, request: &BlobRequest, part: Part) -> Result<OpenBlob, Failure> {
         let (resuming, call) = (
-            request.is_resumed.then(|| self.client.with_urgency(Urgency::Resumed)),
+            (request.is_resumed && !request.client.is_probe).then(|| self.client.with_urgency(Urgency::Resumed)),
             call(),
         );
         let client = resuming.as_ref().unwrap_or(&self.client);

@@ -9,6 +9,7 @@ mod crash;
 mod disk_fails;
 mod disk_full;
 mod disk_hangs;
+mod drill;
 mod extra_copies;
 mod faults;
 mod kill_points;

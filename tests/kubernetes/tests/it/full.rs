@@ -8,6 +8,7 @@ mod control_plane;
 mod dashboard;
 mod disks;
 mod drains;
+mod drill;
 mod fallback;
 mod figures;
 mod freshness;

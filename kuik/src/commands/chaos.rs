@@ -1,0 +1,362 @@
+//! `kuik chaos`: a fire drill against a running cluster. The crate [`drill`] decides and reports; these modules act.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`images`] | chooses the images for the probes, and finds lost images afterwards |
+//! | [`probe`] | pulls these images from the cache alone, and checks every byte |
+//! | [`steps`] | takes the steps of the plan on a [`site::Site`], and waits for each recovery |
+//! | [`recorder`] | keeps the timeline |
+//! | [`machine`], [`kubernetes`] | the two sites |
+
+mod images;
+mod kubernetes;
+mod machine;
+pub(crate) mod probe;
+mod recorder;
+mod site;
+mod steps;
+
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use daemon::runtime::{Failure, one_line};
+use daemon::shutdown::{Ended, Phase, Shutdown};
+use drill::finding::{self, Finding};
+use drill::install::Install;
+use drill::plan::{Plan, Step};
+use drill::report::{Heading, Report, Verdict};
+use drill::timeline::Timeline;
+use oci::ImageReference;
+use reports::images::Catalog;
+use reports::text::{Table, count, fold, now_ms};
+use tokio::time::{Instant, sleep};
+
+use crate::args::{QueryArguments, duration};
+use crate::output::console::{self, Console};
+use crate::target::query::{self, RunningCluster};
+use kubernetes::{KubernetesSite, Settings};
+use machine::MachineSite;
+use probe::Sample;
+use recorder::Recorder;
+use site::Site;
+use steps::Steps;
+
+/// The exit code if the drill fails or is refused.
+const EXIT_NOT_PASSED: u8 = 3;
+/// How long a drill waits for a cache that is not whole. A busy cache often copies a new blob.
+const WHOLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Args)]
+pub(crate) struct ChaosArguments {
+    /// Begin without asking
+    #[arg(long, short)]
+    yes: bool,
+    /// Only print the plan and the advice
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
+    /// Only undo what a drill that was killed has left behind
+    #[arg(long, conflicts_with = "dry_run")]
+    clean: bool,
+    /// HTML file for the report
+    #[arg(long, value_name = "FILE", default_value = "kuik-drill.html")]
+    report: PathBuf,
+    /// Cached public image for the probes; may be repeated [default: the five smallest]
+    #[arg(long, value_name = "IMAGE")]
+    image: Vec<ImageReference>,
+    /// How long the cache may take to recover from a fault, such as 90s or 1h
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
+    timeout: Duration,
+    /// On Kubernetes: also cut off a follower with a NetworkPolicy
+    #[arg(long)]
+    cut_network: bool,
+    /// On Kubernetes: also cordon the leader's node, and evict kuik's pods from it
+    #[arg(long)]
+    drain: bool,
+    /// On Kubernetes: also add a cache node, and remove it again
+    #[arg(long)]
+    scale: bool,
+    /// On Kubernetes: also delete the volume of a follower
+    #[arg(long)]
+    replace_volume: bool,
+    /// On Kubernetes: number of nodes with a probe
+    #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=20))]
+    probes: u8,
+    /// On Kubernetes: namespace for the pods that start during the faults
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    pod_namespace: String,
+    /// On Kubernetes: start no pods but the probes
+    #[arg(long, conflicts_with = "pod_namespace")]
+    no_pods: bool,
+    #[command(flatten)]
+    query: QueryArguments,
+}
+
+/// A drill that is about to begin.
+struct Drill<'a> {
+    arguments: &'a ChaosArguments,
+    cluster: &'a RunningCluster,
+    shutdown: &'a Shutdown,
+    install: Install,
+    /// The images before the first fault.
+    catalog: Catalog,
+}
+
+pub(crate) async fn run(arguments: ChaosArguments) -> Result<Ended, Failure> {
+    let shutdown = Shutdown::new();
+    let result = match arguments.query.cluster.is_on_kubernetes() {
+        true => on_kubernetes(&arguments, &shutdown).await,
+        false => on_machine(&arguments, &shutdown).await,
+    };
+    shutdown.abort();
+    result
+}
+
+async fn on_machine(arguments: &ChaosArguments, shutdown: &Shutdown) -> Result<Ended, Failure> {
+    if !arguments.optional_steps().is_empty() {
+        return Err(Failure::bad_start(
+            "--cut-network, --drain, --scale and --replace-volume need Kubernetes: use kubectl kuik chaos",
+        ));
+    }
+    if arguments.clean {
+        eprintln!("a drill against kuik up leaves nothing behind");
+        return Ok(query::done());
+    }
+    let cluster = RunningCluster::find(&arguments.query.cluster)
+        .await
+        .map_err(Failure::failed)?;
+    let drill = Drill::new(arguments, &cluster, shutdown).await?;
+    let site = MachineSite::find(&cluster).await?;
+    drill.run(&site).await
+}
+
+async fn on_kubernetes(arguments: &ChaosArguments, shutdown: &Shutdown) -> Result<Ended, Failure> {
+    let target = &arguments.query.cluster;
+    if !arguments.dry_run {
+        let has_repaired = kubernetes::repair_earlier_drill(target).await?;
+        if arguments.clean {
+            eprintln!(
+                "{}",
+                if has_repaired {
+                    "nothing is left now"
+                } else {
+                    "no drill has left anything"
+                }
+            );
+            return Ok(query::done());
+        }
+    }
+    let following = RunningCluster::follow(target, shutdown.tasks(Phase::Work));
+    let cluster = following.await.map_err(Failure::failed)?;
+    let settings = Settings {
+        n_probes: arguments.probes.into(),
+        pod_namespace: (!arguments.no_pods).then(|| arguments.pod_namespace.clone()),
+        optional_steps: arguments.optional_steps(),
+        step_timeout: arguments.timeout,
+    };
+    let site = KubernetesSite::find(&cluster, settings).await?;
+    let mut drill = Drill::new(arguments, &cluster, shutdown).await?;
+    drill.install.kubernetes = Some(site.facts());
+    drill.run(&site).await
+}
+
+impl ChaosArguments {
+    fn optional_steps(&self) -> Vec<Step> {
+        let flags = [
+            (self.cut_network, Step::Network),
+            (self.drain, Step::Drain),
+            (self.scale, Step::Scale),
+            (self.replace_volume, Step::Volume),
+        ];
+        flags
+            .into_iter()
+            .filter_map(|(is_set, step)| is_set.then_some(step))
+            .collect()
+    }
+}
+
+impl<'a> Drill<'a> {
+    async fn new(
+        arguments: &'a ChaosArguments,
+        cluster: &'a RunningCluster,
+        shutdown: &'a Shutdown,
+    ) -> Result<Self, Failure> {
+        let deadline = Instant::now() + WHOLE_TIMEOUT;
+        let mut install = loop {
+            let install = Install::of(&cluster.status().await.map_err(Failure::failed)?);
+            if install.weakness.is_none() || install.n_cache_nodes < 3 || Instant::now() >= deadline {
+                break install;
+            }
+            sleep(recorder::POLL_INTERVAL).await;
+        };
+        let catalog = images::list(cluster).await.map_err(Failure::failed)?;
+        install.n_images_at_risk = catalog.tally().at_risk();
+        Ok(Self {
+            arguments,
+            cluster,
+            shutdown,
+            install,
+            catalog,
+        })
+    }
+
+    async fn run(&self, site: &impl Site) -> Result<Ended, Failure> {
+        if let Some(lack) = self.install.lack_of_redundancy() {
+            let mut report = self.report(self.heading(site, &[]), Timeline::default(), vec![lack]);
+            report.verdict = Verdict::Refused;
+            return self.publish(&report);
+        }
+        let samples = images::choose(self.cluster, &self.catalog, &self.arguments.image).await?;
+        let plan = Plan::new(&self.install, &self.arguments.optional_steps());
+        let text = self.plan_text(&self.heading(site, &samples), &plan);
+        if self.arguments.dry_run {
+            return console::print(&text).map(|()| query::done()).map_err(Failure::failed);
+        }
+        eprintln!("{text}");
+        check_writable(&self.arguments.report)?;
+        if !self.arguments.yes {
+            confirm()?;
+        }
+        // From now on, Ctrl-C ends the faults and leads to the repair.
+        self.shutdown.begin_on_signals().map_err(Failure::failed)?;
+        let console = Console::new();
+        let report = self.execute(site, &samples, plan, &console).await;
+        console.awaiting("removing the probes");
+        let repaired = site.repair().await;
+        console.clear_spinner();
+        let published = report.and_then(|report| self.publish(&report));
+        if let (Err(failure), Err(_)) = (&published, &repaired) {
+            eprintln!("error: {}", one_line(failure));
+        }
+        repaired.and(published)
+    }
+
+    async fn execute(
+        &self,
+        site: &impl Site,
+        samples: &[Sample],
+        plan: Plan,
+        console: &Console,
+    ) -> Result<Report, Failure> {
+        let (heading, recorder) = (self.heading(site, samples), Recorder::start(console.clone()));
+        let steps = Steps {
+            site,
+            cluster: self.cluster,
+            recorder: &recorder,
+            install: &self.install,
+            timeout: self.arguments.timeout,
+        };
+        let all = async {
+            let mut findings = steps.take(&plan.steps, samples).await?;
+            findings.extend(images::find_lost(self.cluster, &self.catalog, &recorder).await);
+            Ok::<_, Failure>(findings)
+        };
+        let ended = self.shutdown.begun_token().run_until_cancelled_owned(all).await;
+        let is_interrupted = ended.is_none() || self.shutdown.is_begun();
+        // Ctrl-C also ends the calls of kubectl, whose errors are no findings.
+        let mut findings = ended.filter(|_| !is_interrupted).transpose()?.unwrap_or_default();
+        let (timeline, skipped) = recorder.finish();
+        findings.extend(finding::of_timeline(&timeline));
+        let mut report = self.report(heading, timeline, findings);
+        report.skipped = plan.skipped.into_iter().chain(skipped).collect();
+        if is_interrupted && report.verdict == Verdict::Passed {
+            report.verdict = Verdict::Interrupted;
+        }
+        Ok(report)
+    }
+
+    fn heading(&self, site: &impl Site, samples: &[Sample]) -> Heading {
+        let Install {
+            n_cache_nodes,
+            replicas_per_blob,
+            ..
+        } = self.install;
+        let blobs = match self.install.has_object_store {
+            true => "an object store".to_owned(),
+            false => format!("{} of each blob", count(replicas_per_blob as u64, "replica")),
+        };
+        let mut subject = vec![format!(
+            "The cache has {} and {blobs}.",
+            count(n_cache_nodes as u64, "cache node")
+        )];
+        if !samples.is_empty() {
+            let names: Vec<&str> = samples.iter().map(|sample| sample.name.as_str()).collect();
+            subject.push(format!(
+                "Probes pull from the cache alone, never from a source registry: {}.",
+                names.join(", ")
+            ));
+            subject.extend(site.describe(samples));
+        }
+        Heading {
+            title: format!("Fire drill of {}", site.name()),
+            subject,
+            began_at_ms: now_ms(),
+        }
+    }
+
+    fn plan_text(&self, heading: &Heading, plan: &Plan) -> String {
+        let mut table = Table::new(["FAULT", "WHAT HAPPENS"]);
+        for step in &plan.steps {
+            table.row([step.name().to_owned(), step.effect().to_owned()]);
+        }
+        for skipped in &plan.skipped {
+            table.row([skipped.name.to_owned(), format!("REFUSED: {}", skipped.reason)]);
+        }
+        let findings: String = self.install.findings().iter().map(ToString::to_string).collect();
+        format!(
+            "{}\n{}\n{table}\nA lost cache node is killed, and restarts. Each fault begins when the cache is whole again.\n{findings}",
+            heading.title,
+            fold(&heading.subject.join("\n")),
+        )
+    }
+
+    fn report(&self, heading: Heading, timeline: Timeline, mut findings: Vec<Finding>) -> Report {
+        findings.extend(self.install.findings());
+        Report::new(heading, timeline, findings)
+    }
+
+    fn publish(&self, report: &Report) -> Result<Ended, Failure> {
+        let done = query::print(report, self.arguments.query.output)?;
+        if !self.arguments.dry_run {
+            let file = &self.arguments.report;
+            std::fs::write(file, report.to_html()).map_err(|error| unwritable(file, &error))?;
+            eprintln!("the report is in {}", file.display());
+        }
+        match report.verdict {
+            Verdict::Passed => Ok(done),
+            Verdict::Failed | Verdict::Refused => Err(Failure::ExitCode(EXIT_NOT_PASSED)),
+            Verdict::Interrupted => Err(Failure::failed("interrupted")),
+        }
+    }
+}
+
+/// Checks that the report can be written, and leaves an earlier report as it is.
+fn check_writable(file: &Path) -> Result<(), Failure> {
+    let existed = file.exists();
+    let opened = std::fs::File::options().create(true).append(true).open(file);
+    let checked = opened.and_then(|_| if existed { Ok(()) } else { std::fs::remove_file(file) });
+    checked.map_err(|error| unwritable(file, &error))
+}
+
+fn unwritable(file: &Path, error: &io::Error) -> Failure {
+    Failure::failed(format!(
+        "cannot write {} ({error}): choose another file with --report",
+        file.display()
+    ))
+}
+
+fn confirm() -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::bad_start(
+            "nobody can confirm the plan, because the input is no terminal: add --yes",
+        ));
+    }
+    eprint!("Begin the drill? [y/N] ");
+    let mut answer = String::new();
+    tokio::task::block_in_place(|| io::stdin().read_line(&mut answer)).map_err(Failure::failed)?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed("the drill was not confirmed, and has changed nothing")),
+    }
+}

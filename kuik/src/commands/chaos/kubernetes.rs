@@ -1,0 +1,196 @@
+//! A drill on Kubernetes, through the caller's `kubectl`.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`api`] | calls `kubectl` |
+//! | [`release`] | finds kuik's objects |
+//! | [`permissions`] | names the permissions that the caller lacks |
+//! | [`journal`] | records each change before it is made, and undoes the changes |
+//! | [`probes`], [`pods`] | run the probes, and start real pods |
+//! | [`faults`] | injects the faults |
+
+mod api;
+mod faults;
+mod journal;
+mod permissions;
+mod pods;
+mod probes;
+mod release;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use daemon::runtime::Failure;
+use drill::install::Kubernetes;
+use drill::plan::Step;
+
+use super::probe::Sample;
+use super::recorder::Recorder;
+use super::site::{Injection, Site};
+use crate::args::ClusterArguments;
+use crate::target::kubectl::Installation;
+use crate::target::query::{Origin, RunningCluster};
+use api::Api;
+use faults::Faults;
+use journal::Journal;
+use pods::Pods;
+use probes::Probes;
+use release::Release;
+
+/// More than the steps of any drill, with its beginning and its end.
+const STEPS_MAX: u32 = 14;
+
+/// The options of a drill on Kubernetes.
+pub(super) struct Settings {
+    pub(super) n_probes: usize,
+    /// `None` if no real pods start.
+    pub(super) pod_namespace: Option<String>,
+    pub(super) optional_steps: Vec<Step>,
+    pub(super) step_timeout: Duration,
+}
+
+pub(super) struct KubernetesSite {
+    cluster: reports::Cluster,
+    api: Api,
+    release: Release,
+    journal: Journal,
+    settings: Settings,
+}
+
+/// Undoes what an earlier drill has left, and returns whether there was anything.
+///
+/// # Errors
+/// If that drill is still running.
+pub(super) async fn repair_earlier_drill(arguments: &ClusterArguments) -> Result<bool, Failure> {
+    let installation = Installation::find(arguments).await.map_err(Failure::failed)?;
+    let api = Api::new(arguments);
+    let Some(journal) = Journal::find_abandoned(&api, &installation.namespace).await? else {
+        return Ok(false);
+    };
+    eprintln!("undoing the changes of a drill that was killed");
+    journal.repair().await.map(|()| true)
+}
+
+impl KubernetesSite {
+    /// Finds the installation's objects, and checks the caller's permissions.
+    pub(super) async fn find(cluster: &RunningCluster, settings: Settings) -> Result<Self, Failure> {
+        let (Origin::Kubernetes(nodes), Some(installation)) = (cluster.origin(), cluster.installation()) else {
+            return Err(Failure::failed("the cluster is not on Kubernetes"));
+        };
+        let api = Api::new(&nodes.arguments);
+        let release = Release::find(&api, &installation, settings.n_probes).await?;
+        permissions::check(
+            &api,
+            &release,
+            settings.pod_namespace.as_deref(),
+            &settings.optional_steps,
+        )
+        .await?;
+        Ok(Self {
+            cluster: (**cluster).clone(),
+            journal: Journal::new(&api, &release, settings.pod_namespace.clone()),
+            api,
+            release,
+            settings,
+        })
+    }
+
+    pub(super) fn facts(&self) -> Kubernetes {
+        self.release.facts.clone()
+    }
+
+    fn probes(&self) -> Probes<'_> {
+        Probes {
+            api: &self.api,
+            release: &self.release,
+            id: self.journal.id(),
+        }
+    }
+
+    fn pods<'a>(&'a self, samples: &'a [Sample]) -> Option<Pods<'a>> {
+        let namespace = self.settings.pod_namespace.as_deref()?;
+        Pods::new(&self.api, &self.release, (namespace, self.journal.id()), samples)
+    }
+}
+
+impl Site for KubernetesSite {
+    fn name(&self) -> String {
+        let Release {
+            instance, namespace, ..
+        } = &self.release;
+        let context = self
+            .api
+            .arguments
+            .context
+            .as_ref()
+            .map(|context| format!(" of {context}"));
+        format!("{instance} in the namespace {namespace}{}", context.unwrap_or_default())
+    }
+
+    fn describe(&self, samples: &[Sample]) -> Vec<String> {
+        let nodes: Vec<&str> = self.release.probe_nodes.iter().map(|node| node.name.as_str()).collect();
+        let pods = match (&self.settings.pod_namespace, self.starts_pods(samples)) {
+            (Some(namespace), true) => format!(
+                "Pods with these images start there, in the namespace {namespace}, and run no code of the images."
+            ),
+            (Some(_), false) => {
+                "No pods start, because none of these images has a CachedImage for these nodes.".to_owned()
+            }
+            (None, _) => "No other pods start.".to_owned(),
+        };
+        vec![format!("The probes run on {}.", nodes.join(", ")), pods]
+    }
+
+    fn n_probes(&self) -> usize {
+        self.release.probe_nodes.len()
+    }
+
+    fn starts_pods(&self, samples: &[Sample]) -> bool {
+        self.pods(samples).is_some()
+    }
+
+    async fn prepare(&self, samples: &[Sample]) -> Result<(), Failure> {
+        self.journal.create().await?;
+        self.probes()
+            .create(samples, self.settings.step_timeout.saturating_mul(STEPS_MAX))
+            .await?;
+        match self.pods(samples) {
+            Some(pods) => pods.create_program().await,
+            None => Ok(()),
+        }
+    }
+
+    async fn observe(&self, samples: &[Sample], recorder: &Recorder) -> Result<Infallible, Failure> {
+        let pods = async {
+            match self.pods(samples) {
+                Some(pods) => pods.start_forever(recorder).await,
+                None => std::future::pending().await,
+            }
+        };
+        let probes = self.probes();
+        tokio::select! {
+            failure = self.journal.renew_forever() => Err(failure),
+            never = probes.follow(recorder) => match never {},
+            never = pods => match never {},
+        }
+    }
+
+    async fn inject(&self, step: Step, victims: &[String], recorder: &Recorder) -> Result<Injection, Failure> {
+        let faults = Faults {
+            api: &self.api,
+            release: &self.release,
+            journal: &self.journal,
+            cluster: &self.cluster,
+            recorder,
+        };
+        faults.inject(step, victims).await
+    }
+
+    async fn check_ready(&self) -> Result<(), String> {
+        self.release.check_ready(&self.api, self.release.n_cache_nodes).await
+    }
+
+    async fn repair(&self) -> Result<(), Failure> {
+        self.journal.repair().await
+    }
+}

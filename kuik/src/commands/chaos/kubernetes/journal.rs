@@ -1,0 +1,251 @@
+//! A ConfigMap that records the changes of a drill before they are made, so that any later process can undo them.
+//!
+//! It is also the lock of the installation. Its drill changes it every few seconds, so a journal that stays unchanged
+//! belongs to a drill that was killed. No clock is compared.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use daemon::runtime::{Failure, one_line};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::api::{Api, LABEL};
+use super::release::Release;
+use crate::target::proxies::text;
+
+const NAME: &str = "kuik-drill";
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+/// A journal that does not change for this long is abandoned.
+const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+/// Timeout for the pods of a drill to be gone.
+const DELETION_TIMEOUT: &str = "--timeout=60s";
+
+pub(super) struct Journal {
+    api: Api,
+    namespace: String,
+    id: String,
+    changes: RefCell<Changes>,
+    /// Whether the ConfigMap may exist.
+    is_begun: Cell<bool>,
+}
+
+/// The changes to undo. A later version of `kuik` may have to read them.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Changes {
+    probe_namespace: String,
+    pod_namespace: Option<String>,
+    stateful_set: String,
+    pub(super) has_network_policy: bool,
+    pub(super) cordoned_node: Option<String>,
+    pub(super) scaling: Option<Scaling>,
+}
+
+/// The StatefulSet before a drill added a cache node.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Scaling {
+    pub(super) replicas: usize,
+    /// With the drill as the manager of `replicas`, Helm 4 would refuse to change the number later.
+    pub(super) managed_fields: Value,
+    /// The volume claim of the added cache node, unless it existed before.
+    pub(super) new_claim: Option<String>,
+}
+
+impl Journal {
+    pub(super) fn new(api: &Api, release: &Release, pod_namespace: Option<String>) -> Self {
+        let changes = Changes {
+            probe_namespace: release.proxy_namespace.clone(),
+            pod_namespace,
+            stateful_set: release.stateful_set.clone(),
+            ..Changes::default()
+        };
+        Self {
+            api: api.clone(),
+            namespace: release.namespace.clone(),
+            id: format!("{:08x}", fastrand::u32(..)),
+            changes: RefCell::new(changes),
+            is_begun: Cell::new(false),
+        }
+    }
+
+    /// Returns the journal of a drill that was killed.
+    ///
+    /// # Errors
+    /// If a drill is running.
+    pub(super) async fn find_abandoned(api: &Api, namespace: &str) -> Result<Option<Self>, Failure> {
+        let (first, deadline) = (
+            api.get(namespace, "configmap", NAME).await?,
+            Instant::now() + ABANDONED_AFTER,
+        );
+        let Some(id) = first["metadata"]["labels"][LABEL].as_str() else {
+            return Ok(None);
+        };
+        eprintln!("another drill has begun; checking whether it still runs");
+        while Instant::now() < deadline {
+            sleep(RENEW_INTERVAL).await;
+            match api.get(namespace, "configmap", NAME).await? {
+                Value::Null => return Ok(None),
+                now if now["data"] != first["data"] => {
+                    return Err(Failure::failed(
+                        "another drill is running: wait for its end, or stop it with Ctrl-C",
+                    ));
+                }
+                _ => {}
+            }
+        }
+        let changes = serde_json::from_str(&text(&first["data"]["changes"])).map_err(|error| {
+            Failure::failed(format!(
+                "the ConfigMap {namespace}/{NAME} is corrupt ({error}): delete it, and all pods with the label {LABEL}"
+            ))
+        })?;
+        Ok(Some(Self {
+            api: api.clone(),
+            namespace: namespace.to_owned(),
+            id: id.to_owned(),
+            changes: RefCell::new(changes),
+            is_begun: Cell::new(true),
+        }))
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns the name of the drill's ConfigMap with the pods' program, and of its NetworkPolicy.
+    pub(super) fn object_name(id: &str) -> String {
+        format!("{NAME}-{id}")
+    }
+
+    /// Fails if another drill has begun meanwhile.
+    pub(super) async fn create(&self) -> Result<(), Failure> {
+        let object = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": NAME, "namespace": self.namespace, "labels": {LABEL: self.id}},
+            "data": self.data(),
+        });
+        self.is_begun.set(true);
+        self.api.create(&object).await.map(drop)
+    }
+
+    /// Records a change that is about to be made.
+    pub(super) async fn record(&self, change: impl FnOnce(&mut Changes)) -> Result<(), Failure> {
+        change(&mut self.changes.borrow_mut());
+        self.patch(json!({"data": self.data()})).await
+    }
+
+    /// Shows that the drill is running. Returns if another process has taken it for killed, and has repaired it.
+    pub(super) async fn renew_forever(&self) -> Failure {
+        let mut n_renewals = 0_u64;
+        loop {
+            n_renewals += 1;
+            // The drill outlasts an outage of the API server.
+            if self.is_own().await.is_ok_and(|is_own| !is_own) {
+                return Failure::failed("another process has ended this drill, which seemed to be killed");
+            }
+            self.patch(json!({"data": {"renewals": n_renewals.to_string()}}))
+                .await
+                .ok();
+            sleep(RENEW_INTERVAL).await;
+        }
+    }
+
+    /// Undoes all changes, and then deletes the journal.
+    pub(super) async fn repair(&self) -> Result<(), Failure> {
+        let repair = async {
+            if !self.is_begun.get() || !self.is_own().await? {
+                return Ok(());
+            }
+            let results = [self.end_faults().await, self.delete_pods().await];
+            results.into_iter().collect::<Result<(), Failure>>()?;
+            self.api.delete(&self.namespace, &["configmap", NAME]).await
+        };
+        repair.await.map_err(|failure| {
+            let reason = one_line(&failure);
+            Failure::failed(format!(
+                "the drill's changes are not all undone ({reason}): run kubectl kuik chaos --clean"
+            ))
+        })
+    }
+
+    /// Undoes the changes of the current step.
+    pub(super) async fn end_faults(&self) -> Result<(), Failure> {
+        let (changes, namespace) = (self.changes.borrow().clone(), &self.namespace);
+        if changes.has_network_policy {
+            self.api
+                .delete(namespace, &["networkpolicy", &Self::object_name(&self.id)])
+                .await?;
+        }
+        if let Some(node) = &changes.cordoned_node
+            && !self.api.get(namespace, "node", node).await?.is_null()
+        {
+            self.api.run(namespace, &["uncordon", node]).await?;
+        }
+        if let Some(scaling) = &changes.scaling {
+            self.scale_back(&changes.stateful_set, scaling).await?;
+        }
+        self.record(|changes| {
+            (changes.has_network_policy, changes.cordoned_node, changes.scaling) = (false, None, None)
+        })
+        .await
+    }
+
+    /// Leaves the StatefulSet alone if somebody has set a third number meanwhile.
+    async fn scale_back(&self, name: &str, scaling: &Scaling) -> Result<(), Failure> {
+        let (api, namespace, set) = (&self.api, &self.namespace, ("statefulset", name));
+        let replicas = api.get(namespace, set.0, name).await?["spec"]["replicas"].take();
+        if replicas == scaling.replicas + 1 {
+            api.patch(namespace, set, &json!({"spec": {"replicas": scaling.replicas}}))
+                .await?;
+            api.patch(
+                namespace,
+                set,
+                &json!({"metadata": {"managedFields": scaling.managed_fields}}),
+            )
+            .await?;
+        } else if replicas != scaling.replicas {
+            return Ok(());
+        }
+        match &scaling.new_claim {
+            // Kubernetes keeps the claim until its pod has handed over its replicas.
+            Some(claim) => api.delete(namespace, &["persistentvolumeclaim", claim]).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn delete_pods(&self) -> Result<(), Failure> {
+        let changes = self.changes.borrow().clone();
+        let selector = format!("--selector={LABEL}={}", self.id);
+        for namespace in changes.pod_namespace.iter().chain([&changes.probe_namespace]) {
+            self.api
+                .run(
+                    namespace,
+                    &["delete", "pods", &selector, "--ignore-not-found", DELETION_TIMEOUT],
+                )
+                .await?;
+        }
+        match &changes.pod_namespace {
+            Some(namespace) => {
+                self.api
+                    .delete(namespace, &["configmap", &Self::object_name(&self.id)])
+                    .await
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn is_own(&self) -> Result<bool, Failure> {
+        let found = self.api.get(&self.namespace, "configmap", NAME).await?;
+        Ok(found["metadata"]["labels"][LABEL] == self.id)
+    }
+
+    async fn patch(&self, patch: Value) -> Result<(), Failure> {
+        self.api.patch(&self.namespace, ("configmap", NAME), &patch).await
+    }
+
+    fn data(&self) -> Value {
+        json!({"changes": json!(*self.changes.borrow()).to_string()})
+    }
+}

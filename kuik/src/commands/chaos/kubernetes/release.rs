@@ -1,0 +1,190 @@
+//! The objects of the installation that a drill disturbs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use daemon::runtime::{Failure, one_line};
+use drill::install::Kubernetes;
+use proto::chart::ANNOTATION_PROXY_PORT;
+use proto::mirror::ANNOTATION_ADMIN_PORT;
+use serde_json::Value;
+
+use super::api::Api;
+use crate::target::kubectl::Installation;
+use crate::target::proxies::{self, Node, is_ready, text};
+
+pub(super) const CACHE_NODES: &str = "registry";
+pub(super) const WEBHOOK: &str = "webhook";
+pub(super) const CONTROLLERS: &str = "controllers";
+const COMPONENT: &str = "app.kubernetes.io/component";
+const INSTANCE: &str = "app.kubernetes.io/instance";
+
+/// One Helm release of kuik.
+pub(super) struct Release {
+    pub(super) instance: String,
+    pub(super) namespace: String,
+    pub(super) stateful_set: String,
+    pub(super) n_cache_nodes: usize,
+    /// The name of a cache node's volume claim, without the name of its pod; `None` without volumes.
+    pub(super) claim_prefix: Option<String>,
+    /// The proxies' DaemonSet.
+    pub(super) daemon_set: Value,
+    pub(super) proxy_namespace: String,
+    pub(super) proxy_port: u16,
+    /// The nodes that get a probe.
+    pub(super) probe_nodes: Vec<Node>,
+    pub(super) facts: Kubernetes,
+}
+
+impl Release {
+    pub(super) async fn find(api: &Api, installation: &Installation, n_probes: usize) -> Result<Self, Failure> {
+        let namespace = &installation.namespace;
+        let name = installation.pods.first().and_then(|pod| pod.strip_suffix("-0"));
+        let name = name.ok_or_else(|| Failure::failed("the cache nodes are scaled to 0"))?;
+        let set = api.get(namespace, "statefulset", name).await?;
+        if set["status"]["updatedReplicas"] != set["status"]["replicas"] {
+            return Err(Failure::failed(
+                "the cache nodes are being updated: run the drill when that has ended",
+            ));
+        }
+        let daemon_set = proxies::daemon_set(&api.arguments, installation).await?;
+        let Ok(proxy_port) = text(&daemon_set["metadata"]["annotations"][ANNOTATION_PROXY_PORT]).parse() else {
+            return Err(Failure::failed(
+                "the installed version of kuik has no probe for a drill: upgrade it first",
+            ));
+        };
+        let claim = set["spec"]["volumeClaimTemplates"][0]["metadata"]["name"].as_str();
+        let mut release = Self {
+            instance: text(&set["metadata"]["labels"][INSTANCE]),
+            namespace: namespace.clone(),
+            stateful_set: name.to_owned(),
+            n_cache_nodes: installation.pods.len(),
+            claim_prefix: claim.map(|claim| format!("{claim}-")),
+            proxy_namespace: text(&daemon_set["metadata"]["namespace"]),
+            proxy_port,
+            daemon_set,
+            probe_nodes: Vec::new(),
+            facts: Kubernetes::default(),
+        };
+        let nodes = proxies::nodes(&api.arguments, &release.daemon_set["metadata"], None).await;
+        let nodes = nodes.map_err(Failure::failed)?;
+        release.facts = release.read_facts(api, &nodes).await?;
+        release.probe_nodes = spread_over_zones(nodes, n_probes);
+        match release.probe_nodes.is_empty() {
+            true => Err(Failure::failed("no node has a ready proxy")),
+            false => Ok(release),
+        }
+    }
+
+    async fn read_facts(&self, api: &Api, nodes: &[Node]) -> Result<Kubernetes, Failure> {
+        let deployments = api
+            .list(&self.namespace, &["deployments", "--selector", &self.selector(None)])
+            .await?;
+        let replicas = |component: &str| {
+            let found = deployments
+                .iter()
+                .find(|found| found["metadata"]["labels"][COMPONENT] == component);
+            found.and_then(|found| found["spec"]["replicas"].as_u64()).unwrap_or(0) as usize
+        };
+        let zone_of = |pod: &Value| {
+            nodes
+                .iter()
+                .find(|node| pod["spec"]["nodeName"] == node.name)?
+                .zone
+                .clone()
+        };
+        let zones: BTreeSet<&String> = nodes.iter().filter_map(|node| node.zone.as_ref()).collect();
+        let without_proxy = nodes.iter().filter(|node| node.proxy.is_none());
+        Ok(Kubernetes {
+            has_volumes: self.claim_prefix.is_some(),
+            zones: self.pods(api, CACHE_NODES).await?.iter().filter_map(zone_of).collect(),
+            n_zones: zones.len(),
+            n_webhooks: replicas(WEBHOOK),
+            n_controllers: replicas(CONTROLLERS),
+            nodes_without_proxy: without_proxy.map(|node| node.name.clone()).collect(),
+        })
+    }
+
+    /// Whether the container runtimes use the proxies as mirrors, so that pods need not be rewritten.
+    pub(super) fn is_mirror(&self) -> bool {
+        self.daemon_set["metadata"]["annotations"][ANNOTATION_ADMIN_PORT].is_string()
+    }
+
+    /// Returns the label selector for the objects of one component, or of the three components with several replicas.
+    pub(super) fn selector(&self, component: Option<&str>) -> String {
+        let all = [CACHE_NODES, WEBHOOK, CONTROLLERS].join(",");
+        let name = text(&self.daemon_set["spec"]["selector"]["matchLabels"]["app.kubernetes.io/name"]);
+        let (instance, components) = (&self.instance, component.unwrap_or(&all));
+        format!("app.kubernetes.io/name={name},{INSTANCE}={instance},{COMPONENT} in ({components})")
+    }
+
+    pub(super) async fn pods(&self, api: &Api, component: &str) -> Result<Vec<Value>, Failure> {
+        api.list(
+            &self.namespace,
+            &["pods", "--selector", &self.selector(Some(component))],
+        )
+        .await
+    }
+
+    /// Checks that exactly `n_cache_nodes` are ready, and the pods of the webhook and the controllers.
+    pub(super) async fn check_ready(&self, api: &Api, n_cache_nodes: usize) -> Result<(), String> {
+        let pods = api
+            .list(&self.namespace, &["pods", "--selector", &self.selector(None)])
+            .await;
+        let mut pods = pods.map_err(|failure| one_line(&failure))?;
+        // An evicted pod of a Deployment may stay for days.
+        pods.retain(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Failed" | "Succeeded")));
+        if let Some(pod) = pods.iter().find(|pod| !is_ready(pod)) {
+            return Err(format!("{} is {}", text(&pod["metadata"]["name"]), state_of(pod)));
+        }
+        let wanted = [
+            (CACHE_NODES, n_cache_nodes),
+            (WEBHOOK, self.facts.n_webhooks),
+            (CONTROLLERS, self.facts.n_controllers),
+        ];
+        for (component, n_wanted) in wanted {
+            let n_ready = pods
+                .iter()
+                .filter(|pod| pod["metadata"]["labels"][COMPONENT] == component)
+                .count();
+            if n_ready != n_wanted {
+                return Err(format!("{component} has {n_ready} ready pods instead of {n_wanted}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns why a pod is not ready, to follow "the pod is".
+pub(super) fn state_of(pod: &Value) -> String {
+    let status = &pod["status"];
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    let unscheduled =
+        conditions.find(|condition| condition["type"] == "PodScheduled" && condition["status"] == "False");
+    let waiting = &status["containerStatuses"][0]["state"]["waiting"];
+    let reason = unscheduled.map(|condition| &condition["message"]).into_iter();
+    let reason = reason
+        .chain([&waiting["message"], &waiting["reason"], &status["message"]])
+        .find_map(Value::as_str);
+    match reason {
+        _ if !pod["metadata"]["deletionTimestamp"].is_null() => "stopping".to_owned(),
+        Some(reason) => format!("not ready: {reason}"),
+        None => "not ready".to_owned(),
+    }
+}
+
+/// Returns up to `n_nodes` nodes with a ready proxy, one of each zone first.
+fn spread_over_zones(nodes: Vec<Node>, n_nodes: usize) -> Vec<Node> {
+    let mut n_seen: BTreeMap<Option<String>, usize> = BTreeMap::new();
+    let rank = |node: Node| {
+        let seen = n_seen.entry(node.zone.clone()).or_default();
+        *seen += 1;
+        (*seen, node)
+    };
+    let mut ranked: Vec<_> = nodes
+        .into_iter()
+        .filter(|node| node.proxy.is_some())
+        .map(rank)
+        .collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().take(n_nodes).map(|(_, node)| node).collect()
+}

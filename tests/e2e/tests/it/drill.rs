@@ -1,0 +1,142 @@
+//! `kuik chaos` against `kuik up`.
+
+use std::path::Path;
+use std::process::Output;
+
+use e2e::http;
+use proto::node_http::URGENCY_HEADER;
+use serde_json::{Value, json};
+use testkit::{Image, On, image};
+
+use crate::faults::world::{World, blob_url, manifest_url};
+use crate::page::scene;
+
+fn cached(world: &World) -> Image {
+    let image = image("library/app").random_layer(300_000, 1).build();
+    world.source.push(&image);
+    world.cache(&image);
+    image
+}
+
+/// Runs `kuik chaos`, and returns its exit code, its output and its messages.
+fn drill(world: &World, report: &Path, options: &[&str]) -> (i32, String, String) {
+    let arguments = [&["chaos", "--report", report.to_str().unwrap()], options].concat();
+    let Output { status, stdout, stderr } = world.cluster.kuik_output(&arguments).unwrap();
+    let [output, messages] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    println!("{messages}{output}");
+    (status.code().unwrap(), output, messages)
+}
+
+#[test]
+#[ignore = "long: 60 s"]
+fn drill_passes_and_explains_each_failed_pull_without_the_source() {
+    let world = World::start(|cluster, _| cluster.restart(true));
+    cached(&world);
+    world.source.forget_requests();
+    let file = world.cluster.data().with_file_name("drill.html");
+    let (code, output, _) = drill(&world, &file, &["--yes", "--output=json"]);
+    let report: Value = serde_json::from_str(&output).unwrap();
+    assert_eq!((code, &report["verdict"]), (0, &json!("passed")));
+    let all = |list: &str, field: &str| -> Vec<Value> {
+        let entries = report[list].as_array().unwrap().iter();
+        entries.map(|entry| entry[field].clone()).collect()
+    };
+    let faults = [
+        "lose a follower",
+        "lose the leader",
+        "lose a majority",
+        "lose all cache nodes",
+        "restart proxies",
+    ];
+    assert_eq!(all("faults", "name"), faults);
+    let failed: Vec<bool> = all("faults", "pulls")
+        .iter()
+        .map(|pulls| pulls["failed"] != 0)
+        .collect();
+    assert_eq!(failed, [false, false, false, true, true]);
+    assert_eq!(all("failed_pulls", "cause"), ["replicas_down", "proxy_down"]);
+    assert!(all("leaders", "name").contains(&Value::Null));
+    assert_eq!(world.source.count(&On::blobs()), 0);
+    assert!(
+        std::fs::read_to_string(file)
+            .unwrap()
+            .contains("Passed: no image was lost")
+    );
+}
+
+#[test]
+#[ignore = "long: 30 s"]
+fn drill_fails_and_stops_if_a_cache_node_does_not_come_back() {
+    let world = World::start(|cluster, _| cluster.restart(true));
+    cached(&world);
+    for node in 0..3 {
+        std::fs::write(world.cluster.data().join(format!("config/node-{node}.toml")), "broken").unwrap();
+    }
+    let file = world.cluster.data().with_file_name("drill.html");
+    let (code, output, _) = drill(&world, &file, &["--yes", "--timeout=15s"]);
+    assert_eq!(code, 3);
+    assert!(output.contains("has not recovered from \"lose a follower\" within 15 s: node-"));
+    assert!(!output.contains("lose the leader"));
+}
+
+#[test]
+fn drill_changes_nothing_unless_it_is_safe_and_confirmed() {
+    let mut world = World::start(|cluster, _| cluster.restart(true));
+    let file = world.cluster.data().with_file_name("drill.html");
+    let refusal = |world: &World, options: &[&str], expected: (i32, &str)| {
+        let (code, output, messages) = drill(world, &file, options);
+        assert!(
+            code == expected.0 && (output + &messages).contains(expected.1),
+            "{code}, {expected:?}"
+        );
+    };
+    refusal(&world, &["--yes"], (1, "add one with kuik warm"));
+    cached(&world);
+    refusal(
+        &world,
+        &["--yes", "--image=registry.test/other:1"],
+        (1, "registry.test/other:1 is private, or not"),
+    );
+    refusal(&world, &["--yes", "--drain"], (2, "need Kubernetes"));
+    refusal(&world, &[], (2, "add --yes"));
+    refusal(&world, &["--dry-run"], (0, "lose all cache nodes"));
+    let (code, _, messages) = drill(&world, &file.join("report.html"), &["--yes"]);
+    assert!(code == 1 && messages.contains("choose another file with --report"));
+    assert!(!file.exists() && !world.cluster.log_tail().contains("killed by"));
+
+    world.cluster.restart_with_copies(1).unwrap();
+    refusal(&world, &["--yes"], (3, "start kuik up with --copies 3"));
+    assert!(
+        std::fs::read_to_string(&file)
+            .unwrap()
+            .contains("each blob has one replica")
+    );
+}
+
+#[test]
+fn probe_gets_only_what_is_cached_and_is_not_counted() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let (image, uncached) = (cached(&world), image("library/other").random_layer(1000, 2).build());
+    world.source.push(&uncached);
+    world.source.forget_requests();
+    let status = |url: String| {
+        let response = http::request("GET", &url, &[(URGENCY_HEADER, "probe")]).unwrap();
+        let status = response.status;
+        response.bytes().map_or(0, |_| status)
+    };
+    let statuses = |image: &Image| {
+        let proxy = world.cluster.proxy_url();
+        [
+            manifest_url(proxy, image),
+            blob_url(proxy, image, image.largest_blob().0),
+        ]
+        .map(status)
+    };
+    let saved = scene::saved(&world);
+    std::thread::sleep(crate::faults::world::CHECK_EXPIRED);
+    assert_eq!((statuses(&image), statuses(&uncached)), ([200; 2], [503; 2]));
+    assert_eq!(scene::saved(&world), saved);
+    world.cluster.kill(0).unwrap();
+    assert_eq!(statuses(&image), [503; 2]);
+    assert_eq!(world.source.count(&On::everything()), 0);
+}
