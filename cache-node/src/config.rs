@@ -77,6 +77,8 @@ pub struct Config {
     /// Whether this node keeps its disk across a restart. If `None`, it stops without waiting for other nodes that are
     /// restarting. Without [`Config::leave_max`] it never waits.
     pub keeps_disk: Option<bool>,
+    /// How much of the Raft log is kept.
+    pub log_retention: raft::Retention,
     /// Whether this node may bootstrap the cluster. Only the node with ordinal 0 ever does.
     pub allow_genesis: bool,
     /// The addresses to listen on.
@@ -190,6 +192,8 @@ struct RawConfig {
     /// Whether the disk survives a restart. If unset, the node does not wait for other restarts.
     /// Chart: `registry.persistence.enabled`.
     keeps_disk: Option<bool>,
+    /// Log entries between two snapshots of the state, and kept behind one. Default: `50000`.
+    snapshot_entries: Option<NonZeroU32>,
     tls: Option<TlsFiles>,
     #[serde(default)]
     upstream: RawUpstreamConfig,
@@ -328,6 +332,7 @@ impl RawConfig {
                 .leave_seconds
                 .map(|seconds| Duration::from_secs(seconds.get().into())),
             keeps_disk: self.keeps_disk,
+            log_retention: self.snapshot_entries.map(raft::Retention::of).unwrap_or_default(),
             tls: self.tls,
             fill: fill_limits(self.fill, &self.upstream)?,
             upstream: self.upstream.load_tolerantly().map_err(ConfigError::Upstream)?,

@@ -18,6 +18,7 @@ mod search;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::defect::Defect;
 use distribution::{ManifestAnswer, ReferrersAnswer, TagList, Warning};
 use futures::{FutureExt, TryFutureExt};
 use meta::placement;
@@ -192,7 +193,7 @@ impl<S: BackendClient> Pull<S> {
             search.failed(Backend::Upstream, Failure::SourceTimedOut);
         }
         match client.access {
-            _ if client.is_probe => search.without_tokens().without_source(),
+            _ if client.is_probe || Defect::NoFallback.is_on() => search.without_tokens().without_source(),
             ClientAccess::OfNode => search,
             ClientAccess::OfLogin(_) => search.without_tokens(),
         }

@@ -1,6 +1,7 @@
 //! Settings of one node, and the defaults of Raft's timing and log retention.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use meta::{Addresses, FeatureLevel};
@@ -17,12 +18,9 @@ const ELECTION_MAX: Duration = Duration::from_millis(700);
 /// A leader without a quorum sends nothing for this long, so that the other nodes can elect a new one: at least twice
 /// [`ELECTION_MAX`], and nodes of version 0.1.0 need up to 1.6 s.
 const QUORUM_LOSS_PROBE: Duration = Duration::from_millis(1700);
-/// Entries between snapshots.
-const SNAPSHOT_ENTRIES: u64 = 50_000;
-/// Entries kept behind a snapshot: enough for a node that was down for ten minutes to catch up without a snapshot.
-const KEPT_ENTRIES: u64 = 50_000;
-/// A follower further behind than this gets a snapshot. More than [`SNAPSHOT_ENTRIES`], or a snapshot would not help.
-const LAG_ENTRIES_MAX: u64 = 60_000;
+/// Entries between snapshots, and kept behind one: enough for a node that was down for ten minutes to catch up without a
+/// snapshot.
+const SNAPSHOT_ENTRIES: NonZeroU32 = NonZeroU32::new(50_000).expect("not zero");
 /// Entries purged at a time.
 const PURGE_BATCH_ENTRIES: u64 = 1000;
 /// Timeout of a complete snapshot transfer. The network module detects a stalled one much earlier.
@@ -97,14 +95,23 @@ pub struct Retention {
     pub purge_batch_entries: u64,
 }
 
+impl Retention {
+    /// Returns the retention with this many entries between snapshots.
+    pub fn of(snapshot_entries: NonZeroU32) -> Self {
+        let entries = u64::from(snapshot_entries.get());
+        Retention {
+            snapshot_entries: entries,
+            kept_entries: entries,
+            // More than the entries between snapshots, or a snapshot would not help.
+            lag_entries_max: entries + entries.div_ceil(5),
+            purge_batch_entries: PURGE_BATCH_ENTRIES.min(entries),
+        }
+    }
+}
+
 impl Default for Retention {
     fn default() -> Self {
-        Retention {
-            snapshot_entries: SNAPSHOT_ENTRIES,
-            kept_entries: KEPT_ENTRIES,
-            lag_entries_max: LAG_ENTRIES_MAX,
-            purge_batch_entries: PURGE_BATCH_ENTRIES,
-        }
+        Self::of(SNAPSHOT_ENTRIES)
     }
 }
 

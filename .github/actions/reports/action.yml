@@ -13,5 +13,6 @@ runs:
         path: |
           target/nextest/*/*.xml
           chaos.json
+          chaos.html
           chaos-logs/
         if-no-files-found: ignore

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::defect::Defect;
 use distribution::{Client, RequestContext};
 use meta::{ReadError, Visibility, view};
 use oci::Repository;
@@ -132,6 +133,9 @@ impl ReadAccess {
         // A rule for a whole registry must not keep new nodes from getting their proxy.
         let is_own_image = self.open_repositories.as_ref().is_some_and(is_open) && self.rules.cover(repository);
         if !self.enforce || *reader == Reader::CacheNode || is_own_image || !self.is_private(repository)? {
+            return Ok(());
+        }
+        if Defect::SkippedAccessCheck.is_on() {
             return Ok(());
         }
         if let Reader::Mirror(login) = reader {

@@ -4,6 +4,7 @@
 //! the checksums (u32 each), CRC-32C of everything before it (u32). Nothing follows.
 
 use bytes::{Buf, BufMut};
+use daemon::defect::Defect;
 
 use super::CHUNK_BYTES;
 
@@ -92,7 +93,7 @@ impl ChunkSum {
 
     /// Whether a CRC-32C is right that was computed over exactly [`length`](Self::length) bytes.
     pub(super) fn matches_crc(&self, crc: u32) -> bool {
-        crc == self.crc
+        crc == self.crc || Defect::SkippedChecksum.is_on()
     }
 }
 

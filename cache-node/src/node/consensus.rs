@@ -19,6 +19,7 @@ pub(crate) fn settings(config: &Config) -> raft::Config {
     let mut settings = raft::Config::new(config.ordinal, config.peers.iter().map(peer).collect(), addresses);
     settings.search = config.searched.iter().map(peer).collect();
     settings.allow_genesis = config.allow_genesis;
+    settings.retention = config.log_retention.clone();
     settings.feature_level = config.feature_level;
     settings
 }

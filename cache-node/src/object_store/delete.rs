@@ -3,6 +3,7 @@
 //! The replicated state lists its garbage. Only orphans require a listing of the object store: objects that a restored
 //! state never knew, and objects whose upload finished after it was abandoned.
 
+use daemon::defect::Defect;
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::{Command, ForgetObjects, OBJECTS_AT_ONCE_MAX, ObjectName, Read, ReadError, view};
 use metrics::counter;
@@ -36,7 +37,9 @@ fn reason(state: &impl Read, object: &ObjectName, until_s: u64) -> Result<Option
     }
     Ok(match view::loose_object(state, object)? {
         Some(record) => (!view::is_uploading(state, object, &record)?).then_some(Reason::Garbage),
-        None => (!view::is_object_known(state, object)?).then_some(Reason::Orphan),
+        None => {
+            (!view::is_object_known(state, object)? || Defect::EarlyObjectDeletion.is_on()).then_some(Reason::Orphan)
+        }
     })
 }
 
@@ -59,6 +62,11 @@ pub(super) async fn find(objects: &Objects) -> Result<Vec<Garbage>, ReadError> {
             }
         }
         yield_now().await;
+    }
+    if Defect::EarlyObjectDeletion.is_on() {
+        for (digest, blob) in view::list_blobs(&state, None, PAGE)? {
+            garbage.extend(blob.object.map(|generation| (ObjectName { digest, generation }, None)));
+        }
     }
     Ok(garbage)
 }

@@ -14,6 +14,7 @@ mod stalled_manifests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::defect::Defect;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use distribution::{CacheIndex, Source, Warning};
@@ -135,6 +136,9 @@ impl Tags {
 
     /// Returns the freshness policy of a tag: that of its Repository, or else that of the configuration.
     fn policy(&self, repository: &Repository, tag: &Tag, settings: &TagSettings) -> Freshness {
+        if Defect::UncheckedTag.is_on() {
+            return Freshness::Never;
+        }
         let own_policy = settings.freshness.as_ref().and_then(|policy| policy.parse().ok());
         own_policy.unwrap_or_else(|| self.parts.policies.policy(repository, tag))
     }
@@ -237,6 +241,7 @@ impl Tags {
         if cached.record.stale_since_ms.is_none() {
             self.record_check(repository, tag, TagCheck::Failed);
         }
-        self.serve(tag_request, cached, Some(Warning::Stale)).await
+        let warning = (!Defect::UnmarkedStaleTag.is_on()).then_some(Warning::Stale);
+        self.serve(tag_request, cached, warning).await
     }
 }

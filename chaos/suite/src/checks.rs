@@ -1,8 +1,11 @@
-//! Judges the history of a run. Each check is a pure function; further ones, such as checks of the order of reads and
-//! writes, belong in [`CHECKS`].
+//! Judges the history of a run. Each check is a pure function in [`CHECKS`].
+
+mod tag_reads;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+use drill::timeline::Cause;
 
 use crate::fault::{Kind, Scope};
 use crate::gaps::longest_gap;
@@ -27,7 +30,7 @@ pub(crate) struct Violation {
 
 type Check = fn(&History, Promise) -> Vec<Violation>;
 
-const CHECKS: [Check; 7] = [
+const CHECKS: [Check; 11] = [
     failed_steps,
     wrong_bytes,
     ignored_rules,
@@ -35,6 +38,10 @@ const CHECKS: [Check; 7] = [
     lost_images,
     second_clusters,
     lost_quorums,
+    leaks,
+    tag_reads::outdated,
+    tag_reads::backwards,
+    tag_reads::incomplete,
 ];
 
 /// Longest time without a commit in a planned change. Leadership moves within two seconds on a quiet machine; a busy one
@@ -72,7 +79,7 @@ fn wrong_bytes(history: &History, _: Promise) -> Vec<Violation> {
 fn ignored_rules(history: &History, promise: Promise) -> Vec<Violation> {
     let pulls = history.pulls.iter().filter(|pull| pull.result == PullResult::NotHeld);
     pulls
-        .filter(|pull| n_disturbed(history, pull) < promise.n_nodes)
+        .filter(|pull| n_disturbed(history, pull.period()) < promise.n_nodes)
         .map(|pull| {
             violation(
                 pull,
@@ -98,20 +105,45 @@ fn failed_pulls(history: &History, promise: Promise) -> Vec<Violation> {
 /// A pull must work if a direct one does. Without the source, it must work if all copies existed and some of them are on
 /// healthy nodes, or if only the source is stopped and it has a mirror.
 fn broken_promise(history: &History, pull: &Pull, promise: Promise) -> Option<&'static str> {
-    let has_source = !history
-        .faults
-        .iter()
-        .any(|fault| fault.fault.kind.stops_source() && overlaps(pull, fault));
     let direct_works = matches!(pull.result, PullResult::Failed { direct_works: true, .. });
-    if has_source {
+    if has_source(history, pull) {
         return direct_works.then_some("failed, but a direct one works");
     }
-    let mut faults = history.faults.iter().filter(|fault| overlaps(pull, fault));
+    let mut faults = history.faults.iter().filter(|fault| overlaps(pull.period(), fault));
     if promise.has_mirror && faults.all(|fault| fault.fault.kind == Kind::SourceStopped) {
         return Some("failed, although the mirror has the image");
     }
-    let is_served = pull.was_copied && n_disturbed(history, pull) < promise.n_copies;
+    let is_served = pull.was_copied && n_disturbed(history, pull.period()) < promise.n_copies;
     is_served.then_some("of a cached image failed while its source was away")
+}
+
+/// Returns the cause and the error of a pull that has failed, or got wrong bytes.
+pub(crate) fn failure<'pull>(history: &History, pull: &'pull Pull, promise: Promise) -> Option<(Cause, &'pull str)> {
+    let error = match &pull.result {
+        PullResult::Correct | PullResult::NotHeld => return None,
+        PullResult::Wrong(error) => return Some((Cause::WrongBytes, error)),
+        PullResult::Failed { error, .. } => error,
+    };
+    let cause = match broken_promise(history, pull, promise) {
+        Some(_) => Cause::Unexplained,
+        None if has_source(history, pull) => Cause::SourceFails,
+        None if pull.was_copied => Cause::ReplicasDown,
+        None => Cause::NotCached,
+    };
+    Some((cause, error))
+}
+
+fn has_source(history: &History, pull: &Pull) -> bool {
+    let mut outages = history.faults.iter().filter(|fault| fault.fault.kind.stops_source());
+    !outages.any(|fault| overlaps(pull.period(), fault))
+}
+
+fn leaks(history: &History, _: Promise) -> Vec<Violation> {
+    let leak = |(at, url): &(Duration, String)| Violation {
+        at: *at,
+        text: format!("a client without access got a private image: {url}"),
+    };
+    history.leaks.iter().map(leak).collect()
 }
 
 fn lost_images(history: &History, _: Promise) -> Vec<Violation> {
@@ -172,20 +204,20 @@ fn is_of_source(fault: &InjectedFault) -> bool {
     fault.fault.kind.scope() == Scope::Source
 }
 
-/// Whether a pull and a fault were in progress at the same time. A fault of nodes lasts until they are ready again.
-fn overlaps(pull: &Pull, fault: &InjectedFault) -> bool {
+/// Whether a fault was in progress during a period. A fault of nodes lasts until they are ready again.
+fn overlaps((began, ended): (Duration, Duration), fault: &InjectedFault) -> bool {
     let end = if is_of_source(fault) {
         fault.ended
     } else {
         fault.recovered
     };
-    pull.began <= end && fault.began <= pull.ended
+    began <= end && fault.began <= ended
 }
 
-/// Returns the number of nodes that had a fault during a pull. Those that are replaced in turn do not count, because the
+/// Returns the number of nodes that had a fault during a period. Those that are replaced in turn do not count, because the
 /// others always have enough copies.
-fn n_disturbed(history: &History, pull: &Pull) -> usize {
-    let faults = history.faults.iter().filter(|fault| overlaps(pull, fault));
+fn n_disturbed(history: &History, period: (Duration, Duration)) -> usize {
+    let faults = history.faults.iter().filter(|fault| overlaps(period, fault));
     let faults = faults.filter(|fault| fault.fault.kind != Kind::ReplaceAll);
     let nodes: BTreeSet<usize> = faults.flat_map(|fault| fault.fault.nodes.iter().copied()).collect();
     nodes.len()
@@ -196,13 +228,13 @@ mod tests {
     use super::*;
     use crate::fault::Fault;
 
-    const PROMISE: Promise = Promise {
+    pub(super) const PROMISE: Promise = Promise {
         n_copies: 3,
         n_nodes: 3,
         has_mirror: false,
     };
 
-    fn seconds(number: u64) -> Duration {
+    pub(super) fn seconds(number: u64) -> Duration {
         Duration::from_secs(number)
     }
 
@@ -218,7 +250,7 @@ mod tests {
     }
 
     /// A fault from second 10 to 20.
-    fn fault(kind: Kind, nodes: &[usize]) -> InjectedFault {
+    pub(super) fn fault(kind: Kind, nodes: &[usize]) -> InjectedFault {
         let nodes = nodes.to_vec();
         InjectedFault {
             fault: Fault { kind, nodes },

@@ -59,13 +59,24 @@ impl ClientContext<'_> {
         Ok(images.iter().map(|image| self.pull(image)).collect())
     }
 
+    /// Pulls an image from another thread than those of the clients, and records the pull.
+    ///
+    /// # Errors
+    /// If no thread can enter the proxy's host.
+    pub(crate) fn pull_now(&self, image: &Published) -> Result<()> {
+        let pull = self.site.proxy.enter(|| self.pull(image))?;
+        self.recorder.history().pulls.push(pull);
+        Ok(())
+    }
+
     fn choose(&self, random: &mut Rng) -> Arc<Published> {
         let images = self.site.source.images();
+        let images: Vec<_> = images.iter().filter(|image| !image.is_pulled_once).collect();
         let number = match random.u32(..NEWEST_EVERY) {
             0 => images.len() - 1,
             _ => random.usize(..images.len()),
         };
-        Arc::clone(&images[number])
+        Arc::clone(images[number])
     }
 
     fn pull(&self, image: &Published) -> Pull {

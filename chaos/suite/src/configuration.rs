@@ -2,7 +2,7 @@
 //! takes part in the run.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(crate) use e2e::rollout::SOURCE_HOST;
 
@@ -11,7 +11,12 @@ pub(crate) const ADMIN_PORT: u16 = 8080;
 /// The proxy's port on its host's loopback address.
 pub(crate) const PROXY_PORT: u16 = 7439;
 
-const REGISTRY_PORT: u16 = 5000;
+/// The host of the private image.
+pub(crate) const PRIVATE_HOST: &str = "private.test";
+/// The nodes take a snapshot about every ten seconds, so that faults meet snapshots, and a new disk needs one.
+const SNAPSHOT_ENTRIES: u32 = 100;
+
+pub(crate) const REGISTRY_PORT: u16 = 5000;
 pub(crate) const GRPC_PORT: u16 = 5001;
 
 /// Longest time that a node may take to leave the cluster, or to wait for others that stop at the same time: they return one
@@ -27,6 +32,10 @@ pub(crate) struct Addresses {
     pub(crate) source: String,
     /// The base URL of its mirror, if it has one.
     pub(crate) mirror: Option<String>,
+    /// The base URL of the registry with the private image, and the directory with the key for its login.
+    pub(crate) private: Option<(String, PathBuf)>,
+    /// The URL of the object store.
+    pub(crate) store: Option<String>,
     /// Whether nodes leave the cluster when they are removed, and stop in turn, as if their disks were lost with them. Those
     /// of the first release can do neither.
     pub(crate) can_leave: bool,
@@ -43,11 +52,22 @@ impl Addresses {
             )
         });
         let leave = match self.can_leave {
-            true => format!("leave_seconds = {LEAVE_SECONDS}\nkeeps_disk = false\n"),
+            true => {
+                format!("leave_seconds = {LEAVE_SECONDS}\nkeeps_disk = false\nsnapshot_entries = {SNAPSHOT_ENTRIES}\n")
+            }
             false => String::new(),
         };
+        let access = self
+            .private
+            .iter()
+            .map(|(_, keys)| format!("access = {{ enforce = true, keys_dir = {keys:?} }}\n"));
+        let store = self
+            .store
+            .iter()
+            .map(|url| format!("object_store = {{ url = {url:?} }}\n"));
+        let optional: String = access.chain(store).collect();
         format!(
-            "{leave}node_name = \"node-{ordinal}\"\nordinal = {ordinal}\ndata_dir = \"{data}\"\ncopies = {copies}\n\
+            "{leave}{optional}node_name = \"node-{ordinal}\"\nordinal = {ordinal}\ndata_dir = \"{data}\"\ncopies = {copies}\n\
              allow_genesis = true\n[listen]\nregistry = \"{address}:{REGISTRY_PORT}\"\ngrpc = \"{address}:{GRPC_PORT}\"\n\
              admin = \"{address}:{ADMIN_PORT}\"\n{}{tls}{}",
             peers.collect::<String>(),
@@ -75,6 +95,13 @@ impl Addresses {
     fn upstream(&self) -> String {
         let mirrors = self.mirror.as_ref().map(|url| format!("mirrors = [\"{url}\"]\n"));
         let (url, mirrors) = (&self.source, mirrors.unwrap_or_default());
-        format!("[upstream.hosts.\"{SOURCE_HOST}\"]\nurl = \"{url}\"\n{mirrors}")
+        let private = self
+            .private
+            .iter()
+            .map(|(url, _)| format!("[upstream.hosts.{PRIVATE_HOST:?}]\nurl = {url:?}\n"));
+        format!(
+            "[upstream.hosts.\"{SOURCE_HOST}\"]\nurl = \"{url}\"\n{mirrors}{}",
+            private.collect::<String>()
+        )
     }
 }

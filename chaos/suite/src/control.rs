@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use e2e::Host;
 use proto::v1::control_client::ControlClient;
-use proto::v1::{RepositoryRules, SetSizeRequest, SetTagRulesRequest};
+use proto::v1::{GrantRequest, RepositoryRules, SetSizeRequest, SetTagRulesRequest};
 use tonic::Status;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
@@ -47,6 +47,14 @@ pub(crate) fn set_tag_rules(node: &Host, tls: &ClientTlsConfig, repositories: Ve
         client.set_tag_rules(request).await.map(drop)
     })
     .context("set the rules for tags")
+}
+
+/// Asks a node to give a namespace access to a private image.
+///
+/// # Errors
+/// If the node does not answer.
+pub(crate) fn grant(node: &Host, tls: &ClientTlsConfig, request: GrantRequest) -> Result<()> {
+    call(node, tls, async |mut client| client.grant(request).await.map(drop)).context("request a grant")
 }
 
 fn call(

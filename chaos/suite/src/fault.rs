@@ -5,7 +5,7 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// A fault and the nodes that it affects; none if it affects the source registry or a peer.
+/// A fault and the nodes that it affects; none if it affects the source registry, the object store or a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) kind: Kind,
@@ -32,6 +32,10 @@ pub enum Kind {
     OneWay,
     /// Drops a part of a node's packets at random.
     PacketLoss,
+    /// Delays all connections to a node.
+    Delay,
+    /// Lets a node send only a few kilobytes per second.
+    Drip,
     /// Loses all data that one node has not synced, and kills it.
     PowerCut,
     /// The same for all nodes at once.
@@ -40,6 +44,16 @@ pub enum Kind {
     FullDisk,
     /// Makes all writes to a node's disk hang.
     HungDisk,
+    /// Lets some of a node's reads and fsyncs fail.
+    IoErrors,
+    /// Lets each fsync of a node take more than a second.
+    SlowFsync,
+    /// Flips a bit in some of a node's blobs and their checksums.
+    FlippedBlobs,
+    /// Flips a bit in a file of a node's log or state, while the node restarts.
+    FlippedDatabase,
+    /// Flips a bit in the snapshots of the other nodes, and replaces a node's disk, so that it needs a snapshot.
+    FlippedSnapshots,
     /// Replaces a node's disk by an empty one.
     WipedDisk,
     /// Replaces so many disks that the other nodes have no quorum. One of them continues the cluster after five minutes.
@@ -55,6 +69,10 @@ pub enum Kind {
     SourceStopped,
     /// Drops all packets to the source registry.
     SourceUnreachable,
+    /// Lets the source registry send a wrong byte in each blob.
+    SourceLies,
+    /// Lets the object store send a wrong byte in each blob.
+    StoreLies,
     /// Kills a proxy while other proxies read a layer from it.
     PeerDies,
     /// Pauses such a proxy.
@@ -72,35 +90,24 @@ pub(crate) enum Scope {
     /// The nodes with the highest ordinals, but never all.
     Highest,
     Source,
+    Store,
     /// A proxy in a rollout with peer exchange.
     Peer,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 22] = [
-        Self::Kill,
-        Self::KillMajority,
-        Self::KillAll,
-        Self::Pause,
-        Self::Isolate,
-        Self::Separate,
-        Self::OneWay,
-        Self::PacketLoss,
-        Self::PowerCut,
-        Self::PowerCutAll,
-        Self::FullDisk,
-        Self::HungDisk,
-        Self::WipedDisk,
-        Self::WipedMajority,
-        Self::ReplaceAll,
-        Self::RollingRestart,
-        Self::Resize,
-        Self::SourceStopped,
-        Self::SourceUnreachable,
-        Self::PeerDies,
-        Self::PeerHangs,
-        Self::PeerLies,
-    ];
+    pub(crate) fn all() -> Vec<Self> {
+        Self::value_variants().to_vec()
+    }
+
+    /// Whether the first release can take part in this fault.
+    pub(crate) fn suits_first_release(self) -> bool {
+        let needs_new_disk = matches!(
+            self,
+            Self::WipedDisk | Self::WipedMajority | Self::ReplaceAll | Self::FlippedDatabase | Self::FlippedSnapshots
+        );
+        !needs_new_disk && self != Self::Resize && !matches!(self.scope(), Scope::Peer | Scope::Store)
+    }
 
     pub(crate) fn scope(self) -> Scope {
         match self {
@@ -110,6 +117,13 @@ impl Kind {
             | Self::Separate
             | Self::OneWay
             | Self::PacketLoss
+            | Self::Delay
+            | Self::Drip
+            | Self::IoErrors
+            | Self::SlowFsync
+            | Self::FlippedBlobs
+            | Self::FlippedDatabase
+            | Self::FlippedSnapshots
             | Self::PowerCut
             | Self::FullDisk
             | Self::HungDisk
@@ -117,7 +131,8 @@ impl Kind {
             Self::KillMajority | Self::WipedMajority => Scope::Majority,
             Self::KillAll | Self::PowerCutAll | Self::ReplaceAll | Self::RollingRestart => Scope::AllNodes,
             Self::Resize => Scope::Highest,
-            Self::SourceStopped | Self::SourceUnreachable => Scope::Source,
+            Self::SourceStopped | Self::SourceUnreachable | Self::SourceLies => Scope::Source,
+            Self::StoreLies => Scope::Store,
             Self::PeerDies | Self::PeerHangs | Self::PeerLies => Scope::Peer,
         }
     }
@@ -144,10 +159,17 @@ impl fmt::Display for Kind {
             Self::Separate => "separation",
             Self::OneWay => "one-way partition",
             Self::PacketLoss => "packet loss",
+            Self::Delay => "delay",
+            Self::Drip => "slow drip",
             Self::PowerCut => "power cut",
             Self::PowerCutAll => "power cut of all nodes",
             Self::FullDisk => "full disk",
             Self::HungDisk => "hung disk",
+            Self::IoErrors => "I/O errors",
+            Self::SlowFsync => "slow fsync",
+            Self::FlippedBlobs => "flipped bits in blobs",
+            Self::FlippedDatabase => "flipped bit in a database",
+            Self::FlippedSnapshots => "flipped bits in snapshots",
             Self::WipedDisk => "wiped disk",
             Self::WipedMajority => "wiped disks of a majority",
             Self::ReplaceAll => "replacement of all nodes",
@@ -155,6 +177,8 @@ impl fmt::Display for Kind {
             Self::Resize => "removal",
             Self::SourceStopped => "source stopped",
             Self::SourceUnreachable => "source unreachable",
+            Self::SourceLies => "source lies",
+            Self::StoreLies => "object store lies",
             Self::PeerDies => "peer dies",
             Self::PeerHangs => "peer hangs",
             Self::PeerLies => "peer lies",

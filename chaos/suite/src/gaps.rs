@@ -20,10 +20,11 @@ pub(crate) fn longest_gap(commits: &[Duration], fault: &InjectedFault) -> Durati
     gaps.max().unwrap_or_default()
 }
 
-/// Returns the longest time without a commit for each kind of fault. A fault of the source registry or a peer only counts if
+/// Returns the longest time without a commit for each kind of fault. A fault of anything but a node only counts if
 /// no node had one at the same time, which would explain it.
 pub(crate) fn longest_gaps(history: &History) -> BTreeMap<Kind, Duration> {
-    let of_nodes = |fault: &&InjectedFault| !matches!(fault.fault.kind.scope(), Scope::Source | Scope::Peer);
+    let of_nodes =
+        |fault: &&InjectedFault| !matches!(fault.fault.kind.scope(), Scope::Source | Scope::Store | Scope::Peer);
     let explained = |fault: &InjectedFault| {
         let mut others = history.faults.iter().filter(of_nodes);
         !of_nodes(&fault) && others.any(|other| other.began <= fault.recovered && fault.began <= other.recovered)

@@ -21,6 +21,14 @@ pub(crate) struct History {
     pub(crate) epochs: BTreeMap<u64, Duration>,
     /// The pulls of all acknowledged images at the end, without the source.
     pub(crate) read_back: Vec<Pull>,
+    /// When each version of the moving tag was published.
+    pub(crate) tag_moves: Vec<Duration>,
+    /// The answers for the moving tag, in order.
+    pub(crate) tag_reads: Vec<TagRead>,
+    /// When a client without access got the private image, and how.
+    pub(crate) leaks: Vec<(Duration, String)>,
+    /// When the leader changed, and the ordinal of the new one.
+    pub(crate) leaders: Vec<(Duration, Option<u32>)>,
     /// Steps that failed, such as the recovery from a fault.
     pub(crate) failed_steps: Vec<FailedStep>,
 }
@@ -34,6 +42,12 @@ pub(crate) struct Pull {
     pub(crate) result: PullResult,
     /// Whether all copies of the image existed when the pull began.
     pub(crate) was_copied: bool,
+}
+
+impl Pull {
+    pub(crate) fn period(&self) -> (Duration, Duration) {
+        (self.began, self.ended)
+    }
 }
 
 /// How a pull ended.
@@ -50,6 +64,18 @@ pub(crate) enum PullResult {
         /// Whether a pull from the source worked right afterwards.
         direct_works: bool,
     },
+}
+
+/// An answer of the proxy for the moving tag.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TagRead {
+    pub(crate) began: Duration,
+    pub(crate) ended: Duration,
+    pub(crate) version: usize,
+    /// Whether all blobs of that version can be fetched.
+    pub(crate) is_complete: bool,
+    /// Whether the answer was marked as stale.
+    pub(crate) is_stale: bool,
 }
 
 /// A fault that happened.

@@ -1,8 +1,11 @@
 //! Injects one fault, ends it, and proves that it happened.
 
+mod corruption;
+mod delay;
 mod disk;
 mod network;
 mod replacement;
+mod system_calls;
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -10,17 +13,25 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::rollout::PeerFault;
 use e2e::wait;
+use fastrand::Rng;
+use testkit::FaultHandle;
 use tokio::time::Instant;
 
 use crate::acknowledged::AcknowledgedImages;
+use crate::clients::ClientContext;
 use crate::control;
 use crate::fault::{Fault, Kind};
 use crate::network::PacketFilter;
 use crate::processes::Processes;
 use crate::site::Site;
+use crate::source::Published;
 use crate::workers::Rollouts;
 
+pub(crate) use corruption::delete_replicas;
+use corruption::{FlippedBlobs, FlippedDatabase};
+use delay::Delay;
 use disk::PowerCut;
+use system_calls::Tampering;
 
 /// Timeout for the proof of a fault, such as the first dropped packet.
 const PROOF_DEADLINE: Duration = Duration::from_secs(15);
@@ -52,7 +63,14 @@ enum State<'site> {
     WithoutPower(Vec<PowerCut>),
     FullDisk(Evidence),
     HungDisk,
+    Delayed(Delay<'site>),
+    Dripping,
+    Tampered(Tampering),
+    FlippedBlobs(FlippedBlobs),
+    FlippedDatabase(FlippedDatabase),
     SourceStopped,
+    SourceLies(FaultHandle),
+    StoreLies,
     /// The proof, and the number of the next change of size.
     Removed(Evidence, u64),
     /// The fault is over already.
@@ -64,6 +82,11 @@ pub(crate) struct Targets<'run, 'site> {
     pub(crate) site: &'site Site,
     pub(crate) processes: &'run mut Processes<'site>,
     pub(crate) acknowledged: &'run AcknowledgedImages,
+    pub(crate) clients: ClientContext<'run>,
+    /// An image that was cached just before this round.
+    pub(crate) newest: &'run Published,
+    /// Chooses files and bits.
+    pub(crate) random: Rng,
     /// `None` in a round without a fault of a peer.
     pub(crate) rollouts: Option<Rollouts<'run>>,
 }
@@ -90,6 +113,19 @@ impl<'site> Injection<'site> {
             Kind::Isolate | Kind::Separate | Kind::OneWay | Kind::PacketLoss | Kind::SourceUnreachable => {
                 State::Blocked(PacketFilter::raise(number, network::blocked_by(fault, site))?)
             }
+            Kind::Delay => State::Delayed(Delay::begin(&site.nodes[fault.nodes[0]].host)?),
+            Kind::Drip => delay::begin_drip(&site.nodes[fault.nodes[0]].host).map(|()| State::Dripping)?,
+            Kind::IoErrors | Kind::SlowFsync => {
+                let pid = targets.processes.node(fault.nodes[0])?.pid();
+                State::Tampered(Tampering::begin(fault.kind, pid, &site.directory)?)
+            }
+            Kind::FlippedBlobs => State::FlippedBlobs(FlippedBlobs::begin(fault.nodes[0], targets)?),
+            Kind::FlippedDatabase => State::FlippedDatabase(FlippedDatabase::begin(fault.nodes[0], targets)?),
+            Kind::FlippedSnapshots => {
+                let flipped = corruption::flip_snapshots(fault.nodes[0], targets)?;
+                let joined = replacement::wipe_disks(&fault.nodes, JOIN_DEADLINE, targets)?;
+                State::Over(format!("{flipped}; {joined}"))
+            }
             Kind::PowerCut | Kind::PowerCutAll => {
                 let cuts = disk::cut_power(site, &fault.nodes)?;
                 for node in &fault.nodes {
@@ -115,6 +151,12 @@ impl<'site> Injection<'site> {
                 site.source.stop();
                 State::SourceStopped
             }
+            Kind::SourceLies => {
+                let lies = site.source.begin_lying();
+                targets.clients.pull_now(&site.source.publish_for_one_pull())?;
+                State::SourceLies(lies)
+            }
+            Kind::StoreLies => corruption::read_from_lying_store(targets).map(|()| State::StoreLies)?,
             Kind::PeerDies => State::Over(targets.roll_out(PeerFault::Dies)?),
             Kind::PeerHangs => State::Over(targets.roll_out(PeerFault::Hangs)?),
             Kind::PeerLies => State::Over(targets.roll_out(PeerFault::Lies)?),
@@ -164,6 +206,16 @@ impl<'site> Injection<'site> {
                 ensure!(was_frozen, "the disk of node {} did not hang", nodes[0]);
                 Ok("the disk was frozen until now".to_owned())
             }
+            State::Delayed(delay) => delay.end(),
+            State::Dripping => delay::end_drip(&site.nodes[nodes[0]].host),
+            State::Tampered(tampering) => tampering.end(),
+            State::FlippedBlobs(flipped) => flipped.end(targets),
+            State::FlippedDatabase(flipped) => flipped.end(targets),
+            State::SourceLies(lies) => {
+                lies.lift();
+                wrong_responses(lies.hits() as u64)
+            }
+            State::StoreLies => wrong_responses(site.store.as_ref().map_or(0, |store| store.set_lying(false))),
             State::SourceStopped => {
                 let refused = site
                     .proxy
@@ -183,6 +235,11 @@ impl<'site> Injection<'site> {
             State::Over(evidence) => Ok(evidence),
         }
     }
+}
+
+fn wrong_responses(n_responses: u64) -> Result<Evidence> {
+    ensure!(n_responses > 0, "no response had a wrong byte");
+    Ok(format!("{n_responses} responses had a wrong byte"))
 }
 
 /// Reduces the size of the cluster, stops the surplus nodes, and waits until the others no longer count them.

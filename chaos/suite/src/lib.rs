@@ -11,9 +11,10 @@
 //! | `clients`, `observer`, `prober` | pull, watch and write all the time, and record what they see |
 //! | `workers` | proxies that roll out a layer among themselves while one of them fails |
 //! | `held_tags` | freezes a tag, gives another a cool-down, and moves both at the source |
+//! | `moving_tag`, `private_image` | read a tag that keeps moving, and request a private image without access |
 //! | `history`, `acknowledged` | the observations, and the images that the cluster must not lose |
 //! | `checks`, `gaps` | judge the history, and find the times without a commit; pure |
-//! | `report` | text and JSON |
+//! | `report` | text, JSON, and the page of [`drill`] |
 //!
 //! With `--operator`, the faults are an operator's actions instead; [`operator`] has the parts of such a run.
 //!
@@ -21,8 +22,7 @@
 //! |---|---|
 //! | a kind of fault | `fault::Kind` and `injection` |
 //! | a rule, also about the order of events | `checks::CHECKS`, and `history` if it needs more facts |
-//! | programs with a deliberate defect, which a run must find | nothing: `KUIK_BIN_DIR` selects the programs |
-//! | another cluster, such as a user's own | `site`, `processes` and `injection`; the rest only sees their results |
+//! | a deliberate defect, which a run must find | [`daemon::defect::Defect`], and the table in `tests/defects.rs` |
 
 mod acknowledged;
 mod checks;
@@ -34,11 +34,13 @@ mod gaps;
 mod held_tags;
 mod history;
 mod injection;
+mod moving_tag;
 mod network;
 mod observer;
 pub mod operator;
 mod options;
 mod plan;
+mod private_image;
 mod prober;
 mod processes;
 mod report;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use daemon::defect::Defect;
 use e2e::isolation;
 use serde::Serialize;
 use suite::operator::{self, Action, Length};
@@ -30,11 +31,17 @@ struct Arguments {
     /// Let rolling restarts alternate between this version and the first release.
     #[arg(long)]
     upgrade: bool,
+    /// Keep the blobs in an object store, which has faults too.
+    #[arg(long, conflicts_with = "upgrade")]
+    object_store: bool,
+    /// Switch on a defect, which only programs of the dev profile have, and end with the first violation.
+    #[arg(long, conflicts_with = "upgrade", value_parser = Defect::ALL.map(|(_, name)| name))]
+    defect: Option<String>,
     /// Inject only faults of these kinds.
     #[arg(long, value_delimiter = ',', conflicts_with = "upgrade")]
     faults: Vec<Kind>,
     /// Draw an operator's actions instead of faults, in scenarios of some minutes with consecutive seeds.
-    #[arg(long, conflicts_with_all = ["nodes", "lose_quorum", "upgrade", "faults"])]
+    #[arg(long, conflicts_with_all = ["nodes", "lose_quorum", "upgrade", "faults", "object_store", "defect"])]
     operator: bool,
     /// Draw only these actions, and those that prepare them.
     #[arg(long, value_delimiter = ',', requires = "operator")]
@@ -45,7 +52,7 @@ struct Arguments {
     /// Number of scenarios that run at once.
     #[arg(long, default_value_t = 4, requires = "operator", value_parser = clap::value_parser!(u8).range(1..100))]
     parallel: u8,
-    /// JSON file for the report.
+    /// JSON file for the report. A run with faults also writes a page beside it, with the extension html.
     #[arg(long, default_value = "chaos.json")]
     report: PathBuf,
     /// Directory for the logs of a failed run.
@@ -92,9 +99,13 @@ fn run(arguments: Arguments) -> Result<ExitCode> {
         nodes: arguments.nodes.into(),
         lose_quorum: arguments.lose_quorum,
         upgrade: arguments.upgrade,
+        object_store: arguments.object_store,
+        defect: arguments.defect,
         faults: arguments.faults,
         logs: arguments.logs,
     })?;
+    let page = arguments.report.with_extension("html");
+    std::fs::write(&page, report.to_html()).with_context(|| format!("write {}", page.display()))?;
     publish(&report, report.is_ok(), &arguments.report)
 }
 

@@ -96,6 +96,11 @@ impl<'hosts> PacketFilter<'hosts> {
 
 /// Changes a host's packet filter in one step.
 fn restore(host: &Host, rules: &str) -> Result<()> {
+    restore_table(host, "filter", rules)
+}
+
+/// Changes one table of a host's iptables in one step.
+pub(crate) fn restore_table(host: &Host, table: &str, rules: &str) -> Result<()> {
     let mut command = Command::new("iptables-restore");
     command
         .args(["-w", "--noflush"])
@@ -103,7 +108,7 @@ fn restore(host: &Host, rules: &str) -> Result<()> {
         .stderr(Stdio::piped());
     let mut child = host.enter(|| command.spawn())?.context("start iptables-restore")?;
     let mut input = child.stdin.take().context("iptables-restore has no input")?;
-    write!(input, "*filter\n{rules}\nCOMMIT\n").context("write rules")?;
+    write!(input, "*{table}\n{rules}\nCOMMIT\n").context("write rules")?;
     drop(input);
     let output = child.wait_with_output().context("wait for iptables-restore")?;
     if !output.status.success() {

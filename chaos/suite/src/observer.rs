@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use e2e::{stored_blobs, wait};
-use proto::report::NodeStatus;
+use proto::report::{NodeStatus, Role};
 
 use crate::acknowledged::AcknowledgedImages;
 use crate::configuration::SOURCE_HOST;
@@ -76,17 +76,24 @@ impl Observer<'_> {
             statuses.push(status);
             let images = node.images().map(|report| report.images).unwrap_or_default();
             let images = images.into_iter().filter(|image| image.complete);
-            complete.extend(images.map(|image| (format!("{}:{}", image.repository, image.tag), image.digest)));
+            complete.extend(images.map(|image| (format!("{}:{}", image.repository, image.tag), image)));
         }
+        self.note_leader(&statuses);
         let disks = self.stored();
         let images = self.site.source.images().clone();
         for image in images {
             let name = format!("{SOURCE_HOST}/{}", image.name);
-            if complete.get(&name) != Some(&image.digests.top) {
+            let Some(reported) = complete
+                .get(&name)
+                .filter(|reported| reported.digest == image.digests.top)
+            else {
                 continue;
-            }
+            };
             let n_stored = |blob: &String| disks.iter().filter(|disk| disk.contains(blob)).count();
-            let n_copies = image.blobs.iter().map(n_stored).min().unwrap_or(0);
+            let n_copies = match reported.in_store {
+                true => self.site.n_copies(),
+                false => image.blobs.iter().map(n_stored).min().unwrap_or(0),
+            };
             let copied_at = (n_copies >= self.site.n_copies()).then(|| self.recorder.now());
             // After the loss of a disk, a node may not know yet that the only copy was there.
             if n_copies > 0 {
@@ -94,6 +101,19 @@ impl Observer<'_> {
             }
         }
         statuses
+    }
+
+    fn note_leader(&self, statuses: &[NodeStatus]) {
+        let leaders = statuses
+            .iter()
+            .filter(|status| status.role == Role::Leader && status.has_quorum());
+        let leader = leaders
+            .max_by_key(|status| (status.epoch, status.term))
+            .map(|status| status.ordinal);
+        let mut history = self.recorder.history();
+        if history.leaders.last().is_none_or(|(_, last)| *last != leader) {
+            history.leaders.push((self.recorder.now(), leader));
+        }
     }
 
     /// Returns the blobs on each disk. A disk without power, or without any blob, counts as empty.
@@ -126,6 +146,8 @@ fn difference(statuses: &[NodeStatus], n_nodes: usize) -> Option<String> {
             "is behind"
         } else if status.copies.missing > 0 || !status.fills.is_empty() {
             "lacks copies"
+        } else if status.object_store.as_ref().is_some_and(|store| store.waiting > 0) {
+            "has blobs to upload"
         } else {
             return None;
         };

@@ -19,6 +19,10 @@ pub struct Options {
     /// Whether rolling restarts alternate between this version and the first release. Disks are not replaced then,
     /// because the first release gives a replaced one no vote.
     pub upgrade: bool,
+    /// Whether the blobs are kept in an object store.
+    pub object_store: bool,
+    /// The name of a defect of the programs. The run then ends with its first violation.
+    pub defect: Option<String>,
     /// The only kinds of faults; empty for all.
     pub faults: Vec<Kind>,
     /// The directory for the logs of a failed run.

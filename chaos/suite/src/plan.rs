@@ -65,7 +65,7 @@ impl Plan {
             Scope::OneNode => 1,
             Scope::Majority => n_nodes / 2 + 1,
             Scope::AllNodes => n_nodes,
-            Scope::Source | Scope::Peer => 0,
+            Scope::Source | Scope::Store | Scope::Peer => 0,
             Scope::Highest => return (self.random.usize(1..n_nodes)..n_nodes).collect(),
         };
         let mut nodes: Vec<usize> = (0..n_nodes).collect();
@@ -83,7 +83,8 @@ impl Plan {
     }
 
     fn source_fault(&mut self, beside: &Fault) -> Option<Fault> {
-        let is_served = beside.kind.scope() != Scope::Source && beside.nodes.len() < self.options.n_nodes;
+        let is_served =
+            !matches!(beside.kind.scope(), Scope::Source | Scope::Store) && beside.nodes.len() < self.options.n_nodes;
         if !is_served || self.random.u32(..SOURCE_FAULT_EVERY) > 0 {
             return None;
         }
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     fn rounds(seed: u64, n_nodes: usize) -> Vec<Round> {
-        let kinds = Kind::ALL.to_vec();
+        let kinds = Kind::all();
         Plan::new(seed, PlanOptions { n_nodes, kinds }).take(100).collect()
     }
 
@@ -141,9 +142,9 @@ mod tests {
 
     #[test]
     fn every_kind_occurs_before_any_occurs_again() {
-        let first = rounds(1, 3).into_iter().take(Kind::ALL.len());
+        let first = rounds(1, 3).into_iter().take(Kind::all().len());
         let found: BTreeSet<Kind> = first.flat_map(|round| round.faults).map(|fault| fault.kind).collect();
-        assert_eq!(found, Kind::ALL.into());
+        assert_eq!(found, Kind::all().into_iter().collect());
     }
 
     #[test]

@@ -77,7 +77,10 @@ impl<'site> Processes<'site> {
             std::fs::remove_file(log(old)).context("remove an old log")?;
         }
         let mut command = Command::new(self.programs[self.version].join("kuik-cache-node"));
-        command.arg("--config").arg(&machine.config);
+        command
+            .arg("--config")
+            .arg(&machine.config)
+            .envs(self.site.variables.clone());
         let process = machine.host.enter(|| Process::start(&mut command, &log(number)))??;
         self.nodes[node] = Some(process);
         Ok(())
@@ -186,7 +189,10 @@ impl Drop for Processes<'_> {
 fn start_proxy(site: &Site, programs: &std::path::Path, number: usize) -> Result<Process> {
     let turn = number % PROXY_ADMIN_PORTS.len();
     let mut command = Command::new(programs.join("kuik-proxy"));
-    command.arg("--config").arg(&site.proxy_configs[turn]);
+    command
+        .arg("--config")
+        .arg(&site.proxy_configs[turn])
+        .envs(site.variables.clone());
     let log = site.directory.join(format!("proxy.{number}.log"));
     let mut process = site.proxy.enter(|| Process::start(&mut command, &log))??;
     let url = format!("http://{}:{}/readyz", site.proxy.address, PROXY_ADMIN_PORTS[turn]);

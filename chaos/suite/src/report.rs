@@ -1,13 +1,16 @@
-//! The result of a run, as text and as JSON.
+//! The result of a run, as text, as JSON and as a page.
+
+mod page;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use drill::report::FailedPulls;
 use serde::Serialize;
 
-use crate::checks::Violation;
+use crate::checks::{Promise, Violation};
 use crate::fault::Kind;
 use crate::gaps::{longest_gap, longest_gaps};
 use crate::history::{History, Pull, PullResult};
@@ -28,12 +31,18 @@ pub struct Report {
     slowest_recovery_seconds: f64,
     longest_seconds_without_commit: WithoutCommit,
     pulls: Pulls,
+    failed_pulls: Vec<FailedPulls>,
+    /// Number of answers for the moving tag, and of those that were marked as stale.
+    tag_reads: usize,
+    stale_tag_reads: usize,
     acknowledged_images: usize,
     read_back_images: usize,
     clusters: usize,
     /// Processes that ended by themselves and were restarted, with the ends of their logs.
     exits: Vec<String>,
     violations: Vec<Found>,
+    #[serde(skip)]
+    page: drill::report::Report,
 }
 
 #[derive(Debug, Serialize)]
@@ -58,7 +67,6 @@ struct WithoutCommit {
 struct Pulls {
     total: usize,
     correct: usize,
-    /// Failed pulls. Most are of new images while the source was away; the others are violations.
     failed: usize,
     /// Pulls that got the new image of a held tag, because the proxy had to ask the source.
     not_held: usize,
@@ -83,12 +91,14 @@ struct Found {
 /// Figures that are not in the history.
 #[derive(Debug)]
 pub(crate) struct Summary {
+    pub(crate) promise: Promise,
     pub(crate) n_acknowledged: usize,
     pub(crate) exits: Vec<String>,
 }
 
 impl Report {
     pub(crate) fn new(options: &Options, history: &History, violations: Vec<Violation>, summary: Summary) -> Self {
+        let page = page::of(options, &replay(options), history, &violations, summary.promise);
         let mut faults = BTreeMap::new();
         history
             .faults
@@ -117,12 +127,21 @@ impl Report {
             slowest_recovery_seconds: seconds(recoveries.max().unwrap_or_default()),
             longest_seconds_without_commit: WithoutCommit::of(history),
             pulls: Pulls::of(history),
+            failed_pulls: page.failed_pulls.clone(),
+            tag_reads: history.tag_reads.len(),
+            stale_tag_reads: history.tag_reads.iter().filter(|read| read.is_stale).count(),
             acknowledged_images: summary.n_acknowledged,
             read_back_images: history.read_back.len(),
             clusters: history.cluster_ids.len(),
             exits: summary.exits,
             violations: violations.collect(),
+            page,
         }
+    }
+
+    /// Returns the report as one HTML file.
+    pub fn to_html(&self) -> String {
+        self.page.to_html()
     }
 
     /// Whether the product kept all its promises.
@@ -192,6 +211,14 @@ impl fmt::Display for Report {
             "pulls: {}, {} correct, {} failed, {} past a rule for tags",
             pulls.total, pulls.correct, pulls.failed, pulls.not_held
         )?;
+        for cause in &self.failed_pulls {
+            writeln!(f, "  {cause}")?;
+        }
+        writeln!(
+            f,
+            "reads of a moving tag: {}, {} marked as stale",
+            self.tag_reads, self.stale_tag_reads
+        )?;
         for (name, slowest) in [("cached", &pulls.slowest_cached), ("new", &pulls.slowest_new)] {
             if let Some(Slowest { seconds, at_seconds }) = slowest {
                 writeln!(
@@ -227,10 +254,17 @@ fn replay(options: &Options) -> String {
         options.duration.as_secs(),
         options.nodes
     );
-    for (is_set, flag) in [(options.lose_quorum, " --lose-quorum"), (options.upgrade, " --upgrade")] {
+    for (is_set, flag) in [
+        (options.lose_quorum, " --lose-quorum"),
+        (options.upgrade, " --upgrade"),
+        (options.object_store, " --object-store"),
+    ] {
         if is_set {
             arguments.push_str(flag);
         }
+    }
+    if let Some(defect) = &options.defect {
+        arguments.push_str(&format!(" --defect {defect}"));
     }
     if !options.faults.is_empty() {
         let faults = options.faults.iter().filter_map(Kind::to_possible_value);
@@ -241,7 +275,7 @@ fn replay(options: &Options) -> String {
 }
 
 fn seconds(duration: Duration) -> f64 {
-    (duration.as_secs_f64() * 1000.0).round() / 1000.0
+    drill::timeline::rounded(duration.as_secs_f64())
 }
 
 #[cfg(test)]
@@ -256,6 +290,8 @@ mod tests {
             nodes: 3,
             lose_quorum: false,
             upgrade: false,
+            object_store: false,
+            defect: None,
             faults: vec![Kind::ReplaceAll, Kind::Kill],
             logs: "logs".into(),
         };

@@ -17,14 +17,17 @@ use crate::clients::{ClientContext, N_CLIENTS};
 use crate::fault::{Kind, Scope};
 use crate::held_tags;
 use crate::history::{FailedStep, InjectedFault, Recorder};
-use crate::injection::{Injection, Targets};
+use crate::injection::{self, Injection, Targets};
+use crate::moving_tag;
 use crate::observer::Observer;
 use crate::options::Options;
 use crate::plan::{Plan, PlanOptions, Round};
+use crate::private_image::PrivateImage;
 use crate::prober::Prober;
 use crate::processes::Processes;
 use crate::report::{Report, Summary};
 use crate::site::Site;
+use crate::source::Published;
 use crate::workers::Workers;
 
 /// How often processes that ended by themselves are restarted during a fault.
@@ -56,7 +59,7 @@ fn programs(upgrade: bool) -> Result<Vec<PathBuf>> {
 /// If the cluster cannot be started. Everything later is in the report.
 pub fn run(options: &Options) -> Result<Report> {
     let directory = isolation::mount_directory()?;
-    let site = Site::create(directory, options.nodes, options.seed, !options.upgrade)?;
+    let site = Site::create(directory, options)?;
     let mut processes = Processes::start(&site, programs(options.upgrade)?).context("start the cluster")?;
     let has_workers = options.kinds().iter().any(|kind| kind.scope() == Scope::Peer);
     let run = Run {
@@ -70,11 +73,7 @@ pub fn run(options: &Options) -> Result<Report> {
         let (at, error) = (run.recorder.now(), format!("{error:#}"));
         run.recorder.history().failed_steps.push(FailedStep { at, error });
     }
-    let promise = Promise {
-        n_copies: site.n_copies(),
-        n_nodes: site.nodes.len(),
-        has_mirror: !options.upgrade,
-    };
+    let promise = run.promise();
     let n_acknowledged = run.acknowledged.complete().len();
     let history = run.recorder.finish();
     let violations = checks::violations(&history, promise);
@@ -82,6 +81,7 @@ pub fn run(options: &Options) -> Result<Report> {
         keep_logs(directory, &options.logs)?;
     }
     let summary = Summary {
+        promise,
         n_acknowledged,
         exits: std::mem::take(&mut processes.exits),
     };
@@ -92,12 +92,12 @@ impl Options {
     fn kinds(&self) -> Vec<Kind> {
         let is_included = |kind: &Kind| match kind {
             _ if !self.faults.is_empty() => self.faults.contains(kind),
-            Kind::WipedDisk | Kind::ReplaceAll | Kind::Resize => !self.upgrade,
-            _ if kind.scope() == Scope::Peer => !self.upgrade,
-            Kind::WipedMajority => !self.upgrade && self.lose_quorum,
+            _ if self.upgrade => kind.suits_first_release(),
+            Kind::WipedMajority => self.lose_quorum,
+            Kind::StoreLies => self.object_store,
             _ => true,
         };
-        Kind::ALL.into_iter().filter(is_included).collect()
+        Kind::all().into_iter().filter(is_included).collect()
     }
 }
 
@@ -112,6 +112,9 @@ struct Run<'site> {
 impl<'site> Run<'site> {
     fn all_phases(&self, processes: &mut Processes<'site>) -> Result<()> {
         self.inject_faults(processes)?;
+        if self.has_found_defect() {
+            return Ok(());
+        }
         self.observer().wait_converged()?;
         self.read_back()?;
         processes.kill_all()?;
@@ -122,27 +125,30 @@ impl<'site> Run<'site> {
     fn inject_faults(&self, processes: &mut Processes<'site>) -> Result<()> {
         let ended = AtomicBool::new(false);
         thread::scope(|scope| {
-            let clients = (0..N_CLIENTS).map(|client| {
+            let (site, recorder, ended) = (self.site, &self.recorder, &ended);
+            let client = |client| {
                 let random = Rng::with_seed(self.options.seed.wrapping_add(client as u64));
-                let ended = &ended;
                 scope.spawn(move || self.clients().pull_until(ended, random))
-            });
-            let clients: Vec<_> = clients.collect();
-            scope.spawn(|| self.observer().observe_until(&ended));
-            let prober = scope.spawn(|| self.prober().write_until(&ended));
-            // The first release has no rules for tags.
-            let held = if self.options.upgrade {
-                Ok(())
-            } else {
-                held_tags::hold(self.site, &self.acknowledged)
             };
-            let result = held.and_then(|()| self.follow_plan(processes));
+            let mut threads: Vec<_> = (0..N_CLIENTS).map(client).collect();
+            threads.push(scope.spawn(|| self.prober().write_until(ended)));
+            scope.spawn(|| self.observer().observe_until(ended));
+            let mut run = || {
+                // The first release has no rules for tags, and checks no logins.
+                if !self.options.upgrade {
+                    held_tags::hold(site, &self.acknowledged)?;
+                    let private = PrivateImage::cache(site)?;
+                    threads.push(scope.spawn(move || private.request_until(site, recorder, ended)));
+                    threads.push(scope.spawn(|| moving_tag::read_until(site, recorder, ended)));
+                }
+                self.follow_plan(processes)
+            };
+            let result = run();
             ended.store(true, Ordering::Relaxed);
-            let result = result.and(prober.join().expect("the prober does not panic"));
-            let clients = clients
+            let results = threads
                 .into_iter()
-                .map(|client| client.join().expect("a client does not panic"));
-            result.and(clients.collect())
+                .map(|thread| thread.join().expect("a client does not panic"));
+            result.and(results.collect())
         })
     }
 
@@ -153,7 +159,7 @@ impl<'site> Run<'site> {
         };
         for (number, round) in Plan::new(self.options.seed, options).enumerate() {
             self.wait_commit(processes)?;
-            if self.recorder.now() >= self.options.duration {
+            if self.recorder.now() >= self.options.duration || self.has_found_defect() {
                 break;
             }
             let names: Vec<String> = round.faults.iter().map(ToString::to_string).collect();
@@ -179,7 +185,11 @@ impl<'site> Run<'site> {
     fn run_round(&self, number: usize, round: &Round, processes: &mut Processes<'site>) -> Result<()> {
         let has_peer = round.faults.iter().any(|fault| fault.kind.scope() == Scope::Peer);
         let workers = self.workers.as_ref().filter(|_| has_peer);
+        let newest = self.cache_one_image()?;
         let mut targets = Targets {
+            clients: self.clients(),
+            newest: &newest,
+            random: Rng::with_seed(self.options.seed.wrapping_add(number as u64)),
             site: self.site,
             processes,
             acknowledged: &self.acknowledged,
@@ -219,6 +229,19 @@ impl<'site> Run<'site> {
         recovered
     }
 
+    /// Caches an image that no client pulls again. Its writes are the newest ones when the next faults begin, and only the
+    /// cache can bring it to the end of the run.
+    fn cache_one_image(&self) -> Result<Arc<Published>> {
+        let image = self.site.source.publish_for_one_pull();
+        // A node that is not the leader may drop the record of a pull during an election.
+        wait::until(COMMIT_DEADLINE, &format!("{} to be cached", image.name), || {
+            self.clients().pull_now(&image)?;
+            let is_cached = || Ok(self.acknowledged.complete().contains(&image.number).then_some(()));
+            wait::until(COMMIT_DEADLINE / 6, "its record", is_cached).map(Some)
+        })?;
+        Ok(image)
+    }
+
     /// Waits for the votes of nodes whose disks were replaced, so that the next fault cannot cost the quorum.
     fn wait_votes(&self) -> Result<()> {
         match self.options.upgrade {
@@ -227,7 +250,7 @@ impl<'site> Run<'site> {
         }
     }
 
-    /// Pulls all acknowledged images without the source.
+    /// Pulls all acknowledged images without the source, and from the object store alone if there is one.
     fn read_back(&self) -> Result<()> {
         let acknowledged = self.acknowledged.complete();
         ensure!(!acknowledged.is_empty(), "the cluster acknowledged no image");
@@ -239,6 +262,11 @@ impl<'site> Run<'site> {
         self.site.source.stop_with_mirror();
         let mut images = self.site.source.images().clone();
         images.retain(|image| acknowledged.contains(&image.number));
+        if self.site.store.is_some() {
+            images
+                .iter()
+                .try_for_each(|image| injection::delete_replicas(self.site, &image.blobs))?;
+        }
         let pulls = thread::scope(|scope| {
             let parts = images.chunks(images.len().div_ceil(N_CLIENTS));
             let clients = parts.map(|part: &[Arc<_>]| scope.spawn(move || self.clients().pull_all(part)));
@@ -266,6 +294,18 @@ impl<'site> Run<'site> {
             ensure!(output.status.success(), "fsck of {}: {text}", node.host.name);
         }
         Ok(())
+    }
+
+    fn has_found_defect(&self) -> bool {
+        self.options.defect.is_some() && !checks::violations(&self.recorder.history(), self.promise()).is_empty()
+    }
+
+    fn promise(&self) -> Promise {
+        Promise {
+            n_copies: self.site.n_copies(),
+            n_nodes: self.site.nodes.len(),
+            has_mirror: !self.options.upgrade,
+        }
     }
 
     fn observer(&self) -> Observer<'_> {

@@ -1,4 +1,4 @@
-//! The machines of a run: cache nodes with their disks, the proxy's host and the source registry.
+//! The machines of a run: cache nodes with their disks, the source registry, and the host of the proxy and the object store.
 //!
 //! Everything here can be shared between threads. The processes of kuik belong to the [`crate::processes::Processes`].
 
@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use e2e::imitation::Imitation;
+use e2e::rollout::write_keys;
 use e2e::{CertificateAuthority, Host, SmallDisk, http};
 use proto::access::Role;
 use proto::report::{ImagesReport, NodeStatus};
@@ -15,6 +17,7 @@ use serde::de::DeserializeOwned;
 use tonic::transport::ClientTlsConfig;
 
 use crate::configuration::{ADMIN_PORT, Addresses};
+use crate::options::Options;
 use crate::source::Source;
 
 /// All images of a run, the databases and the ballast file fit, and a copy of it in memory is small.
@@ -43,6 +46,9 @@ pub(crate) struct Site {
     /// The part of a configuration that all proxies have in common.
     pub(crate) proxy_links: String,
     pub(crate) source: Source,
+    pub(crate) store: Option<Imitation>,
+    /// The environment of kuik's processes.
+    pub(crate) variables: Vec<(&'static str, String)>,
     /// The identity for calls of a controller.
     pub(crate) controller: ClientTlsConfig,
 }
@@ -57,17 +63,26 @@ pub(crate) struct NodeMachine {
 }
 
 impl Site {
-    /// Creates the machines, without processes of kuik. Nodes of the first release, which only run without
-    /// `is_current`, can neither leave the cluster, nor stop in turn, nor use a mirror.
-    pub(crate) fn create(directory: &Path, n_nodes: usize, seed: u64, is_current: bool) -> Result<Self> {
+    /// Creates the machines, without processes of kuik. In a run with the first release, the nodes neither leave the
+    /// cluster, nor stop in turn, nor use a mirror, nor have a private image.
+    pub(crate) fn create(directory: &Path, options: &Options) -> Result<Self> {
+        let (n_nodes, seed, is_current) = (options.nodes, options.seed, !options.upgrade);
         Host::create_bridge()?;
         let source = Source::start(Host::create("source", SOURCE_ADDRESS, directory)?, seed)?;
         let proxy = Arc::new(Host::create("proxy", PROXY_ADDRESS, directory)?);
+        let store = options
+            .object_store
+            .then(|| proxy.enter(|| Imitation::start_at(PROXY_ADDRESS, |_| None)));
+        let (store, keys) = (store.transpose()?, write_keys(directory)?);
         let first = u32::from(FIRST_NODE_ADDRESS);
         let addresses = Addresses {
             nodes: (first..).take(n_nodes).map(Ipv4Addr::from).collect(),
             source: source.url(),
             mirror: is_current.then(|| source.mirror_url()),
+            private: is_current.then(|| (source.private_url(), keys)),
+            store: store
+                .as_ref()
+                .map(|store| format!("s3://images/kuik?endpoint={}", store.endpoint)),
             can_leave: is_current,
         };
         let authority = CertificateAuthority::create(directory)?;
@@ -96,6 +111,8 @@ impl Site {
             proxy_links: addresses.proxy_links(&tls),
             proxy,
             source,
+            store,
+            variables: variables(options),
             controller: authority.controller()?,
         })
     }
@@ -144,6 +161,12 @@ impl NodeMachine {
         let url = format!("http://{}:{ADMIN_PORT}/{document}", self.host.address);
         self.host.enter(|| http::get_bytes_within(REPORT_TIMEOUT, &url))?
     }
+}
+
+fn variables(options: &Options) -> Vec<(&'static str, String)> {
+    let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "unchecked".to_owned()));
+    let defect = options.defect.clone().map(|name| (daemon::defect::VARIABLE, name));
+    keys.into_iter().chain(defect).collect()
 }
 
 fn write_config(directory: &Path, name: &str, text: &str) -> Result<PathBuf> {

@@ -8,11 +8,14 @@ use anyhow::{Context, Result};
 use e2e::Host;
 use e2e::image::ImageDigests;
 use oci::Digest;
-use testkit::{FakeRegistry, Fault, On};
+use testkit::{Auth, FakeRegistry, Fault, FaultHandle, On};
 use tokio::runtime::Runtime;
 
 const PORT: u16 = 5000;
 const MIRROR_PORT: u16 = 5001;
+const PRIVATE_PORT: u16 = 5002;
+/// The user and the password of the private registry.
+pub(crate) const LOGIN: (&str, &str) = ("user", "right");
 
 /// Number of images that exist from the start.
 const N_FIRST: u32 = 8;
@@ -34,15 +37,18 @@ pub(crate) struct Published {
     pub(crate) digests: ImageDigests,
     /// The digests of its config and layer.
     pub(crate) blobs: Vec<String>,
+    /// Whether it is pulled only once, so that no client repairs its loss by pulling it again.
+    pub(crate) is_pulled_once: bool,
 }
 
-/// A source registry and its mirror, on their own host.
+/// A source registry, its mirror and a private registry, on their own host.
 pub(crate) struct Source {
     pub(crate) host: Host,
     seed: u64,
     runtime: Runtime,
     registry: Mutex<FakeRegistry>,
     mirror: FakeRegistry,
+    pub(crate) private: FakeRegistry,
     published: Mutex<Vec<Arc<Published>>>,
 }
 
@@ -50,13 +56,16 @@ impl Source {
     /// Starts the registry with the first images.
     pub(crate) fn start(host: Host, seed: u64) -> Result<Self> {
         let address = SocketAddr::from((host.address, PORT));
-        let (runtime, registry, mirror) = host.enter(|| {
+        let (runtime, registry, mirror, private) = host.enter(|| {
             // The workers start in this thread's namespace.
             let runtime = Runtime::new()?;
             let registry = runtime.block_on(FakeRegistry::builder().address(address).start())?;
             let mirror = FakeRegistry::builder().address(SocketAddr::from((host.address, MIRROR_PORT)));
             let mirror = runtime.block_on(mirror.start())?;
-            std::io::Result::Ok((runtime, registry, mirror))
+            let (user, password) = (LOGIN.0.to_owned(), LOGIN.1.to_owned());
+            let private = FakeRegistry::builder().auth(Auth::Basic { user, password });
+            let private = runtime.block_on(private.address(SocketAddr::from((host.address, PRIVATE_PORT))).start())?;
+            std::io::Result::Ok((runtime, registry, mirror, private))
         })??;
         let source = Self {
             host,
@@ -64,9 +73,10 @@ impl Source {
             runtime,
             registry: Mutex::new(registry),
             mirror,
+            private,
             published: Mutex::default(),
         };
-        (0..N_FIRST).for_each(|_| source.publish_next());
+        (0..N_FIRST).for_each(|_| drop(source.publish_next(false)));
         Ok(source)
     }
 
@@ -85,6 +95,11 @@ impl Source {
         self.mirror.url()
     }
 
+    /// Returns the base URL of the private registry.
+    pub(crate) fn private_url(&self) -> String {
+        self.private.url()
+    }
+
     /// Returns the number of requests that the mirror has received since the last call.
     pub(crate) fn take_mirror_requests(&self) -> usize {
         let n_requests = self.mirror.count(&On::everything());
@@ -97,9 +112,28 @@ impl Source {
         let interval = (total / N_LATER_MAX).max(PUBLISH_INTERVAL_MIN);
         let due = elapsed.as_millis() / interval.as_millis();
         let due = N_FIRST + u32::try_from(due).unwrap_or(N_LATER_MAX).min(N_LATER_MAX);
-        if self.images().len() < due as usize {
-            self.publish_next();
+        if self.images().iter().filter(|image| !image.is_pulled_once).count() < due as usize {
+            self.publish_next(false);
         }
+    }
+
+    /// Publishes a small image that the clients do not choose, and that is read back like any other.
+    pub(crate) fn publish_for_one_pull(&self) -> Arc<Published> {
+        self.publish_next(true)
+    }
+
+    /// Publishes an image that the mirror does not have. The layer of an image that is not `complete` cannot be fetched.
+    pub(crate) fn publish_without_mirror(&self, image: &testkit::Image, is_complete: bool) {
+        let registry = self.registry();
+        if !is_complete {
+            registry.fault(On::blob(image.largest_blob().0), Fault::Status(404));
+        }
+        registry.push(image);
+    }
+
+    /// Lets the registry send a wrong byte in each blob, until the fault is lifted.
+    pub(crate) fn begin_lying(&self) -> FaultHandle {
+        self.registry().fault(On::blobs(), Fault::FlipByte { at: 100 })
     }
 
     /// Returns all images so far, in the order of their numbers.
@@ -149,29 +183,33 @@ impl Source {
             .expect("no thread panics while it holds the registry")
     }
 
-    fn publish_next(&self) {
+    fn publish_next(&self, is_pulled_once: bool) -> Arc<Published> {
         let mut images = self.images();
         let number = u32::try_from(images.len()).expect("the number of images is limited");
-        let image = make_image(self.seed, number);
+        let image = make_image(self.seed, number, is_pulled_once);
         self.registry().push(&image);
         self.mirror.push(&image);
         let all = image.manifests().keys().chain(image.blobs().keys());
-        images.push(Arc::new(Published {
+        let published = Arc::new(Published {
             number,
+            is_pulled_once,
             name: format!("{}:{}", image.repository(), image.tag()),
             digests: ImageDigests {
                 top: image.root().to_string(),
                 all: all.map(Digest::to_string).collect(),
             },
             blobs: image.blobs().keys().map(Digest::to_string).collect(),
-        }));
+        });
+        images.push(Arc::clone(&published));
+        published
     }
 }
 
-fn make_image(seed: u64, number: u32) -> testkit::Image {
+fn make_image(seed: u64, number: u32, is_small: bool) -> testkit::Image {
     let seed = seed.wrapping_add(u64::from(number));
     let mut random = fastrand::Rng::with_seed(seed);
     let bytes = match random.u8(..20) {
+        _ if is_small => SMALL_BYTES.start,
         0 => LARGE_BYTES,
         1..4 => random.usize(MEDIUM_BYTES),
         _ => random.usize(SMALL_BYTES),

@@ -8,6 +8,7 @@
 pub mod admin;
 pub mod backoff;
 pub mod config_file;
+pub mod defect;
 pub mod descriptors;
 pub mod executable;
 pub mod http_server;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use daemon::defect::Defect;
 use meta::{ClusterId, LogPosition, NodeId, StorageId};
 
 use crate::config::Config;
@@ -117,6 +118,9 @@ pub(super) enum Plan {
 /// `n_nodes` is how many nodes there should be, if this node was told. `peers` has the state of each peer by address;
 /// `None` for peers that did not respond.
 pub(super) fn plan(config: &Config, n_nodes: Option<u32>, peers: &PeerStates) -> Result<Plan, FormationError> {
+    if Defect::EagerBootstrap.is_on() && config.ordinal == BOOTSTRAP_ORDINAL {
+        return Ok(Plan::Bootstrap);
+    }
     if let Some(join) = join(peers)? {
         return Ok(join);
     }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
+use daemon::defect::Defect;
 
 use crate::disk::rocks::to_io;
 use crate::log::io::{LogIo, LogOp, Recovered};
@@ -96,7 +97,7 @@ impl LogIo for RocksLog {
 
     fn sync(&self) -> io::Result<()> {
         // One fsync for everything written so far, in this write-ahead log and those before it.
-        self.change(|log| log.db.flush_wal(true).map_err(to_io))?;
+        self.change(|log| log.db.flush_wal(!Defect::UnsyncedLog.is_on()).map_err(to_io))?;
         match self.purged_upto.swap(0, Ordering::Relaxed) {
             0 => Ok(()),
             upto => self.change(|log| log.drop_files(upto)),

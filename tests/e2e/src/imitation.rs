@@ -38,6 +38,8 @@ struct Content {
     /// The parts of each upload by its id, and by their numbers.
     uploads: BTreeMap<String, BTreeMap<u32, Bytes>>,
     n_uploads: u64,
+    /// The number of reads of blobs that got a wrong byte; `None` while all bytes are right.
+    n_lies: Option<u64>,
 }
 
 impl Imitation {
@@ -82,6 +84,11 @@ impl Imitation {
             content,
             _runtime: runtime,
         }
+    }
+
+    /// Begins or ends a time in which each read of a blob gets one wrong byte. Returns the number of such reads so far.
+    pub fn set_lying(&self, is_lying: bool) -> u64 {
+        std::mem::replace(&mut lock(&self.content).n_lies, is_lying.then_some(0)).unwrap_or(0)
     }
 
     /// Returns the names of the objects that have this text in their name.
@@ -148,10 +155,19 @@ impl Content {
         format!("<ListBucketResult>{}</ListBucketResult>", items.collect::<String>()).into_response()
     }
 
-    fn read(&self, request: &Request) -> Response {
-        match (self.objects.get(&request.name), request.range) {
+    fn read(&mut self, request: &Request) -> Response {
+        let mut content = self.objects.get(&request.name).cloned();
+        if let (Some(n_lies), Some(content)) = (&mut self.n_lies, &mut content)
+            && request.method == Method::GET
+            && request.name.contains("/blobs/")
+        {
+            let (mut bytes, first) = (content.to_vec(), request.range.map_or(0, |(first, _)| first));
+            bytes.iter_mut().skip(first).take(1).for_each(|byte| *byte ^= 1);
+            (*content, *n_lies) = (bytes.into(), *n_lies + 1);
+        }
+        match (content, request.range) {
             (None, _) => error(404, "NoSuchKey", ""),
-            (Some(content), None) => (METADATA, content.clone()).into_response(),
+            (Some(content), None) => (METADATA, content).into_response(),
             (Some(content), Some((first, _))) if first >= content.len() => error(416, "InvalidRange", ""),
             (Some(content), Some((first, last))) => {
                 let last = last.unwrap_or(usize::MAX).min(content.len() - 1);

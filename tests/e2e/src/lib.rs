@@ -25,7 +25,7 @@ pub mod wait;
 pub use certificates::CertificateAuthority;
 pub use cluster::{Cluster, ClusterBuilder, NodeStatus, is_store_mode};
 pub use host::Host;
-pub use observe::stored_blobs;
+pub use observe::{files_below, flip_bit, stored_blobs};
 pub use process::{Process, cpu_seconds, peak_resident_bytes, program, resident_bytes, with_children};
 pub use relay::{ConnectionLimit, Fault, Relay};
 pub use release::{FIRST_RELEASE, Programs, SECOND_RELEASE, current_programs, released};

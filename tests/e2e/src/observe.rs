@@ -145,16 +145,7 @@ impl Cluster {
     pub fn flip_stored_bit(&self, node: usize, digest: &str) -> Result<usize> {
         let copies = self.stored_copies(node, digest)?;
         for path in &copies {
-            let file = OpenOptions::new()
-                .read(true)
-                .write(true)
-                .open(path)
-                .context("open a stored blob")?;
-            let middle = file.metadata().context("size a stored blob")?.len() / 2;
-            let mut byte = [0];
-            file.read_exact_at(&mut byte, middle).context("read a stored byte")?;
-            byte[0] ^= 1;
-            file.write_all_at(&byte, middle).context("write a stored byte")?;
+            flip_bit(path, |length| length / 2)?;
         }
         Ok(copies.len())
     }
@@ -169,6 +160,32 @@ impl Cluster {
         find_files(&self.nodes()[node].data, &|name| is_copy(name, encoded), &mut copies)?;
         Ok(copies)
     }
+}
+
+/// Flips one bit of a file, in the byte whose offset `choose` derives from the file's length. Returns that offset.
+///
+/// # Errors
+/// If the file cannot be changed.
+pub fn flip_bit(path: &Path, choose: impl FnOnce(u64) -> u64) -> Result<u64> {
+    let flip = || -> std::io::Result<u64> {
+        let file = OpenOptions::new().read(true).write(true).open(path)?;
+        let (offset, mut byte) = (choose(file.metadata()?.len()), [0]);
+        file.read_exact_at(&mut byte, offset)?;
+        file.write_all_at(&[byte[0] ^ 1], offset)?;
+        file.sync_data().map(|()| offset)
+    };
+    flip().with_context(|| format!("flip a bit of {}", path.display()))
+}
+
+/// Returns the files below a directory whose names match.
+///
+/// # Errors
+/// If a directory cannot be listed.
+pub fn files_below(directory: &Path, is_match: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    find_files(directory, &is_match, &mut files)?;
+    files.sort();
+    Ok(files)
 }
 
 /// Returns the digests of all blobs that are completely stored in a node's data directory.

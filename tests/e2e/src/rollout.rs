@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use testkit::Image;
 
-pub use cache::Cache;
+pub use cache::{Cache, write_keys};
 pub use worker::{Worker, WorkerSettings};
 
 /// The host of the source registry in image names.

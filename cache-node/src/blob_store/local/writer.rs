@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use daemon::defect::Defect;
 use oci::{DigestMismatch, Verifier};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -125,7 +126,9 @@ impl BlobWriter for LocalWriter {
     }
 
     fn verify(self: Box<Self>) -> Result<Box<dyn VerifiedBlob>, DigestMismatch> {
-        self.partial_file.hash.verifier().finish()?;
+        if !Defect::SkippedDigest.is_on() {
+            self.partial_file.hash.verifier().finish()?;
+        }
         let sums = self.partial_file.sums().finish();
         Ok(Box::new(VerifiedFile {
             partial_file: self.partial_file,
@@ -206,10 +209,12 @@ impl PartialFile {
 
     fn commit(&self, sums: &ChunkSums) -> Result<BlobStat, WriteError> {
         let shared = &self.shared;
-        self.file
-            .file()
-            .sync_data()
-            .map_err(|error| self.error("sync", error))?;
+        if !Defect::UnsyncedBlob.is_on() {
+            self.file
+                .file()
+                .sync_data()
+                .map_err(|error| self.error("sync", error))?;
+        }
         let sums_file = TemporaryFile::new(shared, self.temporary.path.with_added_extension("sums"));
         write_durably(&sums_file.path, &sums.encode())
             .map_err(|error| write_error(shared, "write", &sums_file.path, error))?;

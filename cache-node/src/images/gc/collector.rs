@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use daemon::defect::Defect;
 use meta::{
     CollectGarbage, Command, FeatureLevel, Outcome, ReadError, RemovalReason, USAGE_AT_ONCE_MAX, UnusedImage, Usage,
     view,
@@ -40,6 +41,13 @@ const PAGE: usize = 1000;
 /// Time between two evictions. By then the nodes have deleted the replicas of the evicted images, and know whether they
 /// still need free space.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(35);
+
+/// The request of [`Defect::EagerEviction`].
+const EVERYTHING: EvictionRequest = EvictionRequest {
+    blob_bytes: 0,
+    missing_bytes: u64::MAX,
+    spare_bytes: u64::MAX,
+};
 
 /// Starts the collector. It does nothing while another node is the leader.
 pub(crate) fn start(metadata: MetaHandle, retention: Retention, requests: GcRequests, workers: &Workers) {
@@ -115,6 +123,7 @@ impl Collector {
         let last = *self.last.get_or_insert_with(Instant::now);
         let n_nodes = view::layout(&self.metadata.local())?.slots.len();
         let (remove_now, room) = self.requests.take(n_nodes);
+        let room = room.or(Defect::EagerEviction.is_on().then_some(EVERYTHING));
         let room = room.filter(|_| self.evicted_at.is_none_or(|at| at.elapsed() >= EVICTION_INTERVAL));
         let is_short = room.is_some();
         self.remove_now |= remove_now;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use daemon::defect::Defect;
 use distribution::CacheIndex;
 use meta::{Read, ReadError, TagRecord, TagSettings, view};
 use oci::{Digest, Repository, Tag};
@@ -143,7 +144,11 @@ fn read_tag(state: &impl Read, repository: &Repository, tag: &Tag) -> Result<Tag
     let Some(record) = record else {
         return Ok((known, settings, None));
     };
-    let cached = record.image_to_serve().cloned().map(|image| CachedTag {
+    let too_early = record
+        .candidate
+        .as_ref()
+        .filter(|_| Defect::EarlyTagMove.is_on() && !settings.holds_back(&record));
+    let cached = too_early.or(record.image_to_serve()).cloned().map(|image| CachedTag {
         is_held_back: settings.holds_back(&record),
         record,
         image,

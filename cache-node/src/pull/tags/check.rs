@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use daemon::defect::Defect;
 use distribution::Source;
 use meta::{Candidate, Command, TagCheck, TagChecked, TagSettings, view};
 use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository, Tag};
@@ -105,7 +106,7 @@ impl Tags {
         };
         let uptime_s = view::uptime_s(&self.parts.metadata.local(), now_ms());
         let uptime_s = uptime_s.map_err(|error| PullError::unreadable_state(&error))?;
-        Ok(settings.allows(&cached.record, digest, uptime_s))
+        Ok(settings.allows(&cached.record, digest, uptime_s) || Defect::IgnoredCoolDown.is_on())
     }
 
     /// Returns the manifest that a tag points to now. Some sources serve it by tag only, or report a digest that does not

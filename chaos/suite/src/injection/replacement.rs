@@ -96,7 +96,7 @@ fn replace_as_they_stop(targets: &mut Targets<'_, '_>) -> Result<Evidence> {
 }
 
 /// Starts a node that is down with an empty disk.
-fn start_with_empty_disk(node: usize, targets: &mut Targets<'_, '_>) -> Result<()> {
+pub(super) fn start_with_empty_disk(node: usize, targets: &mut Targets<'_, '_>) -> Result<()> {
     let machine = &targets.site.nodes[node];
     machine.replace_disk()?;
     let left = std::fs::read_dir(&machine.data).context("list an empty disk")?;

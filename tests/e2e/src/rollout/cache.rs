@@ -46,10 +46,7 @@ impl Cache {
     /// # Errors
     /// If a node does not start.
     pub fn start(directory: &Path, hosts: &[Arc<Host>], source_url: &str, programs: &Path) -> Result<Self> {
-        let keys = directory.join("keys");
-        fs::create_dir_all(&keys)?;
-        fs::write(keys.join("k1"), KEY)?;
-        fs::write(keys.join("active"), "k1")?;
+        write_keys(directory)?;
         let node = |host: &Arc<Host>| {
             let [registry, grpc, admin] = [(); 3].map(|()| SocketAddr::from((host.address, free_port())));
             let host = Arc::clone(host);
@@ -171,6 +168,18 @@ impl Cache {
             runtime.block_on(async { Ok(send(ControlClient::new(endpoint.connect().await?)).await?.into_inner()) })
         })?
     }
+}
+
+/// Writes a key for credentials into a new directory in `directory`, and returns its path.
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn write_keys(directory: &Path) -> Result<PathBuf> {
+    let keys = directory.join("keys");
+    fs::create_dir_all(&keys)?;
+    fs::write(keys.join("k1"), KEY)?;
+    fs::write(keys.join("active"), "k1")?;
+    Ok(keys)
 }
 
 impl Drop for Cache {
