@@ -207,7 +207,7 @@ impl<'site> Injection<'site> {
                 Ok("the disk was frozen until now".to_owned())
             }
             State::Delayed(delay) => delay.end(),
-            State::Dripping => delay::end_drip(&site.nodes[nodes[0]].host),
+            State::Dripping => delay::end_drip(&site.nodes[nodes[0]].host, &site.proxy),
             State::Tampered(tampering) => tampering.end(),
             State::FlippedBlobs(flipped) => flipped.end(targets),
             State::FlippedDatabase(flipped) => flipped.end(targets),

@@ -192,7 +192,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}, {} nodes", self.seed, self.nodes)?;
         let n_faults: usize = self.faults.values().sum();
-        writeln!(f, "faults: {n_faults} of {} kinds, all proven", self.faults.len())?;
+        writeln!(f, "faults: {n_faults} of {} kinds", self.faults.len())?;
         let without_commit = &self.longest_seconds_without_commit;
         for (kind, count) in &self.faults {
             write!(f, "  {:<27} {count}", kind.to_string())?;

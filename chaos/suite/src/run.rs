@@ -206,22 +206,22 @@ impl<'site> Run<'site> {
             sleep(SUPERVISION_INTERVAL);
             targets.processes.restart_ended()?;
         }
-        let mut faults = Vec::new();
+        // Each fault ends and is recorded even if another one cannot end, so that its effects have their explanation.
+        let (mut faults, mut result) = (Vec::new(), Ok(()));
         for (began, injection) in injected {
             let fault = injection.fault.clone();
-            let evidence = injection
-                .end(&mut targets)
-                .with_context(|| format!("end the {fault}"))?;
+            let evidence = injection.end(&mut targets).with_context(|| format!("end the {fault}"));
             let ended = self.recorder.now();
             faults.push(InjectedFault {
                 fault,
                 began,
                 ended,
                 recovered: ended,
-                evidence,
+                evidence: evidence.as_deref().unwrap_or("not proven").to_owned(),
             });
+            result = result.and(evidence.map(drop));
         }
-        let recovered = targets.processes.wait_ready();
+        let recovered = result.and_then(|()| targets.processes.wait_ready());
         let recovered = recovered.and_then(|()| self.wait_votes());
         let now = self.recorder.now();
         faults.iter_mut().for_each(|fault| fault.recovered = now);

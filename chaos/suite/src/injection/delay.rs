@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::Host;
+use e2e::{Host, http};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::Evidence;
-use crate::configuration::{GRPC_PORT, REGISTRY_PORT};
+use crate::configuration::{ADMIN_PORT, GRPC_PORT, REGISTRY_PORT};
 use crate::network::restore_table;
 
 /// The delay in each direction. A round trip then exceeds the interval of heartbeats.
@@ -129,7 +129,10 @@ pub(super) fn begin_drip(host: &Host) -> Result<()> {
     traffic_control(host, &format!("qdisc add dev eth0 root {DRIP}")).map(drop)
 }
 
-pub(super) fn end_drip(host: &Host) -> Result<Evidence> {
+pub(super) fn end_drip(host: &Host, client: &Host) -> Result<Evidence> {
+    // The clients may have sent this node no request. Its metrics are larger than a burst.
+    let url = format!("http://{}:{ADMIN_PORT}/metrics", host.address);
+    client.enter(|| http::get_bytes_within(Duration::from_millis(500), &url).ok())?;
     let statistics: Value = serde_json::from_slice(&traffic_control(host, "-s -j qdisc show dev eth0")?)?;
     traffic_control(host, "qdisc del dev eth0 root")?;
     let n_waits = statistics[0]["overlimits"].as_u64().filter(|n_waits| *n_waits > 0);

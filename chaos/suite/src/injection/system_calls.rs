@@ -5,6 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use e2e::{Process, wait};
+use reports::text::count;
 
 use super::{Evidence, PROOF_DEADLINE};
 use crate::fault::Kind;
@@ -41,6 +42,6 @@ impl Tampering {
             Ok((n_calls > 0).then_some(n_calls))
         });
         self.tracer.kill()?;
-        Ok(format!("{} system calls had the fault", n_calls?))
+        Ok(format!("{} had the fault", count(n_calls? as u64, "system call")))
     }
 }

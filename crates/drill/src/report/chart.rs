@@ -9,8 +9,9 @@ use crate::timeline::{Pull, duration_text};
 const LEFT: f64 = 84.0;
 const RIGHT: f64 = 984.0;
 const WIDTH: f64 = 1000.0;
-const N_COLUMNS: usize = 300;
-const COLUMN_WIDTH: f64 = (RIGHT - LEFT) / N_COLUMNS as f64;
+const COLUMNS_MAX: usize = 300;
+/// A run with few pulls has fewer columns, so that an empty column means that no pull worked.
+const PULLS_PER_COLUMN_MIN: usize = 4;
 /// The vertical positions of the lanes. The latency has a logarithmic scale from 1 ms to 100 s.
 const FAULTS_Y: f64 = 4.0;
 const LATENCY_TOP: f64 = 34.0;
@@ -116,22 +117,24 @@ impl Chart<'_> {
     }
 
     fn pulls(&self) -> Markup {
-        let mut columns: Vec<Vec<&Pull>> = vec![Vec::new(); N_COLUMNS];
+        let n_columns = (self.report.all_pulls.len() / PULLS_PER_COLUMN_MIN).clamp(1, COLUMNS_MAX);
+        let width = (RIGHT - LEFT) / n_columns as f64;
+        let mut columns: Vec<Vec<&Pull>> = vec![Vec::new(); n_columns];
         for pull in &self.report.all_pulls {
-            let column = (pull.began / self.seconds * N_COLUMNS as f64) as usize;
-            columns[column.min(N_COLUMNS - 1)].push(pull);
+            let column = (pull.began / self.seconds * n_columns as f64) as usize;
+            columns[column.min(n_columns - 1)].push(pull);
         }
         let summaries = columns.into_iter().map(|pulls| PullSummary::of(pulls.into_iter()));
         html! { @for (column, pulls) in summaries.enumerate() {
-            @let x = tenths(LEFT + column as f64 * COLUMN_WIDTH);
+            @let x = tenths(LEFT + column as f64 * width);
             @for (class, seconds) in [("slowest", pulls.slowest_seconds), ("median", pulls.median_seconds)] {
                 @if let Some(y) = seconds.map(latency_y) {
-                    rect.(class) x=(x) y=(y) width=(COLUMN_WIDTH - 0.5) height=(tenths(LATENCY_BOTTOM - y)) {}
+                    rect.(class) x=(x) y=(y) width=(tenths(width - 0.5)) height=(tenths(LATENCY_BOTTOM - y)) {}
                 }
             }
             @if pulls.failed > 0 {
                 @let class = if pulls.unexpected > 0 { "bad" } else { "warn" };
-                rect.(class) x=(x) y=(FAILED_Y) width=(COLUMN_WIDTH) height=(LANE_HEIGHT) {
+                rect.(class) x=(x) y=(FAILED_Y) width=(tenths(width)) height=(LANE_HEIGHT) {
                     title { (pulls.failed) " of " (pulls.total) " failed" }
                 }
             }

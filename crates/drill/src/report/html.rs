@@ -48,7 +48,7 @@ fn figures(report: &Report) -> Markup {
     let pulls = &report.pulls;
     let figures = [
         ("Faults", report.faults.len().to_string()),
-        ("Pulls, every byte checked", pulls.total.to_string()),
+        ("Pulls checked", pulls.total.to_string()),
         ("Failed as expected", (pulls.failed - pulls.unexpected).to_string()),
         ("Failed unexpectedly", pulls.unexpected.to_string()),
         ("Median pull", time_text(pulls.median_seconds)),

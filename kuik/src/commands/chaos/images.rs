@@ -12,7 +12,7 @@ use reports::text::count;
 use reports::{Cluster, ReportError};
 use tokio::time::timeout;
 
-use super::probe::Sample;
+use super::probe::{Platforms, Sample};
 use super::recorder::Recorder;
 
 /// The blobs of five images are enough to have an owner on most cache nodes.
@@ -84,11 +84,12 @@ async fn sample(cluster: &Cluster, row: &ImageRow) -> Option<Sample> {
         tag: image.tag.as_ref().map(ToString::to_string),
         manifest: manifest.digest.clone(),
         blobs: manifest.blobs.iter().map(|blob| blob.digest.clone()).collect(),
-        // A pod with an image that has no CachedImage would leave one behind.
-        platforms: cached
-            .filter_map(|manifest| manifest.platform.clone())
-            .filter(|_| row.image.desired)
-            .collect(),
+        runs_on: match row.pods {
+            // A pod with an image that has no CachedImage would leave one behind.
+            _ if !row.image.desired => Platforms::None,
+            Some(1..) if manifest.platform.is_none() => Platforms::OfItsPods,
+            _ => Platforms::Listed(cached.filter_map(|manifest| manifest.platform.clone()).collect()),
+        },
     })
 }
 

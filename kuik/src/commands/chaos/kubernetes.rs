@@ -123,8 +123,11 @@ impl Site for KubernetesSite {
             .arguments
             .context
             .as_ref()
-            .map(|context| format!(" of {context}"));
-        format!("{instance} in the namespace {namespace}{}", context.unwrap_or_default())
+            .map(|context| format!(", context {context}"));
+        format!(
+            "the release {instance} (namespace {namespace}{})",
+            context.unwrap_or_default()
+        )
     }
 
     fn describe(&self, samples: &[Sample]) -> Vec<String> {
@@ -134,7 +137,7 @@ impl Site for KubernetesSite {
                 "Pods with these images start there, in the namespace {namespace}, and run no code of the images."
             ),
             (Some(_), false) => {
-                "No pods start, because none of these images has a CachedImage for these nodes.".to_owned()
+                "No pods start, because none of these images is known to run on these nodes.".to_owned()
             }
             (None, _) => "No other pods start.".to_owned(),
         };

@@ -48,9 +48,19 @@ pub(super) struct Sample {
     pub(super) tag: Option<String>,
     pub(super) manifest: String,
     pub(super) blobs: Vec<String>,
-    /// The cached platforms for which a pod may use the image.
     #[serde(skip)]
-    pub(super) platforms: Vec<String>,
+    pub(super) runs_on: Platforms,
+}
+
+/// The platforms on which a pod may use a sample.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Platforms {
+    #[default]
+    None,
+    /// The cached platforms of an index.
+    Listed(Vec<String>),
+    /// The image has no index, so only the pods that run it show that it suits some of the nodes.
+    OfItsPods,
 }
 
 /// The result of one pull. Its times are seconds since the start of the probe.
@@ -215,7 +225,7 @@ mod tests {
             tag: Some(image.tag().to_string()),
             manifest: image.root().to_string(),
             blobs: image.blobs().keys().map(ToString::to_string).collect(),
-            platforms: Vec::new(),
+            runs_on: Platforms::None,
         };
         let mut probe = Probe {
             proxy: registry.address(),

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::api::{Api, LABEL};
 use super::journal::Journal;
 use super::release::Release;
-use crate::commands::chaos::probe::Sample;
+use crate::commands::chaos::probe::{Platforms, Sample};
 use crate::commands::chaos::recorder::Recorder;
 use crate::target::proxies::{Node, text};
 
@@ -49,7 +49,11 @@ impl<'a> Pods<'a> {
             Machine::ALL
                 .iter()
                 .any(|machine| machine.architecture() == node.architecture)
-                && sample.platforms.iter().any(|cached| platform.matches(cached))
+                && match &sample.runs_on {
+                    Platforms::None => false,
+                    Platforms::Listed(cached) => cached.iter().any(|cached| platform.matches(cached)),
+                    Platforms::OfItsPods => release.has_one_architecture,
+                }
         };
         let pairs = samples
             .iter()

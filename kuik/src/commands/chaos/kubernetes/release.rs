@@ -32,6 +32,8 @@ pub(super) struct Release {
     pub(super) proxy_port: u16,
     /// The nodes that get a probe.
     pub(super) probe_nodes: Vec<Node>,
+    /// Whether all nodes have the same architecture.
+    pub(super) has_one_architecture: bool,
     pub(super) facts: Kubernetes,
 }
 
@@ -41,7 +43,8 @@ impl Release {
         let name = installation.pods.first().and_then(|pod| pod.strip_suffix("-0"));
         let name = name.ok_or_else(|| Failure::failed("the cache nodes are scaled to 0"))?;
         let set = api.get(namespace, "statefulset", name).await?;
-        if set["status"]["updatedReplicas"] != set["status"]["replicas"] {
+        let (status, n_wanted) = (&set["status"], set["spec"]["replicas"].as_u64());
+        if status["currentRevision"] != status["updateRevision"] && status["updatedReplicas"].as_u64() < n_wanted {
             return Err(Failure::failed(
                 "the cache nodes are being updated: run the drill when that has ended",
             ));
@@ -63,11 +66,13 @@ impl Release {
             proxy_port,
             daemon_set,
             probe_nodes: Vec::new(),
+            has_one_architecture: false,
             facts: Kubernetes::default(),
         };
         let nodes = proxies::nodes(&api.arguments, &release.daemon_set["metadata"], None).await;
         let nodes = nodes.map_err(Failure::failed)?;
         release.facts = release.read_facts(api, &nodes).await?;
+        release.has_one_architecture = nodes.iter().all(|node| node.architecture == nodes[0].architecture);
         release.probe_nodes = spread_over_zones(nodes, n_probes);
         match release.probe_nodes.is_empty() {
             true => Err(Failure::failed("no node has a ready proxy")),
