@@ -11,7 +11,7 @@ OPTIMISED = $(or $(CHOSEN),release)
 FAST = $(if $(filter dev,$(CHOSEN)),--fast)
 
 .DEFAULT_GOAL := help
-.PHONY: help up install build image package test test-system e2e ci lint docs screenshot fix bench chaos cluster cluster-down
+.PHONY: help up install build image package test test-system e2e ci lint docs screenshot fix fuzz bench chaos cluster cluster-down
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -67,6 +67,10 @@ screenshot: ## Makes the screenshot of the web page for the README, in six minut
 fix: ## Formats the code and applies clippy's automatic fixes
 	@tools/setup lint
 	@$(ENV) cargo xtask fix
+
+fuzz: ## Fuzzes each parser of foreign bytes for five minutes (options: ARGS="SECONDS TARGET...")
+	@tools/setup build
+	@tools/fuzz $(ARGS)
 
 # The benchmark of rollouts needs only three programs, and its own clients are too slow to gain from optimisation.
 IS_SWARM = $(filter swarm,$(ARGS))

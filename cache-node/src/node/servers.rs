@@ -17,6 +17,7 @@ use proto::v1::backup_server::BackupServer;
 use proto::v1::control_server::ControlServer;
 use proto::v1::peer_server::PeerServer;
 use raft::Opened;
+use socket2::SockRef;
 use tokio::net::TcpListener;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -33,6 +34,10 @@ use crate::api::registry::Registry;
 use crate::api::reports::Page;
 use crate::api::{ControlApi, PeerApi};
 use crate::config::Listen;
+
+/// Limit of the bytes that wait in a socket before they are sent. With the default of megabytes, a node would notice a
+/// second late that a client's connection is congested, and copies of a blob could not yield to that client.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Maximum size of a message from the controller. It sends a long list of desired images in several messages.
 const CONTROL_MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -63,7 +68,11 @@ impl Listeners {
 }
 
 fn open(address: SocketAddr, purpose: &'static str) -> Result<TcpListener, StartError> {
-    listener::open(address).map_err(|source| StartError::Listen {
+    let opened = listener::open(address).inspect(|listener| {
+        // Accepted connections inherit it. A kernel that lacks the option only shows congestion later.
+        SockRef::from(listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
+    });
+    opened.map_err(|source| StartError::Listen {
         address,
         purpose,
         source,

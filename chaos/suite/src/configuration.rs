@@ -16,6 +16,9 @@ pub(crate) const PRIVATE_HOST: &str = "private.test";
 /// The nodes take a snapshot about every ten seconds, so that faults meet snapshots, and a new disk needs one.
 const SNAPSHOT_ENTRIES: u32 = 100;
 
+/// A leader deletes objects only after a third of this time, which must be shorter than the time between most elections.
+const OWNER_TIMEOUT_SECONDS: u32 = 30;
+
 pub(crate) const REGISTRY_PORT: u16 = 5000;
 pub(crate) const GRPC_PORT: u16 = 5001;
 
@@ -61,10 +64,9 @@ impl Addresses {
             .private
             .iter()
             .map(|(_, keys)| format!("access = {{ enforce = true, keys_dir = {keys:?} }}\n"));
-        let store = self
-            .store
-            .iter()
-            .map(|url| format!("object_store = {{ url = {url:?} }}\n"));
+        let store = self.store.iter().map(|url| {
+            format!("object_store = {{ url = {url:?}, owner_timeout_seconds = {OWNER_TIMEOUT_SECONDS} }}\n")
+        });
         let optional: String = access.chain(store).collect();
         format!(
             "{leave}{optional}node_name = \"node-{ordinal}\"\nordinal = {ordinal}\ndata_dir = \"{data}\"\ncopies = {copies}\n\

@@ -34,7 +34,7 @@ struct Arguments {
     /// Keep the blobs in an object store, which has faults too.
     #[arg(long, conflicts_with = "upgrade")]
     object_store: bool,
-    /// Switch on a defect, which only programs of the dev profile have, and end with the first violation.
+    /// Switch on a defect, which only programs of the dev profile have, and end the faults with the first violation.
     #[arg(long, conflicts_with = "upgrade", value_parser = Defect::ALL.map(|(_, name)| name))]
     defect: Option<String>,
     /// Inject only faults of these kinds.

@@ -17,7 +17,7 @@ use crate::site::Site;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for the nodes to agree and to make all copies, on a busy machine.
-const CONVERGENCE_DEADLINE: Duration = Duration::from_secs(120);
+pub(crate) const CONVERGENCE_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Observes a cluster through the reports and the disks of its nodes.
 #[derive(Clone, Copy)]
@@ -34,11 +34,13 @@ impl Observer<'_> {
             self.observe();
             sleep(INTERVAL);
         }
+        // The fault that has ended the run may have formed a second cluster.
+        self.observe();
     }
 
     /// Waits until all nodes agree and have all copies.
-    pub(crate) fn wait_converged(&self) -> Result<()> {
-        wait::until(CONVERGENCE_DEADLINE, "the cluster to converge", || {
+    pub(crate) fn wait_converged(&self, deadline: Duration) -> Result<()> {
+        wait::until(deadline, "the cluster to converge", || {
             let statuses = self.observe();
             if let Some(difference) = difference(&statuses, self.site.nodes.len()) {
                 bail!("{difference}");

@@ -21,7 +21,7 @@ pub struct Options {
     pub upgrade: bool,
     /// Whether the blobs are kept in an object store.
     pub object_store: bool,
-    /// The name of a defect of the programs. The run then ends with its first violation.
+    /// The name of a defect of the programs. The faults then end with the first violation.
     pub defect: Option<String>,
     /// The only kinds of faults; empty for all.
     pub faults: Vec<Kind>,

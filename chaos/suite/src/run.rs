@@ -19,7 +19,7 @@ use crate::held_tags;
 use crate::history::{FailedStep, InjectedFault, Recorder};
 use crate::injection::{self, Injection, Targets};
 use crate::moving_tag;
-use crate::observer::Observer;
+use crate::observer::{CONVERGENCE_DEADLINE, Observer};
 use crate::options::Options;
 use crate::plan::{Plan, PlanOptions, Round};
 use crate::private_image::PrivateImage;
@@ -112,11 +112,14 @@ struct Run<'site> {
 impl<'site> Run<'site> {
     fn all_phases(&self, processes: &mut Processes<'site>) -> Result<()> {
         self.inject_faults(processes)?;
-        if self.has_found_defect() {
-            return Ok(());
-        }
-        self.observer().wait_converged()?;
-        self.read_back()?;
+        // A cluster with a defect may never converge, and the images that it has lost are the better finding.
+        let deadline = self
+            .options
+            .defect
+            .as_ref()
+            .map_or(CONVERGENCE_DEADLINE, |_| CONVERGENCE_DEADLINE / 12);
+        let converged = self.observer().wait_converged(deadline);
+        self.read_back().and(converged)?;
         processes.kill_all()?;
         self.check_states(processes.programs())
     }

@@ -22,8 +22,8 @@ fn trial(defect: Defect) -> (&'static str, &'static str) {
         Defect::UncheckedTag => ("--duration 60s --faults pause", "after it had moved, without a mark"),
         Defect::UnmarkedStaleTag => ("--duration 100s --faults source-stopped", "went backwards"),
         Defect::IgnoredCoolDown => ("--duration 60s --faults pause", "that a rule holds back"),
-        Defect::EagerEviction => ("--duration 45s --faults source-stopped", "while its source was away"),
-        Defect::EarlyObjectDeletion => ("--duration 15s --faults pause --object-store", lost),
+        Defect::EagerEviction => ("--duration 45s --faults source-stopped", lost),
+        Defect::EarlyObjectDeletion => ("--duration 45s --faults source-stopped --object-store", lost),
         Defect::SkippedAccessCheck => ("--duration 60s --faults pause", "without access got a private image"),
         Defect::EagerBootstrap => ("--duration 100s --faults wiped-disk", "a second cluster formed"),
         Defect::NoFallback => ("--duration 60s --faults kill-all", "failed, but a direct one works"),
@@ -54,7 +54,7 @@ fn find(defect: Defect, name: &str) -> Result<f64, String> {
 }
 
 #[test]
-#[ignore = "long: 600 s, needs namespaces"]
+#[ignore = "long: 300 s, needs namespaces"]
 fn suite_finds_each_defect() {
     let mut missed = Vec::new();
     for (defect, name) in Defect::ALL {

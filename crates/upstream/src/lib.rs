@@ -24,6 +24,8 @@ mod client;
 mod config;
 mod connector;
 mod error;
+#[doc(hidden)]
+pub mod fuzzing;
 mod health;
 pub mod liveness;
 mod tls;

@@ -33,6 +33,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("sim", 5),
     ("kubernetes-e2e", 5),
     ("chart-tests", 5),
+    ("parsers", 5),
     ("xtask", 5),
     ("suite", 6),
     // Measures the clusters that e2e starts.

@@ -189,6 +189,7 @@ impl Collector {
             self.collected.bytes += freed.last().unwrap_or(&0);
         }
         let unused = match room {
+            Some(_) if Defect::EagerEviction.is_on() => found.oldest,
             Some(room) => eviction::choose(state, room, found).await?,
             None => found.due,
         };

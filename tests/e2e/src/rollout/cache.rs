@@ -140,6 +140,43 @@ impl Cache {
         })
     }
 
+    /// Serves the web page of this cache, and returns its process and its URL.
+    ///
+    /// # Errors
+    /// If it does not start.
+    pub fn serve_page(&self) -> Result<(Process, String)> {
+        let node = |(
+            ordinal,
+            Node {
+                registry, grpc, admin, ..
+            },
+        ): (usize, &Node)| {
+            let listen = format!("client = '{registry}', registry = '{registry}', grpc = '{grpc}', admin = '{admin}'");
+            format!("[[nodes]]\nordinal = {ordinal}\nlisten = {{ {listen} }}\n")
+        };
+        let (nodes, address) = (
+            self.nodes.iter().enumerate().map(node),
+            format!("127.0.0.1:{}", free_port()),
+        );
+        // `kuik page` finds the nodes in the file of `kuik up`, and does not use its proxy for reading.
+        let proxy = format!("proxy = {{ listen = ['{address}'], admin = '{address}' }}");
+        fs::write(
+            self.directory.join("cluster.toml"),
+            format!("format = 1\n{proxy}\n{}", nodes.collect::<String>()),
+        )?;
+        let mut command = Command::new(current_programs()?.join("kuik"));
+        command
+            .args(["page", "--listen", &address, "--data"])
+            .arg(&self.directory);
+        let (process, url) = (
+            Process::start(&mut command, &self.directory.join("page.log"))?,
+            format!("http://{address}"),
+        );
+        wait::until(START_DEADLINE, "the page", || http::get_bytes(&url).map(Some))
+            .with_context(|| process.log_tail())?;
+        Ok((process, url))
+    }
+
     /// Returns a document of a node's admin port.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! The web page in headless Chromium, on a real cluster.
 
-mod browser;
+pub(crate) mod browser;
 mod large;
 mod login;
 mod looks;

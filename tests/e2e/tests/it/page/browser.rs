@@ -39,12 +39,12 @@ const FIND: &str = "const root = document.querySelector('dialog[open]') ?? docum
 
 /// How links and buttons are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Input {
+pub(crate) enum Input {
     Mouse,
     Keyboard,
 }
 
-pub(super) struct Browser {
+pub(crate) struct Browser {
     client: Client,
     input: Input,
     runtime: Runtime,
@@ -67,7 +67,7 @@ impl WebDriverCompatibleCommand for Extension {
 }
 
 impl Browser {
-    pub(super) fn start(input: Input) -> Self {
+    pub(crate) fn start(input: Input) -> Self {
         let (directory, port, runtime) = (
             tempfile::tempdir().unwrap(),
             testkit::free_port(),
@@ -103,7 +103,7 @@ impl Browser {
     }
 
     /// Loads a page anew, as from a link that somebody has sent.
-    pub(super) fn open(&self, url: &str) {
+    pub(crate) fn open(&self, url: &str) {
         self.runtime.block_on(self.client.goto("about:blank")).unwrap();
         // A refused login is an error of the navigation. The next check of the screen shows what happened.
         self.runtime.block_on(self.client.goto(url)).ok();
@@ -129,7 +129,7 @@ impl Browser {
 
     /// Waits until the screen has all these texts.
     #[track_caller]
-    pub(super) fn expect(&self, parts: &[&str]) {
+    pub(crate) fn expect(&self, parts: &[&str]) {
         let has_all = || {
             let text = self.text();
             Ok(parts.iter().all(|part| text.contains(part)).then_some(()))
@@ -145,7 +145,7 @@ impl Browser {
 
     /// Clicks the link or button with this text, or reaches it with Tab and presses Enter.
     #[track_caller]
-    pub(super) fn choose(&self, text: &str) {
+    pub(crate) fn choose(&self, text: &str) {
         let check = |script: &str| self.run(&format!("{FIND} {script}"), &[json!(text)]) == true;
         let mark = "document.querySelector('[data-chosen]')?.removeAttribute('data-chosen');
             return find(arguments[0])?.toggleAttribute('data-chosen')";

@@ -8,6 +8,7 @@ use meta::placement;
 use testkit::{Fault, On, Stage};
 
 use super::*;
+use crate::page::browser::{Browser, Input};
 
 fn failures(workers: &[Worker], cause: &str) -> u64 {
     total(workers, &format!("peer_failures_total{{cause=\"{cause}\""))
@@ -38,6 +39,20 @@ fn nodes_serve_one_another_a_layer_that_is_still_being_fetched() {
         Ok(Some(()))
     })
     .unwrap();
+}
+
+#[test]
+#[ignore = "long: 15 s, needs a browser"]
+fn page_shows_the_bytes_from_peers() {
+    let world = World::start(1);
+    let workers = world.workers(3);
+    world.rollout().run(&workers).unwrap();
+    let from_peers = proto::units::size(received(&workers, "peer"));
+    let ((_page, url), browser) = (world.cache.serve_page().unwrap(), Browser::start(Input::Mouse));
+    browser.open(&url);
+    browser.expect(&[&format!("peers sent {from_peers}")]);
+    browser.open(&format!("{url}/#/image?name=registry.test/library/app:latest"));
+    browser.expect(&[&format!("Nodes got {from_peers} from each other")]);
 }
 
 #[test]
