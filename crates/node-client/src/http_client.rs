@@ -4,7 +4,7 @@
 //! the headers that only kuik's own components exchange. Every request names the registry in `?ns=<host>`, since a path
 //! cannot contain a host with a port. The hop header tells the server which way the request has come. The client
 //! keeps waiting for a node that answers pings. A node that does not is [`UpstreamError::Unavailable`] within
-//! two seconds.
+//! 1.5 s.
 
 mod documents;
 mod node_url;
@@ -37,7 +37,7 @@ pub use notes::{NodeCall, node_failure, node_notes};
 pub use swarm::{JoinedBlob, PeerClient};
 
 /// Timeout for connections to cache nodes. A live node accepts in a millisecond, and there are other nodes to try.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of idle connections per node: as many as clients are likely to use at once, so that requests can
 /// reuse them.
 const IDLE_CONNECTIONS_MAX: usize = 32;

@@ -14,6 +14,6 @@ mod http_client;
 pub use grpc_client::{ControlNode, ControlNodes, Failover, Timeouts};
 #[cfg(feature = "http")]
 pub use http_client::{
-    JoinedBlob, NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError, PeerClient,
-    node_failure, node_notes,
+    CONNECT_TIMEOUT, JoinedBlob, NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError,
+    PeerClient, node_failure, node_notes,
 };

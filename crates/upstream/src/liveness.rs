@@ -1,7 +1,7 @@
 //! Distinguishes a slow source from a cache node that is down.
 //!
-//! A client that receives nothing from a cache node for a second pings it with `GET /v2/` on another connection. If the
-//! ping succeeds, the node is alive and its own source is slow: the client keeps waiting, and pings again each second.
+//! A client that receives nothing from a cache node for half a second pings it with `GET /v2/` on another connection. If
+//! the ping succeeds, the node is alive and its own source is slow: the client keeps waiting, and keeps pinging.
 //! If the ping fails, the client continues with the next source. [`answer`] wraps a wait for headers, [`guard`] a body.
 //! [`no_progress`] is a plain timeout for source registries, which are not pinged.
 //!
@@ -45,11 +45,11 @@ pub enum Silence {
 }
 
 impl SilencePolicy {
-    /// Returns a policy that pings after a second, with a timeout of a second, and waits up to `progress_deadline` for
-    /// a peer that is alive.
+    /// Returns a policy that pings after half a second, with a timeout of a second, and waits up to `progress_deadline`
+    /// for a peer that is alive.
     pub fn until(progress_deadline: Duration) -> Self {
         Self {
-            quiet_after: Duration::from_secs(1),
+            quiet_after: Duration::from_millis(500),
             ping_deadline: Duration::from_secs(1),
             progress_deadline,
         }
@@ -63,7 +63,7 @@ impl Default for SilencePolicy {
     }
 }
 
-/// Waits for `future`, and calls `ping` after each second without a result, to check that the peer is alive.
+/// Waits for `future`, and calls `ping` after each quiet period of the policy, to check that the peer is alive.
 ///
 /// The wait continues during a ping, so a result that arrives meanwhile is returned. Dropping the wait drops both.
 ///
@@ -100,7 +100,7 @@ where
     }
 }
 
-/// Passes `body` on, and calls `ping` after each second without data. Ends with a [`Silence`] error if the ping fails.
+/// Passes `body` on, and calls `ping` after each quiet period. Ends with a [`Silence`] error if the ping fails.
 pub fn guard<S, T, E, P, Q>(body: S, policy: SilencePolicy, ping: P) -> impl Stream<Item = Result<T, E>>
 where
     S: Stream<Item = Result<T, E>>,
@@ -161,13 +161,13 @@ mod tests {
             pings.set(pings.get() + 1);
             true
         };
-        let result = answer(async { sleep(10 * S + S / 2).await }, SilencePolicy::default(), ping).await;
+        let result = answer(async { sleep(10 * S + S / 4).await }, SilencePolicy::default(), ping).await;
         assert_eq!(result, Ok(()));
-        assert_eq!(pings.get(), 10, "one ping per second without data");
+        assert_eq!(pings.get(), 20, "two pings per second without data");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_without_any_response_times_out_after_two_seconds() {
+    async fn a_peer_without_any_response_times_out_well_within_two_seconds() {
         let started = Instant::now();
         let result = answer(
             std::future::pending::<()>(),
@@ -175,8 +175,8 @@ mod tests {
             std::future::pending,
         )
         .await;
-        assert_eq!(result, Err(Silence::Dead { quiet_for: 2 * S }));
-        assert_eq!(started.elapsed(), 2 * S);
+        assert_eq!(result, Err(Silence::Dead { quiet_for: S * 3 / 2 }));
+        assert_eq!(started.elapsed(), S * 3 / 2);
     }
 
     #[tokio::test(start_paused = true)]
@@ -185,12 +185,12 @@ mod tests {
             false
         })
         .await;
-        assert_eq!(result, Err(Silence::Dead { quiet_for: S }));
+        assert_eq!(result, Err(Silence::Dead { quiet_for: S / 2 }));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_response_that_arrives_during_a_ping_is_returned() {
-        let result = answer(sleep(S + S / 2), SilencePolicy::default(), std::future::pending).await;
+        let result = answer(sleep(S + S / 4), SilencePolicy::default(), std::future::pending).await;
         assert_eq!(result, Ok(()));
     }
 
@@ -211,10 +211,10 @@ mod tests {
             n_pings.set(n_pings.get() + 1);
             n_pings.get() < 3
         };
-        let items: Vec<_> = guard(slow(vec![0, 2500, 0, 60_000]), SilencePolicy::default(), ping)
+        let items: Vec<_> = guard(slow(vec![0, 1250, 0, 60_000]), SilencePolicy::default(), ping)
             .collect()
             .await;
-        assert_eq!(items, [Ok(0), Ok(1), Ok(2), Err(Silence::Dead { quiet_for: S })]);
+        assert_eq!(items, [Ok(0), Ok(1), Ok(2), Err(Silence::Dead { quiet_for: S / 2 })]);
     }
 
     #[tokio::test(start_paused = true)]

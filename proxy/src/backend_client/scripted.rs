@@ -260,9 +260,9 @@ impl BackendClient for ScriptedBackends {
     }
 
     fn ping(&self, node: Ordinal) -> BoxFuture<'_, bool> {
-        let alive = matches!(
+        let alive = !matches!(
             self.behaviours.lock().unwrap().get(&Backend::Node(node)),
-            Some(Behaviour::Serves(_) | Behaviour::Answers(_))
+            None | Some(Behaviour::Fails(Failure::Unreachable))
         );
         async move { alive }.boxed()
     }

@@ -245,7 +245,7 @@ impl<S: BackendClient> Body<S> {
             self.search.reset(breakers);
         }
         match failure {
-            Failure::Unreachable | Failure::Unavailable if moved => self.search.suspect(self.backend),
+            Failure::Unreachable | Failure::Unavailable if moved => self.search.broke_off(self.backend),
             _ => self.search.failed(self.backend, self.as_existing(failure)),
         }
         if failure == Failure::Invalid {

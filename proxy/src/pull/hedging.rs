@@ -10,6 +10,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::TryFutureExt;
+use futures::future::join_all;
+use node_client::CONNECT_TIMEOUT;
 use tokio::time::{Instant, timeout};
 
 use super::Pull;
@@ -38,6 +40,7 @@ impl<S: BackendClient> Pull<S> {
         // A request to the source registry that continues while cache nodes are queried.
         let mut hedge = None;
         loop {
+            self.ping_remaining_nodes(search).await;
             let (chosen, limit) = match search.next() {
                 Next::Query(backend, limit) => (backend, limit),
                 Next::Answer(refusal) => {
@@ -75,6 +78,22 @@ impl<S: BackendClient> Pull<S> {
                 }
                 Err(failure) => self.failed(chosen, failure, search),
             }
+        }
+    }
+
+    /// Pings the remaining cache nodes together after the loss of a cache node, and makes the silent nodes a last resort. If
+    /// this proxy is cut off from all cache nodes, a pull then waits for one node instead of each.
+    async fn ping_remaining_nodes(&self, search: &mut Search) {
+        let nodes = search.take_nodes_to_ping();
+        let pings = nodes
+            .iter()
+            .map(|node| timeout(CONNECT_TIMEOUT, self.backends.ping(*node)));
+        let answers = join_all(pings).await;
+        for (node, _) in nodes.into_iter().zip(answers).filter(|(_, answer)| *answer != Ok(true)) {
+            let node = Backend::Node(node);
+            self.breakers
+                .failed(node, search.host(), Failure::Unreachable, Instant::now());
+            search.suspect(node);
         }
     }
 

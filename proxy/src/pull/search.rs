@@ -34,6 +34,8 @@ pub(crate) struct Search {
     started: Instant,
     /// Timeout of each further cache node, once a body has broken off.
     rest_limit: Option<Duration>,
+    /// Whether a cache node was lost, and the remaining nodes have not been pinged since.
+    has_lost_node: bool,
 }
 
 /// The next step of the search.
@@ -74,6 +76,7 @@ impl Search {
             token_reply: None,
             started: Instant::now(),
             rest_limit: None,
+            has_lost_node: false,
         };
         search.reset(breakers);
         search
@@ -153,10 +156,27 @@ impl Search {
 
     /// Records a failure.
     pub(crate) fn failed(&mut self, backend: Backend, failure: Failure) {
+        self.has_lost_node |= backend != Backend::Upstream && failure == Failure::Unreachable;
         self.set(backend, BackendState::Failed(failure));
     }
 
+    /// Returns the cache nodes that would be queried next, once after each loss of a cache node.
+    pub(crate) fn take_nodes_to_ping(&mut self) -> Vec<Ordinal> {
+        if !std::mem::take(&mut self.has_lost_node) {
+            return Vec::new();
+        }
+        let nodes = self.nodes.iter().zip(&self.state.nodes);
+        let trusted = nodes.filter(|(_, state)| **state == BackendState::Untried { suspect: false });
+        trusted.map(|(node, _)| *node).collect()
+    }
+
     /// Makes a backend a last resort: it broke off, but only after it had sent something.
+    pub(crate) fn broke_off(&mut self, backend: Backend) {
+        self.has_lost_node |= backend != Backend::Upstream;
+        self.suspect(backend);
+    }
+
+    /// Makes a backend a last resort.
     pub(crate) fn suspect(&mut self, backend: Backend) {
         self.set(backend, BackendState::Untried { suspect: true });
     }

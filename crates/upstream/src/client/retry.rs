@@ -29,9 +29,11 @@ impl RetryPolicy {
     /// registry do not retry at the same time.
     pub fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
         if let UpstreamError::RateLimited { after, .. } = failure {
-            let pause = after
-                .unwrap_or_default()
-                .max(RATE_LIMIT_BACKOFF.jittered_pause(attempt, random));
+            // A longer pause than the registry asks for would be slower than a direct pull.
+            let pause = match after {
+                Some(after) => RATE_LIMIT_BACKOFF.jittered_pause(1, random).max(*after),
+                None => RATE_LIMIT_BACKOFF.jittered_pause(attempt, random),
+            };
             return retry_within(self.rate_limit_max, elapsed, pause);
         }
         if attempt >= self.attempts_max || !is_worth_retrying(failure) {
@@ -198,7 +200,8 @@ mod tests {
         };
         assert_eq!(pauses(None, 0.0), [1000, 2000, 4000, 8000, 8000]);
         assert_eq!(pauses(None, 1.0), [500, 1000, 2000, 4000, 4000, 4000, 4000, 4000, 4000]);
-        assert_eq!(pauses(Some(5), 0.0), [5000, 5000, 5000, 8000]);
+        assert_eq!(pauses(Some(5), 0.0), [5000; 6]);
+        assert_eq!(pauses(Some(0), 0.0), [1000; 30]);
         assert_eq!(pauses(Some(31), 0.0), []);
         let fallback = policy.without_rate_limits();
         assert_eq!(

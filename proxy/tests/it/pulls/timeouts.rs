@@ -20,7 +20,7 @@ async fn silent_listener() -> TcpListener {
 }
 
 #[tokio::test]
-async fn hanging_node_costs_two_seconds_once() {
+async fn hanging_node_costs_one_timeout() {
     tokio::join!(
         hangs_beside_a_healthy_node(Link::Plain),
         hangs_beside_a_healthy_node(Link::MutualTls)
@@ -47,11 +47,21 @@ async fn hangs_beside_a_healthy_node(link: Link) {
 
 #[tokio::test]
 async fn source_answers_soon_if_all_nodes_hang() {
-    let silent = [silent_listener().await, silent_listener().await];
-    let addresses = [silent[0].local_addr().unwrap(), silent[1].local_addr().unwrap()];
+    let silent = [
+        silent_listener().await,
+        silent_listener().await,
+        silent_listener().await,
+    ];
+    let addresses = silent.each_ref().map(|listener| listener.local_addr().unwrap());
     let world = World::start_beside(0, Link::Plain, &addresses).await;
+    let started = Instant::now();
     let reply = world.get(&world.blob_path()).await;
     world.assert_whole_blob(&reply);
+    assert!(
+        started.elapsed() < Duration::from_secs(4),
+        "each node costs 1.5 s: {:?}",
+        started.elapsed()
+    );
     let started = Instant::now();
     let reply = world.get(&world.blob_path()).await;
     world.assert_whole_blob(&reply);
