@@ -4,6 +4,7 @@
 # From conda-forge, which must have these versions. Without micromamba, tools/setup builds them, except SeaweedFS.
 NEXTEST_VERSION=0.9.132
 CRANE_VERSION=v0.21.6
+ORAS_VERSION=v1.2.3
 HELM_VERSION=v3.19.0
 HELM4_VERSION=v4.2.0
 # Kubernetes 1.34 is the newest version that supports containerd 1.6.

@@ -2,15 +2,18 @@
 
 mod containerd;
 mod crane;
+mod helm;
 mod names;
+mod oras;
 mod podman;
 mod skopeo;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use anyhow::{Context, Result, bail};
+use tempfile::TempDir;
 
 pub use containerd::Containerd;
 pub use names::Names;
@@ -18,9 +21,14 @@ pub use names::Names;
 /// A client program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Client {
-    /// `ctr` with a separate containerd.
+    /// `ctr` with a separate containerd 1.
     Containerd,
+    /// The same with containerd 2, whose daemon pulls by itself, as it does for the kubelet.
+    Containerd2,
     Crane,
+    /// Helm 4, which pulls only charts.
+    Helm,
+    Oras,
     Podman,
     Skopeo,
 }
@@ -38,7 +46,7 @@ impl Client {
     /// The clients that Debian has, and that work without root. The first of each list pulls all platforms.
     pub const BASIC: &[Self] = &[Self::Skopeo, Self::Podman];
 
-    /// All other clients. containerd starts only as root, and Debian has no crane.
+    /// Two more clients. containerd starts only as root, and Debian has no crane.
     pub const FURTHER: &[Self] = &[Self::Containerd, Self::Crane];
 
     /// Pulls `image` (`127.0.0.1:7439/docker.io/library/app:1`) over plain HTTP into an empty store.
@@ -54,20 +62,73 @@ impl Client {
     /// # Errors
     /// If the client fails, with its output.
     pub fn pull_with(self, names: &Names, image: &str) -> Result<Pulled> {
+        self.prepare(names)?.pull(image)
+    }
+
+    /// Creates an empty store and starts the client's daemon, so that a pull can begin at once.
+    ///
+    /// # Errors
+    /// If the daemon does not start.
+    pub fn prepare(self, names: &Names) -> Result<PreparedClient> {
         let store = tempfile::tempdir().context("create a store")?;
-        let pulled = match self {
-            Self::Containerd => Containerd::start_with(names, store.path())?.fetch(image, &["--plain-http"]),
-            Self::Crane => crane::pull(names, store.path(), image),
-            Self::Podman => podman::pull(names, store.path(), image),
-            Self::Skopeo => skopeo::pull(names, store.path(), image),
+        let daemon = match self {
+            Self::Containerd => Some(Containerd::start_with(names, store.path())?),
+            Self::Containerd2 => Some(Containerd::start_from(
+                installed("KUIK_CONTAINERD")?,
+                names,
+                store.path(),
+            )?),
+            _ => None,
         };
-        pulled.with_context(|| format!("{self:?} pulls {image}"))
+        Ok(PreparedClient {
+            client: self,
+            names: names.clone(),
+            daemon,
+            store,
+        })
     }
 
     /// Whether a pull includes all platforms of an index, or only this machine's.
     pub fn pulls_every_platform(self) -> bool {
-        self != Self::Podman
+        !matches!(self, Self::Podman | Self::Containerd2)
     }
+}
+
+/// A client with an empty store.
+#[derive(Debug)]
+pub struct PreparedClient {
+    client: Client,
+    names: Names,
+    // Declared before `store`, so that the daemon ends before its store is deleted.
+    daemon: Option<Containerd>,
+    store: TempDir,
+}
+
+impl PreparedClient {
+    /// Pulls `image` over plain HTTP.
+    ///
+    /// # Errors
+    /// If the client fails, with its output.
+    pub fn pull(&self, image: &str) -> Result<Pulled> {
+        let (names, store) = (&self.names, self.store.path());
+        let daemon = || self.daemon.as_ref().context("containerd was not started");
+        let pulled = match self.client {
+            Client::Containerd => daemon()?.fetch(image, &["--plain-http"]),
+            Client::Containerd2 => daemon()?.pull(image, &["--plain-http".as_ref()]),
+            Client::Crane => crane::pull(names, store, image),
+            Client::Helm => helm::pull(names, store, image),
+            Client::Oras => oras::pull(names, store, image),
+            Client::Podman => podman::pull(names, store, image),
+            Client::Skopeo => skopeo::pull(names, store, image),
+        };
+        pulled.with_context(|| format!("{:?} pulls {image}", self.client))
+    }
+}
+
+/// Returns the path that `tools/with-env` has put into this variable.
+fn installed(variable: &str) -> Result<PathBuf> {
+    let path = std::env::var_os(variable).with_context(|| format!("{variable} is not set: use tools/with-env"))?;
+    Ok(path.into())
 }
 
 /// Runs a client until it exits.

@@ -1,6 +1,7 @@
 //! A separate containerd, controlled with `ctr`.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -24,6 +25,8 @@ const DISABLED_PLUGINS: &str = r#"["io.containerd.grpc.v1.cri", "io.containerd.s
 #[derive(Debug)]
 pub struct Containerd {
     names: Names,
+    /// The directory of `containerd` and `ctr`; empty for those in the `PATH`.
+    programs: PathBuf,
     socket: PathBuf,
     _process: Process,
 }
@@ -42,18 +45,27 @@ impl Containerd {
     /// # Errors
     /// As [`Containerd::start`].
     pub fn start_with(names: &Names, store: &Path) -> Result<Self> {
+        Self::start_from(PathBuf::new(), names, store)
+    }
+
+    pub(super) fn start_from(programs: PathBuf, names: &Names, store: &Path) -> Result<Self> {
         let socket = Self::socket(store);
         let config = store.join("config.toml");
         std::fs::write(&config, configuration(store, &socket)).context("write containerd's configuration")?;
-        let mut command = names.command("containerd");
+        let mut command = names.command(programs.join("containerd"));
         command.arg("--config").arg(&config);
         let mut process = Process::start(&mut command, &store.join("containerd.log"))?;
         wait::until(START_DEADLINE, "containerd to respond", || {
             process.check()?;
-            Ok(run(Command::new("ctr").arg("--address").arg(&socket).arg("version")).ok())
+            Ok(run(Command::new(programs.join("ctr"))
+                .arg("--address")
+                .arg(&socket)
+                .arg("version"))
+            .ok())
         })?;
         Ok(Self {
             names: names.clone(),
+            programs,
             socket,
             _process: process,
         })
@@ -88,10 +100,14 @@ impl Containerd {
     /// # Errors
     /// If `ctr` fails.
     pub fn pull_by_mirror(&self, image: &str, hosts: &Path) -> Result<Pulled> {
+        self.pull(image, &["--hosts-dir".as_ref(), hosts.as_ref()])
+    }
+
+    pub(super) fn pull(&self, image: &str, options: &[&OsStr]) -> Result<Pulled> {
         run(self
             .ctr()
-            .args(["image", "pull", "--snapshotter", "native", "--hosts-dir"])
-            .arg(hosts)
+            .args(["image", "pull", "--snapshotter", "native"])
+            .args(options)
             .arg(image))?;
         self.contents(image)
     }
@@ -112,7 +128,7 @@ impl Containerd {
     }
 
     fn ctr(&self) -> Command {
-        let mut command = self.names.command("ctr");
+        let mut command = self.names.command(self.programs.join("ctr"));
         command.arg("--address").arg(&self.socket).args(["--namespace", "test"]);
         command
     }

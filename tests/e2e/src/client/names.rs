@@ -1,5 +1,6 @@
 //! The address of `localhost` for a client.
 
+use std::ffi::OsStr;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,7 +27,7 @@ impl Names {
         Ok(Self { hosts: Some(hosts) })
     }
 
-    pub(super) fn command(&self, program: &str) -> Command {
+    pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let Some(hosts) = &self.hosts else {
             return Command::new(program);
         };

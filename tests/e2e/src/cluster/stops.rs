@@ -1,13 +1,14 @@
-//! Stops all nodes of a running cluster together, as Kubernetes may do.
+//! Stops and replaces the processes of a running cluster, as Kubernetes may do.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
-use super::Cluster;
-use crate::process::{is_alive, signal};
-use crate::wait;
+use super::{Cluster, READY_DEADLINE};
+use crate::process::{Process, is_alive, program, signal};
+use crate::{http, wait};
 
 impl Cluster {
     /// Adds lines to the configuration of every node, and restarts them one after the other. For clusters that restart
@@ -38,6 +39,31 @@ impl Cluster {
         signal(self.kuik.pid(), Signal::CONT)?;
         result?;
         self.wait_restarted(node)
+    }
+
+    /// Starts a proxy that shares its port with its successor, as in Kubernetes. The cluster's own proxy must have been killed.
+    ///
+    /// # Errors
+    /// If the proxy is not ready in time.
+    pub fn start_proxy(&self) -> Result<Process> {
+        let config =
+            std::fs::read_to_string(self.data().join("config/proxy.toml")).context("read the proxy's configuration")?;
+        let port = testkit::free_port();
+        let (admin, file) = (
+            format!("127.0.0.1:{port}"),
+            self.data().join(format!("proxy-{port}.toml")),
+        );
+        let config = config
+            .replace(self.proxy().admin.trim_start_matches("http://"), &admin)
+            .replace("reuse_port = false", "reuse_port = true");
+        std::fs::write(&file, config).context("write a proxy's configuration")?;
+        let mut command = Command::new(program("kuik-proxy")?);
+        let mut proxy = Process::start(command.arg("--config").arg(&file), &file.with_extension("log"))?;
+        wait::until(READY_DEADLINE, "the proxy to be ready", || {
+            proxy.check()?;
+            Ok(http::get_bytes(&format!("http://{admin}/readyz")).ok())
+        })?;
+        Ok(proxy)
     }
 
     /// Stops all nodes with SIGTERM at the same time, and deletes the data of each before it restarts, as if their pods had

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod cached;
+mod clients;
 mod cold;
 mod crashes;
 mod download;

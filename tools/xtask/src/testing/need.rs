@@ -21,6 +21,7 @@ pub(super) enum Need {
     Namespaces,
     Ipv6,
     Crane,
+    Oras,
     /// Helm 3 and 4, and the other tools for the chart.
     Helm,
     /// etcd, kube-apiserver and Helm.
@@ -38,11 +39,12 @@ pub(super) enum Need {
 }
 
 /// The words for each requirement in a label.
-const NAMES: [(&str, Need); 12] = [
+const NAMES: [(&str, Need); 13] = [
     ("root", Need::Root),
     ("namespaces", Need::Namespaces),
     ("IPv6", Need::Ipv6),
     ("crane", Need::Crane),
+    ("oras", Need::Oras),
     ("Helm", Need::Helm),
     ("an API server", Need::ApiServer),
     ("an object store", Need::ObjectStore),
@@ -70,6 +72,7 @@ impl Need {
                 "needs the address ::1",
             ),
             Self::Crane => set_up(succeeds("crane", &["version"]), "crane"),
+            Self::Oras => set_up(succeeds("oras", &["version"]), "oras"),
             Self::Helm => {
                 let variables = ["KUIK_HELM3", "KUIK_HELM4", "KUIK_SCHEMAS_OLD", "KUIK_SCHEMAS_NEW"];
                 set_up(variables.into_iter().all(is_installed), "Helm")
