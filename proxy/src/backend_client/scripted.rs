@@ -27,6 +27,8 @@ pub(crate) enum Behaviour {
     Answers(ManifestAnswer),
     /// Follows the inner behaviour after a delay.
     Thinks(Duration, Box<Self>),
+    /// The same, and its pings take as long.
+    Busy(Duration, Box<Self>),
 }
 
 /// How a backend serves a blob.
@@ -164,7 +166,7 @@ impl ScriptedBackends {
         make: impl FnOnce(Behaviour) -> Option<T>,
     ) -> BackendFuture<'_, T> {
         let (thinks, behaviour) = match self.behaviour_of(from, part) {
-            Behaviour::Thinks(time, then) => (Some(time), *then),
+            Behaviour::Thinks(time, then) | Behaviour::Busy(time, then) => (Some(time), *then),
             other => (None, other),
         };
         let result = match behaviour {
@@ -260,10 +262,14 @@ impl BackendClient for ScriptedBackends {
     }
 
     fn ping(&self, node: Ordinal) -> BoxFuture<'_, bool> {
-        let alive = !matches!(
-            self.behaviours.lock().unwrap().get(&Backend::Node(node)),
-            None | Some(Behaviour::Fails(Failure::Unreachable))
-        );
-        async move { alive }.boxed()
+        let behaviour = self.behaviours.lock().unwrap().get(&Backend::Node(node)).cloned();
+        async move {
+            match behaviour {
+                None | Some(Behaviour::Fails(Failure::Unreachable)) => false,
+                Some(Behaviour::Busy(delay, _)) => tokio::time::sleep(delay).map(|()| true).await,
+                Some(_) => true,
+            }
+        }
+        .boxed()
     }
 }

@@ -5,19 +5,19 @@
 //! requests of cache nodes and answer this node. So after the hedge delay, this proxy queries the source registry as
 //! well, and uses the first useful answer.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::TryFutureExt;
-use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use node_client::CONNECT_TIMEOUT;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Pull;
 use super::node_queries::{TOKEN_DEADLINE_IN_PULL, TokenReply};
 use super::search::{Next, SHORT_SOURCE_TIMEOUT, Search};
-use crate::backend_client::{Backend, BackendClient, BackendFuture};
+use crate::backend_client::{Backend, BackendClient, BackendFuture, Ordinal};
 use crate::breakers::{HEDGE_DELAY, Winner};
 use crate::failure::Failure;
 use crate::refusal::Refusal;
@@ -32,7 +32,7 @@ type Query<'a, 'b, T> = &'b (dyn Fn(Backend) -> BackendFuture<'a, T> + Sync);
 
 impl<S: BackendClient> Pull<S> {
     /// Queries one backend after the other until one has the content.
-    pub(super) async fn find<'a, T>(
+    pub(super) async fn find<'a, T: Send + 'a>(
         &'a self,
         search: &mut Search,
         query: Query<'a, '_, T>,
@@ -40,7 +40,9 @@ impl<S: BackendClient> Pull<S> {
         // A request to the source registry that continues while cache nodes are queried.
         let mut hedge = None;
         loop {
-            self.ping_remaining_nodes(search).await;
+            if let Some(answer) = self.ping_remaining_nodes(search, query).await {
+                hedge = Some(ready(Ok(answer)).boxed());
+            }
             let (chosen, limit) = match search.next() {
                 Next::Query(backend, limit) => (backend, limit),
                 Next::Answer(refusal) => {
@@ -83,18 +85,40 @@ impl<S: BackendClient> Pull<S> {
 
     /// Pings the remaining cache nodes together after the loss of a cache node, and makes the silent nodes a last resort. If
     /// this proxy is cut off from all cache nodes, a pull then waits for one node instead of each.
-    async fn ping_remaining_nodes(&self, search: &mut Search) {
+    ///
+    /// If no node answers quickly, all may just be busy. The pings then race the source registry, whose answer is returned
+    /// if it wins.
+    async fn ping_remaining_nodes<'a, T>(&'a self, search: &mut Search, query: Query<'a, '_, T>) -> Option<T> {
         let nodes = search.take_nodes_to_ping();
-        let pings = nodes
+        if nodes.is_empty() {
+            return None;
+        }
+        let ping = |&node| self.backends.ping(node).map(move |is_alive| is_alive.then_some(node));
+        let mut answers = nodes
             .iter()
-            .map(|node| timeout(CONNECT_TIMEOUT, self.backends.ping(*node)));
-        let answers = join_all(pings).await;
-        for (node, _) in nodes.into_iter().zip(answers).filter(|(_, answer)| *answer != Ok(true)) {
-            let node = Backend::Node(node);
+            .map(ping)
+            .collect::<FuturesUnordered<_>>()
+            .filter_map(ready);
+        let mut alive: Vec<Ordinal> = answers.by_ref().take_until(sleep(CONNECT_TIMEOUT)).collect().await;
+        let mut from_source = None;
+        if alive.is_empty() {
+            tokio::select! {
+                biased;
+                node = answers.next() => alive.extend(node),
+                Ok(answer) = async { query(Backend::Upstream).await }, if search.can_query_source() => from_source = Some(answer),
+            }
+        }
+        for node in nodes
+            .iter()
+            .filter(|node| !alive.contains(node))
+            .copied()
+            .map(Backend::Node)
+        {
             self.breakers
                 .failed(node, search.host(), Failure::Unreachable, Instant::now());
             search.suspect(node);
         }
+        from_source
     }
 
     /// Waits for `node`, the request to a cache node. After the hedge delay, it sends a hedged request to the source

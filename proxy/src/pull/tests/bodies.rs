@@ -513,3 +513,24 @@ proptest! {
         })?;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn busy_nodes_are_used_after_the_loss_of_a_node_unless_the_source_answers_first() {
+    let busy_for = Duration::from_millis(800);
+    for source_hangs in [true, false] {
+        let (pull, body) = (pull(), content(100));
+        let serves = |source| Behaviour::Serves(Script::new(&body, source));
+        for node in &pull.nodes_for(&body)[1..] {
+            pull.backends
+                .set(*node, Behaviour::Busy(busy_for, Box::new(serves(Source::Local))));
+        }
+        let (source, expected) = match source_hangs {
+            true => (Behaviour::Hangs, 2 * busy_for),
+            false => (serves(Source::Upstream), node_client::CONNECT_TIMEOUT),
+        };
+        pull.backends.set(Backend::Upstream, source);
+        let started = Instant::now();
+        assert_eq!(fetch_whole(&pull, &body).await, (body.clone(), Ok(())));
+        assert_eq!(started.elapsed(), expected);
+    }
+}

@@ -23,6 +23,9 @@ const CLIENTS: [Client; 7] = [
 /// machine. A pull that waits for two hung nodes exceeds it.
 const DELAY_MAX: Duration = Duration::from_secs(3);
 
+/// How much later a hopeless pull may fail. Some clients repeat a request after a 503, but not after a refused connection.
+const FAILURE_DELAY_MAX: Duration = Duration::from_secs(20);
+
 #[test]
 #[ignore = "long: 80 s, needs root, crane, oras and Helm"]
 fn clients_do_as_well_as_directly_while_cache_nodes_fail() {
@@ -93,8 +96,9 @@ fn is_acceptable(pair: &Pair, failure: Failure, timing: Timing) -> bool {
         (Outcome::Pulled(kuik), Outcome::Pulled(direct)) => *kuik <= *direct + DELAY_MAX,
         (Outcome::Pulled(_), _) => true,
         // Nothing can save the connection to a killed proxy, so only the client can repeat its request.
-        (Outcome::Failed(..), Outcome::Pulled(_)) => failure == Failure::ProxyKilled,
-        // Some clients repeat a request after the proxy's 503, so a hopeless pull may take longer to fail.
-        (Outcome::Failed(..), _) => timing != Timing::Cached,
+        (Outcome::Failed(kuik, _), Outcome::Pulled(direct)) => failure == Failure::ProxyKilled && kuik <= direct,
+        (Outcome::Failed(..), _) if timing == Timing::Cached => false,
+        (Outcome::Failed(kuik, _), Outcome::Failed(direct, _)) => *kuik <= *direct + FAILURE_DELAY_MAX,
+        (Outcome::Failed(..), Outcome::Waits) => true,
     }
 }
