@@ -30,7 +30,7 @@ pub(crate) struct Violation {
 
 type Check = fn(&History, Promise) -> Vec<Violation>;
 
-const CHECKS: [Check; 11] = [
+const CHECKS: [Check; 12] = [
     failed_steps,
     wrong_bytes,
     ignored_rules,
@@ -42,6 +42,7 @@ const CHECKS: [Check; 11] = [
     tag_reads::outdated,
     tag_reads::backwards,
     tag_reads::incomplete,
+    tag_reads::stuck,
 ];
 
 /// Longest time without a commit in a planned change. Leadership moves within two seconds on a quiet machine; a busy one

@@ -8,6 +8,8 @@ use crate::history::{History, TagRead};
 
 /// Pulls share a check for a second, and a check may take two seconds.
 const AGE_MAX: Duration = Duration::from_secs(3);
+/// Longer than any fault of cache nodes keeps a proxy from the source registry, or a registry counts as down after its return.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// An answer that is not marked as stale has a version that the source had shortly before.
 pub(super) fn outdated(history: &History, _: Promise) -> Vec<Violation> {
@@ -17,6 +19,30 @@ pub(super) fn outdated(history: &History, _: Promise) -> Vec<Violation> {
             .then(|| violation(read, &format!("{age:.1?} after it had moved, without a mark")))
     };
     history.tag_reads.iter().filter_map(judge).collect()
+}
+
+/// While the source registry is healthy, the tag does not stay stale or unreadable.
+pub(super) fn stuck(history: &History, _: Promise) -> Vec<Violation> {
+    let fresh = history
+        .tag_reads
+        .iter()
+        .filter(|read| !read.is_stale)
+        .map(|read| read.began);
+    let (first, last) = (history.tag_moves.first().copied(), history.tag_moves.last().copied());
+    let times: Vec<Duration> = first.into_iter().chain(fresh).chain(last).collect();
+    let is_stuck = |gap: &&[Duration]| {
+        let mut outages = history.faults.iter().filter(|fault| fault.fault.kind.stops_source());
+        gap[1] > gap[0] + STUCK_AFTER
+            && !outages.any(|fault| fault.began <= gap[0] + STUCK_AFTER && gap[1] <= fault.recovered + STUCK_AFTER)
+    };
+    let violation = |gap: &[Duration]| Violation {
+        at: gap[0],
+        text: format!(
+            "the moving tag had no answer without a mark for {:.0?}",
+            gap[1] - gap[0]
+        ),
+    };
+    times.windows(2).filter(is_stuck).map(violation).collect()
 }
 
 /// An answer without a mark is never older than an earlier answer. A stale answer goes back to the last complete image,
@@ -115,6 +141,10 @@ mod tests {
             (&[(11, 1, false), (12, 0, false)], "went backwards"),
             (&[(21, 2, true), (26, 0, true)], "went backwards"),
             (&[(11, 1, true)], "never complete"),
+            (
+                &[(1, 0, false), (40, 0, true), (70, 3, false)],
+                "without a mark for 69s",
+            ),
         ] {
             let found = judged(reads);
             assert!(found.len() == 1 && found[0].ends_with(expected), "{reads:?}: {found:?}");
