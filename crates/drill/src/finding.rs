@@ -99,11 +99,24 @@ fn failed_pods(timeline: &Timeline) -> Option<Finding> {
     )
 }
 
+/// Pods may bypass the cache during a fault, but not always, and not after the last recovery.
 fn bypassing_pods(timeline: &Timeline) -> Option<Finding> {
-    let all_bypass = !timeline.pods.is_empty() && timeline.pods.iter().all(|pod| pod.bypassed_cache);
-    all_bypass.then(|| {
-        Finding::advice("no pod of the drill was rewritten, so the pods say nothing about the cache")
-            .remedy("choose a --pod-namespace and an --image that the webhook does not ignore")
+    let last = timeline.pods.last().filter(|pod| pod.bypassed_cache)?;
+    let mut rewritten = timeline.pods.iter().filter(|pod| !pod.bypassed_cache);
+    if rewritten.clone().next().is_none() {
+        let finding = Finding::failure("no pod of the drill was rewritten, so all pulled from their source registries");
+        return Some(finding.remedy(
+            "check that the API server reaches the webhook; if the webhook ignores these pods on purpose, choose another \
+             --pod-namespace or --image, or add --no-pods",
+        ));
+    }
+    let has_fault = timeline
+        .faults
+        .iter()
+        .any(|fault| fault.overlaps(last.began, last.ended));
+    (!has_fault && rewritten.any(|pod| pod.image == last.image)).then(|| {
+        Finding::failure("pods were rewritten at first, but not after the faults")
+            .remedy("check that the API server reaches the webhook's new pods")
     })
 }
 
@@ -192,21 +205,47 @@ mod tests {
         assert_eq!(findings(unexpected, Vec::new()), failures);
     }
 
-    #[test]
-    fn slow_pull_and_pods_past_the_cache_are_advice_and_a_pod_that_does_not_start_is_a_failure() {
-        let pod = PodStart {
+    fn pod(image: &str, began: f64, bypassed_cache: bool) -> PodStart {
+        PodStart {
             node: "n1".to_owned(),
-            began: 12.0,
-            ended: 15.0,
-            started: false,
-            bypassed_cache: true,
+            image: image.to_owned(),
+            began,
+            ended: began + 3.0,
+            started: true,
+            bypassed_cache,
             error: None,
+        }
+    }
+
+    #[test]
+    fn slow_pull_is_advice_and_a_pod_that_does_not_start_is_a_failure() {
+        let pod = PodStart {
+            started: false,
+            ..pod("a", 12.0, false)
         };
         let pulls = [0.1, 0.1, 11.0].map(|seconds| pull(12.0, seconds, None));
         let severities: Vec<Severity> = findings(pulls.to_vec(), vec![pod])
             .iter()
             .map(|found| found.0)
             .collect();
-        assert_eq!(severities, [Severity::Failure, Severity::Advice, Severity::Advice]);
+        assert_eq!(severities, [Severity::Failure, Severity::Advice]);
+    }
+
+    #[test]
+    fn webhook_that_never_rewrites_or_does_not_come_back_fails_a_drill() {
+        for (pods, fails) in [
+            ([pod("a", 0.0, true), pod("a", 30.0, true)], true),
+            ([pod("a", 0.0, false), pod("a", 30.0, true)], true),
+            ([pod("a", 0.0, false), pod("ignored", 30.0, true)], false),
+            ([pod("a", 0.0, false), pod("a", 12.0, true)], false),
+            ([pod("a", 12.0, true), pod("a", 30.0, false)], false),
+        ] {
+            let found = findings(Vec::new(), pods.to_vec());
+            assert_eq!(
+                found.iter().any(|found| found.0 == Severity::Failure),
+                fails,
+                "{pods:?}"
+            );
+        }
     }
 }

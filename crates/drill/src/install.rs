@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::object_store::Home;
 use reports::status::ClusterStatus;
 use reports::text::count;
 
@@ -13,12 +14,13 @@ pub struct Install {
     pub n_cache_nodes: usize,
     /// The number of replicas of a blob that is not in an object store.
     pub replicas_per_blob: usize,
+    /// Whether the blobs are kept in an object store.
     pub has_object_store: bool,
     /// Why the cache is not whole now.
     pub weakness: Option<String>,
     /// The number of images for which pulls would fail without their source registries.
     pub n_images_at_risk: u64,
-    /// The warnings of `kuik status`.
+    /// The warnings of `kuik status`, and the reasons why cache nodes are degraded.
     pub warnings: Vec<String>,
     /// `None` on one machine.
     pub kubernetes: Option<Kubernetes>,
@@ -44,11 +46,24 @@ impl Install {
         let mut reports = status.nodes.iter().filter_map(|node| node.status.as_ref());
         let weakness = weakness(status);
         let is_news = |warning: &&String| weakness.as_ref() != Some(warning);
+        let degraded = status.nodes.iter().filter_map(|node| {
+            let reasons = node.status.as_ref()?.degraded.join("; ");
+            (!reasons.is_empty()).then(|| format!("{} is degraded: {reasons}", node.name))
+        });
         Self {
             n_cache_nodes: status.nodes.len(),
             replicas_per_blob: reports.find_map(|report| report.copies_per_blob).unwrap_or(0) as usize,
-            has_object_store: status.object_store.is_some(),
-            warnings: status.warnings.iter().filter(is_news).cloned().collect(),
+            has_object_store: status
+                .object_store
+                .as_ref()
+                .is_some_and(|store| store.home != Home::Nodes),
+            warnings: status
+                .warnings
+                .iter()
+                .filter(is_news)
+                .cloned()
+                .chain(degraded)
+                .collect(),
             weakness,
             ..Self::default()
         }
@@ -153,13 +168,17 @@ impl Kubernetes {
     }
 }
 
-/// Returns why a cache is not whole: a node is down, replicas are missing, or the next loss would be one too many.
+/// Returns why a cache is not whole: a node is down, the object store fails, replicas are missing, or the next loss
+/// would be one too many.
 pub fn weakness(status: &ClusterStatus) -> Option<String> {
     if let Some(node) = status.nodes.iter().find(|node| node.status.is_none()) {
         return Some(format!("{} does not respond", node.name));
     }
     if !status.quorum {
         return Some("the cache nodes have no quorum".to_owned());
+    }
+    if let Some(problem) = status.object_store.as_ref().and_then(|store| store.problem.as_ref()) {
+        return Some(format!("the object store has a problem: {}", problem.message));
     }
     if let Some(backlog) = &status.backlog {
         return Some(format!("{}: {}", backlog.work, backlog.detail));
@@ -206,6 +225,40 @@ pub(crate) mod tests {
     #[test]
     fn robust_install_has_no_findings() {
         assert_eq!((robust().lack_of_redundancy(), robust().findings()), (None, Vec::new()));
+    }
+
+    fn with_store(home: &str, problem: Option<&str>) -> Install {
+        let problem = problem.map(|message| serde_json::json!({"kind": "unreachable", "message": message}));
+        let store = serde_json::json!({
+            "url": "s3://b", "home": home, "objects": {"count": 0, "bytes": 0}, "bootstrap": 0, "has_loose_objects": false,
+            "waiting": 0, "problem": problem,
+        });
+        let answer = |ordinal| {
+            let mut status = testkit::node_status(ordinal);
+            status.object_store = serde_json::from_value(store.clone()).unwrap();
+            status.degraded.extend((ordinal == 1).then(|| "disk full".to_owned()));
+            reports::Answer {
+                node: format!("node-{ordinal}"),
+                result: Ok(status),
+            }
+        };
+        Install::of(&reports::status::merge((0..3).map(answer).collect()))
+    }
+
+    #[test]
+    fn object_store_counts_only_if_it_has_the_blobs_and_works() {
+        assert!(with_store("store", None).has_object_store && !with_store("nodes", None).has_object_store);
+        let weakness = with_store("store", Some("no route")).weakness;
+        assert_eq!(weakness.unwrap(), "the object store has a problem: no route");
+    }
+
+    #[test]
+    fn degraded_node_is_advice() {
+        let findings = with_store("store", None).findings();
+        assert!(
+            findings.contains(&Finding::advice("node-1 is degraded: disk full")),
+            "{findings:?}"
+        );
     }
 
     #[test]

@@ -72,10 +72,13 @@ impl Step {
     }
 
     /// Returns what the step does to real pulls and to the cluster.
-    pub fn effect(self) -> &'static str {
+    pub fn effect(self, install: &Install) -> &'static str {
         match self {
             Self::Follower => "the other cache nodes serve its images",
             Self::Leader => "new images are recorded again after an election",
+            Self::Majority if may_lose_all_replicas(install, install.n_cache_nodes / 2 + 1) => {
+                "real pulls of some images need their source registries meanwhile"
+            }
             Self::Majority => "no new image is recorded until the cache nodes are back",
             Self::All => "real pulls need their source registries until a cache node is back",
             Self::Proxies => "pulls on the probes' nodes fail for seconds, and are retried",

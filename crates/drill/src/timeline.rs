@@ -59,6 +59,7 @@ pub struct Leader {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PodStart {
     pub node: String,
+    pub image: String,
     #[serde(rename = "began_seconds")]
     pub began: f64,
     #[serde(rename = "ended_seconds")]

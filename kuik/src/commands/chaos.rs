@@ -41,7 +41,7 @@ use machine::MachineSite;
 use probe::Sample;
 use recorder::Recorder;
 use site::Site;
-use steps::Steps;
+use steps::{EarlyEnd, Steps};
 
 /// The exit code if the drill fails or is refused.
 const EXIT_NOT_PASSED: u8 = 3;
@@ -134,7 +134,12 @@ async fn on_machine(arguments: &ChaosArguments, shutdown: &Shutdown) -> Result<E
 async fn on_kubernetes(arguments: &ChaosArguments, shutdown: &Shutdown) -> Result<Ended, Failure> {
     let target = &arguments.query.cluster;
     if !arguments.dry_run {
-        let has_repaired = kubernetes::repair_earlier_drill(target).await?;
+        // The operator may have adopted a change since, such as the fourth cache node.
+        let ask = || match arguments.yes || arguments.clean {
+            true => Ok(()),
+            false => confirm("Repair?"),
+        };
+        let has_repaired = kubernetes::repair_earlier_drill(target, ask).await?;
         if arguments.clean {
             eprintln!(
                 "{}",
@@ -216,7 +221,7 @@ impl<'a> Drill<'a> {
         eprintln!("{text}");
         check_writable(&self.arguments.report)?;
         if !self.arguments.yes {
-            confirm()?;
+            confirm("Begin the drill?")?;
         }
         // From now on, Ctrl-C ends the faults and leads to the repair.
         self.shutdown.begin_on_signals().map_err(Failure::failed)?;
@@ -247,15 +252,24 @@ impl<'a> Drill<'a> {
             install: &self.install,
             timeout: self.arguments.timeout,
         };
+        let (mut findings, mut is_finished) = (Vec::new(), false);
         let all = async {
-            let mut findings = steps.take(&plan.steps, samples).await?;
+            let early_end = steps.take(&plan.steps, samples).await?;
+            is_finished = early_end.is_none();
+            match early_end {
+                Some(EarlyEnd::Failure(finding)) => findings.push(finding),
+                // Ctrl-C also ends the calls of kubectl, whose errors are no findings.
+                Some(EarlyEnd::Trouble(text)) if !self.shutdown.is_begun() => findings.push(Finding::advice(text)),
+                _ => {}
+            }
             findings.extend(images::find_lost(self.cluster, &self.catalog, &recorder).await);
-            Ok::<_, Failure>(findings)
+            Ok::<_, Failure>(())
         };
         let ended = self.shutdown.begun_token().run_until_cancelled_owned(all).await;
-        let is_interrupted = ended.is_none() || self.shutdown.is_begun();
-        // Ctrl-C also ends the calls of kubectl, whose errors are no findings.
-        let mut findings = ended.filter(|_| !is_interrupted).transpose()?.unwrap_or_default();
+        if !self.shutdown.is_begun() {
+            ended.transpose()?;
+        }
+        let is_interrupted = !is_finished || self.shutdown.is_begun();
         let (timeline, skipped) = recorder.finish();
         findings.extend(finding::of_timeline(&timeline));
         let mut report = self.report(heading, timeline, findings);
@@ -298,7 +312,7 @@ impl<'a> Drill<'a> {
     fn plan_text(&self, heading: &Heading, plan: &Plan) -> String {
         let mut table = Table::new(["FAULT", "WHAT HAPPENS"]);
         for step in &plan.steps {
-            table.row([step.name().to_owned(), step.effect().to_owned()]);
+            table.row([step.name().to_owned(), step.effect(&self.install).to_owned()]);
         }
         for skipped in &plan.skipped {
             table.row([skipped.name.to_owned(), format!("REFUSED: {}", skipped.reason)]);
@@ -346,13 +360,13 @@ fn unwritable(file: &Path, error: &io::Error) -> Failure {
     ))
 }
 
-fn confirm() -> Result<(), Failure> {
+fn confirm(question: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         return Err(Failure::bad_start(
             "nobody can confirm the plan, because the input is no terminal: add --yes",
         ));
     }
-    eprint!("Begin the drill? [y/N] ");
+    eprint!("{question} [y/N] ");
     let mut answer = String::new();
     tokio::task::block_in_place(|| io::stdin().read_line(&mut answer)).map_err(Failure::failed)?;
     match answer.trim().to_lowercase().as_str() {

@@ -60,14 +60,18 @@ pub(super) struct KubernetesSite {
 /// Undoes what an earlier drill has left, and returns whether there was anything.
 ///
 /// # Errors
-/// If that drill is still running.
-pub(super) async fn repair_earlier_drill(arguments: &ClusterArguments) -> Result<bool, Failure> {
+/// If that drill is still running, or those of `confirm`.
+pub(super) async fn repair_earlier_drill(
+    arguments: &ClusterArguments,
+    confirm: impl FnOnce() -> Result<(), Failure>,
+) -> Result<bool, Failure> {
     let installation = Installation::find(arguments).await.map_err(Failure::failed)?;
     let api = Api::new(arguments);
     let Some(journal) = Journal::find_abandoned(&api, &installation.namespace).await? else {
         return Ok(false);
     };
-    eprintln!("undoing the changes of a drill that was killed");
+    eprintln!("a drill was killed; the repair will {}", journal.describe_repair());
+    confirm()?;
     journal.repair().await.map(|()| true)
 }
 
@@ -141,7 +145,14 @@ impl Site for KubernetesSite {
             }
             (None, _) => "No other pods start.".to_owned(),
         };
-        vec![format!("The probes run on {}.", nodes.join(", ")), pods]
+        let mut sentences = vec![format!("The probes run on {}.", nodes.join(", ")), pods];
+        if self.release.is_mirror() {
+            sentences.push(
+                "The drill cannot see whether a container runtime uses its mirror: run kubectl kuik preflight."
+                    .to_owned(),
+            );
+        }
+        sentences
     }
 
     fn n_probes(&self) -> usize {
@@ -153,14 +164,17 @@ impl Site for KubernetesSite {
     }
 
     async fn prepare(&self, samples: &[Sample]) -> Result<(), Failure> {
-        self.journal.create().await?;
-        self.probes()
-            .create(samples, self.settings.step_timeout.saturating_mul(STEPS_MAX))
-            .await?;
-        match self.pods(samples) {
-            Some(pods) => pods.create_program().await,
-            None => Ok(()),
-        }
+        self.journal.create(&self.release.owner).await?;
+        let create = async {
+            self.probes()
+                .create(samples, self.settings.step_timeout.saturating_mul(STEPS_MAX))
+                .await?;
+            match self.pods(samples) {
+                Some(pods) => pods.create_program().await,
+                None => Ok(()),
+            }
+        };
+        self.journal.renewing(create).await
     }
 
     async fn observe(&self, samples: &[Sample], recorder: &Recorder) -> Result<Infallible, Failure> {
@@ -171,11 +185,13 @@ impl Site for KubernetesSite {
             }
         };
         let probes = self.probes();
-        tokio::select! {
-            failure = self.journal.renew_forever() => Err(failure),
-            never = probes.follow(recorder) => match never {},
-            never = pods => match never {},
-        }
+        let observe = async {
+            tokio::select! {
+                never = probes.follow(recorder) => match never {},
+                never = pods => match never {},
+            }
+        };
+        self.journal.renewing(observe).await
     }
 
     async fn inject(&self, step: Step, victims: &[String], recorder: &Recorder) -> Result<Injection, Failure> {

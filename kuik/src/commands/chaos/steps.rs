@@ -32,35 +32,47 @@ pub(super) struct Steps<'a, S> {
     pub(super) timeout: Duration,
 }
 
+/// Why a drill has not taken all its steps.
+pub(super) enum EarlyEnd {
+    /// The installation has failed.
+    Failure(Finding),
+    /// The timeline has the reason.
+    PodFailed,
+    /// The drill itself could not go on, which says nothing about the installation.
+    Trouble(String),
+}
+
 impl<S: Site> Steps<'_, S> {
-    /// Takes the steps while the site is observed. Returns the findings that the timeline does not show.
+    /// Takes the steps while the site is observed. Returns `None` if it has taken all.
     ///
     /// # Errors
     /// If the probes cannot be created, or another process has ended this drill.
-    pub(super) async fn take(&self, steps: &[Step], samples: &[Sample]) -> Result<Vec<Finding>, Failure> {
+    pub(super) async fn take(&self, steps: &[Step], samples: &[Sample]) -> Result<Option<EarlyEnd>, Failure> {
         self.site.prepare(samples).await?;
         tokio::select! {
-            result = self.take_all(steps, self.site.starts_pods(samples)) => Ok(result.err().into_iter().flatten().collect()),
+            result = self.take_all(steps, self.site.starts_pods(samples)) => Ok(result.err()),
             Err(failure) = self.site.observe(samples, self.recorder) => Err(failure),
             never = self.watch_leader() => match never {},
         }
     }
 
-    /// Ends early with a finding, or without one if the timeline has the reason.
-    async fn take_all(&self, steps: &[Step], has_pods: bool) -> Result<(), Option<Finding>> {
-        let first = self.within(PROBE_START_TIMEOUT, "the drill could not begin", async {
-            Ok(self.until_whole().await)
-        });
-        let first = first.await?;
+    async fn take_all(&self, steps: &[Step], has_pods: bool) -> Result<(), EarlyEnd> {
+        let first = timeout(PROBE_START_TIMEOUT, self.until_whole()).await;
+        let first = first
+            .map_err(|_| EarlyEnd::Trouble(format!("the drill could not begin: {}", self.recorder.waiting_for())))?;
         if has_pods && !self.next_pod_starts().await {
-            return Err(None);
+            return Err(EarlyEnd::PodFailed);
         }
         for step in steps {
             sleep(CALM).await;
-            let what = format!("the cache has not recovered from \"{}\"", step.name());
-            let last = self.within(self.timeout, &what, self.take_one(*step)).await?;
+            let last = timeout(self.timeout, self.take_one(*step)).await;
+            let last = last
+                .map_err(|_| EarlyEnd::Failure(self.not_recovered(*step)))?
+                .map_err(|failure| {
+                    EarlyEnd::Trouble(format!("the drill could not continue: {}", one_line(&failure)))
+                })?;
             if last.cluster_id != first.cluster_id {
-                return Err(Some(Finding::failure(format!(
+                return Err(EarlyEnd::Failure(Finding::failure(format!(
                     "a new cluster has formed after \"{}\"",
                     step.name()
                 ))));
@@ -89,24 +101,12 @@ impl<S: Site> Steps<'_, S> {
         Ok(status)
     }
 
-    /// Turns a timeout or an error of `work` into a finding that begins with `what`.
-    async fn within<T>(
-        &self,
-        limit: Duration,
-        what: &str,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Finding> {
-        match timeout(limit, work).await {
-            Ok(Ok(value)) => Ok(value),
-            Ok(Err(failure)) => Err(Finding::failure(format!(
-                "the drill could not continue: {}",
-                one_line(&failure)
-            ))),
-            Err(_) => Err(
-                Finding::failure(format!("{what} within {}: {}", age(limit), self.recorder.waiting_for()))
-                    .remedy("kuik status shows what is missing; if the cache is only slow, raise --timeout"),
-            ),
-        }
+    fn not_recovered(&self, step: Step) -> Finding {
+        let (name, limit, reason) = (step.name(), age(self.timeout), self.recorder.waiting_for());
+        Finding::failure(format!("the cache has not recovered from \"{name}\" within {limit}: {reason}")).remedy(
+            "kuik status shows what is missing; raise --timeout if the cache is only slow, and pause an autoscaler that \
+             has resized it",
+        )
     }
 
     /// Waits until the cache is whole, and until each probe has pulled since.

@@ -16,7 +16,7 @@ use crate::commands::chaos::recorder::{POLL_INTERVAL, Recorder};
 use crate::commands::chaos::site::Injection;
 use crate::target::proxies::{is_ready, text};
 
-/// The shortest grace period. A cache node is killed before it can hand over anything, as when its machine fails.
+/// The shortest grace period. It is too short for cache nodes to hand over their replicas, or to stop in turn.
 const KILL: &str = "--grace-period=1";
 /// A cache node that reaches the leader knows it within a second or two.
 const ISOLATION: Duration = Duration::from_secs(15);
@@ -112,7 +112,7 @@ impl Faults<'_> {
         let policy = json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "NetworkPolicy",
-            "metadata": {"name": Journal::object_name(id), "namespace": namespace, "labels": {LABEL: id}},
+            "metadata": {"name": Journal::object_name(id), "namespace": namespace, "labels": {LABEL: id}, "ownerReferences": [self.release.owner]},
             "spec": {
                 "podSelector": {"matchLabels": {"statefulset.kubernetes.io/pod-name": pod}},
                 "policyTypes": ["Ingress", "Egress"],
@@ -128,6 +128,12 @@ impl Faults<'_> {
             sleep(POLL_INTERVAL).await;
             has_quorum = self.status_of(pod).await.is_ok_and(|status| status.has_quorum());
         }
+        // Only a node that runs shows that the policy, and nothing else, keeps it from the leader.
+        has_quorum |= self
+            .recorder
+            .until(async || self.status_of(pod).await)
+            .await
+            .has_quorum();
         self.journal.end_faults().await?;
         Ok(match has_quorum {
             true => Injection::Impossible(
@@ -215,7 +221,9 @@ impl Faults<'_> {
         let (api, namespace) = (self.api, &self.release.namespace);
         let claim = format!("{}{pod}", self.release.claim_prefix.as_deref().unwrap_or_default());
         let old = api.get(namespace, "persistentvolumeclaim", &claim).await?;
-        // One command, so that an interruption cannot leave a deleted claim with a running pod.
+        self.journal
+            .record(|changes| changes.deleted_claim = Some((claim.clone(), pod.to_owned())))
+            .await?;
         api.delete(
             namespace,
             &[&format!("persistentvolumeclaim/{claim}"), &format!("pod/{pod}"), KILL],
@@ -232,6 +240,7 @@ impl Faults<'_> {
                 .ok_or_else(|| format!("{claim} is not replaced yet; if {pod} is Pending, delete it"))
         };
         self.recorder.until(is_replaced).await;
+        self.journal.end_faults().await?;
         Ok(format!("deleted {claim}"))
     }
 

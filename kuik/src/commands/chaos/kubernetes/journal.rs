@@ -41,6 +41,8 @@ pub(super) struct Changes {
     pub(super) has_network_policy: bool,
     pub(super) cordoned_node: Option<String>,
     pub(super) scaling: Option<Scaling>,
+    /// A volume claim and its pod. A deleted claim stays as long as its pod, and would vanish at some later restart.
+    pub(super) deleted_claim: Option<(String, String)>,
 }
 
 /// The StatefulSet before a drill added a cache node.
@@ -119,11 +121,11 @@ impl Journal {
     }
 
     /// Fails if another drill has begun meanwhile.
-    pub(super) async fn create(&self) -> Result<(), Failure> {
+    pub(super) async fn create(&self, owner: &Value) -> Result<(), Failure> {
         let object = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
-            "metadata": {"name": NAME, "namespace": self.namespace, "labels": {LABEL: self.id}},
+            "metadata": {"name": NAME, "namespace": self.namespace, "labels": {LABEL: self.id}, "ownerReferences": [owner]},
             "data": self.data(),
         });
         self.is_begun.set(true);
@@ -136,20 +138,48 @@ impl Journal {
         self.patch(json!({"data": self.data()})).await
     }
 
-    /// Shows that the drill is running. Returns if another process has taken it for killed, and has repaired it.
-    pub(super) async fn renew_forever(&self) -> Failure {
-        let mut n_renewals = 0_u64;
+    /// Shows that the drill is running, while it does `work`.
+    ///
+    /// # Errors
+    /// Those of `work`, or if another process has taken this drill for killed, and has repaired it.
+    pub(super) async fn renewing<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        tokio::select! {
+            result = work => result,
+            failure = self.renew_forever() => Err(failure),
+        }
+    }
+
+    async fn renew_forever(&self) -> Failure {
         loop {
-            n_renewals += 1;
             // The drill outlasts an outage of the API server.
             if self.is_own().await.is_ok_and(|is_own| !is_own) {
                 return Failure::failed("another process has ended this drill, which seemed to be killed");
             }
-            self.patch(json!({"data": {"renewals": n_renewals.to_string()}}))
+            self.patch(json!({"data": {"renewal": fastrand::u64(..).to_string()}}))
                 .await
                 .ok();
             sleep(RENEW_INTERVAL).await;
         }
+    }
+
+    /// Returns what [`Journal::repair`] does, for people.
+    pub(super) fn describe_repair(&self) -> String {
+        let changes = self.changes.borrow();
+        let repairs = [
+            Some("delete its pods".to_owned()),
+            changes
+                .has_network_policy
+                .then(|| "delete its NetworkPolicy".to_owned()),
+            changes.cordoned_node.as_ref().map(|node| format!("uncordon {node}")),
+            changes.scaling.as_ref().map(|Scaling { replicas, .. }| {
+                format!("scale the cache back to {replicas} nodes, and delete the added volume")
+            }),
+            changes
+                .deleted_claim
+                .as_ref()
+                .map(|(claim, _)| format!("finish the deletion of {claim}")),
+        ];
+        repairs.into_iter().flatten().collect::<Vec<_>>().join("; ")
     }
 
     /// Undoes all changes, and then deletes the journal.
@@ -158,8 +188,8 @@ impl Journal {
             if !self.is_begun.get() || !self.is_own().await? {
                 return Ok(());
             }
-            let results = [self.end_faults().await, self.delete_pods().await];
-            results.into_iter().collect::<Result<(), Failure>>()?;
+            self.renewing(async { self.end_faults().await.and(self.delete_pods().await) })
+                .await?;
             self.api.delete(&self.namespace, &["configmap", NAME]).await
         };
         repair.await.map_err(|failure| {
@@ -186,8 +216,15 @@ impl Journal {
         if let Some(scaling) = &changes.scaling {
             self.scale_back(&changes.stateful_set, scaling).await?;
         }
+        if let Some((claim, pod)) = &changes.deleted_claim {
+            let claim = self.api.get(namespace, "persistentvolumeclaim", claim).await?;
+            if !claim["metadata"]["deletionTimestamp"].is_null() {
+                self.api.delete(namespace, &["pod", pod]).await?;
+            }
+        }
         self.record(|changes| {
-            (changes.has_network_policy, changes.cordoned_node, changes.scaling) = (false, None, None)
+            (changes.has_network_policy, changes.cordoned_node) = (false, None);
+            (changes.scaling, changes.deleted_claim) = (None, None);
         })
         .await
     }

@@ -90,6 +90,7 @@ impl<'a> Pods<'a> {
             let name = format!("kuik-drill-{}-{number}", self.id);
             let mut start = PodStart {
                 node: node.name.clone(),
+                image: sample.name.clone(),
                 began: recorder.now(),
                 ended: 0.0,
                 started: false,

@@ -6,7 +6,7 @@ use daemon::runtime::{Failure, one_line};
 use drill::install::Kubernetes;
 use proto::chart::ANNOTATION_PROXY_PORT;
 use proto::mirror::ANNOTATION_ADMIN_PORT;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::api::Api;
 use crate::target::kubectl::Installation;
@@ -23,6 +23,8 @@ pub(super) struct Release {
     pub(super) instance: String,
     pub(super) namespace: String,
     pub(super) stateful_set: String,
+    /// The owner reference to the StatefulSet, with which an uninstall deletes an object of the drill.
+    pub(super) owner: Value,
     pub(super) n_cache_nodes: usize,
     /// The name of a cache node's volume claim, without the name of its pod; `None` without volumes.
     pub(super) claim_prefix: Option<String>,
@@ -60,6 +62,7 @@ impl Release {
             instance: text(&set["metadata"]["labels"][INSTANCE]),
             namespace: namespace.clone(),
             stateful_set: name.to_owned(),
+            owner: json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": name, "uid": set["metadata"]["uid"]}),
             n_cache_nodes: installation.pods.len(),
             claim_prefix: claim.map(|claim| format!("{claim}-")),
             proxy_namespace: text(&daemon_set["metadata"]["namespace"]),
