@@ -83,8 +83,9 @@ impl<S: BackendClient> Pull<S> {
         }
     }
 
-    /// Pings the remaining cache nodes together after the loss of a cache node, and makes the silent nodes a last resort. If
-    /// this proxy is cut off from all cache nodes, a pull then waits for one node instead of each.
+    /// Pings the remaining cache nodes together after the loss of a cache node, and updates their breakers. If this proxy is
+    /// cut off from all cache nodes, a pull then waits for one node instead of each. And a node that has just recovered is
+    /// used before the source registry, which knows no rules for tags.
     ///
     /// If no node answers quickly, all may just be busy. The pings then race the source registry, whose answer is returned
     /// if it wins.
@@ -108,15 +109,17 @@ impl<S: BackendClient> Pull<S> {
                 Ok(answer) = async { query(Backend::Upstream).await }, if search.can_query_source() => from_source = Some(answer),
             }
         }
-        for node in nodes
-            .iter()
-            .filter(|node| !alive.contains(node))
-            .copied()
-            .map(Backend::Node)
-        {
-            self.breakers
-                .failed(node, search.host(), Failure::Unreachable, Instant::now());
-            search.suspect(node);
+        for &node in &nodes {
+            let (backend, is_alive) = (Backend::Node(node), alive.contains(&node));
+            match is_alive {
+                true if self.breakers.suspects_node(node) => self.breakers.answered(backend, search.host()),
+                false if !self.breakers.suspects_node(node) => {
+                    self.breakers
+                        .failed(backend, search.host(), Failure::Unreachable, Instant::now());
+                }
+                _ => {}
+            }
+            search.set_suspect(backend, !is_alive);
         }
         from_source
     }

@@ -36,6 +36,8 @@ pub(crate) struct Search {
     rest_limit: Option<Duration>,
     /// Whether a cache node was lost, and the remaining nodes have not been pinged since.
     has_lost_node: bool,
+    /// The backend whose body broke off last. It stays a last resort even if it answers pings.
+    broken_off: Option<Backend>,
 }
 
 /// The next step of the search.
@@ -77,6 +79,7 @@ impl Search {
             started: Instant::now(),
             rest_limit: None,
             has_lost_node: false,
+            broken_off: None,
         };
         search.reset(breakers);
         search
@@ -160,25 +163,28 @@ impl Search {
         self.set(backend, BackendState::Failed(failure));
     }
 
-    /// Returns the cache nodes that would be queried next, once after each loss of a cache node.
+    /// Returns the untried cache nodes, once after each loss of a cache node.
     pub(crate) fn take_nodes_to_ping(&mut self) -> Vec<Ordinal> {
         if !std::mem::take(&mut self.has_lost_node) {
             return Vec::new();
         }
         let nodes = self.nodes.iter().zip(&self.state.nodes);
-        let trusted = nodes.filter(|(_, state)| **state == BackendState::Untried { suspect: false });
-        trusted.map(|(node, _)| *node).collect()
+        let untried = nodes.filter(|(node, state)| {
+            self.broken_off != Some(Backend::Node(**node)) && matches!(state, BackendState::Untried { .. })
+        });
+        untried.map(|(node, _)| *node).collect()
     }
 
     /// Makes a backend a last resort: it broke off, but only after it had sent something.
     pub(crate) fn broke_off(&mut self, backend: Backend) {
         self.has_lost_node |= backend != Backend::Upstream;
-        self.suspect(backend);
+        self.broken_off = Some(backend);
+        self.set_suspect(backend, true);
     }
 
-    /// Makes a backend a last resort.
-    pub(crate) fn suspect(&mut self, backend: Backend) {
-        self.set(backend, BackendState::Untried { suspect: true });
+    /// Makes a backend untried, and sets whether it is a last resort.
+    pub(crate) fn set_suspect(&mut self, backend: Backend, suspect: bool) {
+        self.set(backend, BackendState::Untried { suspect });
     }
 
     fn set(&mut self, backend: Backend, state: BackendState) {

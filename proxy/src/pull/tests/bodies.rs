@@ -534,3 +534,18 @@ async fn busy_nodes_are_used_after_the_loss_of_a_node_unless_the_source_answers_
         assert_eq!(started.elapsed(), expected);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_just_recovered_comes_before_the_source_if_the_other_nodes_are_lost() {
+    let (pull, body) = (pull(), content(100));
+    let recovered = pull.nodes_for(&body)[0];
+    pull.breakers
+        .failed(recovered, &repository().host, Failure::Unreachable, Instant::now());
+    pull.serve(recovered, Script::new(&body, Source::Local));
+    pull.serve(Backend::Upstream, Script::new(&body, Source::Upstream));
+    assert_eq!(fetch_whole(&pull, &body).await, (body.clone(), Ok(())));
+    assert_eq!(
+        pull.backends.requests().last().map(|(backend, _)| *backend),
+        Some(recovered)
+    );
+}
