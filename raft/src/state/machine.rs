@@ -99,7 +99,7 @@ impl<S: StateStore> StateMachine<S> {
         if !S::BLOCKING {
             return work(&shared);
         }
-        tokio::task::spawn_blocking(move || work(&shared))
+        tokio::task::spawn_blocking(move || work(&shared).inspect_err(|_| shared.store.note_failure()))
             .await
             .map_err(io::Error::other)?
     }

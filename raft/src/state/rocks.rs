@@ -138,6 +138,12 @@ impl StateStore for RocksState {
         Ok(snapshot)
     }
 
+    fn note_failure(&self) {
+        if let Err(error) = self.generations.request_check() {
+            tracing::warn!(%error, "cannot request a check of the state");
+        }
+    }
+
     fn current_snapshot(&self) -> Option<Snapshot> {
         self.snapshots.current()
     }

@@ -45,6 +45,9 @@ pub trait StateStore: Send + Sync + 'static {
     /// since the checkpoint; its manifest then describes the last of these commits.
     fn seal(&self, checkpoint: Self::Checkpoint) -> io::Result<Snapshot>;
 
+    /// Called after an operation has failed, which ends the process.
+    fn note_failure(&self) {}
+
     /// Returns the newest snapshot, if there is one.
     fn current_snapshot(&self) -> Option<Snapshot>;
 

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use meta::Family;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBWithThreadMode, MultiThreaded, Options, SnapshotWithThreadMode,
+    BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBWithThreadMode, IteratorMode, MultiThreaded, Options,
+    SnapshotWithThreadMode,
 };
 
 use crate::disk::rocks::{common, family_options, to_io};
@@ -106,6 +107,16 @@ impl Database {
         // The Raft log may be purged up to the checkpoint, so a crash must not leave this database behind it.
         self.inner.flush_wal(true).map_err(to_io)?;
         Self::open_families_read_only(path, [APPLIED.to_owned()].into())?.applied_record()
+    }
+
+    /// Reads all records, which verifies their checksums.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        let columns = Family::ALL.into_iter().filter_map(|family| self.column(family));
+        for column in columns.chain([self.applied()?.0]) {
+            let mut records = self.inner.iterator_cf(&column, IteratorMode::Start);
+            records.try_for_each(|record| record.map(drop)).map_err(to_io)?;
+        }
+        Ok(())
     }
 
     pub(super) fn applied_record(&self) -> io::Result<Option<Bytes>> {

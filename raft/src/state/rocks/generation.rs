@@ -12,6 +12,8 @@ use crate::disk::sync_dir;
 
 const CURRENT: &str = "CURRENT";
 const CURRENT_UNFINISHED: &str = "CURRENT.tmp";
+/// An empty file; see [`Generations::request_check`].
+const CHECK: &str = "CHECK";
 const FIRST: u64 = 1;
 
 /// One database of the state. Once retired, it is deleted with its last reader.
@@ -80,7 +82,19 @@ impl Generations {
         };
         generations.remove_others(number)?;
         let generation = Generation::open(number, generations.path(number))?;
+        let request = generations.root.join(CHECK);
+        if request.exists() {
+            tracing::info!("verifying the state, because it has failed before this start");
+            generation.db().verify()?;
+            fs::remove_file(request)?;
+        }
         Ok((generations, generation))
+    }
+
+    /// Makes the next start read the whole state. RocksDB opens a corrupt table without an error, so the node would
+    /// otherwise fail on the same block after each restart.
+    pub(super) fn request_check(&self) -> io::Result<()> {
+        fs::write(self.root.join(CHECK), "")
     }
 
     /// Opens the current generation below `root` without changing anything.

@@ -121,3 +121,39 @@ async fn records_that_were_read_from_the_disk_are_in_memory() {
     assert_eq!(view.read_from_disk(read).await.unwrap(), value);
     assert_eq!(view.read_from_memory(read), Some(value));
 }
+
+#[tokio::test]
+async fn corrupt_table_that_has_failed_a_snapshot_fails_the_next_start() {
+    use openraft::RaftSnapshotBuilder;
+    use openraft::storage::RaftStateMachine;
+
+    use crate::state::machine::StateMachine;
+    type Types = crate::types::TypeConfig<crate::environment::runtime::Tokio>;
+
+    let temp = tempfile::tempdir().unwrap();
+    let open = || RocksState::open(temp.path().join("state"), temp.path().join("snap"));
+    let state = open().unwrap();
+    state.commit(record(NEW), AppliedState::default().encode()).unwrap();
+    state.note_failure();
+    drop(state);
+    let state = open().expect("an intact state passes the check");
+    assert!(!temp.path().join("state/CHECK").exists());
+
+    let mut machine = StateMachine::open(state, crate::LogDisk::default()).unwrap();
+    for file in fs::read_dir(temp.path().join("state/1")).unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "sst") {
+            let mut bytes = fs::read(&path).unwrap();
+            bytes[5] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let mut builder = RaftStateMachine::<Types>::get_snapshot_builder(&mut machine).await;
+    assert!(
+        RaftSnapshotBuilder::<Types>::build_snapshot(&mut builder)
+            .await
+            .is_err()
+    );
+    drop((builder, machine));
+    assert_eq!(open().err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData));
+}
