@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use drill::report::FailedPulls;
+use reports::text::count;
 use serde::Serialize;
 
 use crate::checks::{Promise, Violation};
@@ -192,7 +193,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}, {} nodes", self.seed, self.nodes)?;
         let n_faults: usize = self.faults.values().sum();
-        writeln!(f, "faults: {n_faults} of {} kinds", self.faults.len())?;
+        writeln!(f, "faults: {n_faults} of {}", count(self.faults.len() as u64, "kind"))?;
         let without_commit = &self.longest_seconds_without_commit;
         for (kind, count) in &self.faults {
             write!(f, "  {:<27} {count}", kind.to_string())?;

@@ -81,6 +81,7 @@ impl Step {
             }
             Self::Majority => "no new image is recorded until the cache nodes are back",
             Self::All => "real pulls need their source registries until a cache node is back",
+            Self::Proxies if install.kubernetes.is_none() => "pulls fail for a moment",
             Self::Proxies => "pulls on the probes' nodes fail for seconds, and are retried",
             Self::Webhook => "new pods are not rewritten for seconds",
             Self::Controllers => "CachedImages are not updated for seconds",

@@ -26,15 +26,16 @@ use daemon::shutdown::{Ended, Phase, Shutdown};
 use drill::finding::{self, Finding};
 use drill::install::Install;
 use drill::plan::{Plan, Step};
+use drill::preview::Preview;
 use drill::report::{Heading, Report, Verdict};
 use drill::timeline::Timeline;
 use oci::ImageReference;
 use reports::images::Catalog;
-use reports::text::{Table, count, fold, now_ms};
+use reports::text::{count, now_ms};
 use tokio::time::{Instant, sleep};
 
 use crate::args::{QueryArguments, duration};
-use crate::output::console::{self, Console};
+use crate::output::console::Console;
 use crate::target::query::{self, RunningCluster};
 use kubernetes::{KubernetesSite, Settings};
 use machine::MachineSite;
@@ -66,7 +67,7 @@ pub(crate) struct ChaosArguments {
     #[arg(long, value_name = "IMAGE")]
     image: Vec<ImageReference>,
     /// How long the cache may take to recover from a fault, such as 90s or 1h
-    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = positive_duration)]
     timeout: Duration,
     /// On Kubernetes: also cut off a follower with a NetworkPolicy
     #[arg(long)]
@@ -126,8 +127,8 @@ async fn on_machine(arguments: &ChaosArguments, shutdown: &Shutdown) -> Result<E
     let cluster = RunningCluster::find(&arguments.query.cluster)
         .await
         .map_err(Failure::failed)?;
-    let drill = Drill::new(arguments, &cluster, shutdown).await?;
     let site = MachineSite::find(&cluster).await?;
+    let drill = Drill::new(arguments, &cluster, shutdown).await?;
     drill.run(&site).await
 }
 
@@ -152,6 +153,7 @@ async fn on_kubernetes(arguments: &ChaosArguments, shutdown: &Shutdown) -> Resul
             return Ok(query::done());
         }
     }
+    eprintln!("checking the installation and your permissions");
     let following = RunningCluster::follow(target, shutdown.tasks(Phase::Work));
     let cluster = following.await.map_err(Failure::failed)?;
     let settings = Settings {
@@ -214,12 +216,12 @@ impl<'a> Drill<'a> {
         }
         let samples = images::choose(self.cluster, &self.catalog, &self.arguments.image).await?;
         let plan = Plan::new(&self.install, &self.arguments.optional_steps());
-        let text = self.plan_text(&self.heading(site, &samples), &plan);
-        if self.arguments.dry_run {
-            return console::print(&text).map(|()| query::done()).map_err(Failure::failed);
-        }
-        eprintln!("{text}");
         check_writable(&self.arguments.report)?;
+        let preview = Preview::new(self.heading(site, &samples), &plan, &self.install);
+        if self.arguments.dry_run {
+            return query::print(&preview, self.arguments.query.output);
+        }
+        eprintln!("{preview}");
         if !self.arguments.yes {
             confirm("Begin the drill?")?;
         }
@@ -259,7 +261,10 @@ impl<'a> Drill<'a> {
             match early_end {
                 Some(EarlyEnd::Failure(finding)) => findings.push(finding),
                 // Ctrl-C also ends the calls of kubectl, whose errors are no findings.
-                Some(EarlyEnd::Trouble(text)) if !self.shutdown.is_begun() => findings.push(Finding::advice(text)),
+                Some(EarlyEnd::Trouble(text)) if !self.shutdown.is_begun() => {
+                    console.note(&text);
+                    findings.push(Finding::advice(text));
+                }
                 _ => {}
             }
             findings.extend(images::find_lost(self.cluster, &self.catalog, &recorder).await);
@@ -309,22 +314,6 @@ impl<'a> Drill<'a> {
         }
     }
 
-    fn plan_text(&self, heading: &Heading, plan: &Plan) -> String {
-        let mut table = Table::new(["FAULT", "WHAT HAPPENS"]);
-        for step in &plan.steps {
-            table.row([step.name().to_owned(), step.effect(&self.install).to_owned()]);
-        }
-        for skipped in &plan.skipped {
-            table.row([skipped.name.to_owned(), format!("REFUSED: {}", skipped.reason)]);
-        }
-        let findings: String = self.install.findings().iter().map(ToString::to_string).collect();
-        format!(
-            "{}\n{}\n{table}\nA lost cache node is killed, and restarts. Each fault begins when the cache is whole again.\n{findings}",
-            heading.title,
-            fold(&heading.subject.join("\n")),
-        )
-    }
-
     fn report(&self, heading: Heading, timeline: Timeline, mut findings: Vec<Finding>) -> Report {
         findings.extend(self.install.findings());
         Report::new(heading, timeline, findings)
@@ -343,6 +332,13 @@ impl<'a> Drill<'a> {
             Verdict::Interrupted => Err(Failure::failed("interrupted")),
         }
     }
+}
+
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    let parsed = duration(text).map_err(|error| error.to_string())?;
+    (!parsed.is_zero())
+        .then_some(parsed)
+        .ok_or_else(|| "no cache recovers in no time: write 90s or 1h".to_owned())
 }
 
 /// Checks that the report can be written, and leaves an earlier report as it is.

@@ -127,7 +127,7 @@ impl DataDir {
         self.root.join("tls")
     }
 
-    fn config_dir(&self) -> PathBuf {
+    pub(crate) fn config_dir(&self) -> PathBuf {
         self.root.join("config")
     }
 

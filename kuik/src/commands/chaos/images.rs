@@ -39,8 +39,7 @@ pub(super) async fn choose(
             Some(row) => sample(cluster, row).await,
             None => None,
         };
-        let unusable =
-            || format!("{name} is private, or not completely cached: kuik images lists other images for --image");
+        let unusable = || format!("{name} is not a completely cached public image: name one as kuik images lists it");
         samples.push(found.ok_or_else(|| Failure::failed(unusable()))?);
     }
     let mut rows: Vec<&ImageRow> = catalog
@@ -56,7 +55,7 @@ pub(super) async fn choose(
     }
     match samples.is_empty() {
         true => Err(Failure::failed(
-            "the cache has no public image for the probes: add one with kuik warm IMAGE",
+            "the cache has no public image for the probes: pull one through it first",
         )),
         false => Ok(samples),
     }

@@ -1,6 +1,7 @@
 //! A drill against `kuik up`. It kills processes, which `kuik up` restarts, so it has nothing to repair.
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::net::SocketAddr;
 
 use daemon::runtime::{Failure, one_line};
@@ -11,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::probe::{self, ProbeResult, Sample};
 use super::recorder::Recorder;
-use super::site::{Injection, Site};
+use super::site::{ANOTHER_DRILL, Injection, Site};
 use crate::local::cluster::Cluster;
 use crate::local::port_owner::PortOwner;
 use crate::target::query::RunningCluster;
@@ -22,6 +23,8 @@ const PROXY: &str = "proxy";
 pub(super) struct MachineSite {
     cluster: Cluster,
     directory: String,
+    /// A directory of the cluster, locked against a second drill. The lock ends with this process, and leaves no file.
+    _lock: File,
 }
 
 impl MachineSite {
@@ -30,7 +33,10 @@ impl MachineSite {
         let (cluster, data) = running
             .local()
             .ok_or_else(|| Failure::failed("the cluster is on Kubernetes"))?;
+        let lock = File::open(data.config_dir()).map_err(Failure::failed)?;
+        lock.try_lock().map_err(|_| Failure::failed(ANOTHER_DRILL))?;
         let site = Self {
+            _lock: lock,
             cluster: cluster.clone(),
             directory: data.root().display().to_string(),
         };

@@ -8,6 +8,8 @@ use drill::plan::Step;
 use super::probe::Sample;
 use super::recorder::Recorder;
 
+pub(super) const ANOTHER_DRILL: &str = "another drill is running: wait for its end, or stop it with Ctrl-C";
+
 /// A cluster that can be probed and disturbed. Any of its futures may be dropped: [`Site::repair`] follows in each case.
 pub(super) trait Site {
     /// Returns the name of the cluster, for people.

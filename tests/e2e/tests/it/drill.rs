@@ -90,16 +90,25 @@ fn drill_changes_nothing_unless_it_is_safe_and_confirmed() {
             "{code}, {expected:?}"
         );
     };
-    refusal(&world, &["--yes"], (1, "add one with kuik warm"));
+    refusal(&world, &["--yes"], (1, "pull one through it first"));
     cached(&world);
     refusal(
         &world,
         &["--yes", "--image=registry.test/other:1"],
-        (1, "registry.test/other:1 is private, or not"),
+        (1, "registry.test/other:1 is not a completely cached"),
     );
     refusal(&world, &["--yes", "--drain"], (2, "need Kubernetes"));
     refusal(&world, &[], (2, "add --yes"));
     refusal(&world, &["--dry-run"], (0, "lose all cache nodes"));
+    refusal(
+        &world,
+        &["--dry-run", "--output=json"],
+        (0, r#""name": "lose all cache nodes""#),
+    );
+    let other_drill = std::fs::File::open(world.cluster.data().join("config")).unwrap();
+    other_drill.lock().unwrap();
+    refusal(&world, &["--yes"], (1, "another drill is running"));
+    drop(other_drill);
     let (code, _, messages) = drill(&world, &file.join("report.html"), &["--yes"]);
     assert!(code == 1 && messages.contains("choose another file with --report"));
     assert!(!file.exists() && !world.cluster.log_tail().contains("killed by"));

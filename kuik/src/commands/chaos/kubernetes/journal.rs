@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::api::{Api, LABEL};
 use super::release::Release;
+use crate::commands::chaos::site::ANOTHER_DRILL;
 use crate::target::proxies::text;
 
 const NAME: &str = "kuik-drill";
@@ -90,9 +91,7 @@ impl Journal {
             match api.get(namespace, "configmap", NAME).await? {
                 Value::Null => return Ok(None),
                 now if now["data"] != first["data"] => {
-                    return Err(Failure::failed(
-                        "another drill is running: wait for its end, or stop it with Ctrl-C",
-                    ));
+                    return Err(Failure::failed(ANOTHER_DRILL));
                 }
                 _ => {}
             }
@@ -172,14 +171,14 @@ impl Journal {
                 .then(|| "delete its NetworkPolicy".to_owned()),
             changes.cordoned_node.as_ref().map(|node| format!("uncordon {node}")),
             changes.scaling.as_ref().map(|Scaling { replicas, .. }| {
-                format!("scale the cache back to {replicas} nodes, and delete the added volume")
+                format!("scale the cache back to {replicas} nodes without the added volume")
             }),
             changes
                 .deleted_claim
                 .as_ref()
                 .map(|(claim, _)| format!("finish the deletion of {claim}")),
         ];
-        repairs.into_iter().flatten().collect::<Vec<_>>().join("; ")
+        repairs.into_iter().flatten().collect::<Vec<_>>().join(", and ")
     }
 
     /// Undoes all changes, and then deletes the journal.
