@@ -14,12 +14,16 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryFutureExt};
+use openraft::StorageError;
+use openraft::errors::ErrorSource;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::impls::BoxedErrorSource;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use proto::status::Failure;
 use proto::v1 as pb;
 use proto::v1::raft_client::RaftClient;
 use tonic::transport::Channel;
@@ -196,12 +200,21 @@ impl<RT: Runtime> RaftNetworkV2<TypeConfig<RT>> for PeerClient {
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig<RT>>, StreamingError<TypeConfig<RT>>> {
         let client = self.client()?;
-        let sending = send_snapshot::send(client, self.route.clone(), vote, snapshot.snapshot, option.hard_ttl());
+        let snapshot = snapshot.snapshot;
+        let sending = send_snapshot::send(client, self.route.clone(), vote, snapshot.clone(), option.hard_ttl());
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
-            response = sending => response.map_err(|status| StreamingError::Network(NetworkError::new(&status)))?,
+            response = sending => response,
         };
+        if let Err(status) = &response
+            && Failure::from_code(status.code()) == Failure::Corrupt
+            && let Err(error) = snapshot.verify().await
+        {
+            // This ends the process, which would otherwise send the same files until its next snapshot.
+            return Err(StorageError::read_snapshot(None, BoxedErrorSource::from_error(&error)).into());
+        }
+        let response = response.map_err(|status| StreamingError::Network(NetworkError::new(&status)))?;
         let vote = wire::snapshot_response_from_wire(response).map_err(malformed)?;
         Ok(SnapshotResponse::new(vote))
     }

@@ -70,7 +70,11 @@ pub fn open<RT: Runtime, IO: LogIo, S: StateStore>(
     let on_fatal = Arc::clone(&dependencies.on_fatal);
     let disk = &dependencies.disk;
     let state = StateMachine::open(storage.state, disk.clone()).map_err(OpenError::state)?;
-    check_feature_level(&state.store().latest())?;
+    check_feature_level(&state.store().latest()).inspect_err(|error| {
+        if matches!(error, OpenError::State(_)) {
+            state.store().note_failure();
+        }
+    })?;
     // Last, because its writer keeps the disk in use for a moment after an error.
     let (log, closed) = LogStore::open(storage.log, storage.driver, on_fatal, disk.clone()).map_err(OpenError::log)?;
     let peers = Arc::new(Peers::new(Arc::clone(&dependencies.connect)));

@@ -91,6 +91,15 @@ impl Snapshot {
         }
     }
 
+    /// Compares the files on disk with their hashes. A corrupt snapshot is discarded at the next start.
+    pub(crate) async fn verify(self) -> io::Result<()> {
+        let Files::Directory(directory) = self.files else {
+            return Ok(());
+        };
+        let verify = move || directory.verify(&self.manifest);
+        tokio::task::spawn_blocking(verify).await.map_err(io::Error::other)?
+    }
+
     pub(crate) fn is_on_disk(&self) -> bool {
         matches!(self.files, Files::Directory(_))
     }

@@ -39,6 +39,19 @@ impl SnapshotDir {
         Ok(buffer.into())
     }
 
+    /// Compares the files with their hashes. After a mismatch, the next start does not load this snapshot.
+    pub(super) fn verify(&self, manifest: &Manifest) -> io::Result<()> {
+        for file in &manifest.0.files {
+            let path = self.path.join(&file.name);
+            if hash(&File::open(&path)?)? != (file.size_bytes, file.sha256.clone()) {
+                fs::remove_file(self.path.join(MANIFEST))?;
+                let message = format!("{} is corrupt; a restart replaces this snapshot", path.display());
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
+        }
+        Ok(())
+    }
+
     #[cfg(feature = "rocksdb")]
     pub(crate) fn path(&self) -> &Path {
         &self.path

@@ -51,6 +51,8 @@ impl RocksState {
     pub(crate) fn open(state: PathBuf, snapshots: PathBuf) -> io::Result<Self> {
         let snapshots = Arc::new(SnapshotRoot::open(snapshots)?);
         let (generations, current) = Generations::open(state)?;
+        // A state without a snapshot is young and small, or may share a table with a snapshot that was discarded as corrupt.
+        current.check(snapshots.current().is_none())?;
         Ok(RocksState {
             generations,
             snapshots,
@@ -139,9 +141,7 @@ impl StateStore for RocksState {
     }
 
     fn note_failure(&self) {
-        if let Err(error) = self.generations.request_check() {
-            tracing::warn!(%error, "cannot request a check of the state");
-        }
+        self.current().request_check();
     }
 
     fn current_snapshot(&self) -> Option<Snapshot> {

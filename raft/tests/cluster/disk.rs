@@ -187,3 +187,62 @@ async fn a_leader_that_no_one_can_replace_survives_a_hanging_log() {
         write(nodes[first].handle()).await.unwrap();
     }
 }
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_snapshot_is_corrupt_stops_and_replaces_it_at_its_next_start() {
+    use std::fs;
+    use std::os::unix::fs::FileExt;
+
+    let mut nodes = nodes(3, Disk::directory);
+    for node in &mut nodes {
+        (node.config.retention, node.config.timing) = (short_log(), slow_elections());
+    }
+    start_all(&mut nodes).await;
+    let first = leader(&nodes).await;
+    let follower = (first + 1) % 3;
+    nodes[follower].kill().await;
+    // So many that the leader has purged them and has only a snapshot.
+    for _ in 0..70 {
+        write_layout(nodes[first].handle()).await;
+    }
+    let (Disk::Directory(directory), fatal) = (nodes[first].disk.clone(), nodes[first].fatal.clone()) else {
+        panic!("made in memory");
+    };
+    let snapshots = || {
+        fs::read_dir(directory.path().join("snap"))
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+    };
+    let applied = nodes[first].handle().status().borrow().applied;
+    // The name of a snapshot begins with its index.
+    let is_last = |path: std::path::PathBuf| {
+        let index = path.file_name().unwrap().to_str().unwrap().strip_suffix("-0");
+        index.is_some_and(|index| index.parse::<u64>().unwrap() + 20 > applied)
+    };
+    while !snapshots().all(is_last) {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let current = snapshots().next().unwrap().join("CURRENT");
+    let file = fs::File::options().write(true).open(current).unwrap();
+    file.write_all_at(b"X", 0).unwrap();
+
+    nodes[follower].start().await.unwrap();
+
+    let stops = async {
+        while fatal.reasons().is_empty() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), stops).await.unwrap();
+    assert!(
+        fatal.reasons()[0].contains("CURRENT is corrupt"),
+        "{:?}",
+        fatal.reasons()
+    );
+    nodes[first].kill().await;
+    nodes[first].start().await.unwrap();
+    assert_same_state(&nodes).await;
+    let current = fs::read(snapshots().next().unwrap().join("CURRENT")).unwrap();
+    assert!(current.starts_with(b"MANIFEST"));
+}

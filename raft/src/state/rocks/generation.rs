@@ -12,7 +12,7 @@ use crate::disk::sync_dir;
 
 const CURRENT: &str = "CURRENT";
 const CURRENT_UNFINISHED: &str = "CURRENT.tmp";
-/// An empty file; see [`Generations::request_check`].
+/// An empty file; see [`Generation::request_check`].
 const CHECK: &str = "CHECK";
 const FIRST: u64 = 1;
 
@@ -45,6 +45,27 @@ impl Generation {
 
     pub(super) fn applied(&self) -> io::Result<Option<Bytes>> {
         self.db().applied_record()
+    }
+
+    /// Makes the next start read the whole state. RocksDB opens a corrupt table without an error, so the node would
+    /// otherwise fail on the same block after each restart.
+    pub(super) fn request_check(&self) {
+        if let Err(error) = fs::write(self.path.with_file_name(CHECK), "") {
+            tracing::warn!(%error, "cannot request a check of the state");
+        }
+    }
+
+    /// Reads the whole state, if that was requested or `is_needed`.
+    pub(super) fn check(&self, is_needed: bool) -> io::Result<()> {
+        let request = self.path.with_file_name(CHECK);
+        if request.exists() {
+            tracing::info!("verifying the state, because it has failed before this start");
+            self.db().verify()?;
+            fs::remove_file(request)?;
+        } else if is_needed {
+            self.db().verify()?;
+        }
+        Ok(())
     }
 
     pub(super) fn retire(&self) {
@@ -82,19 +103,7 @@ impl Generations {
         };
         generations.remove_others(number)?;
         let generation = Generation::open(number, generations.path(number))?;
-        let request = generations.root.join(CHECK);
-        if request.exists() {
-            tracing::info!("verifying the state, because it has failed before this start");
-            generation.db().verify()?;
-            fs::remove_file(request)?;
-        }
         Ok((generations, generation))
-    }
-
-    /// Makes the next start read the whole state. RocksDB opens a corrupt table without an error, so the node would
-    /// otherwise fail on the same block after each restart.
-    pub(super) fn request_check(&self) -> io::Result<()> {
-        fs::write(self.root.join(CHECK), "")
     }
 
     /// Opens the current generation below `root` without changing anything.

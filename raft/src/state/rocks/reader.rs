@@ -84,7 +84,7 @@ impl Pinned {
     }
 
     fn get(&self, tier: ReadTier, family: Family, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        get(self.generation.db(), &self.options(tier), family, key)
+        get(self.generation.db(), &self.options(tier), family, key).inspect_err(|error| self.note(error))
     }
 
     fn scan(
@@ -103,6 +103,13 @@ impl Pinned {
             start_after,
             limit,
         )
+        .inspect_err(|error| self.note(error))
+    }
+
+    fn note(&self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::InvalidData {
+            self.generation.request_check();
+        }
     }
 }
 

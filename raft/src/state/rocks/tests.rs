@@ -122,6 +122,17 @@ async fn records_that_were_read_from_the_disk_are_in_memory() {
     assert_eq!(view.read_from_memory(read), Some(value));
 }
 
+fn flip_tables(generation: &std::path::Path) {
+    for file in fs::read_dir(generation).unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "sst") {
+            let mut bytes = fs::read(&path).unwrap();
+            bytes[5] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+}
+
 #[tokio::test]
 async fn corrupt_table_that_has_failed_a_snapshot_fails_the_next_start() {
     use openraft::RaftSnapshotBuilder;
@@ -140,14 +151,7 @@ async fn corrupt_table_that_has_failed_a_snapshot_fails_the_next_start() {
     assert!(!temp.path().join("state/CHECK").exists());
 
     let mut machine = StateMachine::open(state, crate::LogDisk::default()).unwrap();
-    for file in fs::read_dir(temp.path().join("state/1")).unwrap() {
-        let path = file.unwrap().path();
-        if path.extension().is_some_and(|extension| extension == "sst") {
-            let mut bytes = fs::read(&path).unwrap();
-            bytes[5] ^= 1;
-            fs::write(path, bytes).unwrap();
-        }
-    }
+    flip_tables(&temp.path().join("state/1"));
     let mut builder = RaftStateMachine::<Types>::get_snapshot_builder(&mut machine).await;
     assert!(
         RaftSnapshotBuilder::<Types>::build_snapshot(&mut builder)
@@ -155,5 +159,20 @@ async fn corrupt_table_that_has_failed_a_snapshot_fails_the_next_start() {
             .is_err()
     );
     drop((builder, machine));
+    assert_eq!(open().err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData));
+}
+
+#[test]
+fn corrupt_table_that_has_failed_a_read_fails_the_next_start() {
+    let temp = tempfile::tempdir().unwrap();
+    let open = || RocksState::open(temp.path().join("state"), temp.path().join("snap"));
+    let state = open().unwrap();
+    state.commit(record(NEW), AppliedState::default().encode()).unwrap();
+    let manifest = Manifest::of(proto::v1::AppliedState::default());
+    state.seal(state.checkpoint(manifest).unwrap()).unwrap();
+    flip_tables(&temp.path().join("state/1"));
+    let family = record(NEW)[0].family;
+    assert!(state.view().scan(family, &[], None, 1).is_err());
+    drop(state);
     assert_eq!(open().err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData));
 }
