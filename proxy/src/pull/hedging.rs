@@ -5,14 +5,14 @@
 //! requests of cache nodes and answer this node. So after the hedge delay, this proxy queries the source registry as
 //! well, and uses the first useful answer.
 
-use std::future::{Future, ready};
+use std::future::{Future, pending, ready};
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use node_client::CONNECT_TIMEOUT;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Pull;
 use super::node_queries::{TOKEN_DEADLINE_IN_PULL, TokenReply};
@@ -40,9 +40,7 @@ impl<S: BackendClient> Pull<S> {
         // A request to the source registry that continues while cache nodes are queried.
         let mut hedge = None;
         loop {
-            if let Some(answer) = self.ping_remaining_nodes(search, query).await {
-                hedge = Some(ready(Ok(answer)).boxed());
-            }
+            self.ping_remaining_nodes(search, &mut hedge, query).await;
             let (chosen, limit) = match search.next() {
                 Next::Query(backend, limit) => (backend, limit),
                 Next::Answer(refusal) => {
@@ -87,12 +85,17 @@ impl<S: BackendClient> Pull<S> {
     /// cut off from all cache nodes, a pull then waits for one node instead of each. And a node that has just recovered is
     /// used before the source registry, which knows no rules for tags.
     ///
-    /// If no node answers quickly, all may just be busy. The pings then race the source registry, whose answer is returned
-    /// if it wins.
-    async fn ping_remaining_nodes<'a, T>(&'a self, search: &mut Search, query: Query<'a, '_, T>) -> Option<T> {
+    /// If no node answers quickly, all may just be busy. The pings then race the source registry. Unless a node wins, the
+    /// request to the source registry, or its answer, stays in `hedge`.
+    async fn ping_remaining_nodes<'a, T: Send + 'a>(
+        &'a self,
+        search: &mut Search,
+        hedge: &mut Option<BackendFuture<'a, T>>,
+        query: Query<'a, '_, T>,
+    ) {
         let nodes = search.take_nodes_to_ping();
         if nodes.is_empty() {
-            return None;
+            return;
         }
         let ping = |&node| self.backends.ping(node).map(move |is_alive| is_alive.then_some(node));
         let mut answers = nodes
@@ -101,13 +104,19 @@ impl<S: BackendClient> Pull<S> {
             .collect::<FuturesUnordered<_>>()
             .filter_map(ready);
         let mut alive: Vec<Ordinal> = answers.by_ref().take_until(sleep(CONNECT_TIMEOUT)).collect().await;
-        let mut from_source = None;
         if alive.is_empty() {
+            let was_hedged = hedge.is_some();
+            let source = async {
+                hedge_succeeds(hedge.get_or_insert_with(|| query(Backend::Upstream))).await;
+            };
+            let deadline = search.deadline();
             tokio::select! {
                 biased;
                 node = answers.next() => alive.extend(node),
-                Ok(answer) = async { query(Backend::Upstream).await }, if search.can_query_source() => from_source = Some(answer),
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
+                () = source, if search.can_query_source() => {}
             }
+            hedge.take_if(|_| !was_hedged && !alive.is_empty());
         }
         for &node in &nodes {
             let (backend, is_alive) = (Backend::Node(node), alive.contains(&node));
@@ -121,7 +130,6 @@ impl<S: BackendClient> Pull<S> {
             }
             search.set_suspect(backend, !is_alive);
         }
-        from_source
     }
 
     /// Waits for `node`, the request to a cache node. After the hedge delay, it sends a hedged request to the source
@@ -219,6 +227,16 @@ impl<S: BackendClient> Pull<S> {
             }
             Backend::Upstream => false,
         }
+    }
+}
+
+/// Returns once the hedged request has succeeded. Its result, a failure too, stays in `hedge`.
+async fn hedge_succeeds<'a, T: Send + 'a>(hedge: &mut BackendFuture<'a, T>) {
+    let result = hedge.as_mut().await;
+    let has_failed = result.is_err();
+    *hedge = ready(result).boxed();
+    if has_failed {
+        pending().await
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Search {
     rest_limit: Option<Duration>,
     /// Whether a cache node was lost, and the remaining nodes have not been pinged since.
     has_lost_node: bool,
+    /// Whether the cache nodes were pinged since the search began or a body broke off.
+    has_pinged: bool,
     /// The backend whose body broke off last. It stays a last resort even if it answers pings.
     broken_off: Option<Backend>,
 }
@@ -79,6 +81,7 @@ impl Search {
             started: Instant::now(),
             rest_limit: None,
             has_lost_node: false,
+            has_pinged: false,
             broken_off: None,
         };
         search.reset(breakers);
@@ -163,9 +166,9 @@ impl Search {
         self.set(backend, BackendState::Failed(failure));
     }
 
-    /// Returns the untried cache nodes, once after each loss of a cache node.
+    /// Returns the untried cache nodes, after the first loss of a cache node and after a body broke off.
     pub(crate) fn take_nodes_to_ping(&mut self) -> Vec<Ordinal> {
-        if !std::mem::take(&mut self.has_lost_node) {
+        if !std::mem::take(&mut self.has_lost_node) || std::mem::replace(&mut self.has_pinged, true) {
             return Vec::new();
         }
         let nodes = self.nodes.iter().zip(&self.state.nodes);
@@ -178,6 +181,7 @@ impl Search {
     /// Makes a backend a last resort: it broke off, but only after it had sent something.
     pub(crate) fn broke_off(&mut self, backend: Backend) {
         self.has_lost_node |= backend != Backend::Upstream;
+        self.has_pinged = false;
         self.broken_off = Some(backend);
         self.set_suspect(backend, true);
     }
