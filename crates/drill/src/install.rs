@@ -8,6 +8,8 @@ use reports::text::count;
 
 use crate::finding::Finding;
 
+const STORE_FAILS: &str = "the object store has a problem";
+
 /// An installation before a drill.
 #[derive(Clone, Debug, Default)]
 pub struct Install {
@@ -89,8 +91,12 @@ impl Install {
             let text = "each blob has one replica, so images fail with any cache node";
             return Some(Finding::failure(text).remedy(setting("registry.copies", "--copies")));
         }
-        let text = format!("the cache is not redundant now: {}", self.weakness.as_ref()?);
-        Some(Finding::failure(text).remedy("repeat the drill when kuik status says that the cache can lose a node"))
+        let weakness = self.weakness.as_ref()?;
+        let remedy = match weakness.starts_with(STORE_FAILS) {
+            true => "repair the object store (docs/runbooks/object-store.md), and repeat the drill",
+            false => "repeat the drill when kuik status says that the cache can lose a node",
+        };
+        Some(Finding::failure(format!("the cache is not redundant now: {weakness}")).remedy(remedy))
     }
 
     /// Returns the weaknesses that do not prevent a drill.
@@ -177,8 +183,11 @@ pub fn weakness(status: &ClusterStatus) -> Option<String> {
     if !status.quorum {
         return Some("the cache nodes have no quorum".to_owned());
     }
-    if let Some(problem) = status.object_store.as_ref().and_then(|store| store.problem.as_ref()) {
-        return Some(format!("the object store has a problem: {}", problem.message));
+    // A store that is slow, or has no blobs, is only worth its warning.
+    if let Some(store) = status.object_store.as_ref().filter(|store| store.home != Home::Nodes)
+        && let Some(problem) = store.problem.as_ref().filter(|problem| problem.kind != "slow")
+    {
+        return Some(format!("{STORE_FAILS}: {}", problem.message));
     }
     if let Some(backlog) = &status.backlog {
         return Some(format!("{}: {}", backlog.work, backlog.detail));
@@ -228,7 +237,7 @@ pub(crate) mod tests {
     }
 
     fn with_store(home: &str, problem: Option<&str>) -> Install {
-        let problem = problem.map(|message| serde_json::json!({"kind": "unreachable", "message": message}));
+        let problem = problem.map(|kind| serde_json::json!({"kind": kind, "message": format!("it is {kind}")}));
         let store = serde_json::json!({
             "url": "s3://b", "home": home, "objects": {"count": 0, "bytes": 0}, "bootstrap": 0, "has_loose_objects": false,
             "waiting": 0, "problem": problem,
@@ -248,8 +257,19 @@ pub(crate) mod tests {
     #[test]
     fn object_store_counts_only_if_it_has_the_blobs_and_works() {
         assert!(with_store("store", None).has_object_store && !with_store("nodes", None).has_object_store);
-        let weakness = with_store("store", Some("no route")).weakness;
-        assert_eq!(weakness.unwrap(), "the object store has a problem: no route");
+        let refusal = with_store("store", Some("unreachable")).lack_of_redundancy().unwrap();
+        assert!(
+            refusal
+                .text
+                .ends_with("the object store has a problem: it is unreachable")
+        );
+        assert!(refusal.remedy.unwrap().starts_with("repair the object store"));
+        for (home, problem) in [("store", "slow"), ("nodes", "unreachable")] {
+            assert_eq!(
+                with_store(home, Some(problem)).weakness,
+                with_store(home, None).weakness
+            );
+        }
     }
 
     #[test]

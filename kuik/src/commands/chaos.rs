@@ -256,7 +256,7 @@ impl<'a> Drill<'a> {
         };
         let (mut findings, mut is_finished) = (Vec::new(), false);
         let all = async {
-            let early_end = steps.take(&plan.steps, samples).await?;
+            let (early_end, lost) = steps.take(&plan.steps, samples, &self.catalog).await?;
             is_finished = early_end.is_none();
             match early_end {
                 Some(EarlyEnd::Failure(finding)) => findings.push(finding),
@@ -267,7 +267,7 @@ impl<'a> Drill<'a> {
                 }
                 _ => {}
             }
-            findings.extend(images::find_lost(self.cluster, &self.catalog, &recorder).await);
+            findings.extend(lost);
             Ok::<_, Failure>(())
         };
         let ended = self.shutdown.begun_token().run_until_cancelled_owned(all).await;

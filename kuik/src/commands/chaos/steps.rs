@@ -8,10 +8,12 @@ use drill::finding::Finding;
 use drill::install::{self, Install};
 use drill::plan::{self, Step};
 use drill::timeline::Cause;
+use reports::images::Catalog;
 use reports::status::ClusterStatus;
 use reports::text::age;
 use tokio::time::{sleep, timeout};
 
+use super::images::find_lost;
 use super::probe::Sample;
 use super::recorder::{POLL_INTERVAL, Recorder};
 use super::site::{Injection, Site};
@@ -43,14 +45,27 @@ pub(super) enum EarlyEnd {
 }
 
 impl<S: Site> Steps<'_, S> {
-    /// Takes the steps while the site is observed. Returns `None` if it has taken all.
+    /// Takes the steps and then looks for lost images, while the site is observed. Returns why it has not taken all
+    /// steps, and the finding about lost images.
     ///
     /// # Errors
     /// If the probes cannot be created, or another process has ended this drill.
-    pub(super) async fn take(&self, steps: &[Step], samples: &[Sample]) -> Result<Option<EarlyEnd>, Failure> {
+    pub(super) async fn take(
+        &self,
+        steps: &[Step],
+        samples: &[Sample],
+        before: &Catalog,
+    ) -> Result<(Option<EarlyEnd>, Option<Finding>), Failure> {
         self.site.prepare(samples).await?;
+        let all = async {
+            match self.take_all(steps, self.site.starts_pods(samples)).await.err() {
+                // A drill that cannot reach the cluster cannot list its images either.
+                trouble @ Some(EarlyEnd::Trouble(_)) => (trouble, None),
+                early_end => (early_end, find_lost(self.cluster, before, self.recorder).await),
+            }
+        };
         tokio::select! {
-            result = self.take_all(steps, self.site.starts_pods(samples)) => Ok(result.err()),
+            outcome = all => Ok(outcome),
             Err(failure) = self.site.observe(samples, self.recorder) => Err(failure),
             never = self.watch_leader() => match never {},
         }
@@ -124,11 +139,17 @@ impl<S: Site> Steps<'_, S> {
         status
     }
 
-    /// Waits for the end of the pod that is starting, which has its own timeout. Returns whether it has started.
+    /// Waits for the end of the next pod that is created, which has its own timeout. Returns whether it has started.
     async fn next_pod_starts(&self) -> bool {
-        let n_pods = self.recorder.timeline().pods.len();
+        let since = self.recorder.now();
         let outcome = async || {
-            let started = self.recorder.timeline().pods.get(n_pods).map(|pod| pod.started);
+            let started = self
+                .recorder
+                .timeline()
+                .pods
+                .iter()
+                .find(|pod| pod.began >= since)
+                .map(|pod| pod.started);
             started.ok_or_else(|| "a pod is starting".to_owned())
         };
         self.recorder.until(outcome).await

@@ -24,6 +24,8 @@ use crate::target::proxies::{Node, text};
 /// Timeout for the start of a pod. After four failed pulls, the kubelet has waited for 150 seconds.
 const START_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause before the second and last attempt to create a pod.
+const RETRY_AFTER: Duration = Duration::from_secs(3);
 /// Where a pod mounts the ConfigMap, which has the program for each architecture.
 const DIRECTORY: &str = "/.kuik";
 
@@ -110,7 +112,18 @@ impl<'a> Pods<'a> {
     }
 
     async fn start(&self, name: &str, choice: (&Node, &Sample), start: &mut PodStart) -> Result<(), Failure> {
-        let created = self.api.create(&self.pod(name, choice)).await?;
+        let pod = self.pod(name, choice);
+        let created = match self.api.create(&pod).await {
+            Ok(created) => created,
+            // The drill's own connection may have failed, even after the API server had created the pod.
+            Err(_) => {
+                sleep(RETRY_AFTER).await;
+                match self.api.get(self.namespace, "pod", name).await? {
+                    Value::Null => self.api.create(&pod).await?,
+                    created => created,
+                }
+            }
+        };
         let image = text(&created["spec"]["containers"][0]["image"]);
         start.bypassed_cache = !self.is_mirror && rewritten::strip(&image).is_none();
         loop {
