@@ -23,7 +23,8 @@ impl Invariants {
         fatal::no_fatal_errors(hosts)?;
         for host in hosts {
             let Some(handle) = host.handle() else { continue };
-            let status = handle.status().borrow().clone();
+            let status = handle.status();
+            let status = status.borrow();
             if status.is_leader() {
                 self.election.check(&host.name, status.term)?;
             }

@@ -31,10 +31,11 @@ impl SameStateAtSameIndex {
         applied: u64,
         hash_at: impl Fn(u64) -> Option<StateHash>,
     ) -> Result<bool, Violation> {
-        let seen = self.seen.insert(name.to_owned(), applied).unwrap_or(0);
+        let seen = self.seen.get(name).copied().unwrap_or(0);
         if applied == seen {
             return Ok(false);
         }
+        self.seen.insert(name.to_owned(), applied);
         // A node that lost its state applies entries again from an earlier index. The results must be the same.
         let from = if applied > seen { seen + 1 } else { 0 };
         for index in from..=applied {
