@@ -8,11 +8,12 @@ use crate::reference::{ManifestReference, ReferenceError};
 
 /// Maximum length of a path or query in bytes.
 const TARGET_BYTES_MAX: usize = 4096;
-/// The characters that must be escaped in a query value.
+/// The characters that must be escaped in a query value, or in the last component of a path.
 const QUERY: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
     .add(b'#')
+    .add(b'?')
     .add(b'<')
     .add(b'>')
     .add(b'&')
@@ -142,7 +143,9 @@ impl Endpoint {
             Self::Blob { name, digest } => format!("/v2/{name}/blobs/{digest}"),
             Self::Manifest { name, reference } => format!("/v2/{name}/manifests/{reference}"),
             Self::Uploads { name } => format!("/v2/{name}/blobs/uploads/"),
-            Self::Upload { name, session } => format!("/v2/{name}/blobs/uploads/{session}"),
+            Self::Upload { name, session } => {
+                format!("/v2/{name}/blobs/uploads/{}", utf8_percent_encode(session, QUERY))
+            }
             Self::TagsList { name, n, last } => {
                 let n = n.map(|n| format!("n={n}"));
                 let last = last.as_ref().map(|last| format!("last={last}"));

@@ -41,7 +41,7 @@ pub struct NameError {
 }
 
 impl NameError {
-    fn new(kind: &'static str, text: &str, reason: &'static str) -> Self {
+    pub(crate) fn new(kind: &'static str, text: &str, reason: &'static str) -> Self {
         Self {
             kind,
             text: text.chars().take(80).collect(),

@@ -165,7 +165,15 @@ impl ImageReference {
 
 fn split_host(name: &str) -> Result<(SourceHost, &str), NameError> {
     match name.split_once('/') {
-        Some((first, rest)) if is_host(first) => Ok((first.parse()?, rest)),
+        Some((first, rest)) if is_host(first) => {
+            let host: SourceHost = first.parse()?;
+            // Hosts are written in lower case, and `team/app` is on Docker Hub.
+            let reason = "write a Docker Hub account in lower case, or a registry with its domain or port";
+            match is_host(host.as_str()) {
+                true => Ok((host, rest)),
+                false => Err(NameError::new("source host", first, reason)),
+            }
+        }
         _ => Ok((SourceHost::docker_hub(), name)),
     }
 }
@@ -250,6 +258,7 @@ mod tests {
             ("nginx:1.27".into(), "docker.io/library/nginx:1.27".into()),
             ("grafana/grafana".into(), "docker.io/grafana/grafana".into()),
             ("localhost/a".into(), "localhost/a".into()),
+            ("Registry:443/a".into(), "registry:443/a".into()),
             ("localhost:5000/a:b".into(), "localhost:5000/a:b".into()),
             ("[::1]:5000/a:b".into(), "[::1]:5000/a:b".into()),
             ("index.docker.io/nginx".into(), "docker.io/library/nginx".into()),
@@ -298,6 +307,7 @@ mod tests {
             "a@",
             "a@sha256:0",
             "A/b/C",
+            "Team/app",
             "a b",
             "http://a/b",
             "a//b",

@@ -26,7 +26,7 @@ const NAME_BYTES_MAX: usize = 255;
 ///
 /// # Errors
 /// [`ReferenceError`] if `image` is malformed, and [`ReferenceError::NotRewritable`] if no path can express it: an IPv6
-/// registry, a registry without dot and port, a name that becomes too long.
+/// registry, or a name that becomes too long.
 pub fn rewrite(image: &str, port: u16) -> Result<String, ReferenceError> {
     let stripped = strip(image);
     let image = stripped.unwrap_or(image);

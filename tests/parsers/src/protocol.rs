@@ -14,12 +14,14 @@ pub(crate) const NAMES: Target = Target {
     examples: || {
         texts(&[
             "nginx",
+            "Team/app",
             "DIGEST",
             "[::1]:5000/a/b:1.2",
             "reg.example:443/team__a/app-1:v1_2@DIGEST",
             "localhost:7439/reg.example-5000/a:1",
             "ghcr.example/team/*:1.*",
             "/v2/a/b/manifests/DIGEST?ns=reg.example%3A5000",
+            "/v2/a/blobs/uploads/a%3Fb%2541",
             "/v2/a/tags/list?n=10&last=v1",
             "/v2/a/referrers/DIGEST?artifactType=application%2Fx",
         ])
@@ -92,7 +94,8 @@ fn names(text: &str) {
         .map(|pattern| pattern.matches(&repository, &tag))
         .ok();
     text.parse::<TagPattern>().map(|pattern| pattern.matches(&tag)).ok();
-    if let Some((endpoint, _)) = endpoint(text) {
+    // Percent-encoding may make a longer target exceed the parser's limit.
+    if let Some((endpoint, _)) = endpoint(text).filter(|(endpoint, _)| endpoint.path().len() <= 4096) {
         assert_eq!(self::endpoint(&endpoint.path()).unwrap().0, endpoint);
     }
 }

@@ -77,7 +77,7 @@ fn an_already_rewritten_image_gets_the_current_port() {
 #[test]
 fn images_that_a_path_cannot_express_are_rejected() {
     let long = format!("quay.io/{}", "a".repeat(250));
-    for image in ["[::1]:5000/a", "[fd00::2]/a", "Team/app", &long] {
+    for image in ["[::1]:5000/a", "[fd00::2]/a", &long] {
         let refused = rewrite(image, 7439);
         assert!(
             matches!(refused, Err(ReferenceError::NotRewritable { .. })),
