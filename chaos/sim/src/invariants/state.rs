@@ -7,20 +7,26 @@ use raft::MetaHandle;
 
 use super::Violation;
 
+/// The entries between two checks of consistency, which read the whole state. The property tests of `meta` check it after
+/// every command.
+const CONSISTENCY_INTERVAL: u64 = 10;
+
 #[derive(Default)]
 pub(super) struct SameStateAtSameIndex {
     hashes: BTreeMap<u64, StateHash>,
     seen: BTreeMap<String, u64>,
+    consistent_at: u64,
 }
 
 impl SameStateAtSameIndex {
     pub(super) fn check(&mut self, name: &str, handle: &MetaHandle) -> Result<(), Violation> {
         let (applied, _) = handle.state_hash();
-        let is_first = self.hashes.keys().next_back().is_none_or(|last| *last < applied);
-        if !self.compare(name, applied, |index| handle.state_hash_at(index))? || !is_first {
+        let is_new = self.compare(name, applied, |index| handle.state_hash_at(index))?;
+        // Other replicas with the same hash have the same state, so it is checked once.
+        if !is_new || applied < self.consistent_at + CONSISTENCY_INTERVAL {
             return Ok(());
         }
-        // Other replicas with the same hash have the same state, so it is checked once.
+        self.consistent_at = applied;
         is_consistent(name, applied, &handle.local())
     }
 
