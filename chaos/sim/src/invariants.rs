@@ -40,9 +40,10 @@ impl Invariants {
         Ok(())
     }
 
-    /// Returns the index of the last committed entry.
+    /// Returns the index of the last committed entry. A leader applies and acknowledges an entry before its status reports
+    /// the entry as committed, and may crash in between.
     pub(crate) fn committed(&self) -> u64 {
-        self.committed.last()
+        self.committed.last().max(self.state.last_applied())
     }
 
     /// Returns all leaders so far, by term.

@@ -188,9 +188,7 @@ impl World<'_> {
 
     /// Whether all nodes run and have applied all entries that are committed now.
     fn agrees(&self) -> bool {
-        // A node applies and acknowledges an entry before its status reports the entry as committed.
-        let applied = self.hosts.iter().filter_map(|host| Some(host.handle()?.state_hash().0));
-        let target = applied.fold(self.invariants.committed(), u64::max);
+        let target = self.invariants.committed();
         self.hosts
             .iter()
             .all(|host| host.handle().is_some_and(|handle| handle.state_hash().0 >= target))

@@ -30,6 +30,11 @@ impl SameStateAtSameIndex {
         is_consistent(name, applied, &handle.local())
     }
 
+    /// Returns the last entry that any node has ever applied.
+    pub(super) fn last_applied(&self) -> u64 {
+        self.hashes.keys().next_back().copied().unwrap_or(0)
+    }
+
     /// Compares the state after each new entry. Returns whether there was one.
     fn compare(
         &mut self,
