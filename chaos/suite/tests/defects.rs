@@ -20,7 +20,8 @@ fn trial(defect: Defect) -> (&'static str, &'static str) {
         Defect::SkippedChecksum => ("--duration 60s --faults flipped-blobs", "has wrong bytes"),
         Defect::EarlyTagMove => ("--duration 100s --faults source-stopped", "was never complete"),
         Defect::UncheckedTag => ("--duration 60s --faults pause", "after it had moved, without a mark"),
-        Defect::UnmarkedStaleTag => ("--duration 100s --faults source-stopped", "went backwards"),
+        // The tag goes backwards if a client has seen its next version before the source stops, and is outdated otherwise.
+        Defect::UnmarkedStaleTag => ("--duration 100s --faults source-stopped", "the moving tag"),
         Defect::IgnoredCoolDown => ("--duration 60s --faults pause", "that a rule holds back"),
         Defect::EagerEviction => ("--duration 45s --faults source-stopped", lost),
         Defect::EarlyObjectDeletion => ("--duration 45s --faults source-stopped --object-store", lost),
@@ -54,7 +55,7 @@ fn find(defect: Defect, name: &str) -> Result<f64, String> {
 }
 
 #[test]
-#[ignore = "long: 300 s, needs namespaces"]
+#[ignore = "long: 450 s, needs namespaces"]
 fn suite_finds_each_defect() {
     let mut missed = Vec::new();
     for (defect, name) in Defect::ALL {
