@@ -16,7 +16,7 @@ use meta::Family;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBWithThreadMode, IteratorMode, MultiThreaded, Options,
-    SnapshotWithThreadMode,
+    ReadOptions, SnapshotWithThreadMode,
 };
 
 use crate::disk::rocks::{common, family_options, to_io};
@@ -113,7 +113,9 @@ impl Database {
     pub(super) fn verify(&self) -> io::Result<()> {
         let columns = Family::ALL.into_iter().filter_map(|family| self.column(family));
         for column in columns.chain([self.applied()?.0]) {
-            let mut records = self.inner.iterator_cf(&column, IteratorMode::Start);
+            let mut options = ReadOptions::default();
+            options.fill_cache(false);
+            let mut records = self.inner.iterator_cf_opt(&column, options, IteratorMode::Start);
             records.try_for_each(|record| record.map(drop)).map_err(to_io)?;
         }
         Ok(())
