@@ -254,27 +254,24 @@ impl<'a> Drill<'a> {
             install: &self.install,
             timeout: self.arguments.timeout,
         };
-        let (mut findings, mut is_finished) = (Vec::new(), false);
-        let all = async {
-            let (early_end, lost) = steps.take(&plan.steps, samples, &self.catalog).await?;
-            is_finished = early_end.is_none();
+        let (mut findings, mut has_ended_early) = (Vec::new(), false);
+        let all = steps.take(&plan.steps, samples, &self.catalog, |early_end| {
+            has_ended_early = true;
             match early_end {
-                Some(EarlyEnd::Failure(finding)) => findings.push(finding),
+                EarlyEnd::Failure(finding) => findings.push(finding),
                 // Ctrl-C also ends the calls of kubectl, whose errors are no findings.
-                Some(EarlyEnd::Trouble(text)) if !self.shutdown.is_begun() => {
+                EarlyEnd::Trouble(text) if !self.shutdown.is_begun() => {
                     console.note(&text);
                     findings.push(Finding::advice(text));
                 }
                 _ => {}
             }
-            findings.extend(lost);
-            Ok::<_, Failure>(())
-        };
+        });
         let ended = self.shutdown.begun_token().run_until_cancelled_owned(all).await;
         if !self.shutdown.is_begun() {
             ended.transpose()?;
         }
-        let is_interrupted = !is_finished || self.shutdown.is_begun();
+        let is_interrupted = has_ended_early || self.shutdown.is_begun();
         let (timeline, skipped) = recorder.finish();
         findings.extend(finding::of_timeline(&timeline));
         let mut report = self.report(heading, timeline, findings);

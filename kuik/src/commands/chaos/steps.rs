@@ -45,8 +45,8 @@ pub(super) enum EarlyEnd {
 }
 
 impl<S: Site> Steps<'_, S> {
-    /// Takes the steps and then looks for lost images, while the site is observed. Returns why it has not taken all
-    /// steps, and the finding about lost images.
+    /// Takes the steps and then looks for lost images, while the site is observed. `report` gets each reason for an early
+    /// end or a failure at once, since Ctrl-C may follow.
     ///
     /// # Errors
     /// If the probes cannot be created, or another process has ended this drill.
@@ -55,17 +55,20 @@ impl<S: Site> Steps<'_, S> {
         steps: &[Step],
         samples: &[Sample],
         before: &Catalog,
-    ) -> Result<(Option<EarlyEnd>, Option<Finding>), Failure> {
+        mut report: impl FnMut(EarlyEnd),
+    ) -> Result<(), Failure> {
         self.site.prepare(samples).await?;
         let all = async {
-            match self.take_all(steps, self.site.starts_pods(samples)).await.err() {
-                // A drill that cannot reach the cluster cannot list its images either.
-                trouble @ Some(EarlyEnd::Trouble(_)) => (trouble, None),
-                early_end => (early_end, find_lost(self.cluster, before, self.recorder).await),
+            let early_end = self.take_all(steps, self.site.starts_pods(samples)).await.err();
+            // A drill that cannot reach the cluster cannot list its images either.
+            let is_trouble = matches!(early_end, Some(EarlyEnd::Trouble(_)));
+            early_end.into_iter().for_each(&mut report);
+            if !is_trouble && let Some(lost) = find_lost(self.cluster, before, self.recorder).await {
+                report(EarlyEnd::Failure(lost));
             }
         };
         tokio::select! {
-            outcome = all => Ok(outcome),
+            () = all => Ok(()),
             Err(failure) = self.site.observe(samples, self.recorder) => Err(failure),
             never = self.watch_leader() => match never {},
         }
