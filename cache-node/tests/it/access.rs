@@ -122,9 +122,7 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
     // Served to the proxy on the pod's node, even if it requests the image a moment too early.
     let worker = pull_before_access(&cluster, &mut controller).await;
     let (allowed, other) = (cluster.proxy(&worker), cluster.proxy("another"));
-    let refused = cluster.pull(&other, 1).await;
-    assert!(is_denied(&refused));
-    let reason = refused.unwrap_err().explanation();
+    let reason = cluster.refusal(&other, 1).await;
     assert!(
         reason.starts_with("the cache denies access to") && reason.ends_with("this node runs no pod that may use it"),
         "{reason}"
@@ -151,7 +149,7 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
     source.stop().await;
     tokio::time::sleep(Duration::from_millis(1100)).await;
     assert!(cluster.pull(&allowed, 1).await.unwrap(), "the response is marked stale");
-    assert!(is_denied(&cluster.pull(&other, 1).await));
+    cluster.refusal(&other, 1).await;
 
     // A node crashes: the watch continues at another one.
     cluster.nodes[0].shutdown.abort();

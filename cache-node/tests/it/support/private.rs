@@ -249,6 +249,19 @@ impl Cluster {
             .await?;
         Ok(manifest.notes.warning.is_some())
     }
+
+    /// Returns the reason why a proxy is denied the tag. A node answers 503 instead while it has no quorum, which a busy
+    /// machine can cause.
+    pub(crate) async fn refusal(&self, client: &NodeClient, node: usize) -> String {
+        eventually(SOON, "the node denies access", || async {
+            let answer = self.pull(client, node).await;
+            let is_final = is_denied(&answer);
+            let reason = answer.expect_err("the image was served").explanation();
+            println!("refused: {reason}");
+            is_final.then_some(reason)
+        })
+        .await
+    }
 }
 
 /// Returns addresses for the registry, gRPC and admin port of a node.
