@@ -49,10 +49,11 @@ pub(crate) struct UnsealedCheckpoint {
 
 impl RocksState {
     pub(crate) fn open(state: PathBuf, snapshots: PathBuf) -> io::Result<Self> {
+        let had_snapshot = fs::read_dir(&snapshots).is_ok_and(|mut entries| entries.next().is_some());
         let snapshots = Arc::new(SnapshotRoot::open(snapshots)?);
         let (generations, current) = Generations::open(state)?;
-        // A state without a snapshot is young and small, or may share a table with a snapshot that was discarded as corrupt.
-        current.check(snapshots.current().is_none())?;
+        // The state may share a table with a snapshot that was discarded as corrupt.
+        current.check(had_snapshot && snapshots.current().is_none())?;
         Ok(RocksState {
             generations,
             snapshots,
