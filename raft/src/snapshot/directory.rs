@@ -113,6 +113,16 @@ impl SnapshotRoot {
         })
     }
 
+    /// Whether a finished snapshot below `path` has lost its manifest, as after [`SnapshotDir::verify`] has failed.
+    pub(crate) fn has_discarded(path: &Path) -> bool {
+        let mut snapshots = fs::read_dir(path)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path());
+        snapshots.any(|snapshot| snapshot.extension().is_none() && !snapshot.join(MANIFEST).exists())
+    }
+
     pub(crate) fn current(&self) -> Option<Snapshot> {
         self.slot().clone()
     }

@@ -49,11 +49,11 @@ pub(crate) struct UnsealedCheckpoint {
 
 impl RocksState {
     pub(crate) fn open(state: PathBuf, snapshots: PathBuf) -> io::Result<Self> {
-        let had_snapshot = fs::read_dir(&snapshots).is_ok_and(|mut entries| entries.next().is_some());
-        let snapshots = Arc::new(SnapshotRoot::open(snapshots)?);
         let (generations, current) = Generations::open(state)?;
-        // The state may share a table with a snapshot that was discarded as corrupt.
-        current.check(had_snapshot && snapshots.current().is_none())?;
+        // The state may share a table with a corrupt snapshot. That snapshot is deleted only after the check has passed,
+        // so that each start repeats a check that has failed or was interrupted.
+        current.check(SnapshotRoot::has_discarded(&snapshots))?;
+        let snapshots = Arc::new(SnapshotRoot::open(snapshots)?);
         Ok(RocksState {
             generations,
             snapshots,

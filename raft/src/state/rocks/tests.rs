@@ -176,3 +176,19 @@ fn corrupt_table_that_has_failed_a_read_fails_the_next_start() {
     drop(state);
     assert_eq!(open().err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData));
 }
+
+#[tokio::test]
+async fn table_that_a_corrupt_snapshot_shares_fails_every_later_start() {
+    let temp = tempfile::tempdir().unwrap();
+    let open = || RocksState::open(temp.path().join("state"), temp.path().join("snap"));
+    let state = open().unwrap();
+    state.commit(record(NEW), AppliedState::default().encode()).unwrap();
+    let manifest = Manifest::of(proto::v1::AppliedState::default());
+    let snapshot = state.seal(state.checkpoint(manifest).unwrap()).unwrap();
+    flip_tables(&temp.path().join("state/1"));
+    assert!(snapshot.verify().await.is_err());
+    drop(state);
+    for _ in 0..2 {
+        assert_eq!(open().err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData));
+    }
+}
