@@ -10,7 +10,8 @@ use serde_json::Value;
 /// Each defect must be found within this many seconds after the start of its run.
 const FOUND_WITHIN_SECONDS: f64 = 120.0;
 
-/// Returns the arguments of a run that meets a defect, and the text of the violation that it must find.
+/// Returns the arguments of a run that meets a defect, and the text of the violation that it must find. `|` separates
+/// alternatives.
 fn trial(defect: Defect) -> (&'static str, &'static str) {
     let lost = "was acknowledged and is lost";
     match defect {
@@ -21,7 +22,10 @@ fn trial(defect: Defect) -> (&'static str, &'static str) {
         Defect::EarlyTagMove => ("--duration 100s --faults source-stopped", "was never complete"),
         Defect::UncheckedTag => ("--duration 60s --faults pause", "after it had moved, without a mark"),
         // The tag goes backwards if a client has seen its next version before the source stops, and is outdated otherwise.
-        Defect::UnmarkedStaleTag => ("--duration 100s --faults source-stopped", "the moving tag"),
+        Defect::UnmarkedStaleTag => (
+            "--duration 100s --faults source-stopped",
+            "went backwards|after it had moved, without a mark",
+        ),
         Defect::IgnoredCoolDown => ("--duration 60s --faults pause", "that a rule holds back"),
         Defect::EagerEviction => ("--duration 45s --faults source-stopped", lost),
         Defect::EarlyObjectDeletion => ("--duration 45s --faults source-stopped --object-store", lost),
@@ -40,7 +44,8 @@ fn find(defect: Defect, name: &str) -> Result<f64, String> {
     let report = std::fs::read(directory.path().join("chaos.json")).unwrap_or_default();
     let report: Value = serde_json::from_slice(&report).unwrap_or_default();
     let mut violations = report["violations"].as_array().into_iter().flatten();
-    let found = violations.find(|violation| violation["text"].as_str().unwrap().contains(expected));
+    let is_expected = |text: &str| expected.split('|').any(|expected| text.contains(expected));
+    let found = violations.find(|violation| is_expected(violation["text"].as_str().unwrap()));
     let seconds = found.and_then(|violation| violation["at_seconds"].as_f64());
     let text = || {
         format!(

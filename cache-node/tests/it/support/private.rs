@@ -256,9 +256,9 @@ impl Cluster {
         eventually(SOON, "the node denies access", || async {
             let answer = self.pull(client, node).await;
             let is_final = is_denied(&answer);
-            let reason = answer.expect_err("the image was served").explanation();
-            println!("refused: {reason}");
-            is_final.then_some(reason)
+            let error = answer.expect_err("the image was served");
+            assert!(is_final || format!("{error:?}").contains("no quorum"), "{error:?}");
+            is_final.then(|| error.explanation())
         })
         .await
     }
