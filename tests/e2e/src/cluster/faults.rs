@@ -102,8 +102,12 @@ impl Cluster {
         let mut tracer = Process::start(&mut strace, &self.directory.path().join("strace.log"))?;
         wait::until(READY_DEADLINE, "a node's reads to hang", || {
             tracer.check()?;
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).context("read a node's status")?;
-            Ok((!status.contains("TracerPid:\t0")).then_some(()))
+            // strace attaches to one thread after the other.
+            let threads = std::fs::read_dir(format!("/proc/{pid}/task")).context("list a node's threads")?;
+            let mut statuses = threads
+                .flatten()
+                .flat_map(|thread| std::fs::read_to_string(thread.path().join("status")));
+            Ok(statuses.all(|status| !status.contains("TracerPid:\t0")).then_some(()))
         })?;
         Ok(tracer)
     }

@@ -69,12 +69,12 @@ fn pulls_work_and_the_liveness_probe_passes_while_disk_reads_hang() {
     let manifest = manifest_url(&node.url, &image);
     thread::scope(|scope| {
         // More requests than a node has worker threads.
-        let readers: Vec<_> = (0..16).map(|_| scope.spawn(|| http::get(&manifest))).collect();
+        let mut readers: Vec<_> = (0..16).map(|_| scope.spawn(|| http::get(&manifest))).collect();
         thread::sleep(READS_BEGUN);
-        assert!(
-            !readers.iter().any(|reader| reader.is_finished()),
-            "the requests did not read from the disk"
-        );
+        if let Some(finished) = readers.iter().position(|reader| reader.is_finished()) {
+            let status = readers.remove(finished).join().unwrap().map(|response| response.status);
+            panic!("a request did not read from the disk: {status:?}");
+        }
         assert_eq!(http::get(&format!("{}/livez", node.admin)).unwrap().status, 200);
         for reader in readers {
             assert_eq!(
