@@ -4,7 +4,6 @@
 //! the checksums (u32 each), CRC-32C of everything before it (u32). Nothing follows.
 
 use bytes::{Buf, BufMut};
-use daemon::defect::Defect;
 
 use super::CHUNK_BYTES;
 
@@ -76,7 +75,7 @@ impl ChunkSums {
 pub(super) struct ChunkSum {
     /// In bytes; less than [`CHUNK_BYTES`] only for the last chunk.
     pub(super) length: usize,
-    crc: u32,
+    pub(super) crc: u32,
 }
 
 impl ChunkSum {
@@ -84,16 +83,6 @@ impl ChunkSum {
         let length = (blob_length - chunk * CHUNK_BYTES).min(CHUNK_BYTES);
         let length = usize::try_from(length).expect("a chunk fits memory");
         Self { length, crc }
-    }
-
-    /// Whether length and checksum of `bytes` are right.
-    pub(super) fn matches(&self, bytes: &[u8]) -> bool {
-        bytes.len() == self.length && self.matches_crc(crc32c::crc32c(bytes))
-    }
-
-    /// Whether a CRC-32C is right that was computed over exactly [`length`](Self::length) bytes.
-    pub(super) fn matches_crc(&self, crc: u32) -> bool {
-        crc == self.crc || Defect::SkippedChecksum.is_on()
     }
 }
 

@@ -196,7 +196,7 @@ impl Source {
             let sum: ChunkSum = content.sums().chunk(chunk)?;
             let start = usize::try_from(chunk * CHUNK_BYTES).ok()?;
             let bytes = content.bytes.get(start..start + sum.length)?;
-            sum.matches(bytes).then(|| Bytes::copy_from_slice(bytes))
+            (crc32c::crc32c(bytes) == sum.crc).then(|| Bytes::copy_from_slice(bytes))
         })
     }
 }

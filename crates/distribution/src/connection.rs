@@ -27,9 +27,9 @@ use crate::body::Body;
 use crate::limits::Limits;
 use watchdog::Watchdog;
 
-/// Maximum number of response bytes in memory for one connection. A chunk of a blob has up to 1 MiB, and the next chunk
-/// is prepared while the current chunk is written.
-const WRITE_BUFFER_BYTES_MAX: usize = 1024 * 1024;
+/// A connection takes the next chunk of a body once fewer bytes than this are unsent. So a slow client keeps this much
+/// and one chunk in memory.
+const WRITE_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// How long a connection without any request stays open after shutdown starts: its first request may be in transit.
 const FIRST_REQUEST: Duration = Duration::from_secs(1);

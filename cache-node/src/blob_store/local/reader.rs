@@ -5,7 +5,9 @@
 //! gets exactly the bytes that were checked, even if a second read of the disk would differ.
 
 mod disk_check;
+mod span;
 
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, IoSliceMut};
 use std::num::NonZeroU64;
@@ -21,14 +23,13 @@ use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 
-use super::buffer_pool::PooledBuffer;
+use self::span::{Checked, Span};
+use super::buffer_pool::Buffer;
 use super::files::Shared;
 use super::io_breaker;
 use crate::blob_store::checksum::{ChunkSum, ChunkSums, GrowingSums};
 use crate::blob_store::{BlobKey, BlobReader, ByteStream, CHUNK_BYTES, ReadError};
 
-/// Bytes read and hashed before yielding to other tasks: about 50 microseconds of work.
-const YIELD_BYTES: usize = 256 << 10;
 /// Read-ahead that is requested after a read from the disk.
 const READ_AHEAD_BYTES: Option<NonZeroU64> = NonZeroU64::new(4 << 20);
 
@@ -97,6 +98,7 @@ impl BlobReader for OpenBlob {
         let cursor = Cursor {
             file: Arc::clone(&self.0),
             range,
+            parts: VecDeque::new(),
         };
         stream::try_unfold(cursor, Cursor::next).boxed()
     }
@@ -146,65 +148,56 @@ impl BlobFile {
         })
     }
 
-    fn chunk_sum(&self, chunk: u64) -> Result<ChunkSum, ReadError> {
-        self.sums.chunk(chunk).ok_or_else(|| ReadError::OutOfRange {
+    fn chunk(&self, chunk: u64) -> Result<Span, ReadError> {
+        let sum = self.sums.chunk(chunk).ok_or_else(|| ReadError::OutOfRange {
             key: self.key.clone(),
             readable_bytes: self.sums.readable_bytes(),
-        })
+        })?;
+        Ok(Span::of_chunk(chunk, sum))
     }
 
-    /// Reads and checks one chunk, from the page cache or the disk.
-    async fn read_chunk(self: &Arc<Self>, chunk: u64) -> Result<Bytes, ReadError> {
-        let sum = self.chunk_sum(chunk)?;
+    /// Reads and checks a span, from the page cache or the disk.
+    async fn read(self: &Arc<Self>, span: Span) -> Result<Checked, ReadError> {
         if !self.is_disk_check
-            && let Some(bytes) = self.read_cached(chunk, sum).await
+            && let Some(checked) = self.read_cached(span)
         {
-            return Ok(bytes);
+            return Ok(checked);
         }
         let file = Arc::clone(self);
         let read = move || match file.is_disk_check {
-            true => file.read_from_disk(chunk, sum),
-            false => file.read_blocking(chunk, sum),
+            true => file.read_from_disk(span),
+            false => file.read_blocking(span),
         };
         let read = self.shared.read_breaker.run(io_breaker::IO_TIMEOUT, read);
         read.await.unwrap_or_else(|error| Err(io_error(&self.key, error)))
     }
 
-    /// Reads a chunk if the page cache has all of it. Otherwise, and on any error, the caller reads it on a thread that
+    /// Reads a span if the page cache has all of it. Otherwise, and on any error, the caller reads it on a thread that
     /// may block.
-    async fn read_cached(&self, chunk: u64, sum: ChunkSum) -> Option<Bytes> {
-        let mut buffer = self.shared.buffer_pool.get(sum.length);
-        let (mut done, mut crc) = (0, 0);
-        while done < sum.length {
-            let step = done..sum.length.min(done + YIELD_BYTES);
-            let part = &mut buffer.as_mut()[step];
-            let at = chunk * CHUNK_BYTES + done as u64;
-            let n = preadv2(&self.file, &mut [IoSliceMut::new(part)], at, ReadWriteFlags::NOWAIT).ok()?;
-            crc = crc32c::crc32c_append(crc, &part[..n]);
-            done += n;
-            if n == 0 {
-                return None;
+    fn read_cached(&self, span: Span) -> Option<Checked> {
+        let read = |bytes: &mut [u8], at| {
+            let n_bytes = preadv2(&self.file, &mut [IoSliceMut::new(bytes)], at, ReadWriteFlags::NOWAIT)?;
+            match n_bytes == bytes.len() {
+                true => Ok(()),
+                false => Err(io::ErrorKind::WouldBlock.into()),
             }
-            yield_now().await;
-        }
-        sum.matches_crc(crc).then(|| buffer.into_bytes())
+        };
+        span.read(self.shared.buffer_pool.get(span.length), read).ok()?
     }
 
-    fn read_blocking(&self, chunk: u64, sum: ChunkSum) -> Result<Bytes, ReadError> {
-        let at = chunk * CHUNK_BYTES;
-        let mut buffer = self.shared.buffer_pool.get(sum.length);
-        let read = self.file.read_exact_at(buffer.as_mut(), at);
-        read.map_err(|error| self.failed(error))?;
-        // The disk reads ahead while this chunk is sent. This is only a hint, so errors do not matter.
-        let _ = fadvise(&self.file, at + CHUNK_BYTES, READ_AHEAD_BYTES, Advice::WillNeed);
-        self.checked(buffer, chunk, sum)
+    fn read_blocking(&self, span: Span) -> Result<Checked, ReadError> {
+        let checked = self.read_into(self.shared.buffer_pool.get(span.length), span)?;
+        // The disk reads ahead while this span is sent. This is only a hint, so errors do not matter.
+        let _ = fadvise(&self.file, span.range().end, READ_AHEAD_BYTES, Advice::WillNeed);
+        Ok(checked)
     }
 
-    fn checked(&self, buffer: PooledBuffer, chunk: u64, sum: ChunkSum) -> Result<Bytes, ReadError> {
-        if !sum.matches(buffer.as_ref()) {
-            return Err(self.corrupt(&format!("checksum mismatch in chunk {chunk}")));
-        }
-        Ok(buffer.into_bytes())
+    fn read_into(&self, buffer: Buffer, span: Span) -> Result<Checked, ReadError> {
+        let read = span.read(buffer, |bytes, at| self.file.read_exact_at(bytes, at));
+        read.map_err(|error| self.failed(error))?.ok_or_else(|| {
+            let chunk = span.range().start / CHUNK_BYTES;
+            self.corrupt(&format!("checksum mismatch in chunk {chunk}"))
+        })
     }
 
     fn failed(&self, error: io::Error) -> ReadError {
@@ -246,20 +239,33 @@ impl Sums {
 struct Cursor {
     file: Arc<BlobFile>,
     range: Range<u64>,
+    /// The unread parts of the current chunk, if it did not fit a buffer.
+    parts: VecDeque<Span>,
 }
 
 impl Cursor {
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, ReadError> {
-        if self.range.is_empty() {
-            return Ok(None);
+        while !self.range.is_empty() {
+            let span = match self.parts.pop_front() {
+                Some(part) if part.range().end <= self.range.start => continue,
+                Some(part) => part,
+                None => {
+                    // A chunk is about 200 microseconds of work.
+                    yield_now().await;
+                    self.file.chunk(self.range.start / CHUNK_BYTES)?
+                }
+            };
+            match self.file.read(span).await? {
+                Checked::Parts(parts) => self.parts = parts.into(),
+                Checked::Bytes(bytes) => {
+                    let within = |at: u64| (at.min(span.range().end) - span.range().start) as usize;
+                    let slice = bytes.slice(within(self.range.start)..within(self.range.end));
+                    self.range.start += slice.len() as u64;
+                    return Ok(Some((slice, self)));
+                }
+            }
         }
-        let chunk = self.range.start / CHUNK_BYTES;
-        let bytes = self.file.read_chunk(chunk).await?;
-        let chunk_start = chunk * CHUNK_BYTES;
-        let within = |at: u64| usize::try_from(at - chunk_start).map_or(bytes.len(), |at| at.min(bytes.len()));
-        let slice = bytes.slice(within(self.range.start)..within(self.range.end));
-        self.range.start += slice.len() as u64;
-        Ok(Some((slice, self)))
+        Ok(None)
     }
 }
 

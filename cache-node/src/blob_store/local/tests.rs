@@ -224,3 +224,54 @@ async fn unknown_files_in_the_blob_directory_are_ignored() {
     assert_eq!(harness.store.list(None, 10).await.unwrap().len(), 1);
     assert!(unknown.exists());
 }
+
+/// Takes all buffers for whole chunks, as slow clients do.
+fn occupy_buffers(store: &LocalBlobStore) -> Vec<buffer_pool::Buffer> {
+    let take = |_| store.shared.buffer_pool.get(CHUNK_BYTES as usize);
+    (0..buffer_pool::CHUNK_BUFFERS).map(take).collect()
+}
+
+#[tokio::test]
+async fn ranges_are_read_in_small_parts_while_slow_clients_have_all_large_buffers() {
+    let harness = LocalHarness::new().await;
+    let (chunk, part) = (CHUNK_BYTES, buffer_pool::PART_BYTES as u64);
+    let length = 2 * chunk + part + 5;
+    let bytes = content(length as usize);
+    let key = put(&harness.store, &key_of(&bytes, 1), &bytes).await.key;
+    let _occupied = occupy_buffers(&harness.store);
+    let reader = harness.store.open(&key).await.unwrap();
+    let offsets = [0, 1, part, chunk - 1, chunk, chunk + 3 * part + 7, length - 5, length];
+    for (start, end) in offsets
+        .iter()
+        .flat_map(|start| offsets.map(|end| (*start, end.max(*start))))
+    {
+        let slices: Vec<Bytes> = reader.read(start..end).try_collect().await.unwrap();
+        assert!(slices.iter().all(|slice| (1..=part).contains(&(slice.len() as u64))));
+        assert!(slices.concat() == bytes[start as usize..end as usize], "{start}..{end}");
+    }
+}
+
+#[tokio::test]
+async fn wrong_byte_is_not_returned_if_a_chunk_is_read_in_parts() {
+    for flips_after_first_part in [false, true] {
+        let harness = LocalHarness::new().await;
+        let bytes = content(CHUNK_BYTES as usize);
+        let key = put(&harness.store, &key_of(&bytes, 1), &bytes).await.key;
+        let _occupied = occupy_buffers(&harness.store);
+        let mut slices = harness.store.open(&key).await.unwrap().read(0..CHUNK_BYTES);
+        let mut received = Vec::new();
+        if flips_after_first_part {
+            received.extend(slices.try_next().await.unwrap().unwrap());
+        }
+        harness.flip_data(&key, CHUNK_BYTES / 2);
+        let error = loop {
+            match slices.try_next().await {
+                Ok(slice) => received.extend(slice.expect("the read does not succeed")),
+                Err(error) => break error,
+            }
+        };
+        assert!(matches!(error, ReadError::Corrupt { .. }), "{error}");
+        let n_right = if flips_after_first_part { bytes.len() / 2 } else { 0 };
+        assert!(received == bytes[..n_right]);
+    }
+}

@@ -5,17 +5,15 @@
 
 use std::io::IoSliceMut;
 use std::num::NonZeroU64;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{ReadWriteFlags, preadv2};
 
+use super::span::{Checked, Span};
 use super::{BlobFile, OpenBlob};
-use crate::blob_store::checksum::ChunkSum;
 use crate::blob_store::local::files::Shared;
-use crate::blob_store::{BlobKey, CHUNK_BYTES, ReadError};
+use crate::blob_store::{BlobKey, ReadError};
 
 impl OpenBlob {
     /// Opens the file of a committed blob anew, even if others have it open: it may have been deleted since.
@@ -36,20 +34,19 @@ impl OpenBlob {
 
 impl BlobFile {
     /// Reads and checks a chunk. Blocks.
-    pub(super) fn read_from_disk(&self, chunk: u64, sum: ChunkSum) -> Result<Bytes, ReadError> {
-        let at = chunk * CHUNK_BYTES;
-        let mut buffer = self.shared.buffer_pool.get(sum.length);
+    pub(super) fn read_from_disk(&self, span: Span) -> Result<Checked, ReadError> {
+        let at = span.range().start;
+        let mut buffer = self.shared.buffer_pool.get_whole(span.length);
         let drop_cached = || {
-            let _ = fadvise(&self.file, at, NonZeroU64::new(sum.length as u64), Advice::DontNeed);
+            let _ = fadvise(&self.file, at, NonZeroU64::new(span.length as u64), Advice::DontNeed);
         };
         let slices = &mut [IoSliceMut::new(buffer.as_mut())];
         let cached = preadv2(&self.file, slices, at, ReadWriteFlags::NOWAIT);
         drop_cached();
-        let read = self.file.read_exact_at(buffer.as_mut(), at);
-        if cached.ok() != Some(sum.length) {
+        let checked = self.read_into(buffer, span);
+        if cached.ok() != Some(span.length) {
             drop_cached();
         }
-        read.map_err(|error| self.failed(error))?;
-        self.checked(buffer, chunk, sum)
+        checked
     }
 }
