@@ -6,6 +6,7 @@
 use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
+use std::time::Duration;
 
 use thiserror::Error;
 
@@ -19,6 +20,8 @@ pub const CONTINUES_HEADER: &str = "x-kuik-continues";
 pub const CACHE_INDEX_HEADER: &str = "x-cache-index";
 /// The [`Source`] of a response's bytes.
 pub const SOURCE_HEADER: &str = "x-kuik-source";
+/// [`Notes::fresh_for`], in milliseconds.
+pub const FRESH_FOR_HEADER: &str = "x-kuik-fresh-for";
 /// The [`NodeFailure`] of a response without the requested content.
 pub const FAILURE_HEADER: &str = "x-kuik-failure";
 /// The explanation of an error, for operators; a `HEAD` response has no body that could contain it.
@@ -198,6 +201,8 @@ pub struct Notes {
     pub warning: Option<Warning>,
     /// `X-Kuik-Source`: the source of the bytes.
     pub source: Option<Source>,
+    /// `X-Kuik-Fresh-For`: how much longer a tag's owner gives this answer without a new check. Only for cache nodes.
+    pub fresh_for: Option<Duration>,
 }
 
 impl Notes {

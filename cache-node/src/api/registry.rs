@@ -201,6 +201,7 @@ impl Registry {
                     cache_index: answer.cache_index,
                     warning: answer.warning,
                     source: Some(answer.source),
+                    fresh_for: self.parts.tags.fresh_for((&repository, tag), &answer, request),
                 };
                 manifest_answer(&answer.raw, notes, query.head)
             }

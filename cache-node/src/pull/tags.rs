@@ -7,6 +7,7 @@
 
 mod cached_tag;
 mod check;
+mod confirmations;
 mod mirror;
 mod signature;
 mod stalled_manifests;
@@ -25,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::cached_tag::CachedTag;
 use self::check::TagRequest;
+use self::confirmations::Confirmations;
 use self::stalled_manifests::StalledManifests;
 use crate::error::PullError;
 use crate::peers::Peers;
@@ -54,6 +56,7 @@ pub(crate) struct TagAnswer {
 pub(crate) struct Tags {
     parts: TagParts,
     stalled: StalledManifests,
+    confirmations: Confirmations,
 }
 
 /// The dependencies of [`Tags`].
@@ -82,7 +85,11 @@ impl Tags {
     pub(crate) fn new(parts: TagParts) -> Self {
         let attempt_max = parts.sources.response_timeout();
         let stalled = StalledManifests::new(Arc::clone(&parts.manifests), attempt_max, parts.tasks.clone());
-        Self { parts, stalled }
+        Self {
+            parts,
+            stalled,
+            confirmations: Confirmations::new(),
+        }
     }
 
     /// Answers a request for a tag.
@@ -126,12 +133,28 @@ impl Tags {
                 self.serve(tag_request, &cached, self.warning_without_check()).await
             }
             (TagDecision::ServeStale, Some(cached)) => self.serve(tag_request, &cached, Some(Warning::Stale)).await,
+            (TagDecision::CheckThenServe, Some(cached))
+                if !cached.is_outdated(request) && self.confirmations.has(repository, tag, &cached.image) =>
+            {
+                self.serve(tag_request, &cached, None).await
+            }
             (TagDecision::CheckThenServe, Some(cached)) => self.check_or_stale(tag_request, &cached, health).await,
             (TagDecision::Ask, _) | (_, None) => match Lookup::subject_of(tag) {
                 Some(subject) => Box::pin(self.look_up_signature(tag_request, subject, health)).await,
                 None => self.ask(tag_request).await,
             },
         }
+    }
+
+    /// Returns how much longer this node gives `answer` without a new check, if another cache node has asked for it.
+    pub(crate) fn fresh_for(
+        &self,
+        (repository, tag): (&Repository, &Tag),
+        answer: &TagAnswer,
+        request: RequestScope,
+    ) -> Option<Duration> {
+        let is_shared = !request.may_ask_owner() && answer.warning.is_none();
+        is_shared.then(|| self.parts.sources.fresh_for(repository, tag, answer.raw.digest()))?
     }
 
     /// Returns the freshness policy of a tag: that of its Repository, or else that of the configuration.

@@ -80,6 +80,14 @@ where
         None
     }
 
+    /// Returns how much longer the cached result of `key` is served, if there is one and `is_wanted` accepts it.
+    pub(crate) fn time_to_live(&self, key: &K, is_wanted: impl FnOnce(&V) -> bool) -> Option<Duration> {
+        match self.entries.lock().unwrap_or_else(PoisonError::into_inner).get(key)? {
+            Entry::Cached { value, until } if is_wanted(value) => until.checked_duration_since(Instant::now()),
+            Entry::Cached { .. } | Entry::InFlight(..) => None,
+        }
+    }
+
     /// Finds the entry of `key`, or reserves one for the caller's fetch.
     fn look_up(&self, key: &K) -> Lookup<V> {
         let now = Instant::now();

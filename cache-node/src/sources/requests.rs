@@ -43,6 +43,13 @@ impl Sources {
         Ok(within(wait_max, &repository.host, request).await?.content)
     }
 
+    /// Returns how much longer [`Sources::head_tag`] answers with `digest` without a new request.
+    pub(crate) fn fresh_for(&self, repository: &Repository, tag: &Tag, digest: &Digest) -> Option<Duration> {
+        let has_digest = |result: &HeadResult| result.as_ref().is_ok_and(|head| head.content.digest == *digest);
+        self.tag_heads
+            .time_to_live(&(repository.clone(), tag.clone(), false), has_digest)
+    }
+
     /// Like [`Sources::head_tag`], but a mirror may answer if the source does not. Only for tags that are not cached: a
     /// mirror's copy may be older than the cache's.
     ///

@@ -32,6 +32,9 @@ pub const X_CACHE_INDEX: HeaderName = HeaderName::from_static(node_http::CACHE_I
 /// The [`Source`](crate::Source) of a response's bytes.
 pub const X_KUIK_SOURCE: HeaderName = HeaderName::from_static(node_http::SOURCE_HEADER);
 
+/// See [`Notes::fresh_for`](crate::Notes).
+pub const X_KUIK_FRESH_FOR: HeaderName = HeaderName::from_static(node_http::FRESH_FOR_HEADER);
+
 /// The explanation of an error, for operators; a `HEAD` response has no body that could contain it.
 pub const X_KUIK_CAUSE: HeaderName = HeaderName::from_static(node_http::CAUSE_HEADER);
 

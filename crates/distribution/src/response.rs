@@ -19,7 +19,7 @@ use crate::conditional::EntityTag;
 use crate::error::RegistryError;
 use crate::header::{
     DOCKER_CONTENT_DIGEST, DOCKER_DISTRIBUTION_API_VERSION, OCI_FILTERS_APPLIED, OCI_NAMESPACE, X_CACHE_INDEX,
-    X_KUIK_CAUSE, X_KUIK_FAILURE, X_KUIK_SIZE, X_KUIK_SOURCE,
+    X_KUIK_CAUSE, X_KUIK_FAILURE, X_KUIK_FRESH_FOR, X_KUIK_SIZE, X_KUIK_SOURCE,
 };
 use crate::query::{ReferrersQuery, RequestContext, TagsQuery};
 use crate::registry::{ManifestAnswer, ReferrersAnswer, TagList};
@@ -71,6 +71,9 @@ impl Reply {
         if let Some(source) = notes.source {
             self.headers
                 .insert(X_KUIK_SOURCE, HeaderValue::from_static(source.as_str()));
+        }
+        if let Some(time) = notes.fresh_for {
+            self.headers.insert(X_KUIK_FRESH_FOR, (time.as_millis() as u64).into());
         }
         self
     }

@@ -150,8 +150,13 @@ impl Tags {
             ..
         } = tag_request;
         let reference = ManifestReference::Tag(tag.clone());
+        // The owner's time is counted from before the request, so that it ends no later here than at the owner.
+        let asked_at = Instant::now();
         match self.parts.peers.manifest(owner, repository, &reference, request).await {
             Ok((raw, notes)) => {
+                if let Some(until) = notes.fresh_for.and_then(|time| asked_at.checked_add(time)) {
+                    self.confirmations.insert(repository, tag, raw.digest(), until);
+                }
                 if notes.source == Some(Source::Upstream) {
                     self.parts
                         .sources

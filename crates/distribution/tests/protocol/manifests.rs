@@ -172,6 +172,7 @@ async fn notes_become_headers() {
         cache_index: Some(CacheIndex { epoch: 1, index: 42 }),
         warning: Some(Warning::Stale),
         source: Some(Source::Peer),
+        fresh_for: Some(std::time::Duration::from_micros(750_999)),
     };
     let served = nginx().notes(notes).serve().await;
     let answer = head(served.server.address(), &format!("/v2/{NAME}/manifests/latest")).await;
@@ -186,4 +187,5 @@ async fn notes_become_headers() {
         "{for_users}"
     );
     assert_eq!(answer.header("x-kuik-source"), Some("peer"));
+    assert_eq!(answer.header("x-kuik-fresh-for"), Some("750"));
 }

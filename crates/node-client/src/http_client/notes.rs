@@ -1,10 +1,12 @@
 //! The headers that only kuik's own components exchange, as `proto::node_http` defines them.
 
+use std::time::Duration;
+
 use http::header::{RETRY_AFTER, WARNING};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use proto::node_http::{
-    CACHE_INDEX_HEADER, CacheIndex, FAILURE_HEADER, HOPS_HEADER, Hops, NodeFailure, Notes, SOURCE_HEADER, Source,
-    Warning,
+    CACHE_INDEX_HEADER, CacheIndex, FAILURE_HEADER, FRESH_FOR_HEADER, HOPS_HEADER, Hops, NodeFailure, Notes,
+    SOURCE_HEADER, Source, Warning,
 };
 
 /// The headers of a request to a cache node.
@@ -33,6 +35,7 @@ pub fn node_notes(headers: &HeaderMap) -> Notes {
         cache_index: text(headers, CACHE_INDEX_HEADER).and_then(|index| index.parse().ok()),
         warning: warnings.into_iter().find_map(Warning::parse),
         source: text(headers, SOURCE_HEADER).and_then(Source::parse),
+        fresh_for: text(headers, FRESH_FOR_HEADER).and_then(|ms| ms.parse().ok().map(Duration::from_millis)),
     }
 }
 

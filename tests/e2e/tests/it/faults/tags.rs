@@ -2,7 +2,8 @@
 
 use std::thread;
 
-use e2e::{http, image, wait};
+use e2e::{NodeStatus, http, image, wait};
+use oci::Digest;
 use testkit::{Fault, Image, On, Stage, image as make};
 use tokio::time::Instant;
 
@@ -101,4 +102,46 @@ fn moved_tag_is_served_at_once_and_its_old_image_if_the_source_fails_halfway() {
     world.cluster.wait_complete(&name(&new)).unwrap();
     world.stop_source();
     world.assert_pulls(&new);
+}
+
+#[test]
+fn nodes_share_the_check_of_the_owner_and_see_a_move_together() {
+    let world = World::start(|cluster, _| cluster);
+    let version = |seed| make("library/app").random_layer(1000, seed).build();
+    let (old, new) = (version(1), version(2));
+    world.source.push(&old);
+    world.cache(&old);
+    let pull = |node: &NodeStatus| {
+        let answer = http::get(&manifest_url(&node.url, &old)).unwrap();
+        let is_fresh = answer.header("Warning").is_none();
+        let is_own = answer.header("X-Kuik-Source") == Some("local");
+        (is_fresh, is_own, Digest::sha256(&answer.bytes().unwrap()))
+    };
+    let nodes = world.cluster.nodes();
+    wait::until(
+        RECOVERY_MAX,
+        "all nodes to answer without a request to the owner",
+        || {
+            let answers: Vec<_> = nodes.iter().map(pull).collect();
+            Ok(answers
+                .iter()
+                .all(|answer| *answer == (true, true, old.root().clone()))
+                .then_some(()))
+        },
+    )
+    .unwrap();
+
+    world.source.push(&new);
+    let (mut n_new, deadline) = (0, Instant::now() + RECOVERY_MAX);
+    for node in nodes.iter().cycle() {
+        match pull(node) {
+            (true, _, digest) if digest == *new.root() => n_new += 1,
+            (true, ..) => assert_eq!(n_new, 0, "{} went back to the old image", node.url),
+            (false, ..) => {}
+        }
+        if n_new == 3 * nodes.len() {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the new image is not served");
+    }
 }
