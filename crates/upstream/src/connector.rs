@@ -40,8 +40,8 @@ pub(crate) use error::is_ca_as_server;
 pub use resolver::KnownAddresses;
 use resolver::Resolver;
 use servers::Servers;
-pub use stream::Connection;
 use stream::Socket;
+pub use stream::{Connection, ReadLimit};
 
 /// How long to wait for DNS before an old address of a cache node is tried too. A cluster's DNS responds in a
 /// millisecond. An old address may belong to another node by now, whose certificate is valid for all nodes. That is

@@ -45,7 +45,7 @@ pub use config::{
     HostRule, NO_PROGRESS_TIMEOUT, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy, Timeouts,
     UpstreamConfig,
 };
-pub use connector::{ConnectError, Connection, Connector, KnownAddresses};
+pub use connector::{ConnectError, Connection, Connector, KnownAddresses, ReadLimit};
 pub use error::explanation::Diagnosis;
 pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};
 pub use health::failures::Failure;

@@ -18,7 +18,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use upstream::{Phase, SilencePolicy, UpstreamError};
+use upstream::{BodyStream, Phase, SilencePolicy, UpstreamError};
 
 const BLOB: &[u8] = b"0123456789";
 const QUIET: Duration = Duration::from_millis(50);
@@ -101,6 +101,7 @@ async fn headers_between_components_are_sent_and_parsed() {
     let node = node(|| {
         manifest()
             .header("x-cache-index", "3:18")
+            .header("x-kuik-fresh-for", "750")
             .header("x-kuik-source", "peer")
             .header("warning", r#"110 - "Response is Stale""#)
     })
@@ -117,6 +118,7 @@ async fn headers_between_components_are_sent_and_parsed() {
         cache_index: Some(CacheIndex { epoch: 3, index: 18 }),
         warning: Some(Warning::Stale),
         source: Some(Source::Peer),
+        fresh_for: Some(Duration::from_millis(750)),
     };
     assert_eq!(found.notes, notes);
     let request = &node.requests()[0];
@@ -281,4 +283,35 @@ async fn a_node_too_busy_for_a_quick_handshake_still_responds_to_pings() {
         "{error}"
     );
     assert!(client.ping(&url).await);
+}
+
+#[tokio::test]
+async fn only_three_relayed_bodies_at_a_time_get_large_frames() {
+    const SMALL_BYTES: usize = 32 << 10;
+    let node = node(|| reply(200).body(vec![0; 8 << 20])).await;
+    let client = NodeClient::new(NodeTransport {
+        relays_bodies: true,
+        connect_timeout: LONG_TIMEOUT,
+        ..NodeTransport::default()
+    });
+    let has_large_frame = async |body: &mut BodyStream| {
+        let mut n_bytes = 0;
+        while n_bytes < 2 << 20 {
+            match body.try_next().await.unwrap().unwrap().len() {
+                length if length > SMALL_BYTES => return true,
+                length => n_bytes += length,
+            }
+        }
+        false
+    };
+    let mut bodies = Vec::new();
+    for n in 0..4 {
+        let found = client
+            .get_blob(&url(&node), &repository(), &Digest::sha256(BLOB), 0, &call())
+            .await;
+        bodies.push(found.unwrap().blob.stream);
+        assert_eq!(has_large_frame(&mut bodies[n]).await, n < 3, "body {n}");
+    }
+    bodies.remove(0);
+    assert!(has_large_frame(&mut bodies[2]).await);
 }

@@ -1,13 +1,16 @@
 //! An open connection, with or without TLS, for hyper.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{self, Connected};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
@@ -29,6 +32,23 @@ pub(super) fn buffered<S: AsyncRead>(socket: S) -> BufReader<S> {
 pub struct Connection {
     stream: Stream,
     proxied: bool,
+    read_limit: ReadLimit,
+}
+
+/// Limits the reads of a connection, each of which becomes one frame of a body. Every response has the limit of its
+/// connection among its extensions. A new connection has no limit.
+#[derive(Clone, Debug)]
+pub struct ReadLimit(Arc<AtomicU64>);
+
+impl ReadLimit {
+    fn none() -> Self {
+        Self(Arc::new(AtomicU64::new(u64::MAX)))
+    }
+
+    /// Sets the limit for the following reads.
+    pub fn set(&self, n_bytes: NonZeroU64) {
+        self.0.store(n_bytes.get(), Ordering::Relaxed);
+    }
 }
 
 #[derive(Debug)]
@@ -43,6 +63,7 @@ impl Connection {
         Self {
             stream: Stream::Plain(TokioIo::new(socket)),
             proxied,
+            read_limit: ReadLimit::none(),
         }
     }
 
@@ -50,22 +71,25 @@ impl Connection {
         Self {
             stream: Stream::Tls(Box::new(TokioIo::new(tls))),
             proxied: false,
+            read_limit: ReadLimit::none(),
         }
     }
 }
 
 impl connect::Connection for Connection {
     fn connected(&self) -> Connected {
-        Connected::new().proxy(self.proxied)
+        Connected::new().proxy(self.proxied).extra(self.read_limit.clone())
     }
 }
 
 impl Read for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            Stream::Plain(plain) => Pin::new(plain).poll_read(cx, buf),
-            Stream::Tls(tls) => Pin::new(tls).poll_read(cx, buf),
-        }
+        let limit = self.read_limit.0.load(Ordering::Relaxed);
+        let stream: &mut (dyn AsyncRead + Unpin) = match &mut self.stream {
+            Stream::Plain(plain) => plain.inner_mut(),
+            Stream::Tls(tls) => tls.inner_mut(),
+        };
+        Pin::new(&mut TokioIo::new(stream.take(limit))).poll_read(cx, buf)
     }
 }
 

@@ -8,6 +8,7 @@ mod crashes;
 mod download;
 mod fills;
 mod raw_source;
+mod slow_clients;
 mod stored;
 mod tags;
 pub(crate) mod world;
