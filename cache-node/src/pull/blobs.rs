@@ -119,7 +119,7 @@ impl Blobs {
             let is_storing = move || fills.statuses_for(&repository, &digest).all(|fill| fill.is_storing);
             self.priority.of_copy(answer.reader, is_storing)
         } else if request.may_ask_source() {
-            self.priority.of_client(answer.reader)
+            self.priority.of_client(answer.reader, answer.notes.source)
         } else {
             answer.reader
         };

@@ -1,7 +1,7 @@
-//! Gives clients priority on this node's link over cache nodes that copy a blob which this node is fetching.
+//! Gives clients priority on this node's link and CPU over cache nodes that copy a blob which this node is fetching.
 //!
-//! Such a copy runs at full speed while the clients' connections take all bytes immediately, which is the case if the
-//! source registry is the bottleneck. While a client's connection blocks, the copy slows to a trickle.
+//! Such a copy runs at full speed while a slow source registry is the bottleneck of the clients. The copy slows to a
+//! trickle while a client's connection blocks, or while a client receives a blob from a fast source.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,13 +9,17 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use distribution::{BlobReader, BlobStream};
+use distribution::{BlobReader, BlobStream, Source};
 use futures::{StreamExt, stream};
 use oci::ByteRange;
 use tokio::time::{Instant, sleep_until};
 
 /// A connection counts as blocked if it takes this long to accept a chunk. Shorter delays come from the scheduler.
 const BLOCKED_MIN: Duration = Duration::from_millis(10);
+/// A source counts as fast if it delivers [`FAST_BYTES`] within [`FAST_TIME`], about 40 MB/s. Two copies at that rate
+/// would take a noticeable share of a small machine, and the download will soon be over.
+const FAST_BYTES: usize = 4 << 20;
+const FAST_TIME: Duration = Duration::from_millis(100);
 /// Limit of the pause that one blocked chunk causes, so that a client that has stalled costs little.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Limit of all pauses of one copy. Even under constant load, a blob must not have a single replica for long.
@@ -30,17 +34,28 @@ const TRICKLE_BYTES: usize = 4096;
 pub(super) struct Priority(Arc<Mutex<Option<Instant>>>);
 
 impl Priority {
-    /// Returns a reader for a client, which pauses the copies while its connection blocks.
-    pub(super) fn of_client(&self, reader: Box<dyn BlobReader>) -> Box<dyn BlobReader> {
+    /// Returns a reader for a client of a blob from `source`, which pauses the copies.
+    pub(super) fn of_client(&self, reader: Box<dyn BlobReader>, source: Option<Source>) -> Box<dyn BlobReader> {
         let priority = self.clone();
         Box::new(Adapted(reader, move |mut bytes: BlobStream| {
             let mut handed_over: Option<Instant> = None;
+            let (mut counted_since, mut counted_bytes) = (Instant::now(), 0);
             let watched = stream::poll_fn(move |context| {
                 if let Some(since) = handed_over.take() {
                     priority.note_accepted(since.elapsed());
                 }
                 let item = ready!(bytes.poll_next_unpin(context));
-                handed_over = Some(Instant::now());
+                let now = Instant::now();
+                handed_over = Some(now);
+                if let Some(Ok(bytes)) = item.as_ref().filter(|_| source == Some(Source::Upstream)) {
+                    counted_bytes += bytes.len();
+                }
+                if counted_bytes >= FAST_BYTES {
+                    if now - counted_since <= FAST_TIME {
+                        priority.pause_for(FAST_TIME * 2);
+                    }
+                    (counted_since, counted_bytes) = (now, 0);
+                }
                 Poll::Ready(item)
             });
             watched.boxed()
@@ -69,10 +84,13 @@ impl Priority {
     /// The pause is twice as long as the connection has blocked, so that it lasts until the next chunk is accepted.
     fn note_accepted(&self, blocked_for: Duration) {
         if blocked_for >= BLOCKED_MIN {
-            let until = Instant::now() + (blocked_for * 2).min(PAUSE_MAX);
-            let mut paused_until = self.lock();
-            *paused_until = paused_until.max(Some(until));
+            self.pause_for((blocked_for * 2).min(PAUSE_MAX));
         }
+    }
+
+    fn pause_for(&self, pause: Duration) {
+        let mut paused_until = self.lock();
+        *paused_until = paused_until.max(Some(Instant::now() + pause));
     }
 
     fn paused_until(&self) -> Option<Instant> {
@@ -128,6 +146,7 @@ impl YieldingCopy {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use tokio::time::sleep;
 
     use super::*;
@@ -147,26 +166,40 @@ mod tests {
     /// Returns the time and the longest silence of a copy that begins a second after a client.
     async fn copy_beside(n_client_chunks: usize, time_per_chunk: Duration, may_yield: bool) -> (Duration, Duration) {
         let priority = Priority::default();
-        let client = priority.of_client(Box::new(Chunks(n_client_chunks))).read(None);
-        let copy = async {
-            sleep(Duration::from_secs(1)).await;
-            let mut bytes = priority.of_copy(Box::new(Chunks(8)), move || may_yield).read(None);
-            let began = Instant::now();
-            let (mut last, mut silence, mut n_bytes) = (began, Duration::ZERO, 0);
-            while let Some(chunk) = bytes.next().await {
-                (last, silence) = (Instant::now(), silence.max(last.elapsed()));
-                n_bytes += chunk.unwrap().len();
-            }
-            assert_eq!(n_bytes, 8 * CHUNK_BYTES);
-            (began.elapsed(), silence)
-        };
-        tokio::join!(copy, client.for_each(|_| sleep(time_per_chunk))).0
+        let client = priority.of_client(Box::new(Chunks(n_client_chunks)), Some(Source::Local));
+        let client = client.read(None).for_each(|_| sleep(time_per_chunk));
+        tokio::join!(copy(&priority, may_yield), client).0
+    }
+
+    async fn copy(priority: &Priority, may_yield: bool) -> (Duration, Duration) {
+        sleep(Duration::from_secs(1)).await;
+        let mut bytes = priority.of_copy(Box::new(Chunks(8)), move || may_yield).read(None);
+        let began = Instant::now();
+        let (mut last, mut silence, mut n_bytes) = (began, Duration::ZERO, 0);
+        while let Some(chunk) = bytes.next().await {
+            (last, silence) = (Instant::now(), silence.max(last.elapsed()));
+            n_bytes += chunk.unwrap().len();
+        }
+        assert_eq!(n_bytes, 8 * CHUNK_BYTES);
+        (began.elapsed(), silence)
     }
 
     #[tokio::test(start_paused = true)]
     async fn copy_trickles_until_a_blocked_client_is_done() {
         let (time, silence) = copy_beside(100, Duration::from_millis(100), true).await;
         assert_eq!((time.as_secs(), silence), (9, TRICKLE_INTERVAL));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_waits_for_the_client_of_a_fast_source_but_not_of_a_slow_source() {
+        for (milliseconds_per_chunk, expected_seconds) in [(8, 3), (50, 0)] {
+            let (priority, pause) = (Priority::default(), Duration::from_millis(milliseconds_per_chunk));
+            let delayed = move |bytes: BlobStream| bytes.then(move |chunk| sleep(pause).map(|()| chunk)).boxed();
+            let fill = Box::new(Adapted(Box::new(Chunks(500)), delayed));
+            let client = priority.of_client(fill, Some(Source::Upstream)).read(None).count();
+            let ((time, _), _) = tokio::join!(copy(&priority, true), client);
+            assert_eq!(time.as_secs(), expected_seconds, "{milliseconds_per_chunk} ms");
+        }
     }
 
     #[tokio::test(start_paused = true)]
