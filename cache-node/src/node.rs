@@ -137,6 +137,7 @@ pub async fn start(
     descriptors.warn_if_low();
     let member = Member::default();
     metrics.start_upkeep(shutdown.tasks(Phase::Flush));
+    daemon::heap::start_trimming(shutdown.tasks(Phase::Flush));
     servers::start_admin(
         listeners.admin,
         readiness,

@@ -1,7 +1,6 @@
 //! The binary `kuik-proxy`: reads arguments and configuration, and runs the proxy.
 //!
-//! It uses the system's allocator. When idle, the proxy uses 1 MiB of its own and 5 to 6 MiB of mapped program text;
-//! after bodies of 1 GiB, 9 to 12 MiB in all. With mimalloc, such a server was measured at nearly twice as much.
+//! It uses the system's allocator, since mimalloc nearly doubles the memory of an idle server.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -106,6 +105,7 @@ async fn run(config: PathBuf, exit_with_stdin: bool) -> Result<Ended, Failure> {
     // The admin port answers before anything else does. `start` opens this gate once the proxy listens.
     readiness.gate("proxy");
     metrics.start_upkeep(shutdown.tasks(Phase::Flush));
+    daemon::heap::start_trimming(shutdown.tasks(Phase::Flush));
     let started = Arc::new(OnceLock::<Proxy>::new());
     if let Some(address) = config.admin {
         let listener = BoundSocket::bind(address, config.reuse_port).and_then(BoundSocket::listen);

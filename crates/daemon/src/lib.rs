@@ -11,6 +11,7 @@ pub mod config_file;
 pub mod defect;
 pub mod descriptors;
 pub mod executable;
+pub mod heap;
 pub mod http_server;
 pub mod kill_point;
 pub mod listener;
