@@ -74,9 +74,9 @@ fuzz: ## Fuzzes each parser of foreign bytes for five minutes (options: ARGS="SE
 
 # The benchmark of rollouts needs only three programs, and its own clients are too slow to gain from optimisation.
 IS_SWARM = $(filter swarm,$(ARGS))
-bench: ## Benchmarks kuik against docker-registry, distribution and nginx
+bench: ## Benchmarks kuik against other registries and nginx
 	@tools/setup bench
-	@tools/build-programs $(OPTIMISED) $(if $(IS_SWARM),kuik cache-node proxy)
+	@tools/build-programs $(OPTIMISED) $(if $(filter controller,$(ARGS)),,kuik cache-node proxy)
 	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked $(if $(IS_SWARM),,--release --package bench) --bin bench -- $(ARGS)
 
 chaos: ## Injects random faults into a cluster while clients pull; needs root (options: ARGS="--seed N --duration 1h")

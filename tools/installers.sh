@@ -105,6 +105,22 @@ with_go() {
   GOBIN=$part CGO_ENABLED=0 go install -trimpath -ldflags '-s -w' "${@/%/@$version}" 2>&1 | sed '/^go: downloading /d' >&2
 }
 
+# with_go_module MODULE PACKAGE: builds a program that `go install` rejects, as a requirement of a new module. That one
+# needs no replace directives, since all requirements have published versions.
+with_go_module() {
+  require_go
+  say "building $name $version"
+  mkdir -p "$part/module"
+  (
+    cd "$part/module"
+    export CGO_ENABLED=0 GOWORK=off
+    go mod init kuik.test/build
+    go get "$1@$version"
+    go build -mod=mod -trimpath -ldflags '-s -w' -o "$part/$name" "$2"
+  ) 2>&1 | sed '/^go: \(downloading\|added\|creating\|upgraded\) /d' >&2
+  rm -rf "$part/module"
+}
+
 # with_script SCRIPT: runs a script that needs Go, with the version and the directory as its arguments
 with_script() {
   require_go

@@ -18,6 +18,9 @@ CONTAINERD_VERSION=v2.3.4
 DISTRIBUTION_VERSION=v3.1.1
 ETCD_VERSION=v3.6.14
 SPEGEL_VERSION=v0.8.1
+ZOT_VERSION=v2.1.23
+# zot needs a newer Go than the other programs, which the go command downloads as a module.
+ZOT_GO_VERSION=go1.27.3
 # The tests of the packages install the plugin with it.
 KREW_VERSION=v0.4.3
 

@@ -1,12 +1,12 @@
-//! Measures pulls of uncached images: the delay of the first byte, the requests that reach the source, and the bytes
-//! that are fetched again when a node crashes.
+//! Measures pulls of uncached images: the delay of the first byte, the time of a large layer, the requests that reach the
+//! source, and the bytes that are fetched again when a node crashes.
 
 use std::io::Read;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::{Cluster, Relay, http, wait};
+use e2e::{Cluster, ConnectionLimit, Relay, http, wait};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -19,6 +19,12 @@ pub(crate) const HOST: &str = "cold.test";
 /// Number of images for the delay of the first byte. Each has one layer and is used once.
 const SMALL_IMAGES: usize = 16;
 const SMALL_LAYER_BYTES: u64 = 1_000_000;
+/// One image for each round of the first pull, from a source at 1 Gb/s.
+const FIRST_PULL_BYTES: u64 = 250_000_000;
+const FAST_SOURCE: ConnectionLimit = ConnectionLimit {
+    bytes_per_second: 125_000_000,
+    latency: Duration::ZERO,
+};
 /// One image for many parallel clients, one for the crash of a node.
 const BIG_IMAGES: usize = 2;
 const BIG_LAYER_BYTES: u64 = 200_000_000;
@@ -32,7 +38,8 @@ const FILL_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) struct Cold {
     pub(crate) cluster: Cluster,
     pub(crate) relay: Relay,
-    pub(crate) images: Vec<Image>,
+    /// The address of the source itself.
+    pub(crate) source: String,
 }
 
 /// The results for uncached images.
@@ -40,29 +47,35 @@ pub(crate) struct Cold {
 pub(crate) struct ColdFigures {
     /// Median time to the first byte of an uncached blob through the proxy, minus the median of direct requests.
     pub(crate) first_byte_added_milliseconds: f64,
+    /// Median time of the first pull of a large layer through the proxy, divided by that of direct pulls.
+    pub(crate) first_pull_ratio: f64,
+    pub(crate) first_pull_rounds: Vec<FirstPull>,
     /// Number of requests for the blob that the source received in total.
     pub(crate) source_gets: u32,
     /// Bytes that the source sent in addition to the blob's size when the fetching node was killed halfway.
     pub(crate) fetched_twice_percent: f64,
 }
 
-/// Pushes the images to the source. An image must not be requested before its measurement, because the cache would
-/// fetch it in the background.
-pub(crate) fn push(authority: &str) -> Result<Vec<Image>> {
-    let small = std::iter::repeat_n(SMALL_LAYER_BYTES, SMALL_IMAGES);
-    let sizes = small.chain(std::iter::repeat_n(BIG_LAYER_BYTES, BIG_IMAGES));
-    // Different sizes give different random content.
-    sizes
-        .zip(0..)
-        .map(|(size, n)| image::push(&format!("cold-{n}"), &[size + n], authority))
-        .collect()
+/// The times from the request for the manifest to the last byte of the layer.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct FirstPull {
+    direct_seconds: f64,
+    kuik_seconds: f64,
 }
 
 /// Runs all measurements. Kills a node at the end.
-pub(crate) fn run(cold: &Cold) -> Result<ColdFigures> {
-    let (small, big) = cold.images.split_at(SMALL_IMAGES);
+pub(crate) fn run(cold: &Cold, rounds: usize) -> Result<ColdFigures> {
     eprintln!("cold: first byte");
-    let first_byte_added_milliseconds = first_byte_added(cold, small)?;
+    let first_byte_added_milliseconds = first_byte_added(cold, &cold.push(SMALL_LAYER_BYTES, SMALL_IMAGES)?)?;
+    cold.relay.set_connection_limit(FAST_SOURCE);
+    eprintln!("cold: first pull");
+    let large = cold.push(FIRST_PULL_BYTES, rounds)?;
+    let first_pull_rounds: Vec<_> = large
+        .iter()
+        .map(|image| first_pull(cold, image))
+        .collect::<Result<_>>()?;
+    let seconds = |of: fn(&FirstPull) -> f64| median(&first_pull_rounds.iter().map(of).collect::<Vec<_>>());
+    let big = cold.push(BIG_LAYER_BYTES, BIG_IMAGES)?;
     cold.relay.set_rate(Some(SOURCE_BYTES_PER_SECOND));
     eprintln!("cold: {CLIENTS} clients at once");
     let source_gets = download_from_all_nodes(cold, &big[0])?;
@@ -70,12 +83,24 @@ pub(crate) fn run(cold: &Cold) -> Result<ColdFigures> {
     let fetched_twice_percent = kill_midway(cold, &big[1])?;
     Ok(ColdFigures {
         first_byte_added_milliseconds,
+        first_pull_ratio: seconds(|pull| pull.kuik_seconds) / seconds(|pull| pull.direct_seconds),
+        first_pull_rounds,
         source_gets,
         fetched_twice_percent,
     })
 }
 
 impl Cold {
+    /// Pushes images with one layer each. An image must not be requested before its measurement, because the cache would
+    /// fetch it in the background.
+    fn push(&self, layer_bytes: u64, n_images: usize) -> Result<Vec<Image>> {
+        // Different sizes give different random content.
+        let sizes = (layer_bytes..).take(n_images);
+        sizes
+            .map(|size| image::push(&format!("cold-{size}"), &[size], &self.source))
+            .collect()
+    }
+
     fn base(&self, url: &str) -> String {
         format!("{url}/v2/{HOST}/{REPOSITORY}")
     }
@@ -113,6 +138,21 @@ fn first_byte_milliseconds(url: &str) -> Result<f64> {
     let elapsed = started.elapsed();
     response.bytes().with_context(|| format!("read {url}"))?;
     Ok(elapsed.as_secs_f64() * 1000.0)
+}
+
+fn first_pull(cold: &Cold, image: &Image) -> Result<FirstPull> {
+    cold.cluster.wait_copies_made()?;
+    rustix::fs::sync();
+    let seconds = |base: String| {
+        let (layer, started) = (&image.layers[0], Instant::now());
+        http::get_bytes(&format!("{base}/manifests/{}", image.manifest))?;
+        checked(&format!("{base}/blobs/{}", layer.digest), layer)?;
+        anyhow::Ok(started.elapsed().as_secs_f64())
+    };
+    Ok(FirstPull {
+        direct_seconds: seconds(format!("{}/v2/{REPOSITORY}", cold.relay.url()))?,
+        kuik_seconds: seconds(cold.base(cold.cluster.proxy_url()))?,
+    })
 }
 
 fn download_from_all_nodes(cold: &Cold, image: &Image) -> Result<u32> {

@@ -1,29 +1,27 @@
 //! Starts the servers that are compared, all with the same image.
 
-use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+mod kuik;
+mod nginx;
 
 use anyhow::{Context, Result};
-use e2e::{Cluster, Process, Relay, SourceRegistry, cpu_seconds, http, resident_bytes, source, wait};
+use e2e::{Process, SourceRegistry, resident_bytes, with_children};
 use serde::Serialize;
 use tempfile::TempDir;
-use testkit::free_port;
 
-use crate::cold::{self, Cold};
+use crate::certificate::Certificate;
+use crate::cold::Cold;
+use crate::connection::{Connection, Method};
 use crate::image::{self, Image, REPOSITORY};
+use crate::{distribution, server};
 
-/// The registry host of the cached image.
-const SOURCE_HOST: &str = "bench.test";
-
-const START_DEADLINE: Duration = Duration::from_secs(20);
+/// The tag of the image.
+const TAG: &str = "warm";
 
 /// The part of a server in the comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Role {
-    /// A cache node without the proxy.
+    /// A cache node without the proxy. It does not own the tag.
     Node,
     /// A proxy with plain HTTP to the nodes, like the other servers. It hashes all data.
     Proxy,
@@ -31,24 +29,52 @@ pub(crate) enum Role {
     ProxyTls,
     /// Another registry.
     Rival,
+    /// Another registry with TLS. The client decrypts, and its CPU time does not count.
+    RivalTls,
     /// A file server, which shows the limit of the machine.
     Limit,
+    /// A proxy with TLS to a file server, which shows the limit for kuik's proxy.
+    LimitTls,
 }
 
 /// A server that is measured.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Contender {
     pub(crate) name: &'static str,
     pub(crate) role: Role,
     /// URL of the repository, without `/blobs/` or `/manifests/`.
     base: String,
-    /// All processes that work on a request; their CPU time counts.
-    pids: Vec<u32>,
-    /// The process that clients connect to; its memory counts.
+    certificate: Option<Certificate>,
+    /// The process that clients connect to.
     front: u32,
+    /// The other processes that work on a request.
+    behind: Vec<u32>,
+    /// The memory of `front` before its first request.
+    pub(crate) idle_mebibytes: f64,
+}
+
+/// Resident memory.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(crate) struct Memory {
+    /// Of the process that clients connect to, with its children.
+    pub(crate) front_mebibytes: f64,
+    /// Of the largest of the other processes.
+    pub(crate) behind_mebibytes: f64,
 }
 
 impl Contender {
+    fn new(name: &'static str, role: Role, url: &str, front: u32) -> Result<Self> {
+        Ok(Self {
+            name,
+            role,
+            base: format!("{url}/v2/{REPOSITORY}"),
+            certificate: None,
+            front,
+            behind: Vec::new(),
+            idle_mebibytes: mebibytes(front)?,
+        })
+    }
+
     pub(crate) fn blob_url(&self, image: &Image) -> String {
         format!("{}/blobs/{}", self.base, image.layers[0].digest)
     }
@@ -57,18 +83,39 @@ impl Contender {
         format!("{}/manifests/{}", self.base, image.manifest)
     }
 
-    /// Returns the CPU time that all its processes have used so far.
-    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
-        let mut seconds = 0.0;
-        for pid in self.pids.iter().flat_map(|pid| e2e::with_children(*pid)) {
-            seconds += cpu_seconds(pid)?;
-        }
-        Ok(seconds)
+    pub(crate) fn tag_url(&self) -> String {
+        format!("{}/manifests/{TAG}", self.base)
     }
 
-    /// Returns the resident memory of the process that clients connect to.
-    pub(crate) fn resident_bytes(&self) -> Result<u64> {
-        resident_bytes(self.front)
+    pub(crate) async fn connect(&self, url: &str, method: Method) -> Result<Connection> {
+        Connection::open_with(url, method, self.certificate.as_ref()).await
+    }
+
+    /// Returns the CPU time that all its processes have used so far.
+    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
+        Ok(server::cpu_seconds_of(&[self.front])? + server::cpu_seconds_of(&self.behind)?)
+    }
+
+    pub(crate) fn memory(&self) -> Result<Memory> {
+        let mut behind = self.behind.iter().map(|pid| mebibytes(*pid));
+        Ok(Memory {
+            front_mebibytes: mebibytes(self.front)?,
+            behind_mebibytes: behind.try_fold(0.0, |most: f64, one| anyhow::Ok(most.max(one?)))?,
+        })
+    }
+}
+
+fn mebibytes(pid: u32) -> Result<f64> {
+    let bytes: Result<u64> = with_children(pid).into_iter().map(resident_bytes).sum();
+    Ok(bytes? as f64 / f64::from(1 << 20))
+}
+
+impl Memory {
+    pub(crate) fn max(self, other: Self) -> Self {
+        Self {
+            front_mebibytes: self.front_mebibytes.max(other.front_mebibytes),
+            behind_mebibytes: self.behind_mebibytes.max(other.behind_mebibytes),
+        }
     }
 }
 
@@ -78,192 +125,48 @@ pub(crate) struct Contenders {
     pub(crate) image: Image,
     /// The cluster for uncached images, unless kuik is left out.
     pub(crate) cold: Option<Cold>,
-    _source: SourceRegistry,
-    _processes: Vec<Process>,
-    _directory: TempDir,
+    processes: Vec<Process>,
+    source: SourceRegistry,
+    directory: TempDir,
 }
 
 impl Contenders {
     /// Starts all servers.
     pub(crate) fn start(blob_size_bytes: u64, with_kuik: bool) -> Result<Self> {
-        let directory = tempfile::tempdir().context("create a directory")?;
         let source = SourceRegistry::start_empty()?;
-        let image = image::push("warm", &[blob_size_bytes], &source.authority())?;
-        let mut contenders = Vec::new();
-        let kuik = with_kuik.then(|| start_kuik(&source, directory.path(), &mut contenders));
-        let kuik = kuik.transpose()?;
-        let docker_registry = source.pid().context("docker-registry runs")?;
-        contenders.push(rival("docker-registry", &source.url(), docker_registry));
-        let mut processes = vec![
-            start_distribution(&source, directory.path(), &mut contenders)?,
-            start_nginx(&source, &image, directory.path(), &mut contenders)?,
-        ];
-        let cold = kuik.map(|kuik| {
-            processes.push(kuik.plain_proxy);
-            kuik.cold
-        });
-        Ok(Self {
-            all: contenders,
-            image,
-            cold,
-            _source: source,
-            _processes: processes,
-            _directory: directory,
-        })
+        let mut contenders = Self {
+            all: Vec::new(),
+            image: image::push(TAG, &[blob_size_bytes], &source.authority())?,
+            cold: None,
+            processes: Vec::new(),
+            source,
+            directory: tempfile::tempdir().context("create a directory")?,
+        };
+        if with_kuik {
+            contenders.start_kuik()?;
+        }
+        let certificate = Certificate::create(contenders.directory.path())?;
+        contenders.start_registries(&certificate)?;
+        contenders.start_nginx(&certificate)?;
+        Ok(contenders)
     }
-}
 
-/// The processes of kuik.
-struct Kuik {
-    cold: Cold,
-    plain_proxy: Process,
-}
-
-struct PlainProxy {
-    process: Process,
-    url: String,
-}
-
-fn start_kuik(source: &SourceRegistry, directory: &Path, contenders: &mut Vec<Contender>) -> Result<Kuik> {
-    let relay = Relay::start(&source.authority())?;
-    let images = cold::push(&source.authority())?;
-    let upstreams = Cluster::builder()
-        .upstream(SOURCE_HOST, &source.url())
-        .upstream(cold::HOST, &relay.url());
-    let cluster = upstreams.start()?;
-    let nodes: Vec<u32> = cluster.nodes().iter().filter_map(|node| node.pid).collect();
-    let node = cluster.nodes().first().context("a cluster has nodes")?;
-    let node_pid = node.pid.context("a node runs")?;
-    let proxy = cluster.proxy();
-    let proxy_pid = proxy.pid.context("the proxy runs")?;
-    contenders.push(Contender {
-        name: "kuik node",
-        role: Role::Node,
-        base: format!("{}/v2/{SOURCE_HOST}/{REPOSITORY}", node.url),
-        pids: nodes.clone(),
-        front: node_pid,
-    });
-    let plain = start_plain_proxy(&cluster, directory)?;
-    contenders.push(Contender {
-        name: "kuik proxy",
-        role: Role::Proxy,
-        base: format!("{}/v2/{SOURCE_HOST}/{REPOSITORY}", plain.url),
-        pids: nodes.iter().copied().chain([plain.process.pid()]).collect(),
-        front: plain.process.pid(),
-    });
-    contenders.push(Contender {
-        name: "kuik proxy, TLS",
-        role: Role::ProxyTls,
-        base: format!("{}/v2/{SOURCE_HOST}/{REPOSITORY}", proxy.url),
-        pids: nodes.into_iter().chain([proxy_pid]).collect(),
-        front: proxy_pid,
-    });
-    let cold = Cold { cluster, relay, images };
-    Ok(Kuik {
-        cold,
-        plain_proxy: plain.process,
-    })
-}
-
-/// Starts a second proxy, which uses the nodes' listeners for plain HTTP.
-fn start_plain_proxy(cluster: &Cluster, directory: &Path) -> Result<PlainProxy> {
-    let authority = format!("127.0.0.1:{}", free_port());
-    let mut config = format!("listen = [\"{authority}\"]\n");
-    for (ordinal, node) in cluster.nodes().iter().enumerate() {
-        config += &format!("[[nodes]]\nordinal = {ordinal}\nregistry = \"{}\"\n", node.url);
+    fn start_registries(&mut self, certificate: &Certificate) -> Result<()> {
+        let pid = self.source.pid().context("docker-registry runs")?;
+        self.all
+            .push(Contender::new("docker-registry", Role::Rival, &self.source.url(), pid)?);
+        for (name, role, certificate) in [
+            ("distribution", Role::Rival, None),
+            ("distribution, TLS", Role::RivalTls, Some(certificate)),
+        ] {
+            let settings = distribution::on_disk(&self.source.storage());
+            let (process, address) = distribution::start(settings, certificate, self.directory.path())?;
+            self.all.push(Contender {
+                certificate: certificate.cloned(),
+                ..Contender::new(name, role, &address.url(), process.pid())?
+            });
+            self.processes.push(process);
+        }
+        Ok(())
     }
-    let path = directory.join("proxy.toml");
-    std::fs::write(&path, config).context("write a configuration")?;
-    let mut command = Command::new(e2e::program("kuik-proxy")?);
-    command.arg("--config").arg(&path);
-    let process = start(&mut command, &authority, &directory.join("proxy.log"))?;
-    Ok(PlainProxy {
-        process,
-        url: format!("http://{authority}"),
-    })
-}
-
-fn rival(name: &'static str, url: &str, pid: u32) -> Contender {
-    Contender {
-        name,
-        role: Role::Rival,
-        base: format!("{url}/v2/{REPOSITORY}"),
-        pids: vec![pid],
-        front: pid,
-    }
-}
-
-fn start_distribution(source: &SourceRegistry, directory: &Path, contenders: &mut Vec<Contender>) -> Result<Process> {
-    let authority = format!("127.0.0.1:{}", free_port());
-    let config = directory.join("distribution.yml");
-    std::fs::write(&config, source::configuration(&source.storage(), &authority)).context("write a configuration")?;
-    let mut command = Command::new("distribution");
-    command.env("OTEL_TRACES_EXPORTER", "none").arg("serve").arg(&config);
-    let process = start(&mut command, &authority, &directory.join("distribution.log"))?;
-    contenders.push(rival("distribution", &format!("http://{authority}"), process.pid()));
-    Ok(process)
-}
-
-fn start_nginx(
-    source: &SourceRegistry,
-    image: &Image,
-    directory: &Path,
-    contenders: &mut Vec<Contender>,
-) -> Result<Process> {
-    let root = directory.join("www");
-    for (kind, digest) in [("blobs", &image.layers[0].digest), ("manifests", &image.manifest)] {
-        let folder = root.join("v2").join(REPOSITORY).join(kind);
-        std::fs::create_dir_all(&folder).context("create nginx's files")?;
-        symlink(stored(&source.storage(), digest), folder.join(digest.to_string())).context("link nginx's files")?;
-    }
-    let authority = format!("127.0.0.1:{}", free_port());
-    let config = directory.join("nginx.conf");
-    std::fs::write(&config, nginx_configuration(directory, &root, &authority)).context("write a configuration")?;
-    let mut command = Command::new("nginx");
-    command
-        .arg("-e")
-        .arg(directory.join("nginx-error.log"))
-        .arg("-c")
-        .arg(&config);
-    let process = start(&mut command, &authority, &directory.join("nginx.log"))?;
-    contenders.push(Contender {
-        role: Role::Limit,
-        ..rival("nginx", &format!("http://{authority}"), process.pid())
-    });
-    Ok(process)
-}
-
-/// Returns the path of a blob in the storage of docker-registry.
-fn stored(storage: &Path, digest: &oci::Digest) -> PathBuf {
-    let encoded = digest.encoded();
-    storage
-        .join("docker/registry/v2/blobs/sha256")
-        .join(&encoded[..2])
-        .join(encoded)
-        .join("data")
-}
-
-fn nginx_configuration(directory: &Path, root: &Path, authority: &str) -> String {
-    let (directory, root) = (directory.display(), root.display());
-    let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .iter()
-        .map(|kind| format!("{kind}_temp_path {directory}/nginx-{kind};\n"))
-        .collect();
-    format!(
-        "user root;\ndaemon off;\npid {directory}/nginx.pid;\nerror_log {directory}/nginx-error.log;\n\
-         worker_processes auto;\nevents {{ worker_connections 256; }}\n\
-         http {{\naccess_log off;\nsendfile on;\ntcp_nopush on;\nkeepalive_requests 1000000000;\n{temporary}\
-         server {{ listen {authority}; root {root}; default_type application/octet-stream; }}\n}}\n"
-    )
-}
-
-/// Starts a server, and waits until it responds.
-pub(crate) fn start(command: &mut Command, authority: &str, log: &Path) -> Result<Process> {
-    let mut process = Process::start(command, log)?;
-    let url = format!("http://{authority}/");
-    wait::until(START_DEADLINE, "a server to respond", || {
-        process.check()?;
-        Ok(http::get(&url).ok())
-    })?;
-    Ok(process)
 }

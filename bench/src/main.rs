@@ -1,18 +1,25 @@
-//! Benchmarks kuik against docker-registry, distribution and nginx, in one run on one machine.
+//! Benchmarks kuik against other registries and nginx, in one run on one machine.
 //!
 //! All servers have the same image and serve it from the page cache over loopback. The rounds alternate between them,
 //! and the output shows the medians. Clients and servers share the machine's cores, so only the ratios can be compared
 //! with other machines.
 
+mod certificate;
 mod cold;
+mod connection;
 mod contender;
 mod controller;
+mod distribution;
 mod image;
+mod machine;
 mod measure;
 mod metadata;
+mod plot;
 mod rate;
 mod report;
+mod runtime_pulls;
 mod scratch;
+mod server;
 mod size;
 mod statistics;
 mod store;
@@ -28,10 +35,11 @@ use clap::{Parser, Subcommand};
 use serde::Serialize;
 
 use contender::Contenders;
+use machine::Machine;
 use measure::Plan;
 use report::Report;
 
-/// Benchmarks kuik against docker-registry, distribution and nginx.
+/// Benchmarks kuik against docker-registry, distribution, zot and nginx.
 #[derive(Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -44,7 +52,7 @@ struct Arguments {
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Seconds of manifest requests per server, method and round.
-    #[arg(long, default_value_t = 2.0)]
+    #[arg(long, default_value_t = 1.0)]
     seconds: f64,
     /// Number of parallel connections for manifest requests.
     #[arg(long, default_value_t = 16)]
@@ -52,7 +60,10 @@ struct Arguments {
     /// Measure only the other servers.
     #[arg(long)]
     without_kuik: bool,
-    /// JSON file for the figures [default: bench.json].
+    /// Leave out the pulls with containerd, which need root.
+    #[arg(long)]
+    without_containerd: bool,
+    /// JSON file for the figures [default: bench.json]. The plot gets the same name with `.svg`.
     #[arg(long)]
     json: Option<PathBuf>,
 }
@@ -94,10 +105,35 @@ fn main() -> Result<()> {
     };
     eprintln!("starting the servers with a blob of {} MiB", arguments.blob_mib);
     let contenders = Contenders::start(arguments.blob_mib * 1024 * 1024, !arguments.without_kuik)?;
-    let warm = measure::run(&contenders, &plan)?;
-    let cold = contenders.cold.as_ref().map(cold::run).transpose()?;
+    let warm = {
+        // One thread serves all clients, so that they use little CPU time, and the same for all servers.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime
+            .context("start a runtime")?
+            .block_on(measure::run(&contenders, &plan))?
+    };
+    let cold = contenders
+        .cold
+        .as_ref()
+        .map(|cold| cold::run(cold, plan.rounds))
+        .transpose()?;
+    drop(contenders);
+    let containerd = match runtime_pulls::obstacle() {
+        None if !arguments.without_containerd => runtime_pulls::run(plan.rounds, !arguments.without_kuik)?,
+        _ => Vec::new(),
+    };
+    let figures = Report {
+        machine: Machine::this(),
+        warm,
+        cold,
+        containerd,
+    };
     let path = arguments.json.unwrap_or_else(|| PathBuf::from("bench.json"));
-    report(&Report { warm, cold }, &path)
+    report(&figures, &path)?;
+    let path = path.with_extension("svg");
+    std::fs::write(&path, plot::svg(&figures)).with_context(|| format!("write {}", path.display()))?;
+    println!("plot: {}", path.display());
+    Ok(())
 }
 
 fn report(figures: &(impl Display + Serialize), path: &Path) -> Result<()> {

@@ -1,14 +1,17 @@
-//! Measures all servers: first their idle memory, then one verified download each, then alternating rounds.
+//! Measures all servers: one verified download each, then alternating rounds, and last their memory at rest.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde::Serialize;
 
-use crate::contender::{Contender, Contenders, Role};
-use crate::rate::{self, Method, Rate};
-use crate::statistics::median;
+use crate::connection::Method;
+use crate::contender::{Contender, Contenders, Memory, Role};
+use crate::rate::{self, Rate};
 use crate::throughput::{self, Throughput};
+
+/// The pause before the last measurement of memory. Idle connections are closed within this time.
+const REST: Duration = Duration::from_secs(45);
 
 /// The number and duration of the measurements.
 pub(crate) struct Plan {
@@ -23,73 +26,86 @@ pub(crate) struct Figures {
     pub(crate) name: &'static str,
     pub(crate) role: Role,
     pub(crate) blob: Throughput,
+    /// Manifests by digest.
     pub(crate) get: Rate,
     pub(crate) head: Rate,
+    pub(crate) by_tag: Rate,
     pub(crate) idle_mebibytes: f64,
     pub(crate) mebibytes_after: f64,
+    /// Many pulls at once, with the highest memory of all rounds.
+    pub(crate) crowd: Throughput,
+    pub(crate) crowd_memory: Memory,
+    pub(crate) rounds: Samples,
 }
 
-#[derive(Default)]
-struct Samples {
-    blob: Vec<Throughput>,
+/// The results of each round.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Samples {
+    pub(crate) blob: Vec<Throughput>,
     get: Vec<Rate>,
     head: Vec<Rate>,
-    idle_mebibytes: f64,
+    pub(crate) by_tag: Vec<Rate>,
+    crowd: Vec<Throughput>,
+    crowd_memory: Vec<Memory>,
 }
 
 /// Measures all servers.
-pub(crate) fn run(contenders: &Contenders, plan: &Plan) -> Result<Vec<Figures>> {
-    let mut samples = Vec::new();
-    for contender in &contenders.all {
-        samples.push(Samples {
-            idle_mebibytes: mebibytes(contender)?,
-            ..Samples::default()
-        });
-    }
-    for contender in &contenders.all {
+pub(crate) async fn run(contenders: &Contenders, plan: &Plan) -> Result<Vec<Figures>> {
+    let (all, image) = (&contenders.all, &contenders.image);
+    for contender in all {
         eprintln!("verifying the data of {}", contender.name);
-        throughput::verify(contender, &contenders.image)?;
+        throughput::verify(contender, image).await?;
+    }
+    // Otherwise the kernel would write the blob's replicas during the first round.
+    rustix::fs::sync();
+    let mut samples = vec![Samples::default(); all.len()];
+    for round in 1..=plan.rounds {
+        eprintln!("one blob, round {round} of {}", plan.rounds);
+        for (contender, samples) in all.iter().zip(&mut samples) {
+            samples.blob.push(throughput::alone(contender, image).await?);
+        }
     }
     for round in 1..=plan.rounds {
-        eprintln!("round {round} of {}", plan.rounds);
-        for (contender, samples) in contenders.all.iter().zip(&mut samples) {
-            samples.blob.push(throughput::measure(contender, &contenders.image)?);
-        }
-        for (contender, samples) in contenders.all.iter().zip(&mut samples) {
-            let measure = |method| rate::measure(contender, &contenders.image, method, plan.connections, plan.duration);
-            samples.get.push(measure(Method::Get)?);
-            samples.head.push(measure(Method::Head)?);
+        eprintln!(
+            "manifests and {} pulls at once, round {round} of {}",
+            throughput::CROWD,
+            plan.rounds
+        );
+        for (contender, samples) in all.iter().zip(&mut samples) {
+            let (by_digest, by_tag) = (contender.manifest_url(image), contender.tag_url());
+            let measure = |request| rate::measure(contender, request, plan.connections, plan.duration);
+            samples.get.push(measure((Method::Get, &by_digest)).await?);
+            samples.head.push(measure((Method::Head, &by_digest)).await?);
+            samples.by_tag.push(measure((Method::Get, &by_tag)).await?);
+            let (crowd, memory) = throughput::in_crowd(contender, image).await?;
+            samples.crowd.push(crowd);
+            samples.crowd_memory.push(memory);
         }
     }
-    contenders
-        .all
-        .iter()
-        .zip(&samples)
+    eprintln!("memory after {REST:?} of rest");
+    tokio::time::sleep(REST).await;
+    let measured = all.iter().zip(samples);
+    measured
         .map(|(contender, samples)| figures(contender, samples))
         .collect()
 }
 
-fn figures(contender: &Contender, samples: &Samples) -> Result<Figures> {
-    let blob = |value: fn(&Throughput) -> f64| median(&samples.blob.iter().map(value).collect::<Vec<_>>());
+fn figures(contender: &Contender, samples: Samples) -> Result<Figures> {
     Ok(Figures {
         name: contender.name,
         role: contender.role,
-        blob: Throughput {
-            gigabytes_per_second: blob(|sample| sample.gigabytes_per_second),
-            cpu_seconds_per_gibibyte: blob(|sample| sample.cpu_seconds_per_gibibyte),
-        },
+        blob: Throughput::median(&samples.blob),
         get: Rate::median(&samples.get),
         head: Rate::median(&samples.head),
-        idle_mebibytes: samples.idle_mebibytes,
-        mebibytes_after: mebibytes(contender)?,
+        by_tag: Rate::median(&samples.by_tag),
+        idle_mebibytes: contender.idle_mebibytes,
+        mebibytes_after: contender.memory()?.front_mebibytes,
+        crowd: Throughput::median(&samples.crowd),
+        crowd_memory: samples
+            .crowd_memory
+            .iter()
+            .copied()
+            .fold(Memory::default(), Memory::max),
+        rounds: samples,
     })
-}
-
-fn mebibytes(contender: &Contender) -> Result<f64> {
-    let bytes = contender
-        .resident_bytes()
-        .with_context(|| format!("memory of {}", contender.name))?;
-    #[expect(clippy::cast_precision_loss, reason = "far less than 2^52 bytes")]
-    let mebibytes = bytes as f64 / (1024.0 * 1024.0);
-    Ok(mebibytes)
 }

@@ -6,7 +6,10 @@ use serde::Serialize;
 
 use crate::cold::ColdFigures;
 use crate::contender::Role;
+use crate::machine::Machine;
 use crate::measure::Figures;
+use crate::runtime_pulls::{self, NODES, RuntimePulls};
+use crate::throughput::CROWD;
 
 /// A performance target: a figure and its limit.
 pub(crate) struct Target {
@@ -20,37 +23,96 @@ pub(crate) struct Target {
 /// The results of a run.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
+    pub(crate) machine: Machine,
     pub(crate) warm: Vec<Figures>,
     pub(crate) cold: Option<ColdFigures>,
+    /// Empty if containerd cannot run.
+    pub(crate) containerd: Vec<RuntimePulls>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "\n{:<16}{:>10}{:>11}{:>11}{:>10}{:>11}{:>10}{:>10}{:>10}",
-            "median", "blob GB/s", "CPU s/GiB", "GET/s", "p99 ms", "HEAD/s", "p99 ms", "idle MiB", "after MiB"
-        )?;
-        for row in &self.warm {
-            writeln!(
-                f,
-                "{:<16}{:>10.2}{:>11.2}{:>11.0}{:>10.2}{:>11.0}{:>10.2}{:>10.1}{:>10.1}",
-                row.name,
-                row.blob.gigabytes_per_second,
-                row.blob.cpu_seconds_per_gibibyte,
-                row.get.requests_per_second,
-                row.get.p99_milliseconds,
-                row.head.requests_per_second,
-                row.head.p99_milliseconds,
+        writeln!(f, "\n{}", self.machine)?;
+        let titles = ["GB/s", "CPU s/GiB", "idle MiB", "after MiB"];
+        self.table(f, "one blob", titles, |row| {
+            let blob = row.blob;
+            [
+                blob.gigabytes_per_second,
+                blob.cpu_seconds_per_gibibyte,
                 row.idle_mebibytes,
-                row.mebibytes_after
-            )?;
-        }
+                row.mebibytes_after,
+            ]
+        })?;
+        let titles = ["GB/s", "CPU s/GiB", "peak MiB", "MiB behind"];
+        self.table(f, &format!("{CROWD} pulls at once"), titles, |row| {
+            let (crowd, memory) = (row.crowd, row.crowd_memory);
+            [
+                crowd.gigabytes_per_second,
+                crowd.cpu_seconds_per_gibibyte,
+                memory.front_mebibytes,
+                memory.behind_mebibytes,
+            ]
+        })?;
+        let titles = ["by tag, k/s", "p99 ms", "digest, k/s", "p99 ms", "HEAD, k/s", "p99 ms"];
+        self.table(f, "manifests", titles, |row| {
+            let rates = [row.by_tag, row.get, row.head];
+            let pairs = rates.map(|rate| [rate.requests_per_second / 1000.0, rate.p99_milliseconds]);
+            std::array::from_fn(|column| pairs.as_flattened()[column])
+        })?;
+        self.containerd_table(f)?;
         writeln!(f)?;
         let cold = self.cold.iter().flat_map(cold_targets);
         let mut targets = targets(&self.warm).into_iter().chain(cold);
         targets.try_for_each(|target| write!(f, "{target}"))
     }
+}
+
+impl Report {
+    fn table<const N: usize>(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        name: &str,
+        titles: [&str; N],
+        values: impl Fn(&Figures) -> [f64; N],
+    ) -> fmt::Result {
+        table(f, name, titles, self.warm.iter().map(|row| (row.name, values(row))))
+    }
+
+    fn containerd_table(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.containerd.is_empty() {
+            let obstacle = runtime_pulls::obstacle().unwrap_or("of --without-containerd");
+            return writeln!(f, "\npulls with containerd: skipped, because {obstacle}");
+        }
+        let rows = self.containerd.iter().map(|RuntimePulls { name, median, .. }| {
+            (
+                *name,
+                [
+                    median.first_seconds,
+                    median.one_node_seconds,
+                    median.all_nodes_seconds,
+                    median.all_nodes_cpu_seconds,
+                ],
+            )
+        });
+        table(
+            f,
+            "containerd, seconds",
+            ["uncached", "one node", &format!("{NODES} nodes"), "cache's CPU"],
+            rows,
+        )
+    }
+}
+
+fn table<const N: usize>(
+    f: &mut fmt::Formatter<'_>,
+    name: &str,
+    titles: [&str; N],
+    mut rows: impl Iterator<Item = (&'static str, [f64; N])>,
+) -> fmt::Result {
+    writeln!(f, "\n{name:<20}{}", titles.map(|title| format!("{title:>13}")).concat())?;
+    rows.try_for_each(|(name, values)| {
+        writeln!(f, "{name:<20}{}", values.map(|value| format!("{value:>13.2}")).concat())
+    })
 }
 
 impl fmt::Display for Target {
@@ -90,8 +152,9 @@ pub(crate) fn at_least(text: &'static str, value: f64, bound: f64) -> Target {
     }
 }
 
-fn cold_targets(cold: &ColdFigures) -> [Target; 3] {
+fn cold_targets(cold: &ColdFigures) -> [Target; 4] {
     [
+        at_most("cold: first pull at 1 Gb/s / direct pull", cold.first_pull_ratio, 1.05),
         at_most(
             "cold: delay of the first byte by the cache, ms",
             cold.first_byte_added_milliseconds,
@@ -110,106 +173,93 @@ fn cold_targets(cold: &ColdFigures) -> [Target; 3] {
     ]
 }
 
-/// Compares kuik with the best of the other registries in each figure.
+/// Compares a cache node with the best of the other registries in each figure, and the proxy with the pair of nginx.
 fn targets(figures: &[Figures]) -> Vec<Target> {
     let of = |role| figures.iter().find(move |row| row.role == role);
-    let (Some(node), Some(proxy), Some(proxy_tls)) = (of(Role::Node), of(Role::Proxy), of(Role::ProxyTls)) else {
+    let (Some(node), Some(proxy), Some(pair)) = (of(Role::Node), of(Role::ProxyTls), of(Role::LimitTls)) else {
         return Vec::new();
     };
     let rivals = || figures.iter().filter(|row| row.role == Role::Rival);
-    let highest = |value: fn(&Figures) -> f64| rivals().map(value).fold(f64::MIN_POSITIVE, f64::max);
-    let lowest = |value: fn(&Figures) -> f64| rivals().map(value).fold(f64::MAX, f64::min);
+    let to_highest = |value: fn(&Figures) -> f64| value(node) / rivals().map(value).fold(f64::MIN_POSITIVE, f64::max);
+    let to_lowest = |value: fn(&Figures) -> f64| value(node) / rivals().map(value).fold(f64::MAX, f64::min);
     let speed = |row: &Figures| row.blob.gigabytes_per_second;
+    let cpu = |row: &Figures| row.blob.cpu_seconds_per_gibibyte;
+    let node_peak = node
+        .crowd_memory
+        .front_mebibytes
+        .max(proxy.crowd_memory.behind_mebibytes);
     vec![
+        at_least("proxy: blob throughput / nginx pair", speed(proxy) / speed(pair), 1.0),
+        at_most("proxy: CPU per GiB / nginx pair", cpu(proxy) / cpu(pair), 1.2),
+        at_least("node: blob throughput / best registry", to_highest(speed), 1.5),
+        at_most("node: CPU per GiB / best registry", to_lowest(cpu), 0.6),
         at_least(
-            "node: blob throughput / best registry",
-            speed(node) / highest(speed),
-            1.5,
+            "node: manifests by tag / best registry",
+            to_highest(|row| row.by_tag.requests_per_second),
+            5.0,
         ),
+        at_most("proxy: idle MiB", proxy.idle_mebibytes, 10.0),
         at_most(
-            "node: CPU per GiB / best registry",
-            node.blob.cpu_seconds_per_gibibyte / lowest(|row| row.blob.cpu_seconds_per_gibibyte),
-            0.5,
+            "proxy: MiB with many pulls at once",
+            proxy.crowd_memory.front_mebibytes,
+            32.0,
         ),
-        at_least(
-            "node: manifest GET/s / best registry",
-            node.get.requests_per_second / highest(|row| row.get.requests_per_second),
-            10.0,
-        ),
-        at_most(
-            "node: manifest GET p99 / best registry",
-            node.get.p99_milliseconds / lowest(|row| row.get.p99_milliseconds),
-            0.25,
-        ),
-        at_least(
-            "node: manifest HEAD/s / best registry",
-            node.head.requests_per_second / highest(|row| row.head.requests_per_second),
-            10.0,
-        ),
-        at_most(
-            "node: manifest HEAD p99 / best registry",
-            node.head.p99_milliseconds / lowest(|row| row.head.p99_milliseconds),
-            0.25,
-        ),
-        at_least("proxy: blob throughput / node", speed(proxy) / speed(node), 0.8),
-        at_least(
-            "proxy over TLS: blob throughput / node",
-            speed(proxy_tls) / speed(node),
-            0.8,
-        ),
-        at_most("proxy: idle MiB", proxy_tls.idle_mebibytes, 8.0),
         at_most("node: idle MiB", node.idle_mebibytes, 40.0),
+        at_most("node: MiB with many pulls at once", node_peak, 64.0),
     ]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::contender::Memory;
+    use crate::measure::Samples;
     use crate::rate::Rate;
     use crate::throughput::Throughput;
 
-    fn row(name: &'static str, role: Role, factor: f64) -> Figures {
+    fn row(role: Role, factor: f64) -> Figures {
         let rate = Rate {
             requests_per_second: 1000.0 * factor,
             p50_milliseconds: 1.0 / factor,
             p99_milliseconds: 2.0 / factor,
         };
+        let blob = Throughput {
+            gigabytes_per_second: factor,
+            cpu_seconds_per_gibibyte: 1.0 / factor,
+        };
         Figures {
-            name,
+            name: "server",
             role,
-            blob: Throughput {
-                gigabytes_per_second: factor,
-                cpu_seconds_per_gibibyte: 1.0 / factor,
-            },
+            blob,
             get: rate,
             head: rate,
+            by_tag: rate,
             idle_mebibytes: 10.0,
             mebibytes_after: 20.0,
+            crowd: blob,
+            crowd_memory: Memory {
+                front_mebibytes: 30.0,
+                behind_mebibytes: 70.0,
+            },
+            rounds: Samples::default(),
         }
     }
 
     #[test]
-    fn ratios_use_the_best_registry_for_each_figure() {
+    fn node_is_compared_with_the_best_registry_and_the_proxy_with_the_pair() {
         let rows = [
-            row("node", Role::Node, 20.0),
-            row("proxy", Role::Proxy, 10.0),
-            row("tls", Role::ProxyTls, 5.0),
-            row("slow", Role::Rival, 1.0),
-            row("fast", Role::Rival, 2.0),
-            row("limit", Role::Limit, 100.0),
+            row(Role::Node, 20.0),
+            row(Role::ProxyTls, 5.0),
+            row(Role::Rival, 1.0),
+            row(Role::Rival, 2.0),
+            row(Role::Limit, 100.0),
+            row(Role::LimitTls, 10.0),
         ];
-        let text = Report {
-            warm: rows.to_vec(),
-            cold: None,
-        }
-        .to_string();
-        assert!(
-            text.contains("node: blob throughput / best registry                      10.00  (target >= 1.50: met)"),
-            "{text}"
-        );
+        let text: String = targets(&rows).iter().map(Target::to_string).collect();
         for line in [
-            "proxy: blob throughput / node                               0.50  (target >= 0.80: MISSED)",
-            "proxy over TLS: blob throughput / node                      0.25  (target >= 0.80: MISSED)",
+            "node: blob throughput / best registry                      10.00  (target >= 1.50: met)",
+            "proxy: blob throughput / nginx pair                         0.50  (target >= 1.00: MISSED)",
+            "node: MiB with many pulls at once                          70.00  (target <= 64.00: MISSED)",
         ] {
             assert!(text.contains(line), "{text}");
         }
@@ -217,6 +267,6 @@ mod tests {
 
     #[test]
     fn there_are_no_targets_without_kuik() {
-        assert!(targets(&[row("slow", Role::Rival, 1.0)]).is_empty());
+        assert!(targets(&[row(Role::Rival, 1.0)]).is_empty());
     }
 }

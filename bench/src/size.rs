@@ -18,8 +18,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::node::{Node, manifest_path};
 use self::report::{Figures, Target};
+use crate::connection::{Connection, Method};
 use crate::metadata::writes::SteadyWrites;
-use crate::rate::{Connection, Method, REQUEST_TIMEOUT};
+use crate::rate::REQUEST_TIMEOUT;
 use crate::scratch;
 use crate::statistics::{median, percentile};
 

@@ -1,83 +1,115 @@
-//! Measures the download of a large blob over one connection.
+//! Measures downloads of a large blob: over one connection, and over many at once.
 
-use std::io::Read;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::http;
-use oci::Digest;
+use futures::future::try_join_all;
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::contender::Contender;
+use crate::connection::{Connection, Method};
+use crate::contender::{Contender, Memory};
 use crate::image::Image;
+use crate::statistics::median;
 
-const BUFFER_BYTES: usize = 1024 * 1024;
-const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
+/// Number of clients that pull at once.
+pub(crate) const CROWD: usize = 64;
+/// Each of them reads this much: more than the buffers of its sockets hold.
+const CROWD_BYTES: u64 = 32 << 20;
+/// Then they all stall for this long, as a runtime does while it unpacks, so that the server's buffers fill up.
+const STALL: Duration = Duration::from_millis(500);
+const MEMORY_INTERVAL: Duration = Duration::from_millis(50);
+const DOWNLOAD_DEADLINE: Duration = Duration::from_secs(600);
 
-/// The speed and the CPU time of a download.
+/// The speed and the CPU time of downloads.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Throughput {
     pub(crate) gigabytes_per_second: f64,
     pub(crate) cpu_seconds_per_gibibyte: f64,
 }
 
-/// Downloads the blob once without checking its bytes, which [`verify`] does.
-pub(crate) fn measure(contender: &Contender, image: &Image) -> Result<Throughput> {
-    let mut buffer = vec![0; BUFFER_BYTES];
-    let cpu_before = contender.cpu_seconds()?;
-    let started = Instant::now();
-    let mut response = http::get(&contender.blob_url(image))?;
-    ensure!(response.status == 200, "{}: status {}", contender.name, response.status);
-    let mut received: u64 = 0;
-    loop {
-        match response
-            .body
-            .read(&mut buffer)
-            .with_context(|| format!("read from {}", contender.name))?
-        {
-            0 => break,
-            n => received += n as u64,
+impl Throughput {
+    /// Returns the median of each figure.
+    pub(crate) fn median(samples: &[Self]) -> Self {
+        let of = |value: fn(&Self) -> f64| median(&samples.iter().map(value).collect::<Vec<_>>());
+        Self {
+            gigabytes_per_second: of(|sample| sample.gigabytes_per_second),
+            cpu_seconds_per_gibibyte: of(|sample| sample.cpu_seconds_per_gibibyte),
         }
     }
-    let seconds = started.elapsed().as_secs_f64();
-    let cpu_seconds = contender.cpu_seconds()? - cpu_before;
+}
+
+/// Downloads the blob once without checking its bytes, which [`verify`] does.
+pub(crate) async fn alone(contender: &Contender, image: &Image) -> Result<Throughput> {
+    Ok(download(contender, image, 1, u64::MAX).await?.0)
+}
+
+/// Downloads the start of the blob with [`CROWD`] clients, and also returns the peak of the memory.
+pub(crate) async fn in_crowd(contender: &Contender, image: &Image) -> Result<(Throughput, Memory)> {
+    let mut peak = Memory::default();
+    let watch = async {
+        loop {
+            peak = peak.max(contender.memory()?);
+            sleep(MEMORY_INTERVAL).await;
+        }
+    };
+    let pull = async {
+        let (throughput, _connections) = download(contender, image, CROWD, CROWD_BYTES).await?;
+        sleep(STALL).await;
+        anyhow::Ok(throughput)
+    };
+    let throughput = tokio::select! {
+        failed = watch => failed,
+        throughput = pull => throughput,
+    };
+    Ok((throughput?, peak))
+}
+
+async fn download(
+    contender: &Contender,
+    image: &Image,
+    n_clients: usize,
+    enough_bytes: u64,
+) -> Result<(Throughput, Vec<Connection>)> {
+    let url = contender.blob_url(image);
+    let mut connections = try_join_all((0..n_clients).map(|_| contender.connect(&url, Method::Get))).await?;
+    let (cpu_before, started) = (contender.cpu_seconds()?, Instant::now());
+    let downloads = connections
+        .iter_mut()
+        .map(|connection| connection.download(enough_bytes, |_| ()));
+    let received = timeout(DOWNLOAD_DEADLINE, try_join_all(downloads)).await?;
+    let received = received.with_context(|| format!("download from {}", contender.name))?;
+    let (seconds, cpu_seconds) = (started.elapsed().as_secs_f64(), contender.cpu_seconds()? - cpu_before);
+    let expected = image.layers[0].size_bytes.min(enough_bytes);
     ensure!(
-        received == image.layers[0].size_bytes,
-        "{}: {received} bytes",
+        received.iter().all(|n_bytes| *n_bytes >= expected),
+        "{}: a short blob",
         contender.name
     );
-    #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^52")]
-    let bytes = received as f64;
-    Ok(Throughput {
+    let bytes = received.iter().sum::<u64>() as f64;
+    let throughput = Throughput {
         gigabytes_per_second: bytes / 1e9 / seconds,
-        cpu_seconds_per_gibibyte: cpu_seconds / (bytes / GIBIBYTE),
-    })
+        cpu_seconds_per_gibibyte: cpu_seconds / (bytes / f64::from(1 << 30)),
+    };
+    Ok((throughput, connections))
 }
 
 /// Downloads the blob and the manifest once and verifies them. This also fills the caches.
-pub(crate) fn verify(contender: &Contender, image: &Image) -> Result<()> {
+pub(crate) async fn verify(contender: &Contender, image: &Image) -> Result<()> {
     for (url, digest) in [
+        (contender.tag_url(), &image.manifest),
         (contender.manifest_url(image), &image.manifest),
         (contender.blob_url(image), &image.layers[0].digest),
     ] {
         let mut verifier = digest.verifier().context("a digest that can be verified")?;
-        let mut response = http::get(&url)?;
-        ensure!(
-            response.status == 200,
-            "{}: status {} for {url}",
-            contender.name,
-            response.status
-        );
-        let mut buffer = vec![0; BUFFER_BYTES];
-        loop {
-            match response.body.read(&mut buffer).with_context(|| format!("read {url}"))? {
-                0 => break,
-                n => verifier.update(&buffer[..n]),
-            }
-        }
+        let mut connection = contender.connect(&url, Method::Get).await?;
+        let download = connection.download(u64::MAX, |bytes| verifier.update(bytes));
+        timeout(DOWNLOAD_DEADLINE, download)
+            .await?
+            .with_context(|| format!("GET {url}"))?;
         verifier
             .finish()
-            .with_context(|| format!("{}: wrong bytes for {}", contender.name, Digest::as_str(digest)))?;
+            .with_context(|| format!("{}: wrong bytes from {url}", contender.name))?;
     }
     Ok(())
 }

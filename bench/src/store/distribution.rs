@@ -3,15 +3,13 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{Process, StoreServer, http};
 use serde_json::json;
-use testkit::free_port;
 
 use super::generated::Layer;
-use crate::contender;
+use crate::distribution;
 use crate::image::REPOSITORY;
 
 pub(super) struct Distribution {
@@ -21,7 +19,7 @@ pub(super) struct Distribution {
 
 impl Distribution {
     pub(super) fn start(store: &StoreServer, endpoint: &str, directory: &Path) -> Result<Self> {
-        let (authority, keys) = (format!("127.0.0.1:{}", free_port()), store.keys());
+        let keys = store.keys();
         let location = store.location("distribution");
         let place = location.strip_prefix("s3://").and_then(|place| place.split_once('/'));
         let (bucket, prefix) = place.context("the store does not have S3's API")?;
@@ -29,17 +27,9 @@ impl Distribution {
             "bucket": bucket, "rootdirectory": prefix, "region": "us-east-1", "forcepathstyle": true,
             "regionendpoint": endpoint, "accesskey": keys[0].1, "secretkey": keys[1].1,
         });
-        let config = json!({
-            "version": "0.1",
-            "log": { "level": "error", "accesslog": { "disabled": true } },
-            "storage": { "s3": s3, "redirect": { "disable": true }, "cache": { "blobdescriptor": "inmemory" } },
-            "http": { "addr": authority },
-        });
-        let path = directory.join("distribution.yml");
-        std::fs::write(&path, config.to_string()).context("write a configuration")?;
-        let mut command = Command::new("distribution");
-        command.env("OTEL_TRACES_EXPORTER", "none").arg("serve").arg(&path);
-        let process = contender::start(&mut command, &authority, &directory.join("distribution.log"))?;
+        let settings = json!({ "storage": { "s3": s3, "redirect": { "disable": true } } });
+        let (process, address) = distribution::start(settings, None, directory)?;
+        let authority = address.authority();
         Ok(Self { authority, process })
     }
 

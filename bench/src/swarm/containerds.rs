@@ -89,7 +89,7 @@ fn through_spegel(site: &Site, nodes: &[Node]) -> Result<Pulls> {
 
 /// Lets all nodes pull a new image at once, each through the mirror on its port.
 fn pull(name: &'static str, site: &Site, nodes: &[Node], ports: &[Option<u16>]) -> Result<Pulls> {
-    site.wait_idle()?;
+    site.cache.wait_idle()?;
     eprintln!("{name}");
     let mut content = vec![0; LAYER_BYTES];
     fastrand::fill(&mut content);

@@ -3,18 +3,15 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use e2e::rollout::Cache;
-use e2e::{Host, current_programs, wait};
-use proto::report::NodeStatus;
+use e2e::{Host, current_programs};
 use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
 
 /// The default of `peers.fanOut`.
 pub(super) const FAN_OUT: u8 = 3;
-const IDLE_DEADLINE: Duration = Duration::from_secs(120);
 
 pub(super) struct Site {
     pub(super) directory: PathBuf,
@@ -48,20 +45,6 @@ impl Site {
             nodes: hosts("node", 20, n_nodes)?,
             servers,
             _runtime: runtime,
-        })
-    }
-
-    /// Waits until the cache nodes have copied all blobs, so that the replicas of one rollout do not slow down the next.
-    pub(super) fn wait_idle(&self) -> Result<()> {
-        wait::until(IDLE_DEADLINE, "the replicas of the last rollout", || {
-            for ordinal in 0..self.cache.processes.len() {
-                let status: NodeStatus = serde_json::from_str(&self.cache.document(ordinal, "status")?)?;
-                ensure!(
-                    status.fills.is_empty() && status.copies.missing == 0,
-                    "node {ordinal} is copying"
-                );
-            }
-            Ok(Some(()))
         })
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::{Names, Pulled, run};
+use super::{Names, Pulled, installed, run};
 use crate::process::Process;
 use crate::wait;
 
@@ -21,6 +21,9 @@ const DISABLED_PLUGINS: &str = r#"["io.containerd.grpc.v1.cri", "io.containerd.s
   "io.containerd.internal.v1.opt", "io.containerd.internal.v1.tracing", "io.containerd.tracing.processor.v1.otlp",
   "io.containerd.nri.v1.nri"]"#;
 
+/// The snapshotter of the tests, which works on every file system.
+const NATIVE: &str = "native";
+
 /// A running containerd with an empty store.
 #[derive(Debug)]
 pub struct Containerd {
@@ -28,6 +31,7 @@ pub struct Containerd {
     /// The directory of `containerd` and `ctr`; empty for those in the `PATH`.
     programs: PathBuf,
     socket: PathBuf,
+    snapshotter: &'static str,
     _process: Process,
 }
 
@@ -48,10 +52,23 @@ impl Containerd {
         Self::start_from(PathBuf::new(), names, store)
     }
 
+    /// As [`Containerd::start`], but as fast as on a Kubernetes node: containerd 2 with overlayfs.
+    ///
+    /// # Errors
+    /// As [`Containerd::start`].
+    pub fn start_with_overlayfs(store: &Path) -> Result<Self> {
+        Self::spawn(installed("KUIK_CONTAINERD")?, &Names::default(), store, "overlayfs")
+    }
+
     pub(super) fn start_from(programs: PathBuf, names: &Names, store: &Path) -> Result<Self> {
+        Self::spawn(programs, names, store, NATIVE)
+    }
+
+    fn spawn(programs: PathBuf, names: &Names, store: &Path, snapshotter: &'static str) -> Result<Self> {
         let socket = Self::socket(store);
         let config = store.join("config.toml");
-        std::fs::write(&config, configuration(store, &socket)).context("write containerd's configuration")?;
+        std::fs::write(&config, configuration(store, &socket, snapshotter))
+            .context("write containerd's configuration")?;
         let mut command = names.command(programs.join("containerd"));
         command.arg("--config").arg(&config);
         let mut process = Process::start(&mut command, &store.join("containerd.log"))?;
@@ -67,6 +84,7 @@ impl Containerd {
             names: names.clone(),
             programs,
             socket,
+            snapshotter,
             _process: process,
         })
     }
@@ -100,16 +118,26 @@ impl Containerd {
     /// # Errors
     /// If `ctr` fails.
     pub fn pull_by_mirror(&self, image: &str, hosts: &Path) -> Result<Pulled> {
-        self.pull(image, &["--hosts-dir".as_ref(), hosts.as_ref()])
+        self.pull_without_listing(image, hosts)?;
+        self.contents(image)
+    }
+
+    /// As [`Containerd::pull_by_mirror`], for callers that measure the time.
+    ///
+    /// # Errors
+    /// If `ctr` fails.
+    pub fn pull_without_listing(&self, image: &str, hosts: &Path) -> Result<()> {
+        self.run_pull(image, &["--hosts-dir".as_ref(), hosts.as_ref()])
     }
 
     pub(super) fn pull(&self, image: &str, options: &[&OsStr]) -> Result<Pulled> {
-        run(self
-            .ctr()
-            .args(["image", "pull", "--snapshotter", "native"])
-            .args(options)
-            .arg(image))?;
+        self.run_pull(image, options)?;
         self.contents(image)
+    }
+
+    fn run_pull(&self, image: &str, options: &[&OsStr]) -> Result<()> {
+        let pull = ["image", "pull", "--snapshotter", self.snapshotter];
+        run(self.ctr().args(pull).args(options).arg(image)).map(drop)
     }
 
     fn contents(&self, image: &str) -> Result<Pulled> {
@@ -134,12 +162,12 @@ impl Containerd {
     }
 }
 
-fn configuration(store: &Path, socket: &Path) -> String {
+fn configuration(store: &Path, socket: &Path, snapshotter: &str) -> String {
     let store = store.display();
     let socket = socket.display();
     format!(
         "version = 2\nroot = \"{store}/root\"\nstate = \"{store}/state\"\ndisabled_plugins = {DISABLED_PLUGINS}\n\
          [grpc]\naddress = \"{socket}\"\n[ttrpc]\naddress = \"{socket}.ttrpc\"\n\
-         [[plugins.'io.containerd.transfer.v1.local'.unpack_config]]\nplatform = 'linux'\nsnapshotter = 'native'\n"
+         [[plugins.'io.containerd.transfer.v1.local'.unpack_config]]\nplatform = 'linux'\nsnapshotter = '{snapshotter}'\n"
     )
 }

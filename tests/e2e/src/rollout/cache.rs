@@ -7,8 +7,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use proto::access::Role;
+use proto::report::NodeStatus;
 use proto::v1::control_client::ControlClient;
 use testkit::free_port;
 use tonic::Status;
@@ -18,6 +19,7 @@ use super::{SOURCE_HOST, WorkerSettings};
 use crate::{CertificateAuthority, Host, Process, current_programs, http, wait};
 
 const START_DEADLINE: Duration = Duration::from_secs(90);
+const IDLE_DEADLINE: Duration = Duration::from_secs(120);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A key for credentials, in base64.
 const KEY: &str = "BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc=";
@@ -78,6 +80,23 @@ impl Cache {
         self.processes[ordinal].kill()?;
         self.processes[ordinal] = self.spawn(ordinal, programs)?;
         self.wait_ready(ordinal)
+    }
+
+    /// Waits until the nodes have copied all blobs, so that the replicas of one pull do not slow down the next.
+    ///
+    /// # Errors
+    /// If that takes too long.
+    pub fn wait_idle(&self) -> Result<()> {
+        wait::until(IDLE_DEADLINE, "the replicas of the last pull", || {
+            for ordinal in 0..self.processes.len() {
+                let status: NodeStatus = serde_json::from_str(&self.document(ordinal, "status")?)?;
+                ensure!(
+                    status.fills.is_empty() && status.copies.missing == 0,
+                    "node {ordinal} is copying"
+                );
+            }
+            Ok(Some(()))
+        })
     }
 
     fn wait_ready(&mut self, ordinal: usize) -> Result<()> {

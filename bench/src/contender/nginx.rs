@@ -1,0 +1,97 @@
+//! Starts nginx as a file server, and as a proxy with TLS to a second file server.
+
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use super::{Contender, Contenders, Role, TAG};
+use crate::certificate::Certificate;
+use crate::image::REPOSITORY;
+use crate::server::{self, Address};
+
+/// kuik's cipher, and large buffers. With its default buffers, the pair takes a third more CPU time.
+const TLS_SERVER: &str = "ssl_protocols TLSv1.3; ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256; \
+    ssl_buffer_size 256k; output_buffers 2 256k;";
+const TLS_PROXY: &str = "proxy_ssl_protocols TLSv1.3; proxy_http_version 1.1; proxy_set_header Connection ''; \
+    proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k; proxy_busy_buffers_size 512k;";
+const KEEP_ALIVE: &str = "keepalive_requests 1000000000;";
+
+impl Contenders {
+    pub(super) fn start_nginx(&mut self, certificate: &Certificate) -> Result<()> {
+        let files = format!("root {:?}; default_type application/octet-stream;", self.link_files()?);
+        let [plain, tls, proxy] = [false, true, false].map(Address::free);
+        let pid = self.run_nginx(plain, &format!("server {{ listen {}; {files} }}", plain.authority()))?;
+        self.all.push(Contender::new("nginx", Role::Limit, &plain.url(), pid)?);
+
+        let (Certificate { cert, key, .. }, behind) = (certificate, tls.authority());
+        let keys = format!("ssl_certificate {cert:?}; ssl_certificate_key {key:?};");
+        let server = self.run_nginx(
+            tls,
+            &format!("server {{ listen {behind} ssl; {keys} {TLS_SERVER} {files} }}"),
+        )?;
+        let sections = format!(
+            "upstream files {{ server {behind}; keepalive 64; {KEEP_ALIVE} }}\n\
+             server {{ listen {}; location / {{ proxy_pass https://files; {TLS_PROXY} }} }}",
+            proxy.authority()
+        );
+        let pid = self.run_nginx(proxy, &sections)?;
+        self.all.push(Contender {
+            behind: vec![server],
+            ..Contender::new("nginx pair, TLS", Role::LimitTls, &proxy.url(), pid)?
+        });
+        Ok(())
+    }
+
+    /// Creates a directory with links to the image's files in the storage of docker-registry.
+    fn link_files(&self) -> Result<PathBuf> {
+        let (root, image) = (self.directory.path().join("www"), &self.image);
+        for (kind, name, digest) in [
+            ("blobs", image.layers[0].digest.as_str(), &image.layers[0].digest),
+            ("manifests", image.manifest.as_str(), &image.manifest),
+            ("manifests", TAG, &image.manifest),
+        ] {
+            let folder = root.join("v2").join(REPOSITORY).join(kind);
+            std::fs::create_dir_all(&folder).context("create nginx's files")?;
+            symlink(stored(&self.source.storage(), digest), folder.join(name)).context("link nginx's files")?;
+        }
+        Ok(root)
+    }
+
+    /// Starts nginx with these sections in its section `http`, and returns its process id.
+    fn run_nginx(&mut self, address: Address, sections: &str) -> Result<u32> {
+        let file = |extension: &str| {
+            self.directory
+                .path()
+                .join(format!("nginx-{}.{extension}", address.port))
+        };
+        let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+            .iter()
+            .map(|kind| format!("{kind}_temp_path {:?};\n", file(kind)))
+            .collect();
+        let config = format!(
+            "user root;\ndaemon off;\npid {:?};\nerror_log stderr;\nworker_processes auto;\n\
+             events {{ worker_connections 1024; }}\n\
+             http {{\naccess_log off;\nsendfile on;\ntcp_nopush on;\n{KEEP_ALIVE}\n{temporary}{sections}\n}}\n",
+            file("pid")
+        );
+        std::fs::write(file("conf"), config).context("write a configuration")?;
+        let mut command = Command::new("nginx");
+        command.args(["-e", "stderr", "-c"]).arg(file("conf"));
+        let process = server::start(&mut command, address, &file("log"))?;
+        let pid = process.pid();
+        self.processes.push(process);
+        Ok(pid)
+    }
+}
+
+/// Returns the path of a blob in the storage of docker-registry.
+fn stored(storage: &Path, digest: &oci::Digest) -> PathBuf {
+    let encoded = digest.encoded();
+    storage
+        .join("docker/registry/v2/blobs/sha256")
+        .join(&encoded[..2])
+        .join(encoded)
+        .join("data")
+}

@@ -1,0 +1,40 @@
+//! Starts the registry distribution.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use e2e::Process;
+use serde_json::{Value, json};
+
+use crate::certificate::Certificate;
+use crate::server::{self, Address};
+
+/// Starts distribution with the sections of `settings`, without an access log and with a cache for descriptors.
+pub(crate) fn start(
+    mut settings: Value,
+    certificate: Option<&Certificate>,
+    directory: &Path,
+) -> Result<(Process, Address)> {
+    let address = Address::free(certificate.is_some());
+    settings["version"] = json!("0.1");
+    settings["log"] = json!({ "level": "error", "accesslog": { "disabled": true } });
+    settings["storage"]["cache"] = json!({ "blobdescriptor": "inmemory" });
+    settings["http"] = json!({ "addr": address.authority() });
+    if let Some(Certificate { cert, key, .. }) = certificate {
+        settings["http"]["tls"] = json!({ "certificate": cert, "key": key });
+    }
+    let path = directory.join(format!("distribution-{}.yml", address.port));
+    std::fs::write(&path, settings.to_string()).context("write a configuration")?;
+    let mut command = Command::new("distribution");
+    command.env("OTEL_TRACES_EXPORTER", "none").arg("serve").arg(&path);
+    Ok((
+        server::start(&mut command, address, &path.with_extension("log"))?,
+        address,
+    ))
+}
+
+/// Returns the settings for storage in `directory`.
+pub(crate) fn on_disk(directory: &Path) -> Value {
+    json!({ "storage": { "filesystem": { "rootdirectory": directory } } })
+}
