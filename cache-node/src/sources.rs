@@ -27,6 +27,8 @@ use crate::sources::downloads::Downloads;
 use crate::sources::health::{Health, Query, SourceHealth};
 use crate::sources::last_answers::{LastAnswer, LastAnswers};
 
+pub(crate) use requests::TAG_CHECK_TTL;
+
 /// Maximum number of requests of each kind that are in flight or whose result is cached.
 const REQUESTS_MAX: usize = 10_000;
 

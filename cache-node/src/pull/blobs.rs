@@ -117,9 +117,11 @@ impl Blobs {
             let (fills, repository, digest) = (self.parts.fills.clone(), repository.clone(), digest.clone());
             // The slowest reader of a blob that cannot be stored delays all its readers.
             let is_storing = move || fills.statuses_for(&repository, &digest).all(|fill| fill.is_storing);
-            self.priority.of_copy(answer.reader, is_storing)
+            self.priority.of_copy(answer.reader, answer.digest.clone(), is_storing)
         } else if request.may_ask_source() {
-            self.priority.of_client(answer.reader, answer.notes.source)
+            let is_download = answer.notes.source == Some(Source::Upstream) && request.urgency != Urgency::Background;
+            self.priority
+                .of_client(answer.reader, is_download.then(|| digest.clone()))
         } else {
             answer.reader
         };

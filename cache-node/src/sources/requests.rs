@@ -17,7 +17,7 @@ use crate::error::PullError;
 use crate::request::Urgency;
 
 /// How long the result of a tag check is served to later callers.
-const TAG_CHECK_TTL: Duration = Duration::from_secs(1);
+pub(crate) const TAG_CHECK_TTL: Duration = Duration::from_secs(1);
 /// How long a "not found" is served to later callers. It is short, because the image may be pushed at any time.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(1);
 /// How long it is remembered that a mirror has an image, so that a slow mirror can answer for the next pod.

@@ -1,17 +1,18 @@
 //! Gives clients priority on this node's link and CPU over cache nodes that copy a blob which this node is fetching.
 //!
 //! Such a copy runs at full speed while a slow source registry is the bottleneck of the clients. The copy slows to a
-//! trickle while a client's connection blocks, or while a client receives a blob from a fast source.
+//! trickle while a client's connection blocks, or while a client receives the same blob from a fast source.
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use distribution::{BlobReader, BlobStream, Source};
+use distribution::{BlobReader, BlobStream};
 use futures::{StreamExt, stream};
-use oci::ByteRange;
+use oci::{ByteRange, Digest};
 use tokio::time::{Instant, sleep_until};
 
 /// A connection counts as blocked if it takes this long to accept a chunk. Shorter delays come from the scheduler.
@@ -29,13 +30,16 @@ const YIELD_MAX: Duration = Duration::from_secs(60);
 const TRICKLE_INTERVAL: Duration = Duration::from_millis(100);
 const TRICKLE_BYTES: usize = 4096;
 
-/// The time until which copies are paused.
+/// The times until which copies are paused.
 #[derive(Clone, Default)]
-pub(super) struct Priority(Arc<Mutex<Option<Instant>>>);
+pub(super) struct Priority(Arc<Mutex<Pauses>>);
+
+/// The end of the pause for the copies of one blob, or of all blobs (`None`).
+type Pauses = HashMap<Option<Digest>, Instant>;
 
 impl Priority {
-    /// Returns a reader for a client of a blob from `source`, which pauses the copies.
-    pub(super) fn of_client(&self, reader: Box<dyn BlobReader>, source: Option<Source>) -> Box<dyn BlobReader> {
+    /// Returns a reader for a client, which pauses the copies. `download` is the blob if it comes from its source.
+    pub(super) fn of_client(&self, reader: Box<dyn BlobReader>, download: Option<Digest>) -> Box<dyn BlobReader> {
         let priority = self.clone();
         Box::new(Adapted(reader, move |mut bytes: BlobStream| {
             let mut handed_over: Option<Instant> = None;
@@ -47,12 +51,12 @@ impl Priority {
                 let item = ready!(bytes.poll_next_unpin(context));
                 let now = Instant::now();
                 handed_over = Some(now);
-                if let Some(Ok(bytes)) = item.as_ref().filter(|_| source == Some(Source::Upstream)) {
+                if let Some(Ok(bytes)) = item.as_ref().filter(|_| download.is_some()) {
                     counted_bytes += bytes.len();
                 }
                 if counted_bytes >= FAST_BYTES {
                     if now - counted_since <= FAST_TIME {
-                        priority.pause_for(FAST_TIME * 2);
+                        priority.pause(download.clone(), FAST_TIME * 2);
                     }
                     (counted_since, counted_bytes) = (now, 0);
                 }
@@ -66,6 +70,7 @@ impl Priority {
     pub(super) fn of_copy(
         &self,
         reader: Box<dyn BlobReader>,
+        digest: Digest,
         may_yield: impl Fn() -> bool + Send + 'static,
     ) -> Box<dyn BlobReader> {
         let priority = self.clone();
@@ -74,6 +79,7 @@ impl Priority {
                 bytes,
                 unsent: Bytes::new(),
                 priority,
+                digest,
                 may_yield: Box::new(may_yield),
                 yielded_for: Duration::ZERO,
             };
@@ -84,20 +90,24 @@ impl Priority {
     /// The pause is twice as long as the connection has blocked, so that it lasts until the next chunk is accepted.
     fn note_accepted(&self, blocked_for: Duration) {
         if blocked_for >= BLOCKED_MIN {
-            self.pause_for((blocked_for * 2).min(PAUSE_MAX));
+            self.pause(None, (blocked_for * 2).min(PAUSE_MAX));
         }
     }
 
-    fn pause_for(&self, pause: Duration) {
-        let mut paused_until = self.lock();
-        *paused_until = paused_until.max(Some(Instant::now() + pause));
+    fn pause(&self, blob: Option<Digest>, time: Duration) {
+        let (mut pauses, now) = (self.lock(), Instant::now());
+        pauses.retain(|_, until| *until > now);
+        let until = pauses.entry(blob).or_insert(now);
+        *until = (now + time).max(*until);
     }
 
-    fn paused_until(&self) -> Option<Instant> {
-        self.lock().filter(|until| *until > Instant::now())
+    fn paused_until(&self, digest: &Digest) -> Option<Instant> {
+        let pauses = self.lock();
+        let until = pauses.get(&None).max(pauses.get(&Some(digest.clone())));
+        until.copied().filter(|until| *until > Instant::now())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Instant>> {
+    fn lock(&self) -> MutexGuard<'_, Pauses> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -115,6 +125,7 @@ struct YieldingCopy {
     bytes: BlobStream,
     unsent: Bytes,
     priority: Priority,
+    digest: Digest,
     may_yield: Box<dyn Fn() -> bool + Send>,
     yielded_for: Duration,
 }
@@ -123,13 +134,17 @@ impl YieldingCopy {
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         if self.unsent.is_empty() {
             match self.bytes.next().await {
+                // A paused copy must not keep one of the few large buffers from the clients.
+                Some(Ok(bytes)) if self.priority.paused_until(&self.digest).is_some() => {
+                    self.unsent = Bytes::copy_from_slice(&bytes);
+                }
                 Some(bytes) => self.unsent = bytes?,
                 None => return Ok(None),
             }
         }
         let began = Instant::now();
         let mut n_bytes = self.unsent.len();
-        while let Some(until) = self.priority.paused_until()
+        while let Some(until) = self.priority.paused_until(&self.digest)
             && self.yielded_for < YIELD_MAX
             && (self.may_yield)()
         {
@@ -166,14 +181,16 @@ mod tests {
     /// Returns the time and the longest silence of a copy that begins a second after a client.
     async fn copy_beside(n_client_chunks: usize, time_per_chunk: Duration, may_yield: bool) -> (Duration, Duration) {
         let priority = Priority::default();
-        let client = priority.of_client(Box::new(Chunks(n_client_chunks)), Some(Source::Local));
+        let client = priority.of_client(Box::new(Chunks(n_client_chunks)), None);
         let client = client.read(None).for_each(|_| sleep(time_per_chunk));
         tokio::join!(copy(&priority, may_yield), client).0
     }
 
     async fn copy(priority: &Priority, may_yield: bool) -> (Duration, Duration) {
         sleep(Duration::from_secs(1)).await;
-        let mut bytes = priority.of_copy(Box::new(Chunks(8)), move || may_yield).read(None);
+        let mut bytes = priority
+            .of_copy(Box::new(Chunks(8)), Digest::sha256(b"copied"), move || may_yield)
+            .read(None);
         let began = Instant::now();
         let (mut last, mut silence, mut n_bytes) = (began, Duration::ZERO, 0);
         while let Some(chunk) = bytes.next().await {
@@ -191,12 +208,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn copy_waits_for_the_client_of_a_fast_source_but_not_of_a_slow_source() {
-        for (milliseconds_per_chunk, expected_seconds) in [(8, 3), (50, 0)] {
+    async fn copy_waits_for_a_client_that_gets_the_same_blob_from_a_fast_source() {
+        for (blob, milliseconds_per_chunk, expected_seconds) in
+            [(b"copied", 8, 3), (b"copied", 50, 0), (b"others", 8, 0)]
+        {
             let (priority, pause) = (Priority::default(), Duration::from_millis(milliseconds_per_chunk));
             let delayed = move |bytes: BlobStream| bytes.then(move |chunk| sleep(pause).map(|()| chunk)).boxed();
             let fill = Box::new(Adapted(Box::new(Chunks(500)), delayed));
-            let client = priority.of_client(fill, Some(Source::Upstream)).read(None).count();
+            let client = priority.of_client(fill, Some(Digest::sha256(blob))).read(None).count();
             let ((time, _), _) = tokio::join!(copy(&priority, true), client);
             assert_eq!(time.as_secs(), expected_seconds, "{milliseconds_per_chunk} ms");
         }

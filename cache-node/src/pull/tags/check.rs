@@ -18,6 +18,7 @@ use crate::peers::{Ordinal, Owner};
 use crate::pull::freshness::Freshness;
 use crate::pull::manifests::FoundManifest;
 use crate::request::RequestScope;
+use crate::sources::TAG_CHECK_TTL;
 use crate::sources::downloads::Downloader;
 
 /// Minimum time between records of checks that changed nothing.
@@ -154,7 +155,7 @@ impl Tags {
         let asked_at = Instant::now();
         match self.parts.peers.manifest(owner, repository, &reference, request).await {
             Ok((raw, notes)) => {
-                if let Some(until) = notes.fresh_for.and_then(|time| asked_at.checked_add(time)) {
+                if let Some(until) = notes.fresh_for.map(|time| asked_at + time.min(TAG_CHECK_TTL)) {
                     self.confirmations.insert(repository, tag, raw.digest(), until);
                 }
                 if notes.source == Some(Source::Upstream) {
