@@ -204,8 +204,10 @@ fn targets(figures: &[Figures]) -> Vec<Target> {
             proxy.crowd_memory.front_mebibytes,
             32.0,
         ),
+        at_most("proxy: MiB at rest after the load", proxy.mebibytes_after, 10.0),
         at_most("node: idle MiB", node.idle_mebibytes, 40.0),
         at_most("node: MiB with many pulls at once", node_peak, 64.0),
+        at_most("node: MiB at rest after the load", node.mebibytes_after, 40.0),
     ]
 }
 

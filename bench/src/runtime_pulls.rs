@@ -59,7 +59,10 @@ pub(crate) fn run(rounds: usize, with_kuik: bool) -> Result<Vec<RuntimePulls>> {
     for round in 1..=rounds {
         eprintln!("containerd, round {round} of {rounds}");
         let reference = push_image(&source, round);
-        for (cache, times) in caches.all.iter().zip(&mut times) {
+        // The first cache of a round may be slowed down by what the last round has left in the kernel.
+        let mut order: Vec<_> = caches.all.iter().zip(&mut times).collect();
+        order.rotate_left(round % caches.all.len());
+        for (cache, times) in order {
             let pull = |n_nodes| {
                 caches.wait_idle()?;
                 pull(cache, &reference, n_nodes, directory.path()).with_context(|| format!("pull from {}", cache.name))
