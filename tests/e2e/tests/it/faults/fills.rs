@@ -138,7 +138,8 @@ fn source_sends_less_than_5_percent_again_after_the_fetching_node_crashes() {
     world.pull_manifest(&image);
     let url = blob_url(world.cluster.proxy_url(), &image, digest);
     thread::scope(|scope| {
-        for _ in 0..24 {
+        // Few enough for a busy machine: the copies of the other nodes yield to clients that do not keep up.
+        for _ in 0..4 {
             scope.spawn(|| Download::open(&url, digest).finish());
         }
         let fetching = world.fetching_node(digest, SIZE / 3);

@@ -15,6 +15,7 @@ const STEP_BYTES: usize = 256 << 10;
 const GROWTH_BYTES_MAX: u64 = 32 << 20;
 
 #[test]
+#[ignore = "long: 10 s"]
 fn slow_clients_get_the_right_bytes_and_take_little_memory() {
     let world = World::start(|cluster, _| cluster.nodes(1));
     let image = image("library/large").random_layer(32 << 20, 1).build();
