@@ -27,10 +27,10 @@ mod swarm;
 mod throughput;
 
 use std::fmt::Display;
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
 use serde::Serialize;
 
@@ -45,27 +45,11 @@ use report::Report;
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
-    /// Size of the blob in MiB.
-    #[arg(long, default_value_t = 1024)]
-    blob_mib: u64,
-    /// Number of measurements per server; the result is their median.
-    #[arg(long, default_value_t = 5)]
-    rounds: usize,
-    /// Seconds of manifest requests per server, method and round.
-    #[arg(long, default_value_t = 1.0)]
-    seconds: f64,
-    /// Number of parallel connections for manifest requests.
-    #[arg(long, default_value_t = 16)]
-    connections: usize,
-    /// Measure only the other servers.
-    #[arg(long)]
-    without_kuik: bool,
-    /// Leave out the pulls with containerd, which need root.
-    #[arg(long)]
-    without_containerd: bool,
-    /// JSON file for the figures [default: bench.json]. The plot gets the same name with `.svg`.
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    plan: Plan,
+    /// JSON file for the figures; the plot gets the same name with `.svg`
+    #[arg(long, default_value = "bench.json")]
+    json: PathBuf,
 }
 
 #[derive(Subcommand)]
@@ -95,16 +79,26 @@ fn main() -> Result<()> {
         Some(Command::Swarm(plan)) => return report(&swarm::run(&plan)?, Path::new("bench-swarm.json")),
         None => {}
     }
-    if arguments.rounds == 0 || arguments.connections == 0 || arguments.blob_mib == 0 || arguments.seconds <= 0.0 {
-        bail!("rounds, connections, the blob's size and the seconds must be above zero");
-    }
-    let plan = Plan {
-        rounds: arguments.rounds,
-        duration: Duration::from_secs_f64(arguments.seconds),
-        connections: arguments.connections,
-    };
-    eprintln!("starting the servers with a blob of {} MiB", arguments.blob_mib);
-    let contenders = Contenders::start(arguments.blob_mib * 1024 * 1024, !arguments.without_kuik)?;
+    let (plan, path, plot_path) = (arguments.plan, &arguments.json, arguments.json.with_extension("svg"));
+    ensure!(
+        *path != plot_path,
+        "--json {}: the plot needs this name, so use .json",
+        path.display()
+    );
+    // A path that cannot be written must not cost a whole run.
+    let opened = File::options().append(true).create(true).open(path);
+    opened.with_context(|| format!("--json {}", path.display()))?;
+    let figures = scratch::run_with_temporary_files(move || measure_pulls(plan))?;
+    report(&figures, path)?;
+    std::fs::write(&plot_path, plot::svg(&figures)).with_context(|| format!("write {}", plot_path.display()))?;
+    println!("plot: {}", plot_path.display());
+    Ok(())
+}
+
+fn measure_pulls(plan: Plan) -> Result<Report> {
+    let (rounds, with_kuik) = (plan.rounds.into(), !plan.without_kuik);
+    eprintln!("starting the servers with a blob of {} MiB", plan.blob_mib);
+    let contenders = Contenders::start(plan.blob_mib << 20, with_kuik)?;
     let warm = {
         // One thread serves all clients, so that they use little CPU time, and the same for all servers.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -115,25 +109,20 @@ fn main() -> Result<()> {
     let cold = contenders
         .cold
         .as_ref()
-        .map(|cold| cold::run(cold, plan.rounds))
+        .map(|cold| cold::run(cold, rounds))
         .transpose()?;
     drop(contenders);
     let containerd = match runtime_pulls::obstacle() {
-        None if !arguments.without_containerd => runtime_pulls::run(plan.rounds, !arguments.without_kuik)?,
+        None if !plan.without_containerd => runtime_pulls::run(rounds, with_kuik)?,
         _ => Vec::new(),
     };
-    let figures = Report {
+    Ok(Report {
         machine: Machine::this(),
+        plan,
         warm,
         cold,
         containerd,
-    };
-    let path = arguments.json.unwrap_or_else(|| PathBuf::from("bench.json"));
-    report(&figures, &path)?;
-    let path = path.with_extension("svg");
-    std::fs::write(&path, plot::svg(&figures)).with_context(|| format!("write {}", path.display()))?;
-    println!("plot: {}", path.display());
-    Ok(())
+    })
 }
 
 fn report(figures: &(impl Display + Serialize), path: &Path) -> Result<()> {

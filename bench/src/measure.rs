@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use clap::{Args, value_parser};
 use serde::Serialize;
 
 use crate::connection::Method;
@@ -14,10 +15,31 @@ use crate::throughput::{self, Throughput};
 const REST: Duration = Duration::from_secs(45);
 
 /// The number and duration of the measurements.
+#[derive(Args, Clone, Copy, Debug, Serialize)]
 pub(crate) struct Plan {
-    pub(crate) rounds: usize,
-    pub(crate) duration: Duration,
-    pub(crate) connections: usize,
+    /// Size of the blob in MiB; CPU time is counted in steps of 10 ms, which is too coarse for a smaller blob
+    #[arg(long, default_value_t = 1024, value_parser = value_parser!(u64).range(256..=8192))]
+    pub(crate) blob_mib: u64,
+    /// Number of measurements per server, which take two minutes each; the result is their median
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u8).range(1..))]
+    pub(crate) rounds: u8,
+    /// Seconds of manifest requests per server, kind and round
+    #[arg(long, default_value_t = 1.0, value_parser = seconds)]
+    seconds: f64,
+    /// Number of parallel connections for manifest requests
+    #[arg(long, default_value_t = 16, value_parser = value_parser!(u16).range(1..=512))]
+    connections: u16,
+    /// Measure only the other servers
+    #[arg(long)]
+    pub(crate) without_kuik: bool,
+    /// Leave out the pulls with containerd, which need root
+    #[arg(long)]
+    pub(crate) without_containerd: bool,
+}
+
+fn seconds(text: &str) -> Result<f64, &'static str> {
+    let seconds = text.parse().ok().filter(|seconds| (0.01..=600.0).contains(seconds));
+    seconds.ok_or("not a number from 0.01 to 600")
 }
 
 /// The medians of one server's rounds.
@@ -45,8 +67,8 @@ pub(crate) struct Samples {
     get: Vec<Rate>,
     head: Vec<Rate>,
     pub(crate) by_tag: Vec<Rate>,
-    crowd: Vec<Throughput>,
-    crowd_memory: Vec<Memory>,
+    pub(crate) crowd: Vec<Throughput>,
+    pub(crate) crowd_memory: Vec<Memory>,
 }
 
 /// Measures all servers.
@@ -58,6 +80,7 @@ pub(crate) async fn run(contenders: &Contenders, plan: &Plan) -> Result<Vec<Figu
     }
     // Otherwise the kernel would write the blob's replicas during the first round.
     rustix::fs::sync();
+    let duration = Duration::from_secs_f64(plan.seconds);
     let mut samples = vec![Samples::default(); all.len()];
     for round in 1..=plan.rounds {
         eprintln!("one blob, round {round} of {}", plan.rounds);
@@ -73,7 +96,7 @@ pub(crate) async fn run(contenders: &Contenders, plan: &Plan) -> Result<Vec<Figu
         );
         for (contender, samples) in all.iter().zip(&mut samples) {
             let (by_digest, by_tag) = (contender.manifest_url(image), contender.tag_url());
-            let measure = |request| rate::measure(contender, request, plan.connections, plan.duration);
+            let measure = |request| rate::measure(contender, request, plan.connections.into(), duration);
             samples.get.push(measure((Method::Get, &by_digest)).await?);
             samples.head.push(measure((Method::Head, &by_digest)).await?);
             samples.by_tag.push(measure((Method::Get, &by_tag)).await?);

@@ -6,6 +6,7 @@ use crate::measure::Figures;
 use crate::report::Report;
 use crate::runtime_pulls::{NODES, RuntimePulls, Times};
 use crate::statistics::median;
+use crate::throughput::CROWD;
 
 const PANEL_WIDTH: usize = 420;
 const LABEL_WIDTH: usize = 130;
@@ -31,7 +32,7 @@ pub(crate) fn svg(report: &Report) -> String {
         svg xmlns="http://www.w3.org/2000/svg" width=(PANELS_PER_ROW * PANEL_WIDTH) height=(top)
             font-family="sans-serif" font-size="13" {
             rect width="100%" height="100%" fill="white" {}
-            text x="10" y=(ROW_HEIGHT) { (report.machine) }
+            text x="10" y=(ROW_HEIGHT) { (report.machine) ". Blob: " (report.plan.blob_mib) " MiB. Bars are medians, and dots are rounds." }
             @for panel in drawn { (panel) }
         }
     };
@@ -68,9 +69,30 @@ fn panels(report: &Report) -> Vec<Panel> {
                 .map(|round| round.requests_per_second / 1000.0)
                 .collect()
         }),
+        warm(&format!("{CROWD} pulls at once, GB/s"), |row| {
+            row.rounds
+                .crowd
+                .iter()
+                .map(|round| round.gigabytes_per_second)
+                .collect()
+        }),
+        warm(&format!("{CROWD} pulls, CPU seconds per GiB (less is better)"), |row| {
+            row.rounds
+                .crowd
+                .iter()
+                .map(|round| round.cpu_seconds_per_gibibyte)
+                .collect()
+        }),
+        warm(&format!("{CROWD} pulls, peak MiB (less is better)"), |row| {
+            row.rounds
+                .crowd_memory
+                .iter()
+                .map(|round| round.front_mebibytes)
+                .collect()
+        }),
         pulls("uncached", |times| times.first_seconds),
-        pulls("one node", |times| times.one_node_seconds),
-        pulls(&format!("{NODES} nodes"), |times| times.all_nodes_seconds),
+        pulls("cached", |times| times.one_node_seconds),
+        pulls(&format!("cached, {NODES} nodes"), |times| times.all_nodes_seconds),
     ];
     panels.into_iter().filter(|panel| !panel.bars.is_empty()).collect()
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::cold::ColdFigures;
 use crate::contender::Role;
 use crate::machine::Machine;
-use crate::measure::Figures;
+use crate::measure::{Figures, Plan};
 use crate::runtime_pulls::{self, NODES, RuntimePulls};
 use crate::throughput::CROWD;
 
@@ -24,6 +24,7 @@ pub(crate) struct Target {
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) machine: Machine,
+    pub(crate) plan: Plan,
     pub(crate) warm: Vec<Figures>,
     pub(crate) cold: Option<ColdFigures>,
     /// Empty if containerd cannot run.
@@ -60,6 +61,10 @@ impl fmt::Display for Report {
             std::array::from_fn(|column| pairs.as_flattened()[column])
         })?;
         self.containerd_table(f)?;
+        writeln!(
+            f,
+            "\nPods pull through \"kuik proxy, TLS\". \"after\" is after the load; \"behind\" is the largest other process."
+        )?;
         writeln!(f)?;
         let cold = self.cold.iter().flat_map(cold_targets);
         let mut targets = targets(&self.warm).into_iter().chain(cold);
