@@ -15,11 +15,7 @@ const FOUND_WITHIN_SECONDS: f64 = 120.0;
 fn trial(defect: Defect) -> (&'static str, &'static str) {
     let lost = "was acknowledged and is lost";
     match defect {
-        // After a power cut without a synced log, a node may also fail to start.
-        Defect::UnsyncedLog => (
-            "--duration 25s --faults power-cut-all",
-            "was acknowledged and is lost|waiting for all nodes to be ready",
-        ),
+        Defect::UnsyncedLog => ("--duration 25s --faults power-cut-all", lost),
         Defect::UnsyncedBlob => ("--duration 20s --faults power-cut-all", lost),
         Defect::SkippedDigest => ("--duration 60s --faults source-lies", "has wrong bytes"),
         Defect::SkippedChecksum => ("--duration 60s --faults flipped-blobs", "has wrong bytes"),
