@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 /// A connection counts as blocked if it takes this long to accept a chunk. Shorter delays come from the scheduler.
 const BLOCKED_MIN: Duration = Duration::from_millis(10);
 /// A source counts as fast if it delivers [`FAST_BYTES`] within [`FAST_TIME`], about 40 MB/s. Two copies at that rate
-/// would take a noticeable share of a small machine, and the download will soon be over.
+/// would take a noticeable share of a small machine. The cost is that the blob has a single replica for longer.
 const FAST_BYTES: usize = 4 << 20;
 const FAST_TIME: Duration = Duration::from_millis(100);
 /// Limit of the pause that one blocked chunk causes, so that a client that has stalled costs little.
@@ -38,7 +38,8 @@ pub(super) struct Priority(Arc<Mutex<Pauses>>);
 type Pauses = HashMap<Option<Digest>, Instant>;
 
 impl Priority {
-    /// Returns a reader for a client, which pauses the copies. `download` is the blob if it comes from its source.
+    /// Returns a reader for a client, which pauses all copies while its connection blocks. `download` is the digest if
+    /// the blob comes from its source registry; the copies of that blob also pause while the source is fast.
     pub(super) fn of_client(&self, reader: Box<dyn BlobReader>, download: Option<Digest>) -> Box<dyn BlobReader> {
         let priority = self.clone();
         Box::new(Adapted(reader, move |mut bytes: BlobStream| {

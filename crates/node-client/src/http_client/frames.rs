@@ -12,7 +12,7 @@ use upstream::{BodyStream, ReadLimit};
 
 /// Number of bodies that may have large frames. containerd downloads three layers at once.
 const LARGE_MAX: usize = 3;
-/// The limits of these and of all other bodies. Each is just below a size at which hyper would double its buffer.
+/// The sizes of large and of small frames. Each is just below a size at which hyper would double its buffer.
 const LARGE_BYTES: NonZeroU64 = NonZeroU64::new((256 << 10) - 64).expect("not zero");
 const SMALL_BYTES: NonZeroU64 = NonZeroU64::new((32 << 10) - 64).expect("not zero");
 
