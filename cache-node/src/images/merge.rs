@@ -12,7 +12,7 @@ use meta::{BlobHome, Command, Gen, Merge, MergeStep, MergedObject, ObjectName, R
 use raft::{MetaHandle, RestoreError, Unpacked};
 use tokio::sync::mpsc;
 use tokio::task::{spawn_blocking, yield_now};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::object_store_client::{Bucket, BucketError};
 use crate::pipe::{PIECES_MAX, PipeReader};
@@ -22,6 +22,8 @@ const REQUESTS_AT_ONCE: usize = 32;
 /// Timeout between two pieces of a backup. A node unpacks one backup at a time, so a sender that hangs would block all
 /// merges.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A merge waits this long for a quorum at each step, so that it outlasts an election or a slow disk.
+const QUORUM_WAIT: Duration = Duration::from_secs(20);
 
 /// Why a merge has stopped. It has removed nothing, and can be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +76,7 @@ pub(crate) async fn unpack(
 /// # Errors
 /// [`MergeError`].
 pub(crate) async fn merge(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>) -> Result<u64, MergeError> {
-    metadata.linearizable().await?;
+    catch_up(metadata).await?;
     let n_new = n_missing(metadata, other).await?;
     // A GC run may remove an image that both states have before the merge reaches it. Another round adds it again.
     let mut n_before = u64::MAX;
@@ -83,6 +85,29 @@ pub(crate) async fn merge(metadata: &MetaHandle, other: &Unpacked, origin: Origi
         match n_missing(metadata, other).await? {
             n_left if n_left == 0 || n_left >= n_before => return Ok(n_new),
             n_left => n_before = n_left,
+        }
+    }
+}
+
+/// Waits for a quorum, and until the local state has every acknowledged write.
+///
+/// # Errors
+/// [`raft::ReadError`].
+pub(crate) async fn catch_up(metadata: &MetaHandle) -> Result<(), raft::ReadError> {
+    let is_timeout = |error: &_| matches!(error, raft::ReadError::TimedOut);
+    retry_timeouts(|| metadata.linearizable(), is_timeout).await
+}
+
+/// Repeats an attempt that times out, until [`QUORUM_WAIT`] has passed.
+async fn retry_timeouts<T, E, F: Future<Output = Result<T, E>>>(
+    attempt: impl Fn() -> F,
+    is_timeout: fn(&E) -> bool,
+) -> Result<T, E> {
+    let deadline = Instant::now() + QUORUM_WAIT;
+    loop {
+        match attempt().await {
+            Err(error) if is_timeout(&error) && Instant::now() < deadline => {}
+            result => return result,
         }
     }
 }
@@ -100,8 +125,11 @@ async fn merge_once(metadata: &MetaHandle, other: &Unpacked, origin: Origin<'_>)
         let steps: Vec<_> = checked.buffered(REQUESTS_AT_ONCE).try_collect().await?;
         let steps: Vec<_> = steps.into_iter().flatten().collect();
         if !steps.is_empty() {
-            metadata.write(Command::Merge(Merge { steps })).await?.accepted()?;
-            metadata.linearizable().await?;
+            let command = Command::Merge(Merge { steps });
+            let is_timeout = |error: &_| matches!(error, raft::WriteError::TimedOut);
+            let outcome = retry_timeouts(|| metadata.write(command.clone()), is_timeout).await?;
+            outcome.accepted()?;
+            catch_up(metadata).await?;
         }
         yield_now().await;
     }

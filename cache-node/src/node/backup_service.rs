@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Member, consensus};
 use crate::config::Config;
-use crate::images::merge::{Origin, merge, unpack};
+use crate::images::merge::{Origin, catch_up, merge, unpack};
 use crate::object_store::Objects;
 use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeWriter};
 
@@ -89,7 +89,9 @@ impl Backup for BackupService {
         let backup = unpack(&self.config.data_dir, pieces.map_err(io::Error::other)).await;
         let backup = backup.map_err(refused)?;
         let metadata = match self.metadata() {
-            Ok(metadata) if metadata.linearizable().await.is_ok() => Some(metadata),
+            // A forced restore needs no quorum, so it does not wait for one.
+            Ok(metadata) if force && metadata.linearizable().await.is_ok() => Some(metadata),
+            Ok(metadata) if !force && catch_up(metadata).await.is_ok() => Some(metadata),
             _ => None,
         };
         let level = metadata.and_then(|metadata| view::feature_level(&metadata.local()).ok());

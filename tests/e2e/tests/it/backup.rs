@@ -120,6 +120,33 @@ fn new_cluster_gets_the_images_of_a_lost_one() {
     assert_served(&cluster, &IMAGES);
 }
 
+#[test]
+#[ignore = "long: 25 s"]
+fn restore_outlasts_a_short_loss_of_the_quorum() {
+    let source = SourceRegistry::start().unwrap();
+    let lost = start(&source);
+    assert_served(&lost, &IMAGES);
+    lost.wait_copies_made().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = back_up(&lost, &directory);
+    drop(lost);
+    let cluster = start(&source);
+    let job = Job::new(&cluster);
+    let mut command = Command::new(&job.program);
+    command.arg("restore").arg("--config").arg(&job.config);
+
+    cluster.pause(1).unwrap();
+    cluster.pause(2).unwrap();
+    let mut restoring = command.stdin(std::fs::File::open(&backup).unwrap()).spawn().unwrap();
+    // Longer than the timeouts of a read and of a write.
+    std::thread::sleep(Duration::from_secs(8));
+    cluster.resume(1).unwrap();
+    cluster.resume(2).unwrap();
+
+    assert!(restoring.wait().unwrap().success());
+    wait_restored(&cluster, &IMAGES, false);
+}
+
 /// A job beside the cache nodes, which connects to them with the configuration of one of them.
 struct Job {
     program: PathBuf,
