@@ -109,7 +109,10 @@ impl Host {
         let unsynced = self.log.memory.unsynced_writes() as u64;
         self.log
             .crash(usize::try_from(self.random.below(unsynced + 1)).unwrap_or(0));
-        self.state.crash();
+        // RocksDB may have written the state to the disk a moment ago, so that the state is ahead of the log.
+        if self.random.below(2) == 0 {
+            self.state.crash();
+        }
     }
 
     /// Runs the node and its workload until the host crashes.

@@ -4,7 +4,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use meta::LogPosition;
-use openraft::storage::RaftLogStorage;
+use openraft::RaftSnapshotBuilder;
+use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::FormationTask;
@@ -18,6 +19,7 @@ use crate::log::store::LogStore;
 use crate::network::Network;
 use crate::node::membership::{self, REQUESTS_MAX};
 use crate::node::{LeaderContact, Node, Raft};
+use crate::state::machine::StateMachine;
 use crate::state::store::StateStore;
 use crate::status::RaftStatus;
 use crate::types::TypeConfig;
@@ -42,6 +44,25 @@ async fn committed_log<RT: Runtime, IO: LogIo>(log: &mut LogStore<IO>) -> std::i
     }))
 }
 
+/// Makes a snapshot if the log does not continue from the last one. Followers could not catch up otherwise.
+///
+/// Committed entries are applied before this node has synced them, so a power cut can leave a state that is ahead of the
+/// log. openraft then purges the log up to the state.
+async fn close_gap_after_snapshot<RT: Runtime, IO: LogIo, S: StateStore>(
+    log: &mut LogStore<IO>,
+    state: &mut StateMachine<S>,
+) -> std::io::Result<()> {
+    let log = RaftLogStorage::<TypeConfig<RT>>::get_log_state(log).await?;
+    let (applied, _) = RaftStateMachine::<TypeConfig<RT>>::applied_state(state).await?;
+    let snapshot = RaftStateMachine::<TypeConfig<RT>>::get_current_snapshot(state).await?;
+    let in_snapshot = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
+    if in_snapshot < applied && (log.last_log_id < applied || in_snapshot < log.last_purged_log_id) {
+        let mut builder = RaftStateMachine::<TypeConfig<RT>>::get_snapshot_builder(state).await;
+        RaftSnapshotBuilder::<TypeConfig<RT>>::build_snapshot(&mut builder).await?;
+    }
+    Ok(())
+}
+
 impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
     /// Whether a leader has sent entries to this node.
     pub(super) async fn has_log(&mut self) -> Result<bool, FormationError> {
@@ -63,6 +84,9 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
             .await
             .map_err(|error| stopped(&error))?;
         let was_member = self.has_log().await?;
+        close_gap_after_snapshot::<RT, IO, S>(&mut self.log, &mut self.state)
+            .await
+            .map_err(|error| stopped(&error))?;
         let network = Network {
             peers: Arc::clone(&self.peers),
             member,

@@ -60,6 +60,18 @@ impl MemoryLog {
         Self::default()
     }
 
+    /// Returns another disk with the durable content of this one.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let (copy, durable) = (Self::new(), self.disk().durable.clone());
+        *copy.disk() = Disk {
+            current: durable.clone(),
+            durable,
+            ..Disk::default()
+        };
+        copy
+    }
+
     /// Returns the number of writes that a crash could lose now.
     pub fn unsynced_writes(&self) -> usize {
         self.disk().unsynced.len()

@@ -105,6 +105,18 @@ impl<IO: LogIo> LogStore<IO> {
             .map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
+    /// Queues a change, and waits until it is durable.
+    async fn submit_and_sync(
+        &self,
+        request: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Request,
+    ) -> io::Result<()> {
+        let (done, durable) = oneshot::channel();
+        self.submit(request(done)).await?;
+        durable
+            .await
+            .map_err(|_| io::Error::other("the log writer has stopped"))?
+    }
+
     /// Queues the commit index after [`COMMIT_DELAY`], unless an append has already included it. The log stays open
     /// until then.
     async fn queue_commit_later(self) {
@@ -210,13 +222,9 @@ impl<RT: Runtime, IO: LogIo> RaftLogStorage<TypeConfig<RT>> for LogStore<IO> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (done, durable) = oneshot::channel();
         let record = codec::vote_to_wire(vote).encode_to_vec().into();
         self.shared.tail().vote = Some(*vote);
-        self.submit(Request::Vote { record, done }).await?;
-        durable
-            .await
-            .map_err(|_| io::Error::other("the log writer has stopped"))?
+        self.submit_and_sync(|done| Request::Vote { record, done }).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -251,11 +259,13 @@ impl<RT: Runtime, IO: LogIo> RaftLogStorage<TypeConfig<RT>> for LogStore<IO> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        let removed = self.shared.tail().truncate_after(last);
-        if removed.is_empty() {
+        let range = self.shared.tail().truncate_after(last);
+        if range.is_empty() {
             return Ok(());
         }
-        self.submit(Request::Truncate(removed)).await
+        // The entries that replace these may be applied, and reach the disk as part of the state, before the log is
+        // synced. After a power cut, the log must not contradict that state.
+        self.submit_and_sync(|done| Request::Truncate { range, done }).await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {

@@ -246,3 +246,44 @@ async fn a_leader_whose_snapshot_is_corrupt_stops_and_replaces_it_at_its_next_st
     let current = fs::read(snapshots().next().unwrap().join("CURRENT")).unwrap();
     assert!(current.starts_with(b"MANIFEST"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_whose_state_is_ahead_of_its_log_starts_and_can_fill_another_node() {
+    let mut nodes = nodes(3, Disk::memory);
+    for node in &mut nodes {
+        (node.config.retention, node.config.timing) = (short_log(), slow_elections());
+    }
+    start_all(&mut nodes).await;
+    let first = leader(&nodes).await;
+    let (ahead, behind) = ((first + 1) % 3, (first + 2) % 3);
+    nodes[behind].kill().await;
+    for _ in 0..25 {
+        write_layout(nodes[first].handle()).await;
+    }
+    assert_same_state(&nodes).await;
+    nodes[ahead].kill().await;
+    let short = nodes[ahead].disk.in_memory().1.copy();
+    nodes[ahead].start().await.unwrap();
+    for _ in 0..3 {
+        write_layout(nodes[first].handle()).await;
+    }
+    assert_same_state(&nodes).await;
+    let version = layout_version(nodes[first].handle());
+
+    // A power cut: the state has reached the disk, and the end of the log has not.
+    nodes[first].kill().await;
+    nodes[ahead].kill().await;
+    let (identity, _, state) = nodes[ahead].disk.in_memory();
+    nodes[ahead].disk = Disk::Memory {
+        identity: identity.clone(),
+        log: short,
+        state: state.clone(),
+    };
+    let survivors = nodes.get_disjoint_mut([ahead, behind]).unwrap();
+    futures::future::try_join_all(survivors.map(TestNode::start))
+        .await
+        .unwrap();
+
+    assert_same_state(&nodes).await;
+    assert_eq!(layout_version(nodes[behind].handle()), version);
+}

@@ -123,6 +123,21 @@ async fn entries_that_replace_truncated_ones_can_be_read_before_and_after_the_wr
 }
 
 #[tokio::test(start_paused = true)]
+async fn truncated_entries_do_not_return_after_a_power_cut() {
+    let disk = MemoryLog::new();
+    let (mut store, _) = open(&disk);
+    let appended = append(&mut store, [entry(1, 0), entry(1, 1), entry(1, 2)]).await;
+    appended.await.unwrap().unwrap();
+    RaftLogStorage::<Config>::truncate_after(&mut store, Some(entry(1, 0).log_id))
+        .await
+        .unwrap();
+
+    disk.crash(0);
+
+    assert_eq!(read(&mut open(&disk).0).await, [(1, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_acknowledged_after_a_failed_write() {
     let disk = MemoryLog::new();
     let (mut store, fatal) = open(&disk);

@@ -35,7 +35,10 @@ pub(super) enum Request {
     Committed {
         record: Bytes,
     },
-    Truncate(std::ops::Range<u64>),
+    Truncate {
+        range: std::ops::Range<u64>,
+        done: oneshot::Sender<io::Result<()>>,
+    },
     Purge {
         upto: u64,
         record: Bytes,
@@ -52,7 +55,10 @@ impl Request {
 
     /// Whether the caller waits until this change is durable. Other changes become durable with the next sync.
     fn must_sync(&self) -> bool {
-        matches!(self, Request::Append { .. } | Request::Vote { .. })
+        matches!(
+            self,
+            Request::Append { .. } | Request::Vote { .. } | Request::Truncate { .. }
+        )
     }
 
     fn ops(&self, ops: &mut Vec<LogOp>) {
@@ -66,7 +72,7 @@ impl Request {
             }
             Request::Vote { record, .. } => ops.push(LogOp::Vote(record.clone())),
             Request::Committed { record } => ops.push(LogOp::Committed(record.clone())),
-            Request::Truncate(range) => ops.push(LogOp::Truncate(range.clone())),
+            Request::Truncate { range, .. } => ops.push(LogOp::Truncate(range.clone())),
             Request::Purge { upto, record } => ops.push(LogOp::Purge {
                 upto: *upto,
                 record: record.clone(),
@@ -78,8 +84,8 @@ impl Request {
         match self {
             Request::Append { done, .. } => done(result),
             // The caller may have stopped waiting.
-            Request::Vote { done, .. } => drop(done.send(result)),
-            Request::Committed { .. } | Request::Truncate(_) | Request::Purge { .. } => {}
+            Request::Vote { done, .. } | Request::Truncate { done, .. } => drop(done.send(result)),
+            Request::Committed { .. } | Request::Purge { .. } => {}
         }
     }
 }
