@@ -7,7 +7,6 @@
 //! 1.5 s.
 
 mod documents;
-mod frames;
 mod node_url;
 mod notes;
 mod swarm;
@@ -29,11 +28,8 @@ use upstream::liveness::{self, SilencePolicy};
 use upstream::low_level::{
     Outgoing, RegistryFailures, Transport, USER_AGENT_DEFAULT, body, content_length, found, range_headers, retry_after,
 };
-use upstream::{
-    BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, ReadLimit, Shown, Target, Timeouts, UpstreamError,
-};
+use upstream::{BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Shown, Target, Timeouts, UpstreamError};
 
-use frames::LargeFrames;
 use notes::text;
 
 pub use node_url::{NodeUrl, NodeUrlError};
@@ -61,8 +57,6 @@ pub struct NodeTransport {
     pub manifest_deadline: Duration,
     /// Additional headers for every request except pings.
     pub headers: HeaderMap,
-    /// Whether blobs are passed on to clients, which may be slow. Most bodies then get small frames, to save memory.
-    pub relays_bodies: bool,
 }
 
 /// A blob from a cache node, with the node's notes.
@@ -98,8 +92,6 @@ pub struct NodeClient {
     manifest_deadline: Duration,
     headers: HeaderMap,
     failures: Arc<RegistryFailures>,
-    /// `None` if all bodies may have large frames.
-    large_frames: Option<LargeFrames>,
 }
 
 impl NodeTransport {
@@ -112,7 +104,6 @@ impl NodeTransport {
             silence: SilencePolicy::until(timeouts.blob_behind(n_nodes)),
             manifest_deadline: timeouts.manifest_behind(n_nodes),
             headers: HeaderMap::new(),
-            relays_bodies: false,
         }
     }
 }
@@ -136,7 +127,6 @@ impl NodeClient {
             manifest_deadline: transport.manifest_deadline,
             headers: transport.headers,
             failures: Arc::default(),
-            large_frames: transport.relays_bodies.then(LargeFrames::new),
         }
     }
 
@@ -220,11 +210,7 @@ impl NodeClient {
         let notes = node_notes(response.headers());
         match found(&response, wanted, &target)? {
             Some(found) => {
-                let connection = response.extensions().get::<ReadLimit>().cloned();
-                let mut body = self.body_with_pings(node.clone(), response.into_body(), target);
-                if let Some((large_frames, connection)) = self.large_frames.as_ref().zip(connection) {
-                    body = large_frames.limit(body, connection);
-                }
+                let body = self.body_with_pings(node.clone(), response.into_body(), target);
                 Ok(NodeBlob {
                     blob: found.stream(body),
                     notes,

@@ -57,7 +57,6 @@ impl NetworkBackends {
                 .map(|name| (HeaderName::from_static(NODE_HEADER), name))
                 .into_iter()
                 .collect(),
-            relays_bodies: true,
             ..NodeTransport::behind(registries.timeouts(), NODES_TO_SOURCE)
         });
         Self {

@@ -30,12 +30,12 @@ pub(super) struct Shared {
     pub(super) layout: Layout,
     pub(super) index: Index,
     pub(super) budget: Arc<Budget>,
-    pub(super) buffer_pool: Arc<BufferPool>,
     pub(super) descriptors: Arc<Semaphore>,
     pub(super) read_breaker: Arc<IoBreaker>,
     pub(super) write_breaker: Arc<IoBreaker>,
     pub(super) n_quarantined: AtomicU64,
     open_files: Mutex<HashMap<BlobKey, Weak<BlobFile>>>,
+    buffer_pool: Mutex<Weak<BufferPool>>,
     n_temporary: AtomicU64,
 }
 
@@ -50,7 +50,7 @@ impl Shared {
             budget: Arc::new(Budget::new(&options, total.bytes)),
             layout,
             index,
-            buffer_pool: Arc::default(),
+            buffer_pool: Mutex::default(),
             descriptors: Arc::new(Semaphore::new(options.open_blobs_max)),
             read_breaker: Arc::default(),
             write_breaker: Arc::default(),
@@ -67,6 +67,14 @@ impl Shared {
     /// Returns a name for a file in `tmp/`, unique since the blob store was opened.
     pub(super) fn temporary_name(&self) -> String {
         self.n_temporary.fetch_add(1, Ordering::Relaxed).to_string()
+    }
+
+    /// Returns the pool that all open blobs share. It is freed with the last of them, so an idle node keeps no buffers.
+    pub(super) fn buffer_pool(&self) -> Arc<BufferPool> {
+        let mut shared = self.buffer_pool.lock().unwrap_or_else(PoisonError::into_inner);
+        let pool = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&pool);
+        pool
     }
 
     /// Returns the file of a blob if another reader has it open, so that readers share a file descriptor.

@@ -24,7 +24,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::yield_now;
 
 use self::span::{Checked, Span};
-use super::buffer_pool::Buffer;
+use super::buffer_pool::{Buffer, BufferPool};
 use super::files::Shared;
 use super::io_breaker;
 use crate::blob_store::checksum::{ChunkSum, ChunkSums, GrowingSums};
@@ -41,6 +41,7 @@ pub(super) struct BlobFile {
     sums: Sums,
     /// Whether chunks are read from the disk even if they are in the page cache.
     is_disk_check: bool,
+    buffer_pool: Arc<BufferPool>,
     shared: Arc<Shared>,
     _descriptor: OwnedSemaphorePermit,
 }
@@ -117,6 +118,7 @@ impl BlobFile {
             file,
             sums: Sums::Growing(sums),
             is_disk_check: false,
+            buffer_pool: shared.buffer_pool(),
             shared,
             _descriptor: descriptor,
         }
@@ -143,6 +145,7 @@ impl BlobFile {
             file,
             sums: Sums::Complete(sums),
             is_disk_check: false,
+            buffer_pool: shared.buffer_pool(),
             shared,
             _descriptor: descriptor,
         })
@@ -182,11 +185,11 @@ impl BlobFile {
                 false => Err(io::ErrorKind::WouldBlock.into()),
             }
         };
-        span.read(self.shared.buffer_pool.get(span.length), read).ok()?
+        span.read(self.buffer_pool.get(span.length), read).ok()?
     }
 
     fn read_blocking(&self, span: Span) -> Result<Checked, ReadError> {
-        let checked = self.read_into(self.shared.buffer_pool.get(span.length), span)?;
+        let checked = self.read_into(self.buffer_pool.get(span.length), span)?;
         // The disk reads ahead while this span is sent. This is only a hint, so errors do not matter.
         let _ = fadvise(&self.file, span.range().end, READ_AHEAD_BYTES, Advice::WillNeed);
         Ok(checked)

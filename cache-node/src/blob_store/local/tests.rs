@@ -227,7 +227,7 @@ async fn unknown_files_in_the_blob_directory_are_ignored() {
 
 /// Takes all buffers for whole chunks, as slow clients do.
 fn occupy_buffers(store: &LocalBlobStore) -> Vec<buffer_pool::Buffer> {
-    let take = |_| store.shared.buffer_pool.get(CHUNK_BYTES as usize);
+    let take = |_| store.shared.buffer_pool().get(CHUNK_BYTES as usize);
     (0..buffer_pool::CHUNK_BUFFERS).map(take).collect()
 }
 

@@ -87,9 +87,9 @@ impl PeerClient {
         if !response.status().is_success() {
             return Err(failure(response, &target).await);
         }
+        let connection = response.extensions().get().cloned();
         let frames = body::frames(response.into_body());
-        Ok(BodyStream::new(
-            frames.map(move |frame| frame.map_err(|error| error.named(&target))),
-        ))
+        let frames = frames.map(move |frame| frame.map_err(|error| error.named(&target)));
+        Ok(BodyStream::new(frames).on(connection))
     }
 }

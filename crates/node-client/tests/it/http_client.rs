@@ -290,7 +290,6 @@ async fn only_three_relayed_bodies_at_a_time_get_large_frames() {
     const SMALL_BYTES: usize = 32 << 10;
     let node = node(|| reply(200).body(vec![0; 8 << 20])).await;
     let client = NodeClient::new(NodeTransport {
-        relays_bodies: true,
         connect_timeout: LONG_TIMEOUT,
         ..NodeTransport::default()
     });
@@ -309,7 +308,7 @@ async fn only_three_relayed_bodies_at_a_time_get_large_frames() {
         let found = client
             .get_blob(&url(&node), &repository(), &Digest::sha256(BLOB), 0, &call())
             .await;
-        bodies.push(found.unwrap().blob.stream);
+        bodies.push(found.unwrap().blob.stream.relayed());
         assert_eq!(has_large_frame(&mut bodies[n]).await, n < 3, "body {n}");
     }
     bodies.remove(0);

@@ -10,6 +10,7 @@ use oci::{ContentRange, Digest, Endpoint, Repository};
 
 use super::RegistryClient;
 use super::exchange::RegistryRequest;
+use crate::connector::ReadLimit;
 use crate::error::{Target, UpstreamError};
 use crate::transport::body::{self, BodyStream};
 use crate::transport::encoding::{self, BLOB_BYTES_MAX, EncodedBlob, encoding};
@@ -154,6 +155,7 @@ pub struct PartInResponse {
     requested: BlobPart,
     skip_bytes: u64,
     empty: bool,
+    connection: Option<ReadLimit>,
 }
 
 /// Finds the requested part in a response, from its status, length and `Content-Range`. Returns `None` for a failure
@@ -165,6 +167,7 @@ pub fn found<B>(
 ) -> Result<Option<PartInResponse>, UpstreamError> {
     let headers = response.headers();
     let offset = requested.start;
+    let connection = response.extensions().get::<ReadLimit>().cloned();
     let range = || headers.get(CONTENT_RANGE)?.to_str().ok()?.parse::<ContentRange>().ok();
     match response.status() {
         StatusCode::OK => {
@@ -180,6 +183,7 @@ pub fn found<B>(
                 requested,
                 skip_bytes: offset,
                 empty: false,
+                connection,
             }))
         }
         StatusCode::PARTIAL_CONTENT => match range() {
@@ -188,6 +192,7 @@ pub fn found<B>(
                 requested,
                 skip_bytes: offset - range.start(),
                 empty: false,
+                connection,
             })),
             _ => Err(UpstreamError::protocol(
                 target,
@@ -200,6 +205,7 @@ pub fn found<B>(
                 requested,
                 skip_bytes: 0,
                 empty: true,
+                connection,
             })),
             _ => Err(UpstreamError::protocol(target, format!("no data at offset {offset}"))),
         },
@@ -239,7 +245,7 @@ impl PartInResponse {
         BlobStream {
             total_bytes: self.total_bytes,
             offset: start,
-            stream,
+            stream: stream.on(self.connection),
         }
     }
 }

@@ -16,8 +16,8 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 /// Size of one read from the socket. By default rustls reads 4 KiB, and each read costs one or more wake-ups on the way
-/// to a client.
-const SOCKET_READ_BYTES: usize = 32 << 10;
+/// to a client. This is enough for one TLS record, and every connection keeps a buffer of this size.
+const SOCKET_READ_BYTES: usize = 17 << 10;
 
 /// The transport of a connection: TCP, or TLS to a proxy.
 pub(super) type Socket = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
@@ -46,7 +46,7 @@ impl ReadLimit {
     }
 
     /// Sets the limit for the following reads.
-    pub fn set(&self, n_bytes: NonZeroU64) {
+    pub(crate) fn set(&self, n_bytes: NonZeroU64) {
         self.0.store(n_bytes.get(), Ordering::Relaxed);
     }
 }

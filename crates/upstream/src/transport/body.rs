@@ -12,6 +12,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use tokio::time::timeout;
 
+use crate::connector::ReadLimit;
 use crate::error::{Phase, Target, UpstreamError};
 use crate::liveness::{self, Silence};
 
@@ -22,7 +23,10 @@ const DISCARD_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// A body as it arrives. It ends with an error if bytes are missing or none arrive for too long. It may be polled again
 /// after its end.
-pub struct BodyStream(Fuse<BoxStream<'static, Result<Bytes, UpstreamError>>>);
+pub struct BodyStream {
+    frames: Fuse<BoxStream<'static, Result<Bytes, UpstreamError>>>,
+    connection: Option<ReadLimit>,
+}
 
 /// A failure while reading a body, without the name of the requested object.
 #[derive(Debug)]
@@ -33,7 +37,29 @@ pub enum BodyError {
 
 impl BodyStream {
     pub fn new(stream: impl Stream<Item = Result<Bytes, UpstreamError>> + Send + 'static) -> Self {
-        Self(stream.boxed().fuse())
+        Self {
+            frames: stream.boxed().fuse(),
+            connection: None,
+        }
+    }
+
+    /// Tells the body on which connection it arrives, for [`BodyStream::relayed`].
+    #[must_use]
+    pub fn on(self, connection: Option<ReadLimit>) -> Self {
+        Self { connection, ..self }
+    }
+
+    pub(crate) fn connection(&self) -> Option<ReadLimit> {
+        self.connection.clone()
+    }
+
+    /// Prepares the body for a client that may be slow: it gets small frames if many such bodies are open.
+    #[must_use]
+    pub fn relayed(mut self) -> Self {
+        match self.connection.take() {
+            Some(connection) => super::frames::limit(self, connection),
+            None => self,
+        }
     }
 
     /// Streams a source registry's body. It times out if no data arrives for `first`, or after the first data for
@@ -148,7 +174,7 @@ impl Stream for BodyStream {
     type Item = Result<Bytes, UpstreamError>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(cx)
+        self.frames.poll_next_unpin(cx)
     }
 }
 

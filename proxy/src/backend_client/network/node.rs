@@ -107,7 +107,7 @@ impl Node {
             Err(error) => return Err(failure(error)),
         };
         let source = answer.notes.source.unwrap_or(Source::Peer);
-        let frames = answer.blob.stream.map(|frame| frame.map_err(failure)).boxed();
+        let frames = answer.blob.stream.relayed().map(|frame| frame.map_err(failure)).boxed();
         Ok(OpenBlob {
             size: answer.blob.total_bytes,
             start: answer.blob.offset,

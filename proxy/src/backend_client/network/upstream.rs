@@ -63,7 +63,7 @@ pub(super) async fn blob(client: MirroredClient, request: &BlobRequest, part: Pa
         Err(UpstreamError::Protocol { .. }) if part.start > 0 => return past_the_end(&client, request, part).await,
         Err(error) => return Err(failure(error)),
     };
-    let frames = opened.stream.map(|frame| frame.map_err(failure)).boxed();
+    let frames = opened.stream.relayed().map(|frame| frame.map_err(failure)).boxed();
     Ok(OpenBlob {
         size: opened.total_bytes,
         start: opened.offset,

@@ -36,7 +36,7 @@ impl BlobFile {
     /// Reads and checks a chunk. Blocks.
     pub(super) fn read_from_disk(&self, span: Span) -> Result<Checked, ReadError> {
         let at = span.range().start;
-        let mut buffer = self.shared.buffer_pool.get_whole(span.length);
+        let mut buffer = self.buffer_pool.get_whole(span.length);
         let drop_cached = || {
             let _ = fadvise(&self.file, at, NonZeroU64::new(span.length as u64), Advice::DontNeed);
         };

@@ -48,6 +48,7 @@ impl MirroredClient {
         let response = Box::pin(download.open()).await?;
         let (total_bytes, offset) = (response.content.total_bytes, response.content.offset);
         download.total_bytes = total_bytes;
+        let connection = response.content.stream.connection();
         let next = |(mut download, mut response): (Download, _)| async move {
             let bytes = download.next(&mut response).await.transpose()?;
             Ok(bytes.map(|bytes| (bytes, (download, response))))
@@ -55,7 +56,7 @@ impl MirroredClient {
         Ok(BlobStream {
             total_bytes,
             offset,
-            stream: BodyStream::new(stream::try_unfold((download, response), next)),
+            stream: BodyStream::new(stream::try_unfold((download, response), next)).on(connection),
         })
     }
 

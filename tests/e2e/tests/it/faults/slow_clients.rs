@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use e2e::{http, resident_bytes};
-use testkit::image;
+use testkit::{Image, image};
 
 use crate::faults::world::{World, blob_url};
 
@@ -21,10 +21,26 @@ fn slow_clients_get_the_right_bytes_and_take_little_memory() {
     let image = image("library/large").random_layer(32 << 20, 1).build();
     world.source.push(&image);
     world.cache(&image);
-    let (digest, layer) = image.largest_blob();
-    let url = blob_url(world.cluster.proxy_url(), &image, digest);
     let pids = [world.cluster.nodes()[0].pid, world.cluster.proxy().pid];
-    let memory = || pids.map(|pid| resident_bytes(pid.unwrap()).unwrap());
+    read_slowly(&world, &image, &pids);
+}
+
+#[test]
+#[ignore = "long: 10 s"]
+fn slow_clients_take_little_memory_if_the_proxy_falls_back_to_the_source() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let image = image("library/large").random_layer(32 << 20, 1).build();
+    world.source.push(&image);
+    world.cluster.kill(0).unwrap();
+    world.assert_pulls(&image);
+    read_slowly(&world, &image, &[world.cluster.proxy().pid]);
+}
+
+/// Checks the bytes of the clients, and the memory of these processes.
+fn read_slowly(world: &World, image: &Image, pids: &[Option<u32>]) {
+    let (digest, layer) = image.largest_blob();
+    let url = blob_url(world.cluster.proxy_url(), image, digest);
+    let memory = || -> Vec<u64> { pids.iter().map(|pid| resident_bytes(pid.unwrap()).unwrap()).collect() };
     let before = memory();
 
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| http::get(&url).unwrap()).collect();
