@@ -11,8 +11,9 @@ use crate::contender::{Contender, Contenders, Memory, Role};
 use crate::rate::{self, Rate};
 use crate::throughput::{self, Throughput};
 
-/// The pause before the last measurement of memory. Idle connections are closed within this time.
-const REST: Duration = Duration::from_secs(45);
+/// The pause before the last measurement of memory. kuik closes idle connections after 30 to 60 s, and returns freed memory
+/// every 10 s.
+const REST: Duration = Duration::from_secs(75);
 
 /// The number and duration of the measurements.
 #[derive(Args, Clone, Copy, Debug, Serialize)]

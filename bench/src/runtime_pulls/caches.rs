@@ -57,6 +57,12 @@ impl Caches {
             });
             caches.processes.push(process);
         }
+        // The source registry itself shows how much of the time is containerd's own.
+        caches.all.push(PullThrough {
+            name: "no cache, no TLS",
+            hosts_files: vec![format!("server = {source_url:?}\n"); NODES],
+            pids: Vec::new(),
+        });
         Ok(caches)
     }
 
