@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use e2e::Host;
 use proto::v1::control_client::ControlClient;
-use proto::v1::{GrantRequest, RepositoryRules, SetSizeRequest, SetTagRulesRequest};
+use proto::v1::{GetTagRulesRequest, GrantRequest, RepositoryRules, SetSizeRequest, SetTagRulesRequest};
 use tonic::Status;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
@@ -34,19 +34,31 @@ pub(crate) fn set_size(node: &Host, tls: &ClientTlsConfig, n_nodes: usize, chang
     called.with_context(|| format!("set the number of nodes to {n_nodes}"))
 }
 
-/// Sets the rules for tags, through a node.
+/// Sets the rules for the tags of these repositories, through a node.
 ///
 /// # Errors
 /// If the node does not record them.
 pub(crate) fn set_tag_rules(node: &Host, tls: &ClientTlsConfig, repositories: Vec<RepositoryRules>) -> Result<()> {
     let request = SetTagRulesRequest {
         repositories,
-        replace: true,
+        replace: false,
     };
     call(node, tls, async |mut client| {
         client.set_tag_rules(request).await.map(drop)
     })
     .context("set the rules for tags")
+}
+
+/// Returns the committed rules for the tags of a repository.
+///
+/// # Errors
+/// If the node has no quorum.
+pub(crate) fn get_tag_rules(node: &Host, tls: &ClientTlsConfig, repository: &str) -> Result<RepositoryRules> {
+    let repository = repository.to_owned();
+    let called = call(node, tls, async |mut client| {
+        client.get_tag_rules(GetTagRulesRequest { repository }).await
+    });
+    Ok(called.context("get the rules for tags")?.into_inner())
 }
 
 /// Asks a node to give a namespace access to a private image.
@@ -57,11 +69,11 @@ pub(crate) fn grant(node: &Host, tls: &ClientTlsConfig, request: GrantRequest) -
     call(node, tls, async |mut client| client.grant(request).await.map(drop)).context("request a grant")
 }
 
-fn call(
+fn call<T: Send>(
     node: &Host,
     tls: &ClientTlsConfig,
-    send: impl AsyncFnOnce(ControlClient<Channel>) -> Result<(), Status> + Send,
-) -> Result<()> {
+    send: impl AsyncFnOnce(ControlClient<Channel>) -> Result<T, Status> + Send,
+) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     node.enter(|| {
         runtime.block_on(async {

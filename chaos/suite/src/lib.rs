@@ -12,7 +12,7 @@
 //! | `workers` | proxies that roll out a layer among themselves while one of them fails |
 //! | `held_tags` | freezes a tag, gives another a cool-down, and moves both at the source |
 //! | `moving_tag`, `private_image` | read a tag that keeps moving, and request a private image without access |
-//! | `history`, `acknowledged` | the observations, and the images that the cluster must not lose |
+//! | `history`, `acknowledged`, `last_write` | the observations, and the images and writes that the cluster must not lose |
 //! | `checks`, `gaps` | judge the history, and find the times without a commit; pure |
 //! | `report` | text, JSON, and the page of [`drill`] |
 //!
@@ -34,6 +34,7 @@ mod gaps;
 mod held_tags;
 mod history;
 mod injection;
+mod last_write;
 mod moving_tag;
 mod network;
 mod observer;

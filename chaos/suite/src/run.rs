@@ -18,6 +18,7 @@ use crate::fault::{Kind, Scope};
 use crate::held_tags;
 use crate::history::{FailedStep, InjectedFault, Recorder};
 use crate::injection::{self, Injection, Targets};
+use crate::last_write::LastWrite;
 use crate::moving_tag;
 use crate::observer::{CONVERGENCE_DEADLINE, Observer};
 use crate::options::Options;
@@ -198,6 +199,9 @@ impl<'site> Run<'site> {
             acknowledged: &self.acknowledged,
             rollouts: workers.map(|workers| workers.prepare(self.site, number)).transpose()?,
         };
+        // The first release has no rules for tags.
+        let cuts_all = round.faults.iter().any(|fault| fault.kind == Kind::PowerCutAll) && !self.options.upgrade;
+        let last_write = cuts_all.then(|| LastWrite::commit(self.site, number)).transpose()?;
         let mut injected = Vec::new();
         for (position, fault) in round.faults.iter().enumerate() {
             let began = self.recorder.now();
@@ -229,7 +233,8 @@ impl<'site> Run<'site> {
         let now = self.recorder.now();
         faults.iter_mut().for_each(|fault| fault.recovered = now);
         self.recorder.history().faults.extend(faults);
-        recovered
+        recovered?;
+        last_write.map_or(Ok(()), |write| write.check(self.site))
     }
 
     /// Caches an image that no client pulls again. Its writes are the newest ones when the next faults begin, and only the
