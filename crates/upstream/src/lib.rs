@@ -54,6 +54,7 @@ pub use liveness::{Silence, SilencePolicy};
 pub use tls::ClientIdentity;
 pub use transport::ACCEPT_ANY;
 pub use transport::body::BodyStream;
+pub use transport::frames::LargeFrames;
 
 /// The parts of [`RegistryClient`] from which the crate `node-client` builds the HTTP client of the cache nodes.
 pub mod low_level {

@@ -4,7 +4,7 @@
 
 pub mod body;
 pub(crate) mod encoding;
-mod frames;
+pub(crate) mod frames;
 pub(crate) mod json;
 pub(crate) mod redirect;
 pub(crate) mod retry_after;

@@ -6,7 +6,7 @@ mod upstream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::upstream::{BlobPart, DelegatedAuthorizations, MirrorPolicy, MirroredClient, RegistryClient};
+use ::upstream::{BlobPart, DelegatedAuthorizations, LargeFrames, MirrorPolicy, MirroredClient, RegistryClient};
 use daemon::tls::{Protocol, Tls};
 use distribution::{ManifestAnswer, ReferrersAnswer, TagList, Urgency};
 use futures::FutureExt;
@@ -37,6 +37,7 @@ pub(crate) struct NetworkBackends {
     registries: RegistryClient,
     registries_with_tokens: RegistryClient,
     mirrors: Arc<dyn MirrorPolicy>,
+    large_frames: LargeFrames,
 }
 
 impl NetworkBackends {
@@ -65,6 +66,7 @@ impl NetworkBackends {
             client,
             registries_with_tokens: registries.clone().with_delegated(tokens),
             registries,
+            large_frames: LargeFrames::default(),
         }
     }
 
@@ -127,10 +129,19 @@ impl BackendClient for NetworkBackends {
 
     fn blob<'a>(&'a self, from: Backend, request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob> {
         match from {
-            Backend::Node(node) => {
-                async move { self.node_for(node, &request.client)?.blob(request, part).await }.boxed()
+            Backend::Node(node) => async move {
+                self.node_for(node, &request.client)?
+                    .blob(request, part, &self.large_frames)
+                    .await
             }
-            Backend::Upstream => upstream::blob(self.with_mirrors(&request.client.access), request, part).boxed(),
+            .boxed(),
+            Backend::Upstream => upstream::blob(
+                self.with_mirrors(&request.client.access),
+                request,
+                part,
+                &self.large_frames,
+            )
+            .boxed(),
         }
     }
 

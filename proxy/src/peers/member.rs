@@ -137,7 +137,7 @@ impl Member {
         let (client, digest) = (self.client.clone(), self.digest.clone());
         let opened = async move {
             let frames = client.get_blob(parent, &digest, start).await.map_err(before_response)?;
-            Ok::<_, ParentFailure>(frames.relayed().map_err(|_| ParentFailure::BrokeOff))
+            Ok::<_, ParentFailure>(frames.map_err(|_| ParentFailure::BrokeOff))
         };
         Response {
             parent,

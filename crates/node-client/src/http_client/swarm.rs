@@ -10,7 +10,7 @@ use proto::node_http::Notes;
 use proto::swarm::{JOIN_HEADER, PEER_TIMEOUT, Parent, SIZE_HEADER};
 use rustls::ClientConfig;
 use upstream::low_level::{Outgoing, Transport, USER_AGENT_DEFAULT, body, range_headers};
-use upstream::{BlobPart, BodyStream, Connector, Target, UpstreamError};
+use upstream::{BlobPart, BodyStream, Connector, LargeFrames, Target, UpstreamError};
 
 use super::notes::text;
 use super::{NodeBlob, NodeCall, NodeClient, NodeUrl, failure, node_notes};
@@ -63,13 +63,19 @@ impl NodeClient {
 
 /// A client for the peer ports of other proxies. It keeps no idle connections.
 #[derive(Clone, Debug)]
-pub struct PeerClient(Transport);
+pub struct PeerClient {
+    transport: Transport,
+    large_frames: LargeFrames,
+}
 
 impl PeerClient {
     /// Creates a client that only accepts servers with the certificate of a proxy.
     pub fn new(tls: Arc<ClientConfig>) -> Self {
         let connector = Connector::to_role(Some(tls), PEER_TIMEOUT, Role::Proxy.dns_name());
-        Self(Transport::new(connector, 0, USER_AGENT_DEFAULT))
+        Self {
+            transport: Transport::new(connector, 0, USER_AGENT_DEFAULT),
+            large_frames: LargeFrames::default(),
+        }
     }
 
     /// Fetches a blob from the offset `start` on. The caller verifies the bytes, and limits the wait for each.
@@ -83,13 +89,13 @@ impl PeerClient {
         let uri = uri.map_err(|_| UpstreamError::protocol(&target, "invalid address"))?;
         let mut outgoing = Outgoing::new(Method::GET, uri);
         outgoing.headers = range_headers(BlobPart { start, end: None });
-        let response = self.0.send(&outgoing, &target, PEER_TIMEOUT).await?;
+        let response = self.transport.send(&outgoing, &target, PEER_TIMEOUT).await?;
         if !response.status().is_success() {
             return Err(failure(response, &target).await);
         }
         let connection = response.extensions().get().cloned();
         let frames = body::frames(response.into_body());
         let frames = frames.map(move |frame| frame.map_err(|error| error.named(&target)));
-        Ok(BodyStream::new(frames).on(connection))
+        Ok(self.large_frames.limit(BodyStream::new(frames).on(connection)))
     }
 }

@@ -303,12 +303,12 @@ async fn only_three_relayed_bodies_at_a_time_get_large_frames() {
         }
         false
     };
-    let mut bodies = Vec::new();
+    let (large_frames, mut bodies) = (upstream::LargeFrames::default(), Vec::new());
     for n in 0..4 {
         let found = client
             .get_blob(&url(&node), &repository(), &Digest::sha256(BLOB), 0, &call())
             .await;
-        bodies.push(found.unwrap().blob.stream.relayed());
+        bodies.push(large_frames.limit(found.unwrap().blob.stream));
         assert_eq!(has_large_frame(&mut bodies[n]).await, n < 3, "body {n}");
     }
     bodies.remove(0);

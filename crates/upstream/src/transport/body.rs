@@ -43,7 +43,7 @@ impl BodyStream {
         }
     }
 
-    /// Tells the body on which connection it arrives, for [`BodyStream::relayed`].
+    /// Tells the body on which connection it arrives, for [`crate::LargeFrames`].
     #[must_use]
     pub fn on(self, connection: Option<ReadLimit>) -> Self {
         Self { connection, ..self }
@@ -51,15 +51,6 @@ impl BodyStream {
 
     pub(crate) fn connection(&self) -> Option<ReadLimit> {
         self.connection.clone()
-    }
-
-    /// Prepares the body for a client that may be slow: it gets small frames if many such bodies are open.
-    #[must_use]
-    pub fn relayed(mut self) -> Self {
-        match self.connection.take() {
-            Some(connection) => super::frames::limit(self, connection),
-            None => self,
-        }
     }
 
     /// Streams a source registry's body. It times out if no data arrives for `first`, or after the first data for

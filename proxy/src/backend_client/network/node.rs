@@ -15,7 +15,7 @@ use proto::access::{AUTHORIZATION_PATH, FACTS_PATH, SourceAuthorization, TierFac
 use proto::node_http::NodeFailure;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use upstream::{BodyStream, UpstreamError};
+use upstream::{BodyStream, LargeFrames, UpstreamError};
 
 use crate::backend_client::{BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, TagsRequest};
 use crate::failure::Failure;
@@ -84,7 +84,12 @@ impl Node {
         }
     }
 
-    pub(super) async fn blob(&self, request: &BlobRequest, part: Part) -> Result<OpenBlob, Failure> {
+    pub(super) async fn blob(
+        &self,
+        request: &BlobRequest,
+        part: Part,
+        large_frames: &LargeFrames,
+    ) -> Result<OpenBlob, Failure> {
         let (resuming, call) = (
             (request.is_resumed && !request.client.is_probe).then(|| self.client.with_urgency(Urgency::Resumed)),
             call(),
@@ -107,7 +112,10 @@ impl Node {
             Err(error) => return Err(failure(error)),
         };
         let source = answer.notes.source.unwrap_or(Source::Peer);
-        let frames = answer.blob.stream.relayed().map(|frame| frame.map_err(failure)).boxed();
+        let frames = large_frames
+            .limit(answer.blob.stream)
+            .map(|frame| frame.map_err(failure))
+            .boxed();
         Ok(OpenBlob {
             size: answer.blob.total_bytes,
             start: answer.blob.offset,

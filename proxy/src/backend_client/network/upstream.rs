@@ -3,7 +3,7 @@
 
 use distribution::{ManifestAnswer, Notes, ReferrersAnswer, Source, TagList, Warning};
 use futures::{StreamExt, stream};
-use upstream::{FailureStatus, Fetched, ManifestHead, MirroredClient, RegistryClient, UpstreamError};
+use upstream::{FailureStatus, Fetched, LargeFrames, ManifestHead, MirroredClient, RegistryClient, UpstreamError};
 
 use crate::backend_client::{BlobRequest, BlobStat, ManifestRequest, OpenBlob, Part, ReferrersRequest, TagsRequest};
 use crate::failure::Failure;
@@ -56,14 +56,22 @@ fn head_answer(head: &ManifestHead, notes: Notes) -> Option<ManifestAnswer> {
     })
 }
 
-pub(super) async fn blob(client: MirroredClient, request: &BlobRequest, part: Part) -> Result<OpenBlob, Failure> {
+pub(super) async fn blob(
+    client: MirroredClient,
+    request: &BlobRequest,
+    part: Part,
+    large_frames: &LargeFrames,
+) -> Result<OpenBlob, Failure> {
     let opened = match client.get_blob(&request.repository, &request.digest, part).await {
         Ok(opened) => opened,
         // This error comes if a range begins after the end of the blob. The proxy's own server then tells the client.
         Err(UpstreamError::Protocol { .. }) if part.start > 0 => return past_the_end(&client, request, part).await,
         Err(error) => return Err(failure(error)),
     };
-    let frames = opened.stream.relayed().map(|frame| frame.map_err(failure)).boxed();
+    let frames = large_frames
+        .limit(opened.stream)
+        .map(|frame| frame.map_err(failure))
+        .boxed();
     Ok(OpenBlob {
         size: opened.total_bytes,
         start: opened.offset,

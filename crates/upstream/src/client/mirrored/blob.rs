@@ -178,11 +178,12 @@ async fn open_at_mirror(
         }
     }
     client.shared.wrong_blobs.note_delivery(&repository, digest);
-    let digest = digest.clone();
-    blob.stream = BodyStream::new(blob.stream.inspect_err(move |error| {
+    let (digest, connection) = (digest.clone(), blob.stream.connection());
+    let frames = blob.stream.inspect_err(move |error| {
         client.note(&repository, error);
         client.shared.wrong_blobs.note_break(&repository, &digest);
-    }));
+    });
+    blob.stream = BodyStream::new(frames).on(connection);
     Ok(preceded(read.into(), blob))
 }
 
@@ -207,8 +208,9 @@ async fn begun(mut blob: BlobStream) -> Result<BlobStream, UpstreamError> {
 /// Puts the bytes that were read from a stream back in front of it.
 fn preceded(read: Bytes, blob: BlobStream) -> BlobStream {
     let read = (!read.is_empty()).then_some(Ok(read));
+    let connection = blob.stream.connection();
     BlobStream {
-        stream: BodyStream::new(stream::iter(read).chain(blob.stream)),
+        stream: BodyStream::new(stream::iter(read).chain(blob.stream)).on(connection),
         ..blob
     }
 }

@@ -5,7 +5,7 @@ use std::io::Read;
 use e2e::{http, resident_bytes};
 use testkit::{Image, image};
 
-use crate::faults::world::{World, blob_url};
+use crate::faults::world::{HOST, World, blob_url};
 
 const CLIENTS: usize = 64;
 /// Each client reads this much in small steps, so that the buffers on the way have grown when it stalls.
@@ -28,7 +28,9 @@ fn slow_clients_get_the_right_bytes_and_take_little_memory() {
 #[test]
 #[ignore = "long: 10 s"]
 fn slow_clients_take_little_memory_if_the_proxy_falls_back_to_the_source() {
-    let world = World::start(|cluster, _| cluster.nodes(1));
+    // The blobs of a source with mirrors take the longest way through the proxy.
+    let mirrors = |source: &str| format!("[upstream.hosts.'{HOST}']\nmirrors = ['{source}/mirror']\n");
+    let world = World::start(|cluster, source| cluster.nodes(1).settings(&mirrors(source)));
     let image = image("library/large").random_layer(32 << 20, 1).build();
     world.source.push(&image);
     world.cluster.kill(0).unwrap();
