@@ -45,22 +45,25 @@ async fn committed_log<RT: Runtime, IO: LogIo>(log: &mut LogStore<IO>) -> std::i
 }
 
 /// Makes a snapshot if the log does not continue from the last one. Followers could not catch up otherwise.
+/// Returns whether the state is ahead of the log.
 ///
 /// Committed entries are applied before this node has synced them, so a power cut can leave a state that is ahead of the
 /// log. openraft then purges the log up to the state.
 async fn close_gap_after_snapshot<RT: Runtime, IO: LogIo, S: StateStore>(
     log: &mut LogStore<IO>,
     state: &mut StateMachine<S>,
-) -> std::io::Result<()> {
+) -> std::io::Result<bool> {
     let log = RaftLogStorage::<TypeConfig<RT>>::get_log_state(log).await?;
     let (applied, _) = RaftStateMachine::<TypeConfig<RT>>::applied_state(state).await?;
     let snapshot = RaftStateMachine::<TypeConfig<RT>>::get_current_snapshot(state).await?;
     let in_snapshot = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
-    if in_snapshot < applied && (log.last_log_id < applied || in_snapshot < log.last_purged_log_id) {
+    let is_ahead = log.last_log_id < applied;
+    if in_snapshot < applied && (is_ahead || in_snapshot < log.last_purged_log_id) {
+        tracing::info!("making a snapshot, because the state is ahead of the log");
         let mut builder = RaftStateMachine::<TypeConfig<RT>>::get_snapshot_builder(state).await;
         RaftSnapshotBuilder::<TypeConfig<RT>>::build_snapshot(&mut builder).await?;
     }
-    Ok(())
+    Ok(is_ahead)
 }
 
 impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
@@ -84,9 +87,9 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
             .await
             .map_err(|error| stopped(&error))?;
         let was_member = self.has_log().await?;
-        close_gap_after_snapshot::<RT, IO, S>(&mut self.log, &mut self.state)
+        let state_is_ahead = close_gap_after_snapshot::<RT, IO, S>(&mut self.log, &mut self.state)
             .await
-            .map_err(|error| stopped(&error))?;
+            .map_err(|error| stopped(&format!("make a snapshot of the state: {error}")))?;
         let network = Network {
             peers: Arc::clone(&self.peers),
             member,
@@ -100,6 +103,10 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
         )
         .await
         .map_err(|error| stopped(&error))?;
+        if state_is_ahead {
+            // openraft has purged the log up to the state. A recovery appends to the log on the disk, and relies on that.
+            self.log.sync().await.map_err(|error| stopped(&error))?;
+        }
         let (membership, requests) = mpsc::channel(REQUESTS_MAX);
         let node = Arc::new(Node {
             member,

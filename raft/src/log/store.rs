@@ -105,6 +105,11 @@ impl<IO: LogIo> LogStore<IO> {
             .map_err(|_| io::Error::other("the log writer has stopped"))
     }
 
+    /// Waits until all queued changes are durable.
+    pub(crate) async fn sync(&self) -> io::Result<()> {
+        self.submit_and_sync(|done| Request::Sync { done }).await
+    }
+
     /// Queues a change, and waits until it is durable.
     async fn submit_and_sync(
         &self,
@@ -263,9 +268,10 @@ impl<RT: Runtime, IO: LogIo> RaftLogStorage<TypeConfig<RT>> for LogStore<IO> {
         if range.is_empty() {
             return Ok(());
         }
+        self.submit(Request::Truncate(range)).await?;
         // The entries that replace these may be applied, and reach the disk as part of the state, before the log is
         // synced. After a power cut, the log must not contradict that state.
-        self.submit_and_sync(|done| Request::Truncate { range, done }).await
+        self.sync().await
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {

@@ -35,8 +35,9 @@ pub(super) enum Request {
     Committed {
         record: Bytes,
     },
-    Truncate {
-        range: std::ops::Range<u64>,
+    Truncate(std::ops::Range<u64>),
+    /// Makes all earlier changes durable.
+    Sync {
         done: oneshot::Sender<io::Result<()>>,
     },
     Purge {
@@ -57,7 +58,7 @@ impl Request {
     fn must_sync(&self) -> bool {
         matches!(
             self,
-            Request::Append { .. } | Request::Vote { .. } | Request::Truncate { .. }
+            Request::Append { .. } | Request::Vote { .. } | Request::Sync { .. }
         )
     }
 
@@ -72,7 +73,8 @@ impl Request {
             }
             Request::Vote { record, .. } => ops.push(LogOp::Vote(record.clone())),
             Request::Committed { record } => ops.push(LogOp::Committed(record.clone())),
-            Request::Truncate { range, .. } => ops.push(LogOp::Truncate(range.clone())),
+            Request::Truncate(range) => ops.push(LogOp::Truncate(range.clone())),
+            Request::Sync { .. } => {}
             Request::Purge { upto, record } => ops.push(LogOp::Purge {
                 upto: *upto,
                 record: record.clone(),
@@ -84,8 +86,8 @@ impl Request {
         match self {
             Request::Append { done, .. } => done(result),
             // The caller may have stopped waiting.
-            Request::Vote { done, .. } | Request::Truncate { done, .. } => drop(done.send(result)),
-            Request::Committed { .. } | Request::Purge { .. } => {}
+            Request::Vote { done, .. } | Request::Sync { done } => drop(done.send(result)),
+            Request::Committed { .. } | Request::Truncate(_) | Request::Purge { .. } => {}
         }
     }
 }
