@@ -42,7 +42,7 @@ impl LastWrite {
         let pattern = |rules: &RepositoryRules| rules.rules.first().map(|rule| rule.pattern.clone());
         ensure!(
             pattern(&found) == pattern(&self.0),
-            "the last write before the power cut was acknowledged and is lost"
+            "the last write before the power cut is lost"
         );
         Ok(())
     }

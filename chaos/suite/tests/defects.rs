@@ -15,7 +15,10 @@ const FOUND_WITHIN_SECONDS: f64 = 120.0;
 fn trial(defect: Defect) -> (&'static str, &'static str) {
     let lost = "was acknowledged and is lost";
     match defect {
-        Defect::UnsyncedLog => ("--duration 25s --faults power-cut-all", lost),
+        Defect::UnsyncedLog => (
+            "--duration 25s --faults power-cut-all",
+            "the last write before the power cut is lost",
+        ),
         Defect::UnsyncedBlob => ("--duration 20s --faults power-cut-all", lost),
         Defect::SkippedDigest => ("--duration 60s --faults source-lies", "has wrong bytes"),
         Defect::SkippedChecksum => ("--duration 60s --faults flipped-blobs", "has wrong bytes"),
