@@ -286,9 +286,9 @@ async fn a_node_too_busy_for_a_quick_handshake_still_responds_to_pings() {
 }
 
 #[tokio::test]
-async fn only_three_relayed_bodies_at_a_time_get_large_frames() {
+async fn only_four_connections_get_large_frames_even_if_they_are_idle() {
     const SMALL_BYTES: usize = 32 << 10;
-    let node = node(|| reply(200).body(vec![0; 8 << 20])).await;
+    let node = node(|| reply(200).body(vec![0; 16 << 20])).await;
     let client = NodeClient::new(NodeTransport {
         connect_timeout: LONG_TIMEOUT,
         ..NodeTransport::default()
@@ -304,13 +304,17 @@ async fn only_three_relayed_bodies_at_a_time_get_large_frames() {
         false
     };
     let (large_frames, mut bodies) = (upstream::LargeFrames::default(), Vec::new());
-    for n in 0..4 {
+    for n in 0..5 {
         let found = client
             .get_blob(&url(&node), &repository(), &Digest::sha256(BLOB), 0, &call())
             .await;
         bodies.push(large_frames.limit(found.unwrap().blob.stream));
-        assert_eq!(has_large_frame(&mut bodies[n]).await, n < 3, "body {n}");
+        assert_eq!(has_large_frame(&mut bodies[n]).await, n < 4, "body {n}");
     }
+    while bodies[0].try_next().await.unwrap().is_some() {}
+    bodies.remove(0);
+    assert!(!has_large_frame(&mut bodies[3]).await);
+    // An unfinished body closes its connection.
     bodies.remove(0);
     assert!(has_large_frame(&mut bodies[2]).await);
 }

@@ -3,8 +3,8 @@
 use std::io;
 use std::num::NonZeroU64;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -12,6 +12,7 @@ use hyper_util::client::legacy::connect::{self, Connected};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
@@ -38,16 +39,37 @@ pub struct Connection {
 /// Limits the reads of a connection, each of which becomes one frame of a body. Every response has the limit of its
 /// connection among its extensions. A new connection has no limit.
 #[derive(Clone, Debug)]
-pub struct ReadLimit(Arc<AtomicU64>);
+pub struct ReadLimit(Arc<Limit>);
+
+#[derive(Debug)]
+struct Limit {
+    n_bytes: AtomicU64,
+    /// The connection keeps its permit for large reads until it is closed, because hyper keeps its buffer that long.
+    permit: OnceLock<OwnedSemaphorePermit>,
+}
 
 impl ReadLimit {
     fn none() -> Self {
-        Self(Arc::new(AtomicU64::new(u64::MAX)))
+        Self(Arc::new(Limit {
+            n_bytes: AtomicU64::new(u64::MAX),
+            permit: OnceLock::new(),
+        }))
     }
 
-    /// Sets the limit for the following reads.
-    pub(crate) fn set(&self, n_bytes: NonZeroU64) {
-        self.0.store(n_bytes.get(), Ordering::Relaxed);
+    /// Sets the limit for the following reads, unless the connection has a permit.
+    pub(crate) fn lower(&self, n_bytes: NonZeroU64) {
+        if self.0.permit.get().is_none() {
+            self.0.n_bytes.store(n_bytes.get(), Ordering::Relaxed);
+        }
+    }
+
+    /// Sets the limit for the rest of the connection's life, if one of the `permits` is free.
+    pub(crate) fn try_raise(&self, n_bytes: NonZeroU64, permits: &Arc<Semaphore>) {
+        if let Ok(permit) = Arc::clone(permits).try_acquire_owned()
+            && self.0.permit.set(permit).is_ok()
+        {
+            self.0.n_bytes.store(n_bytes.get(), Ordering::Relaxed);
+        }
     }
 }
 
@@ -84,7 +106,7 @@ impl connect::Connection for Connection {
 
 impl Read for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        let limit = self.read_limit.0.load(Ordering::Relaxed);
+        let limit = self.read_limit.0.n_bytes.load(Ordering::Relaxed);
         let stream: &mut (dyn AsyncRead + Unpin) = match &mut self.stream {
             Stream::Plain(plain) => plain.inner_mut(),
             Stream::Tls(tls) => tls.inner_mut(),
