@@ -19,6 +19,10 @@ use tokio::net::{TcpListener, TcpSocket};
 
 use handover::Handover;
 
+/// Timeout for a client that reads nothing. Most registries wait for ever, and the kernel's buffers hide minutes of a slow
+/// client's progress. A cache node closes its connection earlier, and the proxy then resumes the body.
+const WRITE_STALL: Duration = Duration::from_secs(1800);
+
 /// Reasons why the proxy cannot listen.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
@@ -130,6 +134,7 @@ pub(crate) fn serve<R: Registry>(
         let limits = Limits {
             connections_max: bounds.connections_max,
             grace: bounds.drain,
+            write_stall: WRITE_STALL,
             ..Limits::with_answers_after(bounds.answer_max)
         };
         let shared = socket.reuse_port;

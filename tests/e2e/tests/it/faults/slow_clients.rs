@@ -1,6 +1,7 @@
 //! Tests of many clients that read slowly.
 
 use std::io::Read;
+use std::time::Duration;
 
 use e2e::{http, resident_bytes};
 use testkit::{Image, image};
@@ -57,4 +58,20 @@ fn read_slowly(world: &World, image: &Image, pids: &[Option<u32>]) {
         assert!(now < before + GROWTH_BYTES_MAX, "from {before} to {now} bytes");
     }
     assert!(clients.pop().unwrap().bytes().unwrap() == layer[READ_BYTES..]);
+}
+
+#[test]
+#[ignore = "long: 80 s"]
+fn client_that_pauses_for_longer_than_a_cache_node_waits_gets_its_blob() {
+    let mut world = World::start(|cluster, _| cluster.nodes(1));
+    let image = image("library/large").random_layer(64 << 20, 1).build();
+    world.source.push(&image);
+    world.cache(&image);
+    world.stop_source();
+    let (digest, layer) = image.largest_blob();
+
+    let response = http::get(&blob_url(world.cluster.proxy_url(), &image, digest)).unwrap();
+    std::thread::sleep(Duration::from_secs(75));
+
+    assert!(response.bytes().unwrap() == layer[..]);
 }
