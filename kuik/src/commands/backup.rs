@@ -90,23 +90,38 @@ async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64
     })
 }
 
-/// Renames an existing file unless it is a backup of the same cluster as `new`. After the loss of all disks, the backup
-/// of the old cluster is all that is left of its state.
+/// Renames an existing file unless it is an older backup of the same cluster as `new`. After the loss of all disks, the
+/// backup of the old cluster is all that is left of its state. Without a quorum, `new` may be from a node that lags.
 fn keep_unless_own_backup(file: &Path, new: &Summary) -> Result<(), Failure> {
-    let id = |summary: &Summary| summary.cluster.as_ref().map(|cluster| cluster.cluster_id);
     // An empty file is a placeholder, as from `mktemp`.
     if !fs::metadata(file).is_ok_and(|old| old.is_file() && old.len() > 0) {
         return Ok(());
     }
     let what = match File::open(file).map(|file| snapshot::summarize(&mut BufReader::new(file))) {
-        Ok(Ok(old)) if id(&old) == id(new) => return Ok(()),
-        Ok(Ok(_)) => "the earlier backup, which is of another cluster",
+        Ok(Ok(old)) => match reason_to_keep(&old, new) {
+            Some(reason) => reason,
+            None => return Ok(()),
+        },
         _ => "the earlier file, which is not a valid backup",
     };
     let kept = unused_name(file);
     fs::rename(file, &kept).map_err(|source| Failure::failed(failed("write", &kept, source)))?;
     let text = format!("{}: {what}\n", kept.display());
     console::print(&text).map_err(Failure::failed)
+}
+
+fn reason_to_keep(old: &Summary, new: &Summary) -> Option<&'static str> {
+    let id = |summary: &Summary| summary.cluster.as_ref().map(|cluster| cluster.cluster_id);
+    let time = |summary: &Summary| {
+        summary
+            .cluster
+            .as_ref()
+            .map(|cluster| (cluster.epoch, cluster.logical_now_ms))
+    };
+    match id(old) == id(new) {
+        true => (time(old) > time(new)).then_some("the earlier backup, which has a newer state: check kuik status"),
+        false => Some("the earlier backup, which is of another cluster"),
+    }
 }
 
 /// Restores a backup through one node. First saves the current state, in case this is the wrong backup or the
@@ -222,6 +237,7 @@ fn failed(action: &'static str, path: &Path, source: io::Error) -> BackupError {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use meta::{ClusterId, ClusterRecord, FeatureLevel, NodeId, RepositoryId, StorageId};
     use reports::client::RequestError;
     use testkit::node_status;
 
@@ -265,6 +281,36 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let metadata = create(&path).unwrap().metadata().unwrap();
         assert_eq!((metadata.permissions().mode() & 0o777, metadata.len()), (FILE_MODE, 0));
+    }
+
+    #[test]
+    fn backup_overwrites_only_an_older_backup_of_its_cluster() {
+        let backup = |id, epoch, logical_now_ms| Summary {
+            n_records: 1,
+            cluster: Some(ClusterRecord {
+                cluster_id: ClusterId::new(id),
+                epoch,
+                storage_id: StorageId::new(1),
+                feature_level: FeatureLevel::SUPPORTED,
+                logical_now_ms,
+                next_node_id: NodeId::FIRST,
+                next_repository_id: RepositoryId::FIRST,
+                serving_changes: 0,
+                requests_remembered: 0,
+                object_store: None,
+                proofs_since_ms: None,
+                saves: None,
+            }),
+        };
+        let is_kept = |old| reason_to_keep(&old, &backup(1, 2, 50)).is_some();
+        assert_eq!(
+            [backup(1, 2, 40), backup(1, 2, 50), backup(1, 1, 60)].map(is_kept),
+            [false; 3]
+        );
+        assert_eq!(
+            [backup(1, 2, 60), backup(1, 3, 40), backup(2, 1, 40)].map(is_kept),
+            [true; 3]
+        );
     }
 
     #[test]
