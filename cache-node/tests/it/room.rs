@@ -46,6 +46,7 @@ async fn desire(control: &ControlClient<Channel>, images: &[Image]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: 90 s"]
 async fn full_node_needs_room_until_the_controller_drops_images() {
     daemon::policy_timer::shorten();
     let source = FakeRegistry::start().await;
