@@ -72,12 +72,12 @@ fuzz: ## Fuzzes each parser of foreign bytes for five minutes (options: ARGS="SE
 	@tools/setup build
 	@tools/fuzz $(ARGS)
 
-# The benchmark of rollouts needs only three programs, and its own clients are too slow to gain from optimisation.
-IS_SWARM = $(filter swarm,$(ARGS))
+# The benchmarks of rollouts need only three programs, and their own clients are too slow to gain from optimisation.
+IS_ROLLOUT = $(filter swarm scale,$(ARGS))
 bench: ## Benchmarks kuik against other registries and nginx
 	@tools/setup bench
 	@tools/build-programs $(OPTIMISED) $(if $(filter controller,$(ARGS)),,kuik cache-node proxy)
-	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked $(if $(IS_SWARM),,--release --package bench) --bin bench -- $(ARGS)
+	@KUIK_BIN_DIR="$(CURDIR)/bin" $(ENV) cargo run --locked $(if $(IS_ROLLOUT),,--release --package bench) --bin bench -- $(ARGS)
 
 chaos: ## Injects random faults into a cluster while clients pull; needs root (options: ARGS="--seed N --duration 1h")
 	@tools/setup chaos

@@ -12,11 +12,21 @@ use crate::server::{self, Address};
 
 /// Starts distribution with the sections of `settings`, without an access log and with a cache for descriptors.
 pub(crate) fn start(
-    mut settings: Value,
+    settings: Value,
     certificate: Option<&Certificate>,
     directory: &Path,
 ) -> Result<(Process, Address)> {
     let address = Address::free(certificate.is_some());
+    Ok((start_at(address, settings, certificate, directory)?, address))
+}
+
+/// Does the same as [`start`], at a given address.
+pub(crate) fn start_at(
+    address: Address,
+    mut settings: Value,
+    certificate: Option<&Certificate>,
+    directory: &Path,
+) -> Result<Process> {
     settings["version"] = json!("0.1");
     settings["log"] = json!({ "level": "error", "accesslog": { "disabled": true } });
     settings["storage"]["cache"] = json!({ "blobdescriptor": "inmemory" });
@@ -28,10 +38,7 @@ pub(crate) fn start(
     std::fs::write(&path, settings.to_string()).context("write a configuration")?;
     let mut command = Command::new("distribution");
     command.env("OTEL_TRACES_EXPORTER", "none").arg("serve").arg(&path);
-    Ok((
-        server::start(&mut command, address, &path.with_extension("log"))?,
-        address,
-    ))
+    server::start(&mut command, address, &path.with_extension("log"))
 }
 
 /// Returns the settings for storage in `directory`.

@@ -14,12 +14,15 @@ mod image;
 mod machine;
 mod measure;
 mod metadata;
+mod nginx;
 mod plot;
 mod rate;
 mod report;
 mod runtime_pulls;
+mod scale;
 mod scratch;
 mod server;
+mod site;
 mod size;
 mod statistics;
 mod store;
@@ -58,6 +61,8 @@ enum Command {
     Controller(controller::Size),
     /// Benchmark the replicated metadata against etcd
     Metadata(metadata::Plan),
+    /// Benchmark 1 to 9 cache nodes on capped links, and a storm of first pulls; needs root
+    Scale(scale::Plan),
     /// Benchmark a cache node with a million tags against one with a thousand
     Size(size::Plan),
     /// Benchmark a cache node with an object store against distribution's S3 driver
@@ -75,8 +80,17 @@ fn main() -> Result<()> {
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),
-        Some(Command::Swarm(_)) if !e2e::isolation::is_inside() => return swarm::run_isolated(),
-        Some(Command::Swarm(plan)) => return report(&swarm::run(&plan)?, Path::new("bench-swarm.json")),
+        Some(Command::Scale(_) | Command::Swarm(_)) if !e2e::isolation::is_inside() => return swarm::run_isolated(),
+        Some(Command::Scale(plan)) => {
+            let figures = scale::run(&plan)?;
+            report(&figures, Path::new("bench-scale.json"))?;
+            return write_plot(&plot::of_panels("", &figures.panels()), Path::new("bench-scale.svg"));
+        }
+        Some(Command::Swarm(plan)) => {
+            let figures = swarm::run(&plan)?;
+            report(&figures, Path::new("bench-swarm.json"))?;
+            return write_plot(&plot::of_panels("", &figures.panels()), Path::new("bench-swarm.svg"));
+        }
         None => {}
     }
     let (plan, path, plot_path) = (arguments.plan, &arguments.json, arguments.json.with_extension("svg"));
@@ -90,8 +104,12 @@ fn main() -> Result<()> {
     opened.with_context(|| format!("--json {}", path.display()))?;
     let figures = scratch::run_with_temporary_files(move || measure_pulls(plan))?;
     report(&figures, path)?;
-    std::fs::write(&plot_path, plot::svg(&figures)).with_context(|| format!("write {}", plot_path.display()))?;
-    println!("plot: {}", plot_path.display());
+    write_plot(&plot::svg(&figures), &plot_path)
+}
+
+fn write_plot(svg: &str, path: &Path) -> Result<()> {
+    std::fs::write(path, svg).with_context(|| format!("write {}", path.display()))?;
+    println!("plot: {}", path.display());
     Ok(())
 }
 

@@ -2,26 +2,32 @@
 
 use maud::{Markup, html};
 
+use crate::machine::Machine;
 use crate::measure::Figures;
 use crate::report::Report;
 use crate::runtime_pulls::{NODES, RuntimePulls, Times};
 use crate::statistics::median;
 use crate::throughput::CROWD;
 
-const PANEL_WIDTH: usize = 420;
-const LABEL_WIDTH: usize = 130;
+const PANEL_WIDTH: usize = 460;
+const LABEL_WIDTH: usize = 170;
 const BAR_WIDTH_MAX: f64 = 220.0;
 const ROW_HEIGHT: usize = 22;
 const PANELS_PER_ROW: usize = 3;
 
 /// One chart: its title, and the name and the rounds of each server.
-struct Panel {
-    title: String,
-    bars: Vec<(&'static str, Vec<f64>)>,
+pub(crate) struct Panel {
+    pub(crate) title: String,
+    pub(crate) bars: Vec<(&'static str, Vec<f64>)>,
 }
 
+/// Draws the benchmark of pulls.
 pub(crate) fn svg(report: &Report) -> String {
-    let panels = panels(report);
+    of_panels(&format!("Blob: {} MiB. ", report.plan.blob_mib), &panels(report))
+}
+
+/// Draws charts below a heading, which includes `remark`.
+pub(crate) fn of_panels(remark: &str, panels: &[Panel]) -> String {
     let (mut top, mut drawn) = (2 * ROW_HEIGHT, Vec::new());
     for row in panels.chunks(PANELS_PER_ROW) {
         let columns = row.iter().enumerate();
@@ -32,7 +38,7 @@ pub(crate) fn svg(report: &Report) -> String {
         svg xmlns="http://www.w3.org/2000/svg" width=(PANELS_PER_ROW * PANEL_WIDTH) height=(top)
             font-family="sans-serif" font-size="13" {
             rect width="100%" height="100%" fill="white" {}
-            text x="10" y=(ROW_HEIGHT) { (report.machine) ". Blob: " (report.plan.blob_mib) " MiB. Bars are medians, and dots are rounds." }
+            text x="10" y=(ROW_HEIGHT) { (Machine::this()) ". " (remark) "Bars are medians, and dots are rounds." }
             @for panel in drawn { (panel) }
         }
     };

@@ -1,5 +1,6 @@
-//! Starts a server on the loopback address.
+//! Starts a server at a free port.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -13,18 +14,23 @@ const START_DEADLINE: Duration = Duration::from_secs(20);
 /// The address of a server.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Address {
+    ip: Ipv4Addr,
     pub(crate) port: u16,
     has_tls: bool,
 }
 
 impl Address {
     pub(crate) fn free(has_tls: bool) -> Self {
+        Self::free_at(Ipv4Addr::LOCALHOST, has_tls)
+    }
+
+    pub(crate) fn free_at(ip: Ipv4Addr, has_tls: bool) -> Self {
         let port = free_port();
-        Self { port, has_tls }
+        Self { ip, port, has_tls }
     }
 
     pub(crate) fn authority(self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        format!("{}:{}", self.ip, self.port)
     }
 
     pub(crate) fn url(self) -> String {

@@ -9,7 +9,6 @@
 mod containerds;
 mod proxies;
 mod report;
-mod site;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
@@ -17,8 +16,8 @@ use e2e::isolation;
 use swarm::simulation::Scenario;
 
 use crate::scratch;
+use crate::site::{self, Site};
 use report::{Report, Simulated};
-use site::Site;
 
 /// The directory with containerd 2 and its `ctr`.
 const CONTAINERD_VARIABLE: &str = "KUIK_CONTAINERD";

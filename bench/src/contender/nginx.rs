@@ -2,21 +2,20 @@
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result};
 
 use super::{Contender, Contenders, Role, TAG};
 use crate::certificate::Certificate;
 use crate::image::REPOSITORY;
-use crate::server::{self, Address};
+use crate::nginx::{self, KEEP_ALIVE};
+use crate::server::Address;
 
 /// kuik's cipher, and large buffers. With its default buffers, the pair takes a third more CPU time.
 const TLS_SERVER: &str = "ssl_protocols TLSv1.3; ssl_conf_command Ciphersuites TLS_AES_128_GCM_SHA256; \
     ssl_buffer_size 256k; output_buffers 2 256k;";
 const TLS_PROXY: &str = "proxy_ssl_protocols TLSv1.3; proxy_http_version 1.1; proxy_set_header Connection ''; \
     proxy_buffering off; proxy_buffer_size 256k; proxy_buffers 4 256k; proxy_busy_buffers_size 512k;";
-const KEEP_ALIVE: &str = "keepalive_requests 1000000000;";
 
 impl Contenders {
     pub(super) fn start_nginx(&mut self, certificate: &Certificate) -> Result<()> {
@@ -61,25 +60,7 @@ impl Contenders {
 
     /// Starts nginx with these sections in its section `http`, and returns its process id.
     fn run_nginx(&mut self, address: Address, sections: &str) -> Result<u32> {
-        let file = |extension: &str| {
-            self.directory
-                .path()
-                .join(format!("nginx-{}.{extension}", address.port))
-        };
-        let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .iter()
-            .map(|kind| format!("{kind}_temp_path {:?};\n", file(kind)))
-            .collect();
-        let config = format!(
-            "user root;\ndaemon off;\npid {:?};\nerror_log stderr;\nworker_processes auto;\n\
-             events {{ worker_connections 1024; }}\n\
-             http {{\naccess_log off;\nsendfile on;\ntcp_nopush on;\n{KEEP_ALIVE}\n{temporary}{sections}\n}}\n",
-            file("pid")
-        );
-        std::fs::write(file("conf"), config).context("write a configuration")?;
-        let mut command = Command::new("nginx");
-        command.args(["-e", "stderr", "-c"]).arg(file("conf"));
-        let process = server::start(&mut command, address, &file("log"))?;
+        let process = nginx::start(address, sections, self.directory.path())?;
         let pid = process.pid();
         self.processes.push(process);
         Ok(pid)

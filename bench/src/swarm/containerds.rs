@@ -14,7 +14,7 @@ use e2e::{Host, Process, http, resident_bytes, wait};
 use tokio::time::Instant;
 
 use super::report::{Containerds, Pulls};
-use super::site::{FAN_OUT, Site, with_cpu_share};
+use crate::site::{FAN_OUT, Site, with_cpu_share};
 
 const LINK_MEGABITS: u32 = 80;
 const LAYER_BYTES: usize = 32 << 20;

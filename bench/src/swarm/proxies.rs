@@ -8,7 +8,7 @@ use e2e::resident_bytes;
 use e2e::rollout::{PeerFault, Rollout, Worker};
 
 use super::report::{Proxies, Relative, mebibytes_max};
-use super::site::{FAN_OUT, Site, with_cpu_share};
+use crate::site::{FAN_OUT, Site, with_cpu_share};
 use crate::statistics::percentile;
 
 const LINK_MEGABITS: u32 = 128;
@@ -45,10 +45,7 @@ pub(super) fn run(site: &Site, n_nodes: usize) -> Result<Proxies> {
 /// Rolls out a new image. A proxy without peers first caches it, and then pulls it alone for comparison.
 fn roll_out(site: &Site, workers: &[Worker], faults: &[(usize, PeerFault)]) -> Result<Relative> {
     eprintln!("{} proxies, {} of them faulty", workers.len(), faults.len());
-    let image = testkit::image("library/large")
-        .random_layer(LAYER_BYTES, fastrand::u64(..))
-        .build();
-    site.source.push(&image);
+    let image = site.publish(LAYER_BYTES);
     let rollout = Rollout {
         image: &image,
         bytes_per_second: u64::from(CLIENT_MEGABITS) * 1_000_000 / 8,

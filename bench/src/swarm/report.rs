@@ -5,6 +5,8 @@ use std::fmt;
 use anyhow::Result;
 use serde::Serialize;
 
+use crate::plot::Panel;
+
 /// Above this share of the CPU time, the machine limits a rollout instead of the links.
 const CPU_SHARE_MAX: f64 = 0.8;
 
@@ -149,6 +151,19 @@ impl fmt::Display for Proxies {
             "largest proxy: {:.1} MiB idle, {:.1} MiB at its peak",
             self.idle_mebibytes, self.peak_mebibytes
         )
+    }
+}
+
+impl Report {
+    pub(crate) fn panels(&self) -> Vec<Panel> {
+        let panel = |part: &Containerds| {
+            let rows = [&part.direct, &part.spegel].into_iter().chain(&part.kuik);
+            Panel {
+                title: format!("{} containerds, new image, seconds (less is better)", part.n_nodes),
+                bars: rows.map(|row| (row.name, vec![row.seconds])).collect(),
+            }
+        };
+        self.containerds.iter().map(panel).collect()
     }
 }
 

@@ -100,6 +100,21 @@ impl Host {
         self.enter(|| limit("eth0"))?
     }
 
+    /// Returns the bytes that the host has sent over its link.
+    ///
+    /// # Errors
+    /// If it has no link.
+    pub fn sent_bytes(&self) -> Result<u64> {
+        let devices = self.enter(|| std::fs::read_to_string("/proc/thread-self/net/dev"))??;
+        let (_, counters) = devices.split_once("eth0:").context("the host has no link")?;
+        // The first eight counters are about received packets.
+        Ok(counters
+            .split_whitespace()
+            .nth(8)
+            .context("a link has counters")?
+            .parse()?)
+    }
+
     /// Calls `action` on a thread in the host's namespace. Its sockets and child processes stay there.
     ///
     /// # Errors

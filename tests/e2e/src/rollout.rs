@@ -1,6 +1,7 @@
 //! A rollout: many Kubernetes nodes pull one large layer through their proxies at the same time.
 
 mod cache;
+mod pulls;
 mod worker;
 
 use std::sync::mpsc;
@@ -11,6 +12,7 @@ use anyhow::Result;
 use testkit::Image;
 
 pub use cache::{Cache, write_keys};
+pub use pulls::ImagePull;
 pub use worker::{Worker, WorkerSettings};
 
 /// The host of the source registry in image names.

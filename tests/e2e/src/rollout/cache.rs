@@ -89,7 +89,7 @@ impl Cache {
     pub fn wait_idle(&self) -> Result<()> {
         wait::until(IDLE_DEADLINE, "the replicas of the last pull", || {
             for ordinal in 0..self.processes.len() {
-                let status: NodeStatus = serde_json::from_str(&self.document(ordinal, "status")?)?;
+                let status = self.status(ordinal)?;
                 ensure!(
                     status.fills.is_empty() && status.copies.missing == 0,
                     "node {ordinal} is copying"
@@ -97,6 +97,14 @@ impl Cache {
             }
             Ok(Some(()))
         })
+    }
+
+    /// Returns the status of a node.
+    ///
+    /// # Errors
+    /// If the node has none.
+    pub fn status(&self, ordinal: usize) -> Result<NodeStatus> {
+        Ok(serde_json::from_str(&self.document(ordinal, "status")?)?)
     }
 
     fn wait_ready(&mut self, ordinal: usize) -> Result<()> {

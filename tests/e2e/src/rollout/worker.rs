@@ -11,10 +11,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use testkit::free_port;
+use testkit::{Image, free_port};
 use tokio::time::Instant;
 
-use super::{PeerFault, Rollout, SOURCE_HOST};
+use super::{ImagePull, PeerFault, Rollout, SOURCE_HOST};
 use crate::image::WrongBytes;
 use crate::{Host, Process, http, wait};
 
@@ -117,6 +117,24 @@ impl Worker {
 
     pub fn settings(&self) -> &WorkerSettings {
         &self.settings
+    }
+
+    /// Returns the pull of a rewritten pod on this worker.
+    pub fn pull_of<'a>(&'a self, image: &'a Image) -> ImagePull<'a> {
+        ImagePull {
+            host: &self.settings.host,
+            base: format!("http://127.0.0.1:{}/v2/{SOURCE_HOST}", self.port),
+            image,
+        }
+    }
+
+    /// Returns how often the proxy has taken a cache node for down.
+    ///
+    /// # Errors
+    /// If its log cannot be read.
+    pub fn n_nodes_down(&self) -> Result<usize> {
+        let log = fs::read_to_string(self.settings.file("log"))?;
+        Ok(log.matches("circuit breaker opened for cache node").count())
     }
 
     /// Returns the proxy's process.

@@ -6,25 +6,25 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use e2e::rollout::Cache;
-use e2e::{Host, current_programs};
-use testkit::FakeRegistry;
+use e2e::{Host, Process, current_programs};
+use testkit::{FakeRegistry, Image};
 use tokio::runtime::Runtime;
 
 /// The default of `peers.fanOut`.
-pub(super) const FAN_OUT: u8 = 3;
+pub(crate) const FAN_OUT: u8 = 3;
 
-pub(super) struct Site {
-    pub(super) directory: PathBuf,
-    pub(super) source: FakeRegistry,
-    pub(super) cache: Cache,
-    pub(super) nodes: Vec<Arc<Host>>,
+pub(crate) struct Site {
+    pub(crate) directory: PathBuf,
+    pub(crate) source: FakeRegistry,
+    pub(crate) cache: Cache,
+    pub(crate) nodes: Vec<Arc<Host>>,
     /// The hosts of the source registry and the cache nodes.
-    servers: Vec<Arc<Host>>,
+    pub(crate) servers: Vec<Arc<Host>>,
     _runtime: Runtime,
 }
 
 impl Site {
-    pub(super) fn create(directory: &Path, n_cache_nodes: u8, n_nodes: u8) -> Result<Self> {
+    pub(crate) fn create(directory: &Path, n_cache_nodes: u8, n_nodes: u8) -> Result<Self> {
         Host::create_bridge()?;
         let hosts = |name: &str, first: u8, n_hosts: u8| -> Result<Vec<Arc<Host>>> {
             let create = |n| Host::create(&format!("{name}-{n}"), Ipv4Addr::new(10, 91, 0, first + n), directory);
@@ -48,15 +48,34 @@ impl Site {
         })
     }
 
+    /// Replaces the cache by an empty one, on the first `n_cache_nodes` of its hosts.
+    pub(crate) fn replace_cache(&mut self, n_cache_nodes: usize) -> Result<()> {
+        self.cache.processes.iter_mut().try_for_each(Process::kill)?;
+        let directory = tempfile::tempdir_in(&self.directory)?.keep();
+        let hosts = &self.servers[1..=n_cache_nodes];
+        self.cache = Cache::start(&directory, hosts, &self.source.url(), &current_programs()?)?;
+        Ok(())
+    }
+
+    /// Publishes a new image with one layer.
+    pub(crate) fn publish(&self, layer_bytes: usize) -> Image {
+        let seed = fastrand::u64(..);
+        let image = testkit::image(&format!("library/app-{seed}"))
+            .random_layer(layer_bytes, seed)
+            .build();
+        self.source.push(&image);
+        image
+    }
+
     /// Caps all links.
-    pub(super) fn limit_rate(&self, megabits_per_second: u32) -> Result<()> {
+    pub(crate) fn limit_rate(&self, megabits_per_second: u32) -> Result<()> {
         let mut hosts = self.servers.iter().chain(&self.nodes);
         hosts.try_for_each(|host| host.limit_rate(megabits_per_second))
     }
 }
 
 /// Returns the result of `work`, and the share of the machine's CPU time that was in use meanwhile.
-pub(super) fn with_cpu_share<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+pub(crate) fn with_cpu_share<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
     let ticks = || -> Result<(f64, f64)> {
         let text = std::fs::read_to_string("/proc/stat")?;
         let line = text.lines().next().context("/proc/stat is empty")?;
