@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use distribution::{RegistryError, Urgency};
+use distribution::RegistryError;
 use oci::{NameError, SourceHost};
 use proto::node_http::NodeFailure;
 use upstream::UpstreamError;
@@ -90,19 +90,11 @@ impl PullError {
         }
     }
 
-    /// Must be called before a request waits for a source with nothing cached to fall back on.
-    ///
-    /// # Errors
-    /// [`PullError::Timeout`] if the client does not want to wait, so that its proxy queries no other node. A probe
-    /// gets the error of a source that is down.
-    pub(crate) fn if_cached_only(urgency: Urgency) -> Result<(), Self> {
-        match urgency {
-            Urgency::CachedOnly => Err(Self::Timeout("not cached, try the next host".into())),
-            Urgency::Probe => Err(Self::Unavailable {
-                why: "not cached".into(),
-                after: Some(SOURCE_RETRY_AFTER),
-            }),
-            Urgency::Needed | Urgency::Fresher | Urgency::Background | Urgency::Resumed => Ok(()),
+    /// Returns the error for a request that needs the source and may not ask it. It is that of a source that is down.
+    pub(crate) fn not_cached() -> Self {
+        Self::Unavailable {
+            why: "not cached".into(),
+            after: Some(SOURCE_RETRY_AFTER),
         }
     }
 

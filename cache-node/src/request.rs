@@ -5,6 +5,8 @@ use std::time::Duration;
 use distribution::{CacheIndex, Client, RequestContext};
 pub(crate) use distribution::{Hops, Urgency};
 
+use crate::error::PullError;
+
 /// The timeout for a client that can try the next host of its mirror list. containerd itself has none.
 pub(crate) const NEXT_HOST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -16,7 +18,7 @@ pub(crate) struct RequestScope {
     pub has_next_host: bool,
     /// The newest version of the tag that the client has seen, if it sent one.
     pub cache_index: Option<CacheIndex>,
-    pub urgency: Urgency,
+    urgency: Urgency,
     /// Whether the request is made to learn what the source itself says.
     is_check: bool,
 }
@@ -60,7 +62,36 @@ impl RequestScope {
     /// Whether this node may forward the request to the owner. If not, the request goes to the source, so that it is
     /// not forwarded in a loop.
     pub(crate) fn may_ask_owner(&self) -> bool {
-        self.hops < Hops::Peer
+        !self.is_from_cache_node() && self.may_ask_source()
+    }
+
+    pub(crate) fn is_from_cache_node(&self) -> bool {
+        self.hops >= Hops::Peer
+    }
+
+    /// Whether a client waits for the response, here or on the node that has forwarded the request.
+    pub(crate) fn has_client(&self) -> bool {
+        self.urgency != Urgency::Background
+    }
+
+    /// Whether the request is for the rest of a blob whose response has broken off.
+    pub(crate) fn is_resumed(&self) -> bool {
+        self.urgency == Urgency::Resumed
+    }
+
+    /// Whether the request counts as a use of its image. A cache node that forwards a request notes the use itself.
+    pub(crate) fn counts_as_use(&self) -> bool {
+        !self.is_from_cache_node() && self.has_client() && self.urgency != Urgency::Probe
+    }
+
+    /// Whether the request counts as a hit or a miss. A resumed blob was counted by the node that began it.
+    pub(crate) fn counts_as_traffic(&self) -> bool {
+        self.counts_as_use() && !self.is_resumed()
+    }
+
+    /// Returns the urgency of the requests that this node sends for this request. Callers only pass it on.
+    pub(crate) fn urgency(&self) -> Urgency {
+        self.urgency
     }
 
     /// Whether the request comes from a proxy, which tries other cache nodes if this one fails.
@@ -70,7 +101,7 @@ impl RequestScope {
 
     /// Whether the request comes from a cache node on which no client waits for the response.
     pub(crate) fn is_background_copy(&self) -> bool {
-        self.hops == Hops::Peer && self.urgency == Urgency::Background
+        self.hops == Hops::Peer && !self.has_client()
     }
 
     /// Whether the repository in the request must be proven to have the requested blob. Requests from cache nodes for
@@ -79,9 +110,27 @@ impl RequestScope {
         self.hops < Hops::LocalOnly
     }
 
+    /// Whether this node may fetch content that it lacks, if only from other cache nodes or the object store.
+    pub(crate) fn may_fetch(&self) -> bool {
+        self.hops < Hops::LocalOnly
+    }
+
     /// Whether this node may send a request to the source.
     pub(crate) fn may_ask_source(&self) -> bool {
-        self.hops < Hops::LocalOnly
+        self.may_fetch() && self.urgency != Urgency::Probe
+    }
+
+    /// Must be called before a request waits for a source with nothing cached to fall back on.
+    ///
+    /// # Errors
+    /// [`PullError::Timeout`] if the client does not want to wait, so that its proxy queries no other node. A probe
+    /// gets the error of a source that is down.
+    pub(crate) fn allow_miss(&self) -> Result<(), PullError> {
+        match self.urgency {
+            Urgency::CachedOnly => Err(PullError::Timeout("not cached, try the next host".into())),
+            Urgency::Probe => Err(PullError::not_cached()),
+            Urgency::Needed | Urgency::Fresher | Urgency::Background | Urgency::Resumed => Ok(()),
+        }
     }
 
     /// Whether a mirror may resolve a tag that this node has not cached. It may not if the node that forwards the
@@ -136,6 +185,16 @@ mod tests {
             login: None,
             swarm: None,
         }
+    }
+
+    #[test]
+    fn probe_reaches_replicas_but_never_the_source_and_counts_nowhere() {
+        let mut context = context(Client::TlsVerified, Hops::Proxy);
+        context.urgency = Urgency::Probe;
+        let probe = RequestScope::from_context(&context, false);
+        assert!(probe.may_fetch() && probe.has_client());
+        assert!(!probe.may_ask_source() && !probe.may_ask_owner() && probe.allow_miss().is_err());
+        assert!(!probe.counts_as_use() && !probe.counts_as_traffic());
     }
 
     #[test]

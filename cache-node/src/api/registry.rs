@@ -25,7 +25,7 @@ use crate::pull::listings::Listings;
 use crate::pull::manifests::Manifests;
 use crate::pull::referrers::{Referrers, ReferrersRequest};
 use crate::pull::tags::Tags;
-use crate::request::{NEXT_HOST_TIMEOUT, RequestScope, Urgency};
+use crate::request::{NEXT_HOST_TIMEOUT, RequestScope};
 use crate::swarms::Swarms;
 use crate::traffic::requests::RequestCounter;
 
@@ -159,7 +159,7 @@ impl Registry {
     /// Notes that a client has pulled an image.
     fn note_use(&self, repository: &Repository, query: &ManifestQuery, digest: &Digest, request: RequestScope) {
         // The pull was noted where it began.
-        if !is_pull(request) || query.context.continues_pull {
+        if !request.counts_as_use() || query.context.continues_pull {
             return;
         }
         let state = self.parts.metadata.local();
@@ -211,11 +211,6 @@ impl Registry {
     }
 }
 
-/// Whether a request counts as a use. Requests from other cache nodes do not, because those nodes note the use.
-fn is_pull(request: RequestScope) -> bool {
-    request.may_ask_owner() && !matches!(request.urgency, Urgency::Background | Urgency::Probe)
-}
-
 fn manifest_answer(raw: &RawManifest, notes: Notes, head: bool) -> ManifestAnswer {
     ManifestAnswer {
         media_type: raw.media_type().clone(),
@@ -244,9 +239,12 @@ impl distribution::Registry for Registry {
     async fn manifest(&self, query: ManifestQuery) -> Result<ManifestAnswer, RegistryError> {
         let request = self.scope(&query.context);
         let answer = within_client_timeout(request, self.find_manifest(&query)).await;
-        let answer = answer.map_err(|error| match request.urgency {
-            Urgency::Background => error.into_background_error(RequestedObject::Manifest),
-            _ => error.into_registry_error(RequestedObject::Manifest),
+        let answer = answer.map_err(|error| {
+            if request.has_client() {
+                error.into_registry_error(RequestedObject::Manifest)
+            } else {
+                error.into_background_error(RequestedObject::Manifest)
+            }
         });
         self.metrics.manifest(answer.as_ref().map(|found| &found.notes));
         answer.inspect_err(|error| self.count_failure(&query.name, &query.reference, &query.context, error))
@@ -260,7 +258,7 @@ impl distribution::Registry for Registry {
                 true => self.parts.blobs.stat(&repository, &query.digest, request).await?,
                 false => self.parts.blobs.answer(&repository, &query.digest, request).await?,
             };
-            if !query.head && is_pull(request) {
+            if !query.head && request.counts_as_use() {
                 self.parts.usage.note_blob(&repository, &query.digest);
             }
             self.parts.traffic.blob(&repository, &query, &answer, request);

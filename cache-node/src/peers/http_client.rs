@@ -28,7 +28,7 @@ impl Peers {
             hop: Hops::Peer,
             cache_index: request.cache_index,
         };
-        let http = self.http_with(request.urgency);
+        let http = self.http_with(request.urgency());
         let manifest = http.manifest(&address.registry, Method::GET, repository, reference, &call);
         let manifest = manifest.await.map_err(|error| self.failed(peer, error))?;
         let raw = RawManifest::verified(manifest.bytes, manifest.media_type, &manifest.digest)

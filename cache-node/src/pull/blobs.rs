@@ -23,7 +23,6 @@ use std::sync::{Arc, Mutex};
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
 use oci::{Digest, Repository};
-use proto::node_http::Urgency;
 use raft::MetaHandle;
 use tokio::sync::Semaphore;
 
@@ -118,8 +117,8 @@ impl Blobs {
             // The slowest reader of a blob that cannot be stored delays all its readers.
             let is_storing = move || fills.statuses_for(&repository, &digest).all(|fill| fill.is_storing);
             self.priority.of_copy(answer.reader, answer.digest.clone(), is_storing)
-        } else if request.may_ask_source() {
-            let is_download = answer.notes.source == Some(Source::Upstream) && request.urgency != Urgency::Background;
+        } else if request.may_fetch() {
+            let is_download = answer.notes.source == Some(Source::Upstream) && request.has_client();
             self.priority
                 .of_client(answer.reader, is_download.then(|| digest.clone()))
         } else {
@@ -135,7 +134,7 @@ impl Blobs {
         request: RequestScope,
     ) -> Result<BlobAnswer, PullError> {
         if request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
-            PullError::if_cached_only(request.urgency)?;
+            request.allow_miss()?;
             let fill = self.fetch_exclusively((repository, digest), &self.recorded(digest)?, None, request)?;
             return self
                 .answer_from(fill, (repository, digest), Source::Upstream, request)
@@ -143,7 +142,7 @@ impl Blobs {
         }
         let stat = self.find(digest).await;
         if request.needs_proof() && stat.is_some() {
-            self.ensure_claimed(repository, digest).await?;
+            self.ensure_claimed(repository, digest, request).await?;
         }
         if let Some(stat) = stat
             && let Some(reader) = self.open(&stat.key).await
@@ -181,15 +180,15 @@ impl Blobs {
             && (recorded.is_cached() || self.is_fetched_for_another(repository, digest))
             && !self.is_claimed(repository, digest)?
         {
-            self.ensure_claimed(repository, digest).await?;
+            self.ensure_claimed(repository, digest, request).await?;
             // The other repository's fetch may have ended while the source registry was asked.
             recorded = self.recorded(digest)?;
         }
         let source = if recorded.is_cached() {
             Source::Peer
         } else {
-            PullError::if_cached_only(request.urgency)?;
-            if request.urgency != Urgency::Background {
+            request.allow_miss()?;
+            if request.has_client() {
                 self.misses.note_pull(digest);
             }
             Source::Upstream
@@ -222,7 +221,7 @@ impl Blobs {
             slots: Arc::clone(&self.range_request_slots),
             repository: repository.clone(),
             digest: digest.clone(),
-            urgency: request.urgency,
+            is_resumed: request.is_resumed(),
         });
         Ok(BlobAnswer {
             digest: digest.clone(),
@@ -249,13 +248,13 @@ impl Blobs {
         let (size, source) = match size {
             Some(size) => {
                 if request.needs_proof() {
-                    self.ensure_claimed(repository, digest).await?;
+                    self.ensure_claimed(repository, digest, request).await?;
                 }
                 (Some(size), Source::Local)
             }
-            None if !request.may_ask_source() => return Err(PullError::NotFound),
+            None if !request.may_fetch() => return Err(PullError::NotFound),
             None => {
-                PullError::if_cached_only(request.urgency)?;
+                request.allow_miss()?;
                 let sources = &self.parts.sources;
                 let head = sources
                     .head_blob(repository, digest, sources.response_timeout())
@@ -314,7 +313,7 @@ impl Blobs {
         size_bytes: Option<u64>,
         request: RequestScope,
     ) -> Result<FillReader, PullError> {
-        if !request.may_ask_source() {
+        if !request.may_fetch() {
             // A fill without bytes may be waiting for the very node that sent this request.
             let fill = self
                 .fill_status(digest)
@@ -322,12 +321,11 @@ impl Blobs {
             let reader = fill.and_then(|_| self.parts.fills.attach_in_flight(digest));
             return reader.ok_or(PullError::NotFound);
         }
-        let is_probe = request.urgency == Urgency::Probe;
         let allowed = AllowedSources {
             copies: recorded.is_cached(),
-            owner: request.may_ask_owner() && !is_probe,
+            owner: request.may_ask_owner(),
             ongoing_fetches: self.parts.peers.view().has_restarted_recently() && self.is_claimed(repository, digest)?,
-            source_registry: !is_probe,
+            source_registry: request.may_ask_source(),
             sharing: Sharing::Shared,
         };
         self.attach(FetchPlanParts {

@@ -24,7 +24,7 @@ use crate::peers::{Ordinal, Owner, Peers};
 use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
 use crate::pull::completion_queue::CompletionQueue;
-use crate::request::{RequestScope, Urgency};
+use crate::request::RequestScope;
 use crate::sources::Sources;
 use crate::sources::downloads::Downloader;
 
@@ -147,8 +147,8 @@ impl Manifests {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<FoundManifest, PullError> {
-        PullError::if_cached_only(request.urgency)?;
-        if !self.sources.allows_fetch(repository, digest, request.urgency) {
+        request.allow_miss()?;
+        if !self.sources.allows_fetch(repository, digest, request.urgency()) {
             return Err(PullError::reserved_for_pulls(&repository.host));
         }
         if request.may_ask_owner()
@@ -160,13 +160,16 @@ impl Manifests {
         if !request.may_ask_source() {
             return Err(PullError::NotFound);
         }
-        if request.urgency == Urgency::Background {
+        if !request.has_client() {
             self.sources.learn_limit(repository, digest).await;
-            if !self.sources.allows_fetch(repository, digest, request.urgency) {
+            if !self.sources.allows_fetch(repository, digest, request.urgency()) {
                 return Err(PullError::reserved_for_pulls(&repository.host));
             }
         }
-        let raw = self.sources.fetch_manifest(repository, digest, request.urgency).await?;
+        let raw = self
+            .sources
+            .fetch_manifest(repository, digest, request.urgency())
+            .await?;
         self.store(repository, &raw, None);
         Ok(FoundManifest {
             raw,

@@ -55,7 +55,7 @@ impl Referrers {
     /// The source's error, if no earlier answer is cached.
     pub(crate) async fn list(&self, request: ReferrersRequest, scope: RequestScope) -> ReferrersResult {
         let Some(cached) = cached(&self.lookups, &request)? else {
-            PullError::if_cached_only(scope.urgency)?;
+            scope.allow_miss()?;
             return self.fetch(request).await;
         };
         let query = Query::Referrers(request.subject.clone());

@@ -36,7 +36,7 @@ use crate::pull::freshness::{CacheAge, Freshness, FreshnessPolicies, TagDecision
 use crate::pull::lookups::Lookups;
 use crate::pull::manifests::Manifests;
 use crate::pull::source_checks::SourceChecks;
-use crate::request::{RequestScope, Urgency};
+use crate::request::RequestScope;
 use crate::sources::Sources;
 use crate::sources::health::{Health, Query};
 
@@ -126,7 +126,7 @@ impl Tags {
             is_outdated: cached.is_outdated(request),
         });
         match (decide(tag_request.policy, age, health == Health::Down), cached) {
-            (_, Some(cached)) if request.urgency == Urgency::Probe => {
+            (_, Some(cached)) if !request.may_ask_source() => {
                 self.serve(tag_request, &cached, Some(Warning::Stale)).await
             }
             (TagDecision::ServeCached, Some(cached)) => {
@@ -153,7 +153,7 @@ impl Tags {
         answer: &TagAnswer,
         request: RequestScope,
     ) -> Option<Duration> {
-        let is_shared = !request.may_ask_owner() && answer.warning.is_none();
+        let is_shared = request.is_from_cache_node() && answer.warning.is_none();
         is_shared.then(|| self.parts.sources.fresh_for(repository, tag, answer.raw.digest()))?
     }
 
@@ -190,7 +190,7 @@ impl Tags {
 
     /// Waits for the source of a tag that is not cached, as a direct pull would.
     async fn ask(&self, tag_request: TagRequest<'_>) -> Result<TagAnswer, PullError> {
-        PullError::if_cached_only(tag_request.request.urgency)?;
+        tag_request.request.allow_miss()?;
         let deadline = Instant::now() + self.parts.sources.response_timeout();
         self.check(tag_request, None, deadline).await
     }

@@ -15,7 +15,7 @@ use raft::MetaHandle;
 use super::TrafficMeter;
 use super::history::Place;
 use crate::peers::{Owner, Peers};
-use crate::request::{RequestScope, Urgency};
+use crate::request::RequestScope;
 use crate::sources::Sources;
 use crate::sources::downloads::{Downloader, Portion};
 
@@ -38,7 +38,7 @@ impl RequestCounter {
         answer: &ManifestAnswer,
         request: RequestScope,
     ) {
-        if !counts(request) {
+        if !request.counts_as_traffic() {
             return;
         }
         let is_tag = matches!(query.reference, ManifestReference::Tag(_));
@@ -58,7 +58,7 @@ impl RequestCounter {
 
     /// Counts a blob whose response begins.
     pub(crate) fn blob(&self, repository: &Repository, query: &BlobQuery, answer: &BlobAnswer, request: RequestScope) {
-        if !counts(request) {
+        if !request.counts_as_traffic() {
             return;
         }
         let exists = || self.source_exists(repository, &answer.digest);
@@ -94,7 +94,8 @@ impl RequestCounter {
             ManifestReference::Tag(tag) => format!("{repository}:{tag}"),
             ManifestReference::Digest(digest) => digest.to_string(),
         };
-        if !counts(request) || (request.is_from_proxy() && self.peers.view().owner(&key) != Owner::ThisNode) {
+        if !request.counts_as_traffic() || (request.is_from_proxy() && self.peers.view().owner(&key) != Owner::ThisNode)
+        {
             return;
         }
         let failed = Traffic {
@@ -125,12 +126,6 @@ impl RequestCounter {
         let is_proven = || Links::of(&state, repository)?.is_proven(digest);
         self.sources.client().has_responded(&repository.host) || is_proven().unwrap_or(false)
     }
-}
-
-/// Requests of other cache nodes, background requests and probes do not count. A proxy that resumes a blob has been
-/// counted by the node that began it.
-fn counts(request: RequestScope) -> bool {
-    request.may_ask_owner() && !matches!(request.urgency, Urgency::Background | Urgency::Resumed | Urgency::Probe)
 }
 
 fn served(portion: Portion, is_miss: bool) -> Traffic {

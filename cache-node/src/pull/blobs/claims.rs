@@ -16,6 +16,7 @@ use oci::{Digest, RawManifest, Repository};
 use super::Blobs;
 use crate::error::PullError;
 use crate::fill::Sharing;
+use crate::request::RequestScope;
 
 /// Limit of remembered claims. A manifest lists some 10 blobs. A forgotten claim costs a request to the source registry.
 const CLAIMS_MAX: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
@@ -65,9 +66,17 @@ impl Blobs {
 
     /// Returns an error unless `repository` claims the blob. Without a known claim, it asks the source registry and
     /// records the result.
-    pub(super) async fn ensure_claimed(&self, repository: &Repository, digest: &Digest) -> Result<(), PullError> {
+    pub(super) async fn ensure_claimed(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        request: RequestScope,
+    ) -> Result<(), PullError> {
         if self.is_claimed(repository, digest)? {
             return Ok(());
+        }
+        if !request.may_ask_source() {
+            return Err(PullError::not_cached());
         }
         // Fetching the blob from the source registry would take as long, so waiting for this answer is the best option.
         let sources = &self.parts.sources;

@@ -87,10 +87,8 @@ impl Source for PeerSource {
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
         let digest = &self.digest;
-        let urgency = match self.hop == Hops::Peer && !self.has_client() {
-            true => Urgency::Background,
-            false => Urgency::Needed,
-        };
+        let is_copy = self.hop == Hops::Peer && !self.has_client();
+        let urgency = if is_copy { Urgency::Background } else { Urgency::Needed };
         let SourceStream { total, stream } = self.request(offset, urgency).await?;
         // A copy with a rate limit repairs a replica, and belongs to no pull.
         if offset == 0
@@ -103,7 +101,7 @@ impl Source for PeerSource {
             total,
             stream: match self.limit.clone() {
                 Some(limit) => limit.limit(stream),
-                None if urgency == Urgency::Background => self.clone().renewed_for_client(stream, offset),
+                None if is_copy => self.clone().renewed_for_client(stream, offset),
                 None => stream,
             },
         })

@@ -17,7 +17,6 @@ use oci::{ByteRange, Digest, Repository};
 use tokio::sync::Semaphore;
 use upstream::BlobPart;
 
-use crate::request::Urgency;
 use crate::sources::Sources;
 
 /// Limit of concurrent range requests. Each is a connection to a source registry; further clients wait for the fill.
@@ -34,16 +33,17 @@ pub(super) struct RangeRequest {
     pub(super) slots: Arc<Semaphore>,
     pub(super) repository: Repository,
     pub(super) digest: Digest,
-    pub(super) urgency: Urgency,
+    pub(super) is_resumed: bool,
 }
 
 impl RangeRequest {
     /// Returns the range from the source registry or from `fill`, whichever sends its first bytes sooner. `fill` is
     /// expected to reach them after `fill_wait`.
     pub(super) fn race(self, fill: BlobStream, fill_wait: Duration, range: ByteRange) -> BlobStream {
-        let wait_max = match self.urgency {
-            Urgency::Resumed => RESUMED_FILL_WAIT_MAX,
-            _ => FILL_WAIT_MAX,
+        let wait_max = if self.is_resumed {
+            RESUMED_FILL_WAIT_MAX
+        } else {
+            FILL_WAIT_MAX
         };
         if fill_wait <= wait_max {
             return fill;

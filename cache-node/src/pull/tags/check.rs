@@ -58,13 +58,15 @@ impl Tags {
         let sources = &self.parts.sources;
         let wait_max = deadline.saturating_duration_since(Instant::now());
         let head = if cached.is_none() && request.accepts_tag_of_mirror() && sources.has_mirrors(repository, None) {
-            let head = sources.head_new_tag(repository, tag, request.urgency, wait_max).await?;
+            let head = sources
+                .head_new_tag(repository, tag, request.urgency(), wait_max)
+                .await?;
             if let Some(answer) = self.answer_of_mirror(tag_request, &head) {
                 return Ok(answer);
             }
             head.content
-        } else if sources.allows_head(repository, request.urgency) {
-            let head = sources.head_tag(repository, tag, request.urgency, wait_max).await;
+        } else if sources.allows_head(repository, request.urgency()) {
+            let head = sources.head_tag(repository, tag, request.urgency(), wait_max).await;
             // For a frozen tag it only matters whether the source has the digest.
             if cached.is_some() && tag_request.settings.frozen_at.is_none() {
                 let image = ImageReference::new(repository.clone(), ManifestReference::Tag(tag.clone()));
@@ -133,10 +135,10 @@ impl Tags {
         else {
             return by_digest;
         };
-        if parts.sources.is_limiting(repository) || !parts.sources.allows_manifest(repository, request.urgency) {
+        if parts.sources.is_limiting(repository) || !parts.sources.allows_manifest(repository, request.urgency()) {
             return by_digest;
         }
-        match parts.sources.fetch_tag(repository, tag, request.urgency).await {
+        match parts.sources.fetch_tag(repository, tag, request.urgency()).await {
             Ok(raw) => Ok(from_source(raw)),
             Err(_) => by_digest,
         }
