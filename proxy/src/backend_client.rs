@@ -24,7 +24,7 @@ pub(crate) type Frames = BoxStream<'static, Result<Bytes, Failure>>;
 /// Sends one request to one backend.
 ///
 /// Duties of an implementation:
-/// - Every wait ends. A cache node that neither responds nor answers a ping within about two seconds is
+/// - Every wait ends. A cache node that sends nothing on any connection for about two seconds is
 ///   [`Failure::Unreachable`]. A node that is up gets as much time as its own timeout for an unresponsive source. A
 ///   source registry that does not respond within its configured timeout is [`Failure::SourceTimedOut`]. The same holds
 ///   between frames.

@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, pending};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use oci::SourceHost;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -147,11 +149,11 @@ impl Breakers {
         let was_closed = breaker.is_closed();
         breaker.failed(fault, now);
         if was_closed && !breaker.is_closed() {
-            self.metrics.breaker(backend, BreakerChange::Opened);
             match backend {
-                Backend::Node(node) => tracing::warn!(node, ?failure, "circuit breaker opened for cache node"),
+                Backend::Node(node) => self.report_opened(node, failure),
                 // The registry client has logged the cause.
                 Backend::Upstream => {
+                    self.metrics.breaker(backend, BreakerChange::Opened);
                     tracing::debug!(upstream = %host, ?failure, "circuit breaker opened for source registry");
                 }
             }
@@ -159,9 +161,17 @@ impl Breakers {
         }
     }
 
-    /// Pings nodes with an open breaker when their probe is due, until dropped. One ping at a time: each ends within a
-    /// second.
+    /// Puts a node last that was slow to answer a ping, until a probe has shown whether it is down.
+    pub(crate) fn doubt(&self, node: Ordinal, now: Instant) {
+        if let Some(breaker) = self.lock().nodes.get_mut(&node) {
+            breaker.doubt(now);
+            self.opened.notify_one();
+        }
+    }
+
+    /// Pings nodes with an open breaker when their probe is due, until dropped.
     pub(crate) async fn run_probes<F: Future<Output = bool>>(&self, ping: impl Fn(Ordinal) -> F) {
+        let mut probes = FuturesUnordered::new();
         loop {
             let next = self.lock().nodes.values().filter_map(Breaker::probe_at).min();
             let due = async {
@@ -172,13 +182,13 @@ impl Breakers {
             };
             tokio::select! {
                 () = due => {}
+                Some((node, alive)) = probes.next() => self.probed(node, alive),
                 // The newly opened breaker may be due for a probe earlier than a node that has been down for a long
                 // time.
                 () = self.opened.notified() => continue,
             }
             while let Some(node) = self.take_probe() {
-                let alive = ping(node).await;
-                self.probed(node, alive);
+                probes.push(ping(node).map(move |alive| (node, alive)));
             }
         }
     }
@@ -195,13 +205,24 @@ impl Breakers {
         let Some(breaker) = state.nodes.get_mut(&node) else {
             return;
         };
+        let was_doubt = breaker.take_doubt();
         if !alive {
             breaker.probe_failed(Instant::now());
+            if was_doubt {
+                self.report_opened(node, Failure::Unreachable);
+            }
             return;
         }
         breaker.succeeded();
-        self.metrics.breaker(Backend::Node(node), BreakerChange::Closed);
-        tracing::info!(node, "circuit breaker closed for cache node");
+        if !was_doubt {
+            self.metrics.breaker(Backend::Node(node), BreakerChange::Closed);
+            tracing::info!(node, "circuit breaker closed for cache node");
+        }
+    }
+
+    fn report_opened(&self, node: Ordinal, failure: Failure) {
+        self.metrics.breaker(Backend::Node(node), BreakerChange::Opened);
+        tracing::warn!(node, ?failure, "circuit breaker opened for cache node");
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

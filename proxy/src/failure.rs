@@ -5,9 +5,9 @@ use crate::backend::Backend;
 /// How a backend failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// No connection, no response, or a connection that broke: the backend may be down.
+    /// The cache node is down, or the connection to the source registry has failed.
     Unreachable,
-    /// The backend answered that it cannot serve now: it is starting, overloaded or rate limiting.
+    /// The backend is up but cannot serve now: it is starting, overloaded or rate limiting, or has ended its response early.
     Unavailable,
     /// The cache node is healthy, but its source failed or requested a pause.
     SourceFailed,

@@ -1,7 +1,6 @@
 //! This node's certificate, for its HTTP, gRPC and Raft connections.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use daemon::task::TaskSet;
 use daemon::tls::{Protocol, Tls, TlsError};
@@ -9,14 +8,11 @@ use node_client::NodeTransport;
 use raft::{BadAddress, Connect, endpoint};
 use rustls::ServerConfig;
 use tonic::transport::{Channel, Endpoint};
+use upstream::liveness::DOWN_AFTER;
 use upstream::{Connector, Timeouts};
 
 use super::grpc;
 use crate::config::TlsFiles;
-
-/// Timeout for connections to other cache nodes. It is longer than a proxy's timeout, because the blobs of a node that
-/// counts as down are fetched a second time. It is no longer than the timeout of a ping.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The certificates of this node, and its gRPC connector.
 #[derive(Clone)]
@@ -30,7 +26,7 @@ impl NodeTls {
         let TlsFiles { ca, cert, key } = files;
         let tls = Tls::load(daemon::tls::TlsFiles { ca, cert, key })?;
         // The channels have a shorter timeout of their own.
-        let grpc = Connector::to_one_component(tls.client_config(Protocol::Http2), CONNECT_TIMEOUT);
+        let grpc = Connector::to_one_component(tls.client_config(Protocol::Http2), DOWN_AFTER);
         Ok(Self { tls, grpc })
     }
 
@@ -57,7 +53,7 @@ impl NodeTls {
 pub(crate) fn node_transport(tls: Option<&NodeTls>, timeouts: &Timeouts) -> NodeTransport {
     NodeTransport {
         tls: tls.map(|tls| tls.tls.client_config(Protocol::Http1)),
-        connect_timeout: CONNECT_TIMEOUT,
+
         ..NodeTransport::behind(timeouts, 1)
     }
 }

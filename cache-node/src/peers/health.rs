@@ -1,4 +1,4 @@
-//! Tracks which cache nodes are up. A node is up if it responded to the last ping or request.
+//! Tracks which cache nodes are up. [`NodeClient`] judges that, by the same rule as for proxies.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,11 +8,10 @@ use daemon::task::TaskSet;
 use node_client::NodeClient;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use upstream::liveness::QUIET_AFTER;
 
 use super::view::{Ordinal, Peer, PeerView};
 
-/// How often each peer is pinged. A dead peer is noticed by a ping or by the first request to it.
-const PING_EVERY: Duration = Duration::from_millis(500);
 /// How long a starting node waits for a first response from the other nodes. Nodes ping each other every half second.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
 /// How often a starting node checks for these responses.
@@ -108,7 +107,7 @@ pub(super) fn start_pings(
     let stop = tasks.stop_token();
     tasks.spawn("peer ping", async move {
         let pings = async {
-            let mut ticks = interval(PING_EVERY);
+            let mut ticks = interval(QUIET_AFTER);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;

@@ -2,7 +2,7 @@
 
 use daemon::runtime::one_line;
 use http::Method;
-use node_client::{NodeBlob, NodeCall, NodeClient};
+use node_client::{NodeBlob, NodeCall, NodeClient, is_node_down};
 use oci::{Digest, ManifestReference, RawManifest, Repository};
 use proto::node_http::{NodeFailure, Notes};
 use upstream::UpstreamError;
@@ -68,7 +68,7 @@ impl Peers {
     }
 
     fn failed(&self, peer: Ordinal, error: UpstreamError) -> PullError {
-        if is_unreachable(&error) {
+        if is_node_down(&error) {
             self.view().mark_down(peer, &error.explanation());
         }
         match error {
@@ -85,13 +85,4 @@ impl Peers {
 
 fn unknown(peer: Ordinal) -> PullError {
     PullError::unavailable(format!("peer {peer} does not belong to the cluster"))
-}
-
-/// Whether a node did not respond at all.
-fn is_unreachable(error: &UpstreamError) -> bool {
-    match error {
-        UpstreamError::Unavailable { .. } => true,
-        UpstreamError::Timeout { phase, .. } => phase.is_before_request(),
-        _ => false,
-    }
 }

@@ -3,10 +3,11 @@
 //! It speaks the same protocol as towards registries, without tokens, redirects, proxies and address rules, and with
 //! the headers that only kuik's own components exchange. Every request names the registry in `?ns=<host>`, since a path
 //! cannot contain a host with a port. The hop header tells the server which way the request has come. The client
-//! keeps waiting for a node that answers pings. A node that does not is [`UpstreamError::Unavailable`] within
-//! 1.5 s.
+//! keeps waiting for a node that is up. A node that is [down](liveness) is [`UpstreamError::Unavailable`] within 1.5 s,
+//! and no other node is.
 
 mod documents;
+mod liveness;
 mod node_url;
 mod notes;
 mod swarm;
@@ -15,41 +16,45 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::TryStreamExt;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method, Response};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use hyper::body::Incoming;
 use oci::{Digest, Endpoint, MANIFEST_SIZE_BYTES_MAX, ManifestReference, MediaType, Repository};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{LOGIN_HEADER, NO_LOGIN};
 use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
-use upstream::liveness::{self, SilencePolicy};
+use tokio::time::Instant;
+use upstream::liveness::{DOWN_AFTER, SilencePolicy, answer, guard};
+use upstream::low_level::body::BodyError;
 use upstream::low_level::{
-    Outgoing, RegistryFailures, Transport, USER_AGENT_DEFAULT, body, content_length, found, range_headers, retry_after,
+    Arrivals, Outgoing, RegistryFailures, Transport, USER_AGENT_DEFAULT, body, content_length, found, range_headers,
+    retry_after,
 };
-use upstream::{BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Shown, Target, Timeouts, UpstreamError};
+use upstream::{
+    BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Phase, Shown, Target, Timeouts, UpstreamError,
+};
 
+use liveness::Liveness;
 use notes::text;
 
 pub use node_url::{NodeUrl, NodeUrlError};
 pub use notes::{NodeCall, node_failure, node_notes};
 pub use swarm::{JoinedBlob, PeerClient};
 
-/// Timeout for connections to cache nodes. A live node accepts in a millisecond, and there are other nodes to try.
+/// The time within which a cache node accepts a connection, unless it is busy.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of idle connections per node: as many as clients are likely to use at once, so that requests can
 /// reuse them.
 const IDLE_CONNECTIONS_MAX: usize = 32;
-/// Pings have their own connection, so that they never queue behind a stalled request.
-const IDLE_PINGS_MAX: usize = 1;
 
 /// The connection settings for cache nodes.
 #[derive(Clone, Debug)]
 pub struct NodeTransport {
     /// The trusted CAs and the client certificate for `https` nodes. `None` for `http` nodes.
     pub tls: Option<Arc<ClientConfig>>,
-    /// Timeout for DNS, TCP and TLS together.
+    /// Timeout for DNS, TCP and TLS together, with a node that is up.
     pub connect_timeout: Duration,
     /// When to ping a node that sends no data.
     pub silence: SilencePolicy,
@@ -87,7 +92,7 @@ pub struct NodeManifest {
 #[derive(Clone, Debug)]
 pub struct NodeClient {
     transport: Transport,
-    pings: Transport,
+    liveness: Arc<Liveness>,
     silence: SilencePolicy,
     manifest_deadline: Duration,
     headers: HeaderMap,
@@ -100,7 +105,8 @@ impl NodeTransport {
     pub fn behind(timeouts: &Timeouts, n_nodes: u32) -> Self {
         Self {
             tls: None,
-            connect_timeout: CONNECT_TIMEOUT,
+            // Hundreds of handshakes may be waiting for a busy node.
+            connect_timeout: DOWN_AFTER * 4,
             silence: SilencePolicy::until(timeouts.blob_behind(n_nodes)),
             manifest_deadline: timeouts.manifest_behind(n_nodes),
             headers: HeaderMap::new(),
@@ -117,12 +123,11 @@ impl Default for NodeTransport {
 impl NodeClient {
     /// Creates a client, without opening a connection.
     pub fn new(transport: NodeTransport) -> Self {
-        let connector = Connector::between_components(transport.tls, transport.connect_timeout);
-        // A node that is too busy for a quick TLS handshake is still alive.
-        let ping_connector = connector.with_timeout(transport.silence.ping_deadline);
+        let arrivals = Arrivals::default();
+        let connector = Connector::between_components(transport.tls, transport.connect_timeout).reporting_to(&arrivals);
         Self {
+            liveness: Arc::new(Liveness::new(&connector, arrivals, transport.silence.ping_deadline)),
             transport: Transport::new(connector, IDLE_CONNECTIONS_MAX, USER_AGENT_DEFAULT),
-            pings: Transport::new(ping_connector, IDLE_PINGS_MAX, USER_AGENT_DEFAULT),
             silence: transport.silence,
             manifest_deadline: transport.manifest_deadline,
             headers: transport.headers,
@@ -320,24 +325,9 @@ impl NodeClient {
         ))
     }
 
-    /// Returns true if a node is alive: if it sends any response to `GET /v2/` before the ping timeout.
+    /// Returns true if a node is up: if it sends a byte on any connection before the timeout of a ping.
     pub async fn ping(&self, node: &NodeUrl) -> bool {
-        let Ok(uri) = node.uri(&Endpoint::Base.path()) else {
-            return false;
-        };
-        let target = node.target("API".to_owned());
-        let deadline = self.silence.ping_deadline;
-        let result = self
-            .pings
-            .send(&Outgoing::new(Method::GET, uri), &target, deadline)
-            .await;
-        match result {
-            Ok(response) => {
-                body::discard(response.into_body()).await;
-                true
-            }
-            Err(_) => false,
-        }
+        self.liveness.is_up(node).await
     }
 
     async fn request(
@@ -355,8 +345,8 @@ impl NodeClient {
         outgoing.headers.extend(self.headers.clone());
         call.write(&mut outgoing.headers);
         let silence = self.header_timeouts(endpoint);
-        let sending = self.transport.send(&outgoing, target, silence.progress_deadline);
-        let waited = liveness::answer(sending, silence, || self.ping(node)).await;
+        let sending = self.send(node, &outgoing, target, silence.progress_deadline);
+        let waited = answer(sending, silence, || self.ping(node)).await;
         let result = waited.unwrap_or_else(|silence| Err(body::silent(silence, target)));
         if let Ok(response) = &result {
             match text(response.headers(), CAUSE_HEADER) {
@@ -365,6 +355,33 @@ impl NodeClient {
             }
         }
         result
+    }
+
+    /// Sends a request. It connects again to a node that is up, because a congested link drops some attempts.
+    async fn send(
+        &self,
+        node: &NodeUrl,
+        outgoing: &Outgoing,
+        target: &Target,
+        headers_within: Duration,
+    ) -> Result<Response<Incoming>, UpstreamError> {
+        let began = Instant::now();
+        loop {
+            let error = match self.transport.send(outgoing, target, headers_within).await {
+                Err(error) if is_node_down(&error) && self.ping(node).await => error,
+                result => return result,
+            };
+            let is_dropped = matches!(
+                error,
+                UpstreamError::Timeout {
+                    phase: Phase::Connect,
+                    ..
+                }
+            );
+            if !is_dropped || began.elapsed() >= DOWN_AFTER {
+                return Err(of_live_node(&error));
+            }
+        }
     }
 
     /// Returns the timeouts until the response headers arrive.
@@ -384,8 +401,19 @@ impl NodeClient {
             let (client, node) = (client.clone(), node.clone());
             async move { client.ping(&node).await }
         };
-        let body = liveness::guard(body::frames(incoming), self.silence, ping);
-        BodyStream::new(body.map(move |item| item.map_err(|error| error.named(&target))))
+        let body = guard(body::frames(incoming), self.silence, ping.clone());
+        BodyStream::new(body.or_else(move |error| {
+            let is_broken = matches!(error, BodyError::Connection(_));
+            let error = error.named(&target);
+            let is_up = ping();
+            async move {
+                Err(if is_broken && is_up.await {
+                    of_live_node(&error)
+                } else {
+                    error
+                })
+            }
+        }))
     }
 
     async fn read_whole(
@@ -396,6 +424,26 @@ impl NodeClient {
     ) -> Result<Bytes, UpstreamError> {
         let body = self.body_with_pings(node.clone(), response.into_body(), target.clone());
         body::collect(body, MANIFEST_SIZE_BYTES_MAX, target).await
+    }
+}
+
+/// Whether the error of a request for a manifest, a blob or a list means that the node is down.
+pub fn is_node_down(error: &UpstreamError) -> bool {
+    match error {
+        UpstreamError::Unavailable { .. } => true,
+        UpstreamError::Timeout { phase, .. } => phase.is_before_request(),
+        _ => false,
+    }
+}
+
+/// Converts the failure of one connection to a node that is up.
+fn of_live_node(error: &UpstreamError) -> UpstreamError {
+    UpstreamError::Node {
+        target: error.target().clone(),
+        failure: NodeFailure::Unavailable,
+        status: StatusCode::SERVICE_UNAVAILABLE.as_u16(),
+        cause: Some(error.explanation().into()),
+        after: None,
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! While DNS fails, the connector tries the last known addresses of hosts that prove their name by a certificate.
 
+mod arrivals;
 mod dialer;
 mod error;
 mod resolver;
@@ -35,6 +36,7 @@ use crate::address::AddressRules;
 use crate::address::origin::Origin;
 use crate::config::{Protocol, Proxy, ProxyRules, UpstreamConfig};
 use crate::tls::{LazyTls, SystemRoots};
+pub use arrivals::Arrivals;
 pub use error::ConnectError;
 pub(crate) use error::is_ca_as_server;
 pub use resolver::KnownAddresses;
@@ -64,6 +66,7 @@ pub struct Connector {
     /// The source host of the requested images, if its TLS settings differ from those of other hosts on the same
     /// server.
     host: Option<SourceHost>,
+    arrivals: Option<Arrivals>,
 }
 
 #[derive(Debug)]
@@ -212,11 +215,19 @@ impl Connector {
         }
     }
 
+    /// Returns the same connector, whose connections report to `arrivals`.
+    #[must_use]
+    pub fn reporting_to(self, arrivals: &Arrivals) -> Self {
+        let arrivals = Some(arrivals.clone());
+        Self { arrivals, ..self }
+    }
+
     fn new(shared: Shared, timeout: Duration) -> Self {
         Self {
             shared: Arc::new(RwLock::new(Arc::new(shared))),
             timeout,
             host: None,
+            arrivals: None,
         }
     }
 
@@ -399,11 +410,15 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (shared, limit, host) = (self.shared(), self.timeout, self.host.clone());
+        let signal = self
+            .arrivals
+            .as_ref()
+            .and_then(|arrivals| Some(arrivals.signal(&Origin::of(&uri)?)));
         Box::pin(async move {
             let accepts = AtomicBool::new(false);
             match timeout(limit, shared.connect(uri, host.as_ref(), &accepts)).await {
                 Ok(Err(error)) if error.is_tcp_timeout() => Err(ConnectError::Timeout(shared.tcp_timeout)),
-                Ok(connected) => connected,
+                Ok(connected) => connected.map(|connection| connection.signalling(signal)),
                 Err(_) if accepts.load(Ordering::Relaxed) => Err(ConnectError::Silent(limit)),
                 Err(_) => Err(ConnectError::Timeout(limit)),
             }

@@ -61,6 +61,7 @@ pub mod low_level {
     pub use crate::address::origin::Origin;
     pub use crate::client::{content_length, found, range_headers};
     pub use crate::config::{USER_AGENT_DEFAULT, without_secrets};
+    pub use crate::connector::Arrivals;
     pub use crate::health::failures::RegistryFailures;
     pub use crate::transport::retry_after::retry_after;
     pub use crate::transport::{Outgoing, Transport, body};

@@ -1,8 +1,8 @@
 //! Distinguishes a slow source from a cache node that is down.
 //!
-//! A client that receives nothing from a cache node for half a second pings it with `GET /v2/` on another connection. If
-//! the ping succeeds, the node is alive and its own source is slow: the client keeps waiting, and keeps pinging.
-//! If the ping fails, the client continues with the next source. [`answer`] wraps a wait for headers, [`guard`] a body.
+//! A client that receives nothing from a cache node for half a second asks whether the node is up, which the crate
+//! `node-client` decides. If it is, the node is busy or its own source is slow: the client keeps waiting, and keeps
+//! asking. Otherwise the client continues with the next source. [`answer`] wraps a wait for headers, [`guard`] a body.
 //! [`no_progress`] is a plain timeout for source registries, which are not pinged.
 //!
 //! Time counts only while the client waits for data: a slow reader of a body causes no timeout.
@@ -15,6 +15,11 @@ use futures::stream::{self, Stream, StreamExt};
 use tokio::time::{Instant, timeout};
 
 use crate::config::Timeouts;
+
+/// How long a cache node may be silent before it is pinged.
+pub const QUIET_AFTER: Duration = Duration::from_millis(500);
+/// A cache node that sends nothing for this long, although it was pinged, is down.
+pub const DOWN_AFTER: Duration = Duration::from_millis(1500);
 
 /// The timeouts for pings and for the complete wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +54,8 @@ impl SilencePolicy {
     /// for a peer that is alive.
     pub fn until(progress_deadline: Duration) -> Self {
         Self {
-            quiet_after: Duration::from_millis(500),
-            ping_deadline: Duration::from_secs(1),
+            quiet_after: QUIET_AFTER,
+            ping_deadline: DOWN_AFTER - QUIET_AFTER,
             progress_deadline,
         }
     }

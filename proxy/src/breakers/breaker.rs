@@ -41,6 +41,8 @@ pub(crate) enum BreakerState {
 pub(crate) struct Breaker {
     state: BreakerState,
     refusals: u32,
+    /// Whether the breaker is open without a fault, until the next probe.
+    is_doubt: bool,
     pause: Duration,
     probe_at: Option<Instant>,
 }
@@ -50,6 +52,7 @@ impl Default for Breaker {
         Self {
             state: BreakerState::Closed,
             refusals: 0,
+            is_doubt: false,
             pause: PROBE_BACKOFF.first,
             probe_at: None,
         }
@@ -96,6 +99,20 @@ impl Breaker {
             // The breaker is already open, so the failure of a last resort says nothing new.
             (BreakerState::Open | BreakerState::HalfOpen, _) => {}
         }
+    }
+
+    /// Opens a closed breaker without a fault, and makes a probe due.
+    pub(crate) fn doubt(&mut self, now: Instant) {
+        if self.is_closed() {
+            self.state = BreakerState::Open;
+            self.probe_at = Some(now);
+            self.is_doubt = true;
+        }
+    }
+
+    /// Ends a doubt. Returns whether there was one.
+    pub(crate) fn take_doubt(&mut self) -> bool {
+        std::mem::take(&mut self.is_doubt)
     }
 
     /// Starts a probe if one is due: returns `true` to at most one caller per pause.

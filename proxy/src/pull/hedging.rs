@@ -81,7 +81,7 @@ impl<S: BackendClient> Pull<S> {
         }
     }
 
-    /// Pings the remaining cache nodes together after the loss of a cache node, and updates their breakers. If this proxy is
+    /// Pings the remaining cache nodes together after the loss of a cache node, and prefers the quick ones. If this proxy is
     /// cut off from all cache nodes, a pull then waits for one node instead of each. And a node that has just recovered is
     /// used before the source registry, which knows no rules for tags.
     ///
@@ -120,13 +120,10 @@ impl<S: BackendClient> Pull<S> {
         }
         for &node in &nodes {
             let (backend, is_alive) = (Backend::Node(node), alive.contains(&node));
-            match is_alive {
-                true if self.breakers.suspects_node(node) => self.breakers.answered(backend, search.host()),
-                false if !self.breakers.suspects_node(node) => {
-                    self.breakers
-                        .failed(backend, search.host(), Failure::Unreachable, Instant::now());
-                }
-                _ => {}
+            if !is_alive {
+                self.breakers.doubt(node, Instant::now());
+            } else if self.breakers.suspects_node(node) {
+                self.breakers.answered(backend, search.host());
             }
             search.set_suspect(backend, !is_alive);
         }

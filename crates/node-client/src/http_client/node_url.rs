@@ -17,6 +17,10 @@ pub struct NodeUrl(Origin);
 pub struct NodeUrlError(String);
 
 impl NodeUrl {
+    pub(super) fn origin(&self) -> &Origin {
+        &self.0
+    }
+
     pub(super) fn uri(&self, path: &str) -> Result<Uri, http::uri::InvalidUri> {
         format!("{}{path}", self.0).parse()
     }

@@ -18,7 +18,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use upstream::{BodyStream, Phase, SilencePolicy, UpstreamError};
+use upstream::{BodyStream, SilencePolicy, UpstreamError};
 
 const BLOB: &[u8] = b"0123456789";
 const QUIET: Duration = Duration::from_millis(50);
@@ -175,6 +175,43 @@ async fn a_node_that_does_not_respond_to_pings_times_out_quickly() {
 }
 
 #[tokio::test]
+async fn a_node_that_sends_on_another_connection_is_up_without_answering_pings() {
+    let node = Server::start(|request| match request.header("range") {
+        _ if request.path == "/v2/" => hang(),
+        Some(_) => reply(206)
+            .header("content-range", "bytes 6-9/10")
+            .body(&BLOB[6..])
+            .after(PING * 2),
+        None => (0..40).fold(reply(200), |reply, _| reply.body(BLOB).then_wait(PING / 16)),
+    })
+    .await;
+    let client = client();
+    let (waiting, flowing) = tokio::join!(fetch_with(&client, &node, 6), fetch_with(&client, &node, 0));
+    assert_eq!(waiting.unwrap(), &BLOB[6..]);
+    assert_eq!(flowing.unwrap(), BLOB.repeat(40));
+    assert!(!client.ping(&url(&node)).await, "now it sends nothing");
+}
+
+#[tokio::test]
+async fn waiting_requests_share_one_ping() {
+    let node = node(manifest).await;
+    let client = client_that_waits(LONG_TIMEOUT);
+    let url = url(&node);
+    let verdicts = futures::future::join_all((0..25).map(|_| client.ping(&url))).await;
+    assert_eq!(verdicts, [true; 25]);
+    assert_eq!(node.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn a_node_that_ends_one_response_early_is_not_down() {
+    let node = node(|| reply(200).body(BLOB).then_wait(QUIET).then_break()).await;
+    let error = fetch_with(&client_that_waits(LONG_TIMEOUT), &node, 0)
+        .await
+        .unwrap_err();
+    assert!(!node_client::is_node_down(&error), "{error}");
+}
+
+#[tokio::test]
 async fn a_node_that_is_down_is_unavailable_at_once() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let down: NodeUrl = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
@@ -255,7 +292,7 @@ async fn cache_nodes_authenticate_with_client_certificates() {
 }
 
 #[tokio::test]
-async fn a_node_too_busy_for_a_quick_handshake_still_responds_to_pings() {
+async fn a_node_too_busy_for_a_quick_handshake_is_not_down() {
     let connect_timeout = Duration::from_millis(100);
     let (client, node) = client_and_node(&Authority::new(), connect_timeout).await;
     let busy = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -272,16 +309,7 @@ async fn a_node_too_busy_for_a_quick_handshake_still_responds_to_pings() {
         }
     });
     let error = manifest_of(&client, &url).await.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            UpstreamError::Timeout {
-                phase: Phase::Handshake,
-                ..
-            }
-        ),
-        "{error}"
-    );
+    assert!(!node_client::is_node_down(&error), "{error}");
     assert!(client.ping(&url).await);
 }
 

@@ -16,6 +16,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
+use super::arrivals::Signal;
+
 /// Size of one read from the socket. By default rustls reads 4 KiB, and each read costs one or more wake-ups on the way
 /// to a client. This is enough for one TLS record, and every connection keeps a buffer of this size.
 const SOCKET_READ_BYTES: usize = 17 << 10;
@@ -34,6 +36,10 @@ pub struct Connection {
     stream: Stream,
     proxied: bool,
     read_limit: ReadLimit,
+    arrival: Option<Signal>,
+    /// Whether the last read found no bytes. Only the bytes after such a read are known to be new: a slow reader still
+    /// finds bytes in its socket long after the server has stopped.
+    is_drained: bool,
 }
 
 /// Limits the reads of a connection, each of which becomes one frame of a body. Every response has the limit of its
@@ -86,7 +92,14 @@ impl Connection {
             stream: Stream::Plain(TokioIo::new(socket)),
             proxied,
             read_limit: ReadLimit::none(),
+            arrival: None,
+            is_drained: true,
         }
+    }
+
+    /// Makes the connection send `arrival` whenever new bytes arrive.
+    pub(super) fn signalling(self, arrival: Option<Signal>) -> Self {
+        Self { arrival, ..self }
     }
 
     pub(super) fn tls(tls: TlsStream<BufReader<Socket>>) -> Self {
@@ -94,6 +107,8 @@ impl Connection {
             stream: Stream::Tls(Box::new(TokioIo::new(tls))),
             proxied: false,
             read_limit: ReadLimit::none(),
+            arrival: None,
+            is_drained: true,
         }
     }
 }
@@ -111,7 +126,17 @@ impl Read for Connection {
             Stream::Plain(plain) => plain.inner_mut(),
             Stream::Tls(tls) => tls.inner_mut(),
         };
-        Pin::new(&mut TokioIo::new(stream.take(limit))).poll_read(cx, buf)
+        let mut limited = TokioIo::new(stream.take(limit));
+        let read = Pin::new(&mut limited).poll_read(cx, buf);
+        let has_bytes = limited.inner().limit() < limit;
+        let was_drained = std::mem::replace(&mut self.is_drained, read.is_pending());
+        if has_bytes
+            && was_drained
+            && let Some(arrival) = &self.arrival
+        {
+            arrival.send_replace(());
+        }
+        read
     }
 }
 

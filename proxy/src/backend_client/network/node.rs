@@ -8,7 +8,7 @@ use distribution::{Hops, ManifestAnswer, ReferrersAnswer, Source, TagList, Urgen
 use futures::{StreamExt, stream};
 use http::header::LINK;
 use http::{HeaderValue, Method, Response, StatusCode};
-use node_client::{JoinedBlob, NodeCall, NodeClient, NodeManifest, NodeUrl, node_failure, node_notes};
+use node_client::{JoinedBlob, NodeCall, NodeClient, NodeManifest, NodeUrl, is_node_down, node_failure, node_notes};
 use oci::{Digest, Endpoint, ErrorCode, ErrorDocument, ManifestReference, RawManifest, Repository, Tag};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{AUTHORIZATION_PATH, FACTS_PATH, SourceAuthorization, TierFacts};
@@ -290,7 +290,7 @@ fn failure(error: UpstreamError) -> Failure {
         UpstreamError::Denied { status: 401, .. } => Failure::LoginNeeded,
         UpstreamError::Denied { .. } => Failure::Denied,
         UpstreamError::Corrupt { .. } => Failure::Invalid,
-        UpstreamError::Timeout { phase, .. } if phase.is_before_request() => Failure::Unreachable,
+        _ if is_node_down(&error) => Failure::Unreachable,
         UpstreamError::Refused { .. } => Failure::Unreachable,
         UpstreamError::Timeout { .. } => Failure::SourceTimedOut,
         UpstreamError::RateLimited { .. } | UpstreamError::Protocol { .. } => Failure::Unavailable,
