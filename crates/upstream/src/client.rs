@@ -37,6 +37,7 @@ use crate::error::explanation::Diagnosis;
 use crate::error::{Phase, Shown, Target, UpstreamError};
 use crate::health::failures::{Failure, RegistryFailures};
 use crate::health::rate_limits::{Budget, Budgets};
+use crate::health::retry_budgets::RetryBudgets;
 use crate::transport::Transport;
 use listing::{Cursors, NextTags, PageAddress};
 
@@ -81,6 +82,7 @@ struct Shared {
     transport: Transport,
     authenticator: Authenticator,
     budgets: Budgets,
+    retry_budgets: RetryBudgets,
     tag_cursors: Cursors<NextTags>,
     referrer_cursors: Cursors<PageAddress>,
     failures: RegistryFailures,
@@ -136,6 +138,7 @@ impl RegistryClient {
             transport,
             authenticator,
             budgets: Budgets::default(),
+            retry_budgets: RetryBudgets::default(),
             tag_cursors: Cursors::default(),
             referrer_cursors: Cursors::default(),
             failures: RegistryFailures::default(),
@@ -327,11 +330,13 @@ impl RegistryClient {
         let started = Instant::now();
         let mut n_attempts = 0;
         let mut was_rate_limited = false;
+        let host = self.mirror.as_ref().map_or(&repository.host, |mirror| &mirror.host);
         let wait = self.shared.failures.start_wait(repository);
         loop {
             let failure = match hedged(&attempt).await {
                 Ok(done) => {
                     self.shared.failures.answered(repository);
+                    self.shared.retry_budgets.refill(host);
                     return Ok(done);
                 }
                 Err(failure) => failure,
@@ -340,6 +345,12 @@ impl RegistryClient {
             let verdict = self
                 .timeouts
                 .verdict(&failure, n_attempts, started.elapsed(), fastrand::f64());
+            // A registry with a rate limit sets the pace of the retries itself.
+            let is_rate_limited = matches!(failure, UpstreamError::RateLimited { .. });
+            let verdict = match verdict {
+                Verdict::After(_) if !is_rate_limited && !self.spend_retry(host) => Verdict::GiveUp,
+                verdict => verdict,
+            };
             match verdict {
                 Verdict::GiveUp => {
                     let failure = rate_limit_timeout(failure, was_rate_limited.then(|| started.elapsed()));
@@ -348,7 +359,7 @@ impl RegistryClient {
                     return Err(failure);
                 }
                 Verdict::After(pause) => {
-                    was_rate_limited |= matches!(failure, UpstreamError::RateLimited { .. });
+                    was_rate_limited |= is_rate_limited;
                     tracing::debug!(
                         host = %repository.host,
                         error = &failure as &dyn std::error::Error,
@@ -361,6 +372,11 @@ impl RegistryClient {
                 }
             }
         }
+    }
+
+    /// Spends one retry of the budget for `host`, which successful requests refill. Returns `false` if none is left.
+    pub fn spend_retry(&self, host: &SourceHost) -> bool {
+        self.shared.retry_budgets.spend(host)
     }
 
     /// If a request without credentials was denied, adds to the error why the credentials file has no usable entry.

@@ -194,11 +194,27 @@ impl FetchPlan {
             && self.attempts.n_without_bytes < REGISTRY_FAILURES_MAX
     }
 
+    /// Whether a further attempt would only repeat the failed attempt at the source registry: the fill has made no
+    /// progress, and has not lost its owner.
+    fn is_retry(&self, failure: &SourceFailure) -> bool {
+        let was_at_source = match self.attempts.last {
+            Some(FetchFrom::SourceRegistry) => true,
+            Some(FetchFrom::Owner(owner)) => !self.parts.allowed.copies && self.parts.peers.view().is_up(owner),
+            _ => false,
+        };
+        was_at_source && failure.received_bytes <= self.attempts.received_bytes
+    }
+
+    fn may_continue(&mut self, failure: &SourceFailure) -> bool {
+        let is_retry = self.is_retry(failure);
+        if !self.attempts.record_failure(failure) {
+            return self.is_fault_of_mirror(failure);
+        }
+        !is_retry || self.parts.sources.client().spend_retry(&self.parts.repository.host)
+    }
+
     fn next_in_order(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>> {
-        if let Some(failure) = failed
-            && !self.attempts.record_failure(failure)
-            && !self.is_fault_of_mirror(failure)
-        {
+        if failed.is_some_and(|failure| !self.may_continue(failure)) {
             return None;
         }
         self.attempts.n_without_bytes += 1;
