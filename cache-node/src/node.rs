@@ -3,6 +3,9 @@
 //! The ports open before the node is a member of a cluster, because peers must be able to ask whether its disk is
 //! empty, and probes must be able to ask whether it is alive. Requests that need the cluster get an "unavailable"
 //! response until then.
+//!
+//! Three pools of threads keep the kinds of work from waiting for one another. The registry ports have one pool, and
+//! fills have another. Raft, gRPC, health checks and background jobs stay on the runtime of the caller.
 
 mod assembly;
 mod backup_service;
@@ -17,7 +20,9 @@ use std::sync::{Arc, OnceLock};
 use daemon::readiness::{Gate, Readiness};
 use daemon::runtime::one_line;
 use daemon::shutdown::{Cause, Phase, Shutdown};
+use daemon::task::TaskSet;
 use daemon::telemetry::Metrics;
+use daemon::thread_pool;
 use distribution::{Limits, Server};
 use raft::{Abort, DataDir, Dependencies, LogDisk, MetaHandle, System};
 use tokio::sync::watch;
@@ -68,6 +73,9 @@ pub enum StartError {
         /// The error of the operating system.
         source: std::io::Error,
     },
+    /// The system refuses further threads.
+    #[error("start threads")]
+    Threads(#[source] std::io::Error),
     /// The certificates cannot be loaded.
     #[error("certificates of this node")]
     Tls(#[source] daemon::tls::TlsError),
@@ -239,7 +247,9 @@ impl Starting {
         let catch_up = CatchUp::find(&self.config.data_dir, &metadata);
         let base = Base::start(&self.config, self.tls.as_ref(), metadata, &self.workers, &self.shutdown)?;
         let limits = (self.usage.clone(), self.descriptors);
-        let disk = Disk::open(&self.config, &base, self.disk.clone(), limits).await?;
+        let fill_tasks = self.on_own_threads("kuik-fill", Phase::Work)?;
+        let registry_tasks = self.on_own_threads("kuik-serve", Phase::Serve)?;
+        let disk = Disk::open(&self.config, &base, self.disk.clone(), limits, fill_tasks).await?;
         if let Some(time_max) = self.config.leave_max {
             let lifecycle = base.lifecycle(&disk, &self.config, time_max);
             self.shutdown.prepare_by(lifecycle.stop());
@@ -256,7 +266,7 @@ impl Starting {
             inventory,
         } = Domain::start(&self.config, &base, disk, &traffic);
         start_gauges(reports, &self.workers);
-        self.serve(registry, routes, registry_listener, client_listener);
+        self.serve(registry, routes, registry_listener, client_listener, &registry_tasks);
         // Setting them cannot fail: they are set only here.
         self.member.blobs.set(blobs).ok();
         self.member.copies.set(copies).ok();
@@ -273,14 +283,20 @@ impl Starting {
         Ok(())
     }
 
+    /// Returns the tasks of `phase`, on a new pool of threads.
+    fn on_own_threads(&self, thread_name: &'static str, phase: Phase) -> Result<TaskSet, StartError> {
+        let pool = thread_pool::start(thread_name, self.shutdown.tasks(Phase::Flush));
+        Ok(self.shutdown.tasks(phase).on(pool.map_err(StartError::Threads)?))
+    }
+
     fn serve(
         &self,
         registry: Arc<Registry>,
         routes: Arc<ProxyRoutes>,
         registry_listener: tokio::net::TcpListener,
         client_listener: Option<tokio::net::TcpListener>,
+        tasks: &TaskSet,
     ) {
-        let tasks = self.shutdown.tasks(Phase::Serve);
         let limits = Limits::with_answers_after(self.config.source_timeouts().manifest_behind(2));
         let limits = self.descriptors.bound_connections(Limits {
             connections_max: CONNECTIONS_MAX,

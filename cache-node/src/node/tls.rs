@@ -7,6 +7,7 @@ use daemon::tls::{Protocol, Tls, TlsError};
 use node_client::NodeTransport;
 use raft::{BadAddress, Connect, endpoint};
 use rustls::ServerConfig;
+use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
 use upstream::liveness::DOWN_AFTER;
 use upstream::{Connector, Timeouts};
@@ -61,6 +62,8 @@ pub(crate) fn node_transport(tls: Option<&NodeTls>, timeouts: &Timeouts) -> Node
 /// Opens gRPC connections to other cache nodes.
 pub(crate) struct PeerConnect {
     tls: Option<NodeTls>,
+    /// Runs the connections. A pull may be the first to use one, but heartbeats must not share the threads of pulls.
+    runtime: Option<Handle>,
 }
 
 impl PeerConnect {
@@ -70,16 +73,22 @@ impl PeerConnect {
     }
 
     pub(crate) fn new(tls: Option<NodeTls>) -> Self {
-        Self { tls }
+        let runtime = Handle::try_current().ok();
+        Self { tls, runtime }
+    }
+
+    /// Returns a channel to `endpoint`, whose URL must have the scheme `http`.
+    pub(crate) fn to(&self, endpoint: &Endpoint) -> Channel {
+        let _runtime = self.runtime.as_ref().map(Handle::enter);
+        match &self.tls {
+            Some(tls) => tls.channel(endpoint),
+            None => endpoint.connect_lazy(),
+        }
     }
 }
 
 impl Connect for PeerConnect {
     fn channel(&self, address: &str) -> Result<Channel, BadAddress> {
-        let endpoint = endpoint("http", address)?;
-        Ok(match &self.tls {
-            Some(tls) => tls.channel(&endpoint),
-            None => endpoint.connect_lazy(),
-        })
+        Ok(self.to(&endpoint("http", address)?))
     }
 }

@@ -22,4 +22,5 @@ pub mod runtime;
 pub mod shutdown;
 pub mod task;
 pub mod telemetry;
+pub mod thread_pool;
 pub mod tls;

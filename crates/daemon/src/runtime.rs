@@ -22,7 +22,7 @@ pub const WORKER_THREADS_ENV: &str = "KUIK_WORKER_THREADS";
 
 /// Maximum number of threads that run tasks. More do not make a node faster, since the network is the limit long
 /// before.
-const WORKER_THREADS_MAX: usize = 16;
+pub(crate) const WORKER_THREADS_MAX: usize = 16;
 
 /// Maximum number of concurrent blocking calls. They all wait for the same few disks, so more calls would only queue
 /// there.
@@ -70,14 +70,7 @@ pub fn run(main: impl Future<Output = Result<Ended, Failure>>) -> ExitCode {
 /// Does the same as [`run`], on at most `threads_max` threads unless [`WORKER_THREADS_ENV`] overrides this.
 pub fn run_on(threads_max: usize, main: impl Future<Output = Result<Ended, Failure>>) -> ExitCode {
     descriptors::raise_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(worker_threads(threads_max).get())
-        .max_blocking_threads(BLOCKING_THREADS_MAX)
-        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
-        .thread_name("kuik")
-        .enable_all()
-        .build();
-    let result = match runtime {
+    let result = match build("kuik", threads_max) {
         Ok(runtime) => {
             let result = runtime.block_on(main);
             // The shutdown has joined all tasks. Any remaining threads hang in the kernel, and waiting would not help.
@@ -87,6 +80,16 @@ pub fn run_on(threads_max: usize, main: impl Future<Output = Result<Ended, Failu
         Err(error) => Err(Failure::failed(error)),
     };
     exit_code(&result)
+}
+
+pub(crate) fn build(thread_name: &str, threads_max: usize) -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(worker_threads(threads_max).get())
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
+        .thread_name(thread_name)
+        .enable_all()
+        .build()
 }
 
 /// Returns the number of threads that run tasks: one per available core, up to `threads_max`, or the value of

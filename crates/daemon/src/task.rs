@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -53,6 +54,8 @@ type OnCriticalEnd = dyn Fn(TaskEnded) + Send + Sync;
 #[derive(Clone)]
 pub struct TaskSet {
     inner: Arc<Inner>,
+    /// Where new tasks run; `None` for the runtime of the caller.
+    runtime: Option<Handle>,
 }
 
 struct Inner {
@@ -76,7 +79,19 @@ impl TaskSet {
             named: Mutex::new(BTreeMap::new()),
             on_critical_end: Box::new(on_critical_end),
         };
-        Self { inner: Arc::new(inner) }
+        Self {
+            inner: Arc::new(inner),
+            runtime: None,
+        }
+    }
+
+    /// Returns the same group, with new tasks running on `runtime`.
+    #[must_use]
+    pub fn on(&self, runtime: Handle) -> Self {
+        Self {
+            inner: Arc::clone(&self.inner),
+            runtime: Some(runtime),
+        }
     }
 
     /// Returns a token that is cancelled when the tasks of this set should finish their work and return.
@@ -110,6 +125,7 @@ impl TaskSet {
     /// that it costs no more than a plain spawn. A panic in it reaches the panic hook, and ends only this task.
     pub fn spawn_request(&self, task: impl Future<Output = ()> + Send + 'static) {
         let abort = self.inner.abort.clone();
+        let _runtime = self.runtime.as_ref().map(Handle::enter);
         let _detached = self.inner.tracker.spawn(async move {
             let _aborted = abort.run_until_cancelled_owned(task).await;
         });

@@ -29,7 +29,7 @@ use crate::membership::restart_order::RestartOrder;
 use crate::membership::restart_permit::RestartPermit;
 use crate::membership::state_machine::StateMachine;
 use crate::node::StartError;
-use crate::node::tls::{self, NodeTls};
+use crate::node::tls::{self, NodeTls, PeerConnect};
 use crate::peers::{PeerView, Peers};
 use crate::proposals::Proposals;
 use crate::sources::Sources;
@@ -68,11 +68,8 @@ impl Base {
             _ => view.after_restart(),
         };
         let nodes = NodeClient::new(tls::node_transport(tls, &config.source_timeouts()));
-        let tls = tls.cloned();
-        let connect = move |endpoint: &Endpoint| match &tls {
-            Some(tls) => tls.channel(endpoint),
-            None => endpoint.connect_lazy(),
-        };
+        let connector = PeerConnect::new(tls.cloned());
+        let connect = move |endpoint: &Endpoint| connector.to(endpoint);
         let peers = Peers::start(view, &metadata, nodes, Arc::new(connect), workers);
         workers.start(OrdinalClaims {
             metadata: metadata.clone(),

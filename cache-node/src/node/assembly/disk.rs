@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use daemon::task::TaskSet;
 use meta::view;
 use tokio::sync::watch;
 
@@ -40,6 +41,7 @@ impl Disk {
         base: &Base,
         state: watch::Receiver<DiskState>,
         (usage, descriptors): (Usage, Descriptors),
+        fill_tasks: TaskSet,
     ) -> Result<Self, StartError> {
         let options = descriptors.bound_open_blobs(LocalOptions {
             quota_bytes: usage.quota_bytes(),
@@ -58,7 +60,7 @@ impl Disk {
             Arc::clone(&store),
             Arc::clone(&generations),
             sink,
-            base.tasks.clone(),
+            fill_tasks,
             descriptors.bound_fills(config.fill),
         );
         Ok(Self {
