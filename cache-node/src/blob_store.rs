@@ -178,7 +178,7 @@ pub(crate) trait BlobStore: Send + Sync + 'static {
 
 /// Reads a committed blob, or the part of an unfinished one that is already written.
 pub(crate) trait BlobReader: Send + Sync {
-    /// Bytes that can be read now: all of a committed blob, or the complete chunks of an unfinished one.
+    /// Bytes that can be read now: all of a committed blob, or the written bytes of an unfinished one.
     fn readable_bytes(&self) -> u64;
 
     /// Streams `range`, which must be within [`readable_bytes`](Self::readable_bytes), in checked slices of at most

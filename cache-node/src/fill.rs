@@ -8,12 +8,14 @@
 //! The caller decides which sources are used ([`SourcePlan`]) and which clients may read the blob. Repositories share a
 //! fill only if each of them may have the blob. Otherwise a repository gets an exclusive fill ([`Sharing`]).
 
+mod buffers;
 mod deliveries;
 mod download;
 mod flight;
 mod plans;
 mod reader;
 mod response;
+mod slots;
 mod source;
 mod task;
 mod window;
@@ -25,33 +27,36 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use daemon::task::TaskSet;
-use oci::{Digest, Repository, SourceHost};
+use oci::{Digest, Repository};
 use tokio::sync::Semaphore;
 use upstream::Timeouts;
 
 use self::deliveries::Deliveries;
 use self::flight::Flight;
+use self::slots::Slots;
 use self::task::FillTask;
 use crate::blob_store::generations::Generations;
 use crate::blob_store::{BlobStat, BlobStore};
 use crate::error::PullError;
 
 pub(crate) use reader::FillReader;
+pub(crate) use slots::Class;
 pub(crate) use source::{Source, SourceFailure, SourceName, SourcePlan, SourceStream};
 
 /// Limit of remembered failures, see [`FillLimits::not_found_cached_for`].
 const REMEMBERED_MAX: usize = 1024;
 
-/// Suggested retry delay for a blob that is refused because too many fills wait for its registry.
-const HOST_PAUSE: Duration = Duration::from_secs(1);
+/// Limit of blobs that are synced to the disk at once. More would take the threads that other fills need for their
+/// writes, and delay the syncs of the Raft log.
+const COMMITS_MAX: usize = 8;
 
-/// Default limit of fills in flight on one node. Each takes a file, a connection and a few MiB.
+/// Default limit of running fills on one node. Each takes a file, a connection and its [`buffers`].
 pub(crate) const FILLS_MAX: usize = 256;
 
 /// Limits and timeouts of [`Fills`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FillLimits {
-    /// Limit of fills in flight. Each takes a few MiB of memory and a connection to a source.
+    /// Limit of running fills. Each takes half a MiB of memory and a connection to a source. Further fills wait.
     pub fills_max: usize,
     /// Timeout for the first byte of a source.
     pub first_byte: Duration,
@@ -78,6 +83,12 @@ impl FillLimits {
     /// The number of fills in flight at which no more background fills start. The other half is for waiting clients.
     pub fn background_max(&self) -> usize {
         (self.fills_max / 2).max(1)
+    }
+
+    /// The number of fills in flight at which this node stops copying the downloads of other nodes. The repair makes
+    /// these replicas later.
+    pub(crate) fn copies_max(&self) -> usize {
+        (self.fills_max / 8).max(1)
     }
 }
 
@@ -176,7 +187,9 @@ struct Shared {
     sink: Arc<dyn CommittedSink>,
     tasks: TaskSet,
     limits: FillLimits,
-    slots: Arc<Semaphore>,
+    slots: Slots,
+    large_buffers: Arc<Semaphore>,
+    commits: Semaphore,
     flights: Mutex<HashMap<FillKey, Arc<Flight>>>,
     deliveries: Deliveries,
 }
@@ -196,7 +209,9 @@ impl Fills {
             sink,
             tasks,
             limits,
-            slots: Arc::new(Semaphore::new(limits.fills_max)),
+            slots: Slots::new(limits.fills_max),
+            large_buffers: Arc::new(Semaphore::new(buffers::LARGE_MAX)),
+            commits: Semaphore::new(COMMITS_MAX),
             flights: Mutex::default(),
             deliveries: Deliveries::default(),
         };
@@ -215,12 +230,10 @@ impl Fills {
     /// another client's repository does not have it. If the blob was stored in the meantime, it is read from the blob
     /// store.
     ///
-    /// The number of fills that wait for the first byte of one registry is limited to the number of free slots, so that
-    /// blobs of other registries always find a slot.
+    /// A new fill may have to wait for a [slot](slots). It does so only as long as it has a reader.
     ///
     /// # Errors
-    /// [`PullError::Unavailable`] if too many fills are in flight, in total or for the registry. The reader returns all
-    /// other errors.
+    /// [`PullError::Unavailable`] if too many fills wait. The reader returns all other errors.
     pub(crate) fn attach(&self, digest: &Digest, plan: FillPlan) -> Result<FillReader, PullError> {
         let mut flights = self.shared.lock();
         let repository = Some(plan.repository.clone());
@@ -238,11 +251,8 @@ impl Fills {
             },
             None => plan,
         };
-        if plan.sources.has_registry() && !plan.sources.has_replicas() {
-            self.shared.check_host_limit(&flights, &plan.repository.host)?;
-        }
-        let slot = Arc::clone(&self.shared.slots).try_acquire_owned();
-        let slot = slot.map_err(|_| PullError::unavailable("too many fills"))?;
+        let slot = self.shared.slots.request(plan.sources.class(), &plan.repository.host);
+        let slot = slot.ok_or_else(too_many_fills)?;
         let key = match plan.sharing {
             Sharing::Shared => FillKey::shared(digest),
             Sharing::Exclusive => key,
@@ -293,6 +303,11 @@ impl Fills {
         self.shared.deliveries.contains(repository, digest)
     }
 
+    /// Returns the number of fills that wait for a slot.
+    pub(crate) fn n_queued(&self) -> usize {
+        self.shared.slots.n_queued()
+    }
+
     /// Returns the progress of all fills in flight, sorted by digest.
     pub(crate) fn status(&self) -> Vec<FillStatus> {
         let flights: Vec<_> = self.shared.lock().values().cloned().collect();
@@ -306,19 +321,6 @@ impl Fills {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, HashMap<FillKey, Arc<Flight>>> {
         self.flights.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns an error if too many fills already wait for a first byte from `host`.
-    fn check_host_limit(&self, flights: &HashMap<FillKey, Arc<Flight>>, host: &SourceHost) -> Result<(), PullError> {
-        let n_waiting = flights.values().filter(|flight| flight.waits_for(host)).count();
-        let n_left = self.slots.available_permits();
-        if n_left == 0 || n_waiting <= n_left {
-            return Ok(());
-        }
-        Err(PullError::Unavailable {
-            why: format!("{host} does not respond: {n_waiting} blobs are pending"),
-            after: Some(HOST_PAUSE),
-        })
     }
 
     /// Whether a flight is in the map, and no newer one has replaced it.
@@ -344,6 +346,10 @@ impl Shared {
     fn can_remember_more(&self) -> bool {
         self.lock().len() < self.limits.fills_max.saturating_add(REMEMBERED_MAX)
     }
+}
+
+fn too_many_fills() -> PullError {
+    PullError::unavailable("too many fills")
 }
 
 /// The process is stopping, or the fill panicked. The blob can be read elsewhere.

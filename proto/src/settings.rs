@@ -28,7 +28,7 @@ pub struct FillSettings {
     /// Timeout for a layer download that receives nothing. Default: the `upstream` timeouts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_progress_seconds: Option<NonZeroU64>,
-    /// Concurrent downloads; half are reserved for waiting clients. Default: `256`.
+    /// Concurrent downloads, of half a MiB of memory each; further ones wait. Half are reserved for waiting clients. Default: `256`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_flight_max: Option<NonZeroUsize>,
 }

@@ -123,18 +123,14 @@ impl GrowingSums {
         }
     }
 
-    /// Bytes of the chunks that have their final checksum.
     pub(super) fn readable_bytes(&self) -> u64 {
-        if self.is_finished {
-            return self.length;
-        }
-        self.sums.len() as u64 * CHUNK_BYTES
+        self.length
     }
 
-    /// Returns `None` while the chunk is incomplete.
+    /// The checksum of an incomplete chunk covers the bytes that it has so far.
     pub(super) fn chunk(&self, chunk: u64) -> Option<ChunkSum> {
-        let crc = *self.sums.get(usize::try_from(chunk).ok()?)?;
-        Some(ChunkSum::new(chunk, crc, self.length))
+        let crc = self.sums.get(usize::try_from(chunk).ok()?).unwrap_or(&self.last_sum);
+        (chunk * CHUNK_BYTES < self.length).then(|| ChunkSum::new(chunk, *crc, self.length))
     }
 }
 
@@ -183,7 +179,7 @@ mod tests {
             let mut from = 0;
             for cut in cuts.into_iter().chain([content.len()]) {
                 growing.add(&content[from..cut]);
-                prop_assert_eq!(growing.readable_bytes(), cut as u64 / CHUNK_BYTES * CHUNK_BYTES);
+                prop_assert_eq!(growing.readable_bytes(), cut as u64);
                 from = cut;
             }
             prop_assert_eq!(growing.finish(), sums_of(&content));

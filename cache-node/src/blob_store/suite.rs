@@ -167,13 +167,10 @@ async fn unfinished_blobs_can_be_read(harness: &impl Harness) {
     for to in [10, CHUNK - 1, 2 * CHUNK + 5, content.len()] {
         writer.append(vec![content.slice(from..to)]).await.unwrap();
         from = to;
-        let whole_chunks = to / CHUNK * CHUNK;
-        assert_eq!(partial.readable_bytes(), whole_chunks as u64);
-        let readers = (0..4).map(|n| partial.read(n..(whole_chunks as u64).max(n)).try_collect::<Vec<_>>());
-        if whole_chunks > 0 {
-            for (n, got) in futures::future::join_all(readers).await.into_iter().enumerate() {
-                assert!(got.unwrap().concat() == content[n..whole_chunks]);
-            }
+        assert_eq!(partial.readable_bytes(), to as u64);
+        let readers = (0..4).map(|n| partial.read(n..to as u64).try_collect::<Vec<_>>());
+        for (n, got) in futures::future::join_all(readers).await.into_iter().enumerate() {
+            assert!(got.unwrap().concat() == content[n..to]);
         }
     }
     let verified = writer.verify().unwrap();

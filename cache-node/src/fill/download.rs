@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use upstream::SharedWait;
 
 use super::FillLimits;
+use super::buffers::Buffers;
 use super::flight::Flight;
 use super::response::SourceResponse;
 use super::source::Source;
@@ -53,7 +54,9 @@ impl<'a> Download<'a> {
         let response = &mut self.response;
         let first = async {
             match response {
-                Some(response) => Ok::<_, PullError>(Received::Batch(response.next_batch().await?, None)),
+                Some(response) => {
+                    Ok::<_, PullError>(Received::Batch(response.next_batch(flight.buffers()).await?, None))
+                }
                 None => {
                     let opened = SourceResponse::open(source, flight.received_bytes(), limits).await?;
                     Ok(Received::Headers(response.insert(opened).total))
@@ -107,6 +110,6 @@ async fn first_batch<'a>(
     limits: &FillLimits,
 ) -> Option<(SourceResponse<'a>, Vec<Bytes>)> {
     let mut response = SourceResponse::open(source, offset, limits).await.ok()?;
-    let batch = response.next_batch().await.ok()?;
+    let batch = response.next_batch(Buffers::SMALL).await.ok()?;
     (!batch.is_empty()).then_some((response, batch))
 }

@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use oci::{Repository, SourceHost};
+use oci::Repository;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::state::{Phase, Position, State, UNSTORED_WINDOW_BYTES};
+use self::state::{Phase, Position, State};
+use super::buffers::Buffers;
 use super::window::Window;
 use super::{FillKey, FillPlan, FillStatus, SourceName};
 use crate::blob_store::BlobReader;
@@ -101,13 +102,6 @@ impl Flight {
         (going_on && state.has_bytes_from(0)).then(|| state.add_reader())
     }
 
-    /// Whether the fill waits for a first byte from the registry `host`.
-    pub(super) fn waits_for(&self, host: &SourceHost) -> bool {
-        let state = self.lock();
-        let is_silent = matches!(state.phase, Phase::Receiving) && state.window.end() == 0;
-        is_silent && state.repositories.iter().any(|repository| repository.host == *host)
-    }
-
     pub(super) fn is_failed(&self) -> bool {
         matches!(self.lock().phase, Phase::Failed { .. })
     }
@@ -149,6 +143,14 @@ impl Flight {
         self.change(|state| state.source = Some(name));
     }
 
+    pub(super) fn buffers(&self) -> Buffers {
+        self.lock().buffers
+    }
+
+    pub(super) fn enlarge_buffers(&self) {
+        self.lock().buffers = Buffers::LARGE;
+    }
+
     pub(super) fn total(&self) -> Option<u64> {
         self.lock().total
     }
@@ -183,10 +185,10 @@ impl Flight {
     /// Returns whether the window has space, while the blob cannot be stored.
     pub(super) fn window_space(&self) -> WindowSpace {
         let mut state = self.lock();
-        state.trim();
+        let has_space = state.trim();
         if state.readers.values().all(|reader| reader.lagged) {
             WindowSpace::NoReaders
-        } else if state.window.len() <= UNSTORED_WINDOW_BYTES {
+        } else if has_space {
             WindowSpace::Free
         } else {
             WindowSpace::Full
@@ -210,8 +212,10 @@ impl Flight {
         });
     }
 
-    pub(super) fn has_no_readers(&self) -> bool {
-        self.lock().readers.is_empty()
+    /// Waits until the fill has no readers.
+    pub(super) async fn abandoned(&self) {
+        let mut readers = self.reader_changes();
+        while !self.lock().readers.is_empty() && readers.changed().await.is_ok() {}
     }
 
     /// Discards all received bytes and the length from the source. Does nothing and returns `false` if a reader may

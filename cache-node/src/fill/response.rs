@@ -6,13 +6,12 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, Fuse};
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, timeout};
+use upstream::ReadLimit;
 
 use super::FillLimits;
+use super::buffers::Buffers;
 use super::source::{Source, SourceStream};
 use crate::error::PullError;
-
-/// Batch size, if that many bytes are available without waiting.
-const BATCH_BYTES: usize = 1 << 20;
 
 /// The response of a source.
 pub(super) struct SourceResponse<'a> {
@@ -22,6 +21,7 @@ pub(super) struct SourceResponse<'a> {
     /// Timeout between bytes after the first.
     no_progress: Duration,
     stream: Fuse<BoxStream<'static, Result<Bytes, PullError>>>,
+    read_limit: Option<ReadLimit>,
     /// An error that followed the last batch.
     pending_error: Option<PullError>,
     /// Length of the complete blob, as reported by the source.
@@ -33,21 +33,29 @@ impl<'a> SourceResponse<'a> {
     pub(super) async fn open(source: &'a dyn Source, offset: u64, limits: &FillLimits) -> Result<Self, PullError> {
         let first_byte = source.wait_max().unwrap_or(limits.first_byte);
         let requested_at = Instant::now();
-        let SourceStream { total, stream } = within(source, first_byte, source.open(offset)).await??;
+        let SourceStream {
+            total,
+            stream,
+            read_limit,
+        } = within(source, first_byte, source.open(offset)).await??;
         Ok(Self {
             source,
             timeout_left: first_byte.saturating_sub(requested_at.elapsed()),
             no_progress: source.wait_max().unwrap_or(limits.no_progress),
             stream: stream.fuse(),
+            read_limit,
             pending_error: None,
             total,
         })
     }
 
-    /// Returns the next bytes, at least one and not much more than [`BATCH_BYTES`]. Empty at the end of the stream.
-    pub(super) async fn next_batch(&mut self) -> Result<Vec<Bytes>, PullError> {
+    /// Returns the next bytes, at least one and not much more than a batch. Empty at the end of the stream.
+    pub(super) async fn next_batch(&mut self, buffers: Buffers) -> Result<Vec<Bytes>, PullError> {
         if let Some(error) = self.pending_error.take() {
             return Err(error);
+        }
+        if let Some(limit) = &self.read_limit {
+            limit.set(buffers.frame);
         }
         let mut batch = Vec::new();
         let mut n_bytes = 0;
@@ -66,7 +74,7 @@ impl<'a> SourceResponse<'a> {
                 }
                 Err(error) => return Err(error),
             }
-            if n_bytes >= BATCH_BYTES {
+            if n_bytes >= buffers.batch {
                 break;
             }
             next = match self.stream.next().now_or_never() {

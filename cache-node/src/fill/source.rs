@@ -5,7 +5,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use upstream::ReadLimit;
 
+use super::Class;
 use crate::error::PullError;
 
 /// Names a [`Source`]. Its text appears in logs and reports, and in the file that records where blobs came from.
@@ -64,6 +66,8 @@ pub(crate) struct SourceStream {
     pub total: Option<u64>,
     /// The bytes from the offset on. Ends after an error.
     pub stream: BoxStream<'static, Result<Bytes, PullError>>,
+    /// Limits the size of the stream's pieces, and so the buffer of its connection.
+    pub read_limit: Option<ReadLimit>,
 }
 
 /// Selects the sources of a blob, one after the other. Implemented by the caller of the fill.
@@ -73,10 +77,9 @@ pub(crate) trait SourcePlan: Send {
     /// A plan may return the same source again, and must limit how often: the fill continues until it gets `None`.
     fn next(&mut self, failed: Option<&SourceFailure>) -> Option<Box<dyn Source>>;
 
-    /// Whether other cache nodes or the object store should have the blob. They are tried first, so no limit of the
-    /// registry applies.
-    fn has_replicas(&self) -> bool {
-        false
+    /// Where the blob is expected to come from, which decides how long the fill waits for a slot.
+    fn class(&self) -> Class {
+        Class::Download
     }
 
     /// Whether the plan includes the source registry. If not, its failure says nothing about the repository.

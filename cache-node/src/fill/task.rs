@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::download::{Download, Received};
 use super::flight::{Flight, WindowSpace};
 use super::plans::Plans;
+use super::slots::Slot;
 use super::source::{Source, SourceFailure};
 use super::writer::{AppendOutcome, FillWriter};
 use super::{FillKey, Filled, Shared};
@@ -32,6 +33,12 @@ struct FlightGuard {
     is_ended: bool,
 }
 
+/// The part of the memory budget that a fill has.
+struct Share {
+    slot: Slot,
+    large_buffers: Option<OwnedSemaphorePermit>,
+}
+
 /// The result of a successful fill.
 enum Outcome {
     Committed(BlobStat),
@@ -45,19 +52,23 @@ impl FillTask {
     }
 
     /// Runs the fill to its end. `slot` is not occupied while a "not found" is remembered afterwards.
-    pub(super) async fn run(self, slot: OwnedSemaphorePermit) {
+    pub(super) async fn run(self, slot: Slot) {
         let mut guard = FlightGuard {
             shared: Arc::clone(&self.shared),
             flight: Arc::clone(&self.flight),
             is_ended: false,
         };
+        let mut share = Share {
+            slot,
+            large_buffers: None,
+        };
         let mut plans = Plans::of(&self.flight);
         let stopped = stopped_without_readers(Arc::clone(&self.shared), Arc::clone(&self.flight));
         let result = tokio::select! {
-            result = self.fill(&mut plans) => result,
+            result = self.fill(&mut plans, &mut share) => result,
             () = stopped => Err(super::stopped()),
         };
-        drop(slot);
+        drop(share);
         match result {
             Ok(outcome) => {
                 guard.end_flight(Ok(()));
@@ -93,7 +104,27 @@ impl FillTask {
         self.shared.sink.committed(filled).await;
     }
 
-    async fn fill(&self, plans: &mut Plans) -> Result<Outcome, PullError> {
+    /// Waits for a slot, as long as the fill has a reader and as long as it would wait for a source.
+    async fn wait_for_turn(&self, slot: &Slot) -> Result<(), PullError> {
+        tokio::select! {
+            biased;
+            () = slot.turn() => Ok(()),
+            _ = timeout(self.shared.limits.first_byte, self.flight.abandoned()) => Err(super::too_many_fills()),
+        }
+    }
+
+    /// Gives the fill large buffers, if some are free.
+    fn try_enlarge_buffers(&self, share: &mut Share) {
+        if share.large_buffers.is_none()
+            && let Ok(permit) = Arc::clone(&self.shared.large_buffers).try_acquire_owned()
+        {
+            share.large_buffers = Some(permit);
+            self.flight.enlarge_buffers();
+        }
+    }
+
+    async fn fill(&self, plans: &mut Plans, share: &mut Share) -> Result<Outcome, PullError> {
+        self.wait_for_turn(&share.slot).await?;
         let (FillKey { digest, only_for }, deliveries) = (&self.flight.key, &self.shared.deliveries);
         let may_use_store = only_for
             .as_ref()
@@ -103,7 +134,7 @@ impl FillTask {
             self.flight.found_in_store(stored);
             return Ok(Outcome::Streamed);
         }
-        let verified = self.fetch(plans).await?;
+        let verified = self.fetch(plans, share).await?;
         if let Some(repository) = only_for {
             deliveries.insert(repository, digest);
         }
@@ -115,6 +146,7 @@ impl FillTask {
         if self.already_stored().await.is_some() {
             return Ok(Outcome::Streamed);
         }
+        let _turn = self.shared.commits.acquire().await;
         match verified.commit().await {
             Ok(blob) => {
                 self.flight.committed();
@@ -135,14 +167,14 @@ impl FillTask {
     }
 
     /// Tries source after source until all bytes have arrived and match the digest.
-    async fn fetch(&self, plans: &mut Plans) -> Result<Option<Box<dyn VerifiedBlob>>, PullError> {
+    async fn fetch(&self, plans: &mut Plans, share: &mut Share) -> Result<Option<Box<dyn VerifiedBlob>>, PullError> {
         let mut source = plans.next(None)?;
         let mut writer = self.start_writing().await?;
         let mut silent_for = Duration::ZERO;
         loop {
             let name = source.name();
             self.flight.set_source(name);
-            let error = match self.receive_from(&*source, &mut writer, &mut silent_for).await? {
+            let error = match self.receive_from(&*source, &mut writer, &mut silent_for, share).await? {
                 Ok(()) => match writer.verify().inspect_err(|_| source.note_wrong_bytes()) {
                     Ok(verified) => return Ok(verified),
                     Err(error) if !self.flight.restart() => return Err(error),
@@ -194,6 +226,7 @@ impl FillTask {
         source: &dyn Source,
         writer: &mut FillWriter,
         silent_for: &mut Duration,
+        share: &mut Share,
     ) -> Result<Result<(), PullError>, PullError> {
         let flight = &self.flight;
         let mut download = Download::new(source, flight, &self.shared.limits);
@@ -215,6 +248,10 @@ impl FillTask {
                 Some(batch) if batch.is_empty() => return Ok(self.ended_at(received, total, source)),
                 Some(batch) => {
                     *silent_for = Duration::ZERO;
+                    if received == 0 {
+                        share.slot.note_first_byte();
+                    }
+                    self.try_enlarge_buffers(share);
                     // Drop bytes beyond the announced length. The digest verifies the rest.
                     let batch = truncate(batch, total.map_or(u64::MAX, |total| total - received));
                     flight.receive(&batch);
@@ -320,8 +357,7 @@ impl Drop for FlightGuard {
 /// Waits until the process is stopping and the fill has no readers. Without readers, a stopping process drops the fill.
 async fn stopped_without_readers(shared: Arc<Shared>, flight: Arc<Flight>) {
     shared.tasks.stop_token().cancelled().await;
-    let mut readers = flight.reader_changes();
-    while !flight.has_no_readers() && readers.changed().await.is_ok() {}
+    flight.abandoned().await;
 }
 
 fn truncate(batch: Vec<Bytes>, mut bytes_left: u64) -> Vec<Bytes> {

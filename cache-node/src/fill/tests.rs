@@ -199,19 +199,22 @@ async fn status_shows_the_progress_of_a_fill() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn number_of_fills_is_limited() {
+async fn fills_beyond_the_limit_wait_as_long_as_they_have_a_reader() {
     let kit = Kit::with_limits(FillLimits {
         fills_max: 1,
         ..FillLimits::default()
     });
     let (one, two) = (content(10), content(11));
     let first = kit.attach(&one, [Script::of(&one).sleep(5).rest()]).unwrap();
-    let refused = kit.attach(&two, [Script::of(&two).rest()]).err().unwrap();
-    assert!(refused.to_string().contains("too many fills"), "{refused}");
-    assert!(kit.attach(&one, []).is_ok(), "attaching starts no second fill");
-    read_all(first.read(0, None)).await.unwrap();
-    kit.committed().await;
-    kit.attach(&two, [Script::of(&two).rest()]).unwrap();
+    let began = tokio::time::Instant::now();
+    let second = kit.attach(&two, [Script::of(&two).rest()]).unwrap();
+    let three = content(12);
+    drop(kit.attach(&three, [Script::of(&three).rest()]).unwrap());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(kit.fills.n_queued(), 1);
+    assert!(read_all(second.read(0, None)).await.unwrap() == two);
+    assert_eq!(began.elapsed().as_secs(), 5);
+    assert!(read_all(first.read(0, None)).await.unwrap() == one);
 }
 
 #[tokio::test(start_paused = true)]
@@ -228,32 +231,32 @@ async fn unresponsive_registries_leave_slots_for_others() {
             let content = content_of(host, n);
             kit.attach_as(&repository, &content, [Script::of(&content).sleep(200).rest()])
         };
-        let refused = loop {
-            match silent(waiting.len()) {
-                Ok(reader) => waiting.push(reader),
-                Err(error) => break error,
-            }
-        };
-        let refused = refused.to_string();
-        assert!(
-            refused.contains(&format!("r{host}.example does not respond")),
-            "{refused}"
-        );
+        waiting.extend((0..20).map(|n| silent(n).unwrap()));
     }
+    let began = tokio::time::Instant::now();
     let other = content(10_000);
     let reader = kit
         .attach_as("quay.io/a/b", &other, [Script::of(&other).rest()])
         .unwrap();
     assert!(read_all(reader.read(0, None)).await.unwrap() == other);
-    // Blobs whose first byte has arrived do not count.
-    for reader in &mut waiting {
-        reader.first_byte().await.unwrap();
-    }
-    kit.settled().await;
-    let late = content_of(0, 90);
+    assert_eq!(began.elapsed().as_secs(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_readers_of_fills_with_small_buffers_get_every_byte() {
+    let kit = Kit::with_limits(FillLimits::default());
+    let contents: Vec<_> = (0..buffers::LARGE_MAX + 2).map(|n| content(700_000 + n)).collect();
+    let attach = |content| {
+        kit.attach(content, [Script::of(content).send(600_000).sleep(5).rest()])
+            .unwrap()
+    };
+    let readers: Vec<_> = contents.iter().map(attach).collect();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let read = futures::future::join_all(readers.into_iter().map(|reader| read_all(reader.read(0, None)))).await;
     assert!(
-        kit.attach_as("r0.example/team/app", &late, [Script::of(&late).rest()])
-            .is_ok()
+        read.into_iter()
+            .zip(&contents)
+            .all(|(read, content)| read.unwrap() == *content)
     );
 }
 

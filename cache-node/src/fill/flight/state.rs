@@ -11,16 +11,13 @@ use tokio::time::Instant;
 
 use crate::blob_store::BlobReader;
 use crate::error::PullError;
+use crate::fill::buffers::Buffers;
 use crate::fill::lagged;
 use crate::fill::window::Window;
 use crate::fill::{FillPlan, SourceName};
 
 /// Bytes at the end of a blob that no reader gets before the digest is verified.
 pub(in crate::fill) const TAIL_BYTES: u64 = 64 << 10;
-/// Size of the window in memory while the blob is being stored. Older bytes are read from the blob store.
-const WINDOW_BYTES: u64 = 2 << 20;
-/// Size of the window while the blob cannot be stored. It is larger, to absorb different speeds of readers.
-pub(super) const UNSTORED_WINDOW_BYTES: u64 = 8 << 20;
 /// Limit of plans to try after the first one fails. More would hardly help.
 const PLANS_MAX: usize = 8;
 
@@ -29,6 +26,7 @@ pub(super) struct State {
     /// The length from the descriptor, regardless of the sources.
     pub(super) announced: Option<u64>,
     pub(super) window: Window,
+    pub(super) buffers: Buffers,
     /// Reads the part of the blob that is already in the blob store.
     pub(super) stored: Option<Arc<dyn BlobReader>>,
     /// Bytes are being stored, so `window` only needs the bytes that cannot be read from disk yet.
@@ -78,6 +76,7 @@ impl State {
             total: None,
             announced: None,
             window: Window::default(),
+            buffers: Buffers::SMALL,
             stored: None,
             is_storing: true,
             phase: Phase::Receiving,
@@ -151,15 +150,18 @@ impl State {
         at >= self.window.start() || self.stored_bytes() >= self.window.start()
     }
 
-    pub(super) fn trim(&mut self) {
+    /// Drops bytes from memory that no reader needs there. Returns whether the window has space for more.
+    pub(super) fn trim(&mut self) -> bool {
         let (window_bytes, needed_from) = if self.is_storing {
-            (WINDOW_BYTES, self.stored_bytes())
+            (self.buffers.window, self.stored_bytes())
         } else {
             let next = self.readers.values().filter(|reader| !reader.lagged);
             let slowest = next.map(|reader| reader.next).min().unwrap_or(u64::MAX);
-            (UNSTORED_WINDOW_BYTES, slowest.max(self.stored_bytes()))
+            (self.buffers.unstored_window, slowest.max(self.stored_bytes()))
         };
         self.window.shrink(window_bytes, needed_from);
+        // The oldest piece may be larger than the window, so its read part does not count.
+        self.window.len().min(self.window.end().saturating_sub(needed_from)) <= window_bytes
     }
 
     pub(super) fn was_not_found(&self, repository: &Repository) -> bool {

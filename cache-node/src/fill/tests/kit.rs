@@ -137,6 +137,7 @@ impl Source for ScriptedSource {
         });
         Ok(SourceStream {
             total: self.script.total,
+            read_limit: None,
             stream: items.boxed(),
         })
     }

@@ -82,7 +82,7 @@ impl Blobs {
             }
             return Ok(FetchOutcome::Stored);
         }
-        if !self.may_fill_in_background(&repository.host) {
+        if !self.may_fill_in_background(&repository.host, digest) {
             return Ok(FetchOutcome::Filling);
         }
         let recorded = self.recorded(digest)?;
@@ -106,7 +106,7 @@ impl Blobs {
         // The blobs of an image are requested concurrently. Their fills start one at a time, so that the checks for
         // each fill count the earlier fills.
         let _start = self.background_start.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.may_fill_in_background(&repository.host) && !displaces() {
+        if self.may_fill_in_background(&repository.host, digest) && !displaces() {
             // The fill continues without its reader.
             let request = RequestScope::background();
             match sharing {
@@ -119,8 +119,13 @@ impl Blobs {
 
     /// Whether another background fill of a blob from `host` may start. Fills that wait for a first byte from `host`
     /// may use only half of the limit for background fills: if `host` does not respond, each may take minutes.
-    fn may_fill_in_background(&self, host: &SourceHost) -> bool {
-        let (fills, max) = (self.fills(), self.parts.fills.limits().background_max());
+    fn may_fill_in_background(&self, host: &SourceHost, digest: &Digest) -> bool {
+        let fills = self.fills();
+        let limits = self.parts.fills.limits();
+        if fills.len() >= limits.copies_max() && !self.parts.peers.view().may_own(digest.as_str()) {
+            return false;
+        }
+        let max = limits.background_max();
         let is_from_host = |fill: &FillStatus| fill.repository.as_ref().is_some_and(|from| from.host == *host);
         let waits_for_host = |fill: &&FillStatus| fill.done_bytes == 0 && is_from_host(fill);
         fills.len() < max && fills.iter().filter(waits_for_host).count() < max.div_ceil(2)

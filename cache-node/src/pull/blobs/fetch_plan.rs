@@ -28,9 +28,8 @@ use super::copy_rate::LimitedCopy;
 use super::fill_sources::{PeerSource, UpstreamSource};
 use super::object_source::ObjectSource;
 use crate::error::PullError;
-use crate::fill::{FillLimits, Fills, Sharing, Source, SourceFailure, SourcePlan};
-use crate::peers::Peers;
-use crate::peers::{Ordinal, PeerView};
+use crate::fill::{Class, FillLimits, Fills, Sharing, Source, SourceFailure, SourcePlan};
+use crate::peers::{Ordinal, Owner, PeerView, Peers};
 use crate::request::Hops;
 use crate::sources::Sources;
 
@@ -253,9 +252,24 @@ impl SourcePlan for FetchPlan {
         self.next_in_order(failed).or_else(|| self.last_resort(&failed?.error))
     }
 
-    fn has_replicas(&self) -> bool {
+    fn class(&self) -> Class {
         let is_out_of_reach = |object: &ObjectSource| !object.has_replicas && !object.is_promising();
-        self.parts.allowed.copies && !self.parts.object.as_ref().is_some_and(is_out_of_reach)
+        let FetchPlanParts {
+            allowed,
+            object,
+            peers,
+            digest,
+            ..
+        } = &self.parts;
+        let is_cached = allowed.copies && !object.as_ref().is_some_and(is_out_of_reach);
+        let has_other_owner = allowed.owner && peers.view().owner(digest.as_str()) != Owner::ThisNode;
+        match (is_cached || !allowed.source_registry, has_other_owner) {
+            (false, true) => Class::DownloadAtOwner,
+            (false, false) => Class::Download,
+            (true, true) => Class::CachedAtOwner,
+            (true, false) if object.is_some() => Class::Object,
+            (true, false) => Class::Cached,
+        }
     }
 
     fn has_registry(&self) -> bool {

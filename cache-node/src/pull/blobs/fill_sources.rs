@@ -55,6 +55,7 @@ impl PeerSource {
         let response = self.peers.blob(self.peer, blob, offset, (self.hop, urgency)).await?;
         Ok(SourceStream {
             total: response.blob.total_bytes,
+            read_limit: response.blob.stream.connection(),
             stream: response.blob.stream.map_err(interrupted).boxed(),
         })
     }
@@ -89,7 +90,11 @@ impl Source for PeerSource {
         let digest = &self.digest;
         let is_copy = self.hop == Hops::Peer && !self.has_client();
         let urgency = if is_copy { Urgency::Background } else { Urgency::Needed };
-        let SourceStream { total, stream } = self.request(offset, urgency).await?;
+        let SourceStream {
+            total,
+            stream,
+            read_limit,
+        } = self.request(offset, urgency).await?;
         // A copy with a rate limit repairs a replica, and belongs to no pull.
         if offset == 0
             && self.limit.is_none()
@@ -99,6 +104,7 @@ impl Source for PeerSource {
         }
         Ok(SourceStream {
             total,
+            read_limit,
             stream: match self.limit.clone() {
                 Some(limit) => limit.limit(stream),
                 None if is_copy => self.clone().renewed_for_client(stream, offset),
@@ -136,6 +142,7 @@ impl Source for UpstreamSource {
         }
         Ok(SourceStream {
             total: response.total_bytes,
+            read_limit: response.stream.connection(),
             stream: response.stream.map_err(PullError::from).boxed(),
         })
     }

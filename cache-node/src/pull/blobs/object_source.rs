@@ -177,6 +177,7 @@ impl Source for ObjectSource {
         let stream = stream.map_err(move |problem| source.failed(&problem)).boxed();
         Ok(SourceStream {
             total: Some(self.size_bytes),
+            read_limit: None,
             stream: match self.limit.clone() {
                 Some(limit) => limit.limit(stream),
                 None => stream,

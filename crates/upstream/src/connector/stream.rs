@@ -63,7 +63,7 @@ impl ReadLimit {
     }
 
     /// Sets the limit for the following reads, unless the connection has a permit.
-    pub(crate) fn lower(&self, n_bytes: NonZeroU64) {
+    pub fn set(&self, n_bytes: NonZeroU64) {
         if self.0.permit.get().is_none() {
             self.0.n_bytes.store(n_bytes.get(), Ordering::Relaxed);
         }

@@ -49,7 +49,8 @@ impl BodyStream {
         Self { connection, ..self }
     }
 
-    pub(crate) fn connection(&self) -> Option<ReadLimit> {
+    /// Returns the limit for the size of its frames, if its connection is known.
+    pub fn connection(&self) -> Option<ReadLimit> {
         self.connection.clone()
     }
 

@@ -33,7 +33,7 @@ impl LargeFrames {
         let Some(connection) = body.connection() else {
             return body;
         };
-        connection.lower(SMALL_BYTES);
+        connection.set(SMALL_BYTES);
         let permits = Arc::clone(&self.0);
         BodyStream::new(body.inspect(move |frame| {
             // Larger frames help only a body that fills its small frames.
