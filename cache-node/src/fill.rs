@@ -126,6 +126,8 @@ pub(crate) struct FillPlan {
     pub size_bytes: Option<u64>,
     pub sources: Box<dyn SourcePlan>,
     pub sharing: Sharing,
+    /// `false` if a new fill only streams the blob.
+    pub may_store: bool,
 }
 
 /// Whether a repository may get the bytes of a blob from elsewhere than its own source registry.
@@ -257,11 +259,12 @@ impl Fills {
             Sharing::Shared => FillKey::shared(digest),
             Sharing::Exclusive => key,
         };
+        let may_store = plan.may_store;
         let flight = Arc::new(Flight::new(key.clone(), plan));
         let id = flight.join_in_flight().ok_or_else(stopped)?;
         flights.insert(key, Arc::clone(&flight));
         drop(flights);
-        let task = FillTask::new(Arc::clone(&self.shared), Arc::clone(&flight));
+        let task = FillTask::new(Arc::clone(&self.shared), Arc::clone(&flight), may_store);
         self.shared.tasks.spawn("fill", task.run(slot));
         Ok(FillReader::new(flight, id, repository))
     }

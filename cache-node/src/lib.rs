@@ -9,6 +9,7 @@
 //! | [`node`] | starts and stops everything in order; ports and certificates |
 //! | [`api`], [`config`] | answers registry clients, other nodes, proxies and the controller; reads the configuration |
 //! | [`traffic`], [`swarms`] | counts the hits and misses of clients, and keeps their history; tracks peer exchange |
+//! | [`balance`] | spreads the readers of blobs over the cache nodes, and measures what this node sends |
 //! | [`membership`], [`object_store`] | joining, restarting and decommissioning; uploads and deletes objects, and holds the lease |
 //! | [`replicas`] | makes, scrubs and deletes the replicas of blobs on this disk |
 //! | [`images`] | completes images, caches desired images, expires and evicts unused images |
@@ -21,6 +22,7 @@
 mod access;
 mod admin;
 mod api;
+mod balance;
 mod blob_store;
 mod clock;
 mod cloud;

@@ -184,6 +184,7 @@ mod tests {
             authorization: None,
             login: None,
             swarm: None,
+            alternatives: Vec::new(),
         }
     }
 

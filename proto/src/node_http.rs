@@ -27,6 +27,11 @@ pub const FAILURE_HEADER: &str = "x-kuik-failure";
 /// The explanation of an error, for operators; a `HEAD` response has no body that could contain it.
 pub const CAUSE_HEADER: &str = "x-kuik-cause";
 
+/// In a proxy's request for a blob: the ordinals of further cache nodes from which it could read, with commas between.
+pub const ALTERNATIVES_HEADER: &str = "x-kuik-alternatives";
+/// In a response with status 300: the ordinal of the alternative from which the proxy is to read the blob.
+pub const REDIRECT_HEADER: &str = "x-kuik-redirect";
+
 /// How far a request has been forwarded. This prevents forwarding loops.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Hops {

@@ -69,6 +69,9 @@ pub struct NodeStatus {
     pub desired_images: u64,
     /// Ongoing downloads.
     pub fills: Vec<FillProgress>,
+    /// How busy the node is. `None` in reports of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<Load>,
     /// Space on the node's data volume.
     pub disk: DiskSpace,
     /// Number of cache nodes that can still be lost, one after another without replacement, before the cluster loses its
@@ -114,6 +117,19 @@ impl NodeStatus {
     pub fn has_quorum(&self) -> bool {
         !self.degraded.iter().any(|reason| reason == NO_QUORUM)
     }
+}
+
+/// What a cache node sends, to clients and to other cache nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Load {
+    /// Number of responses of at least 1 MiB that the node is sending, and for which a client waits.
+    pub readers: u32,
+    /// Bytes of blobs since the node started.
+    pub sent_bytes: u64,
+    /// Their rate in the last five seconds.
+    pub sent_bytes_per_second: u64,
+    /// Number of downloads that wait until other downloads end.
+    pub queued_fills: u64,
 }
 
 /// The status of the scrub, the periodic check of all blobs on a node's disk.

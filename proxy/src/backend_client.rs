@@ -12,6 +12,7 @@ use distribution::{CacheIndex, ManifestAnswer, ReferrersAnswer, Source, TagList}
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::HeaderValue;
+use node_client::Offer;
 use oci::{Digest, ManifestReference, Repository, Tag};
 use proto::access::{SourceAuthorization, TierFacts};
 
@@ -167,8 +168,8 @@ pub(crate) struct BlobRequest {
     pub(crate) digest: Digest,
     /// Whether the request is for the rest of a body that has broken off.
     pub(crate) is_resumed: bool,
-    /// The header with which the first request asks a cache node to join the blob's swarm.
-    pub(crate) swarm: Option<HeaderValue>,
+    /// Where else the proxy could read the blob. Only the first request for a body makes an offer.
+    pub(crate) offer: Offer,
 }
 
 /// A range of a blob: `start..end`, or from `start` to its end.

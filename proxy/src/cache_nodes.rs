@@ -107,6 +107,15 @@ impl CacheNodes {
         ranked
     }
 
+    /// Returns the other nodes that are as near as `node`: those of this node's zone if `node` is there, or else all.
+    pub(crate) fn as_near_as(&self, node: Ordinal) -> Vec<Ordinal> {
+        let zone = self.zone();
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let is_near = |node: Ordinal| self.zone_reads && known.newest().zones.get(&node) == Some(&zone);
+        let others = known.nodes().keys().copied().filter(|other| *other != node);
+        others.filter(|other| is_near(*other) == is_near(node)).collect()
+    }
+
     /// Returns the URL of a node; `None` if it was decommissioned.
     pub(crate) fn url(&self, node: Ordinal) -> Option<NodeUrl> {
         self.read(|nodes| nodes.get(&node).cloned())
@@ -135,6 +144,30 @@ pub(crate) mod tests {
             registry: format!("http://127.0.0.1:{}", 5000 + ordinal).parse().unwrap(),
         };
         CacheNodes::new(&ordinals.into_iter().map(node).collect::<Vec<_>>(), &[], false)
+    }
+
+    #[test]
+    fn alternatives_stay_in_the_zone_if_it_has_a_cache_node() {
+        let listed = |ordinal| ListedNode {
+            ordinal,
+            registry: format!("http://node-{ordinal}.test:5000"),
+            grpc: format!("http://node-{ordinal}.test:5001"),
+            admin: None,
+        };
+        let nodes = nodes([]);
+        nodes.learn(&NodeList {
+            epoch: 1,
+            log_index: 1,
+            nodes: (0..4).map(listed).collect(),
+            zones: (0..).zip(["a", "a", "b", "c"].map(str::to_owned)).collect(),
+            ..NodeList::default()
+        });
+        nodes.set_zone("d");
+        assert_eq!(nodes.as_near_as(0), [1, 2, 3]);
+        nodes.set_zone("a");
+        assert_eq!(nodes.as_near_as(0), [1]);
+        assert_eq!(nodes.as_near_as(2), [3], "the nodes of the zone have failed");
+        assert_eq!(nodes.with_zone_reads(false).as_near_as(0), [1, 2, 3]);
     }
 
     #[test]

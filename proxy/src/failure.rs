@@ -1,6 +1,6 @@
 //! The ways in which a cache node or a source registry fails a request.
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Ordinal};
 
 /// How a backend failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub(crate) enum Failure {
     Denied,
     /// The cache nodes serve a private repository only to a mirror request with a login.
     LoginNeeded,
+    /// The cache node has the blob, but this alternative is less busy.
+    Redirected(Ordinal),
     /// The rules forbid requests to the source registry.
     Forbidden,
     /// The answer is not the requested content, or is invalid.

@@ -13,6 +13,7 @@ mod next_backend;
 mod node_queries;
 mod progress;
 mod proof;
+mod redirects;
 mod search;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use daemon::defect::Defect;
 use distribution::{ManifestAnswer, ReferrersAnswer, TagList, Warning};
 use futures::{FutureExt, TryFutureExt};
 use meta::placement;
+use node_client::Offer;
 use oci::{ByteRange, ManifestReference, RangeHeader, Repository, ResolvedRange, Tag};
 use tokio::time::Instant;
 
@@ -125,12 +127,14 @@ impl<S: BackendClient> Pull<S> {
             .as_ref()
             .filter(|_| range.is_none() && !request.client.is_probe);
         let invitation = peers.and_then(|peers| peers.invite(&request.digest));
-        request.swarm = invitation.as_ref().and_then(Invitation::header);
+        request.offer.swarm = invitation.as_ref().and_then(Invitation::header);
         let result = self
-            .find(&mut search, &|backend| self.open(backend, &request, part))
+            .find(&mut search, &|backend| {
+                self.open_balanced(backend, &request, part).boxed()
+            })
             .await;
-        request.swarm = None;
-        let (backend, opened) = result.map_err(|refusal| self.refused(&search, refusal))?;
+        request.offer = Offer::default();
+        let (_, (backend, opened)) = result.map_err(|refusal| self.refused(&search, refusal))?;
         let stat = BlobStat {
             size: opened.size,
             source: opened.source,

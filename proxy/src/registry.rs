@@ -14,6 +14,7 @@ use distribution::{
 };
 use futures::StreamExt;
 use futures::stream;
+use node_client::Offer;
 use oci::{ByteRange, Repository, RepositoryName, SourceHost, only_host_and_port};
 use tokio::time::Instant;
 
@@ -172,7 +173,7 @@ impl<S: BackendClient> Registry for ProxyRegistry<S> {
             client,
             digest: query.digest.clone(),
             is_resumed: false,
-            swarm: None,
+            offer: Offer::default(),
         };
         let (partial, digest) = (query.range.is_some(), query.digest.clone());
         let result = self.open(request, &query).await;

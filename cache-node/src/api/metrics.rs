@@ -101,6 +101,8 @@ struct Gauges {
     replicas_missing_bytes: Gauge,
     extra_replicas_bytes: Gauge,
     fills: Gauge,
+    fills_queued: Gauge,
+    readers: Gauge,
     disk_free_bytes: Gauge,
     disk_total_bytes: Gauge,
     space_missing_bytes: Gauge,
@@ -125,6 +127,8 @@ impl Gauges {
             replicas_missing_bytes: gauge!("kube_image_keeper_node_copies_missing_bytes"),
             extra_replicas_bytes: gauge!("kube_image_keeper_node_extra_copies_bytes"),
             fills: gauge!("kube_image_keeper_node_fills_in_flight"),
+            fills_queued: gauge!("kube_image_keeper_node_fills_queued"),
+            readers: gauge!("kube_image_keeper_node_blob_readers"),
             disk_free_bytes: gauge!("kube_image_keeper_node_disk_free_bytes"),
             disk_total_bytes: gauge!("kube_image_keeper_node_disk_total_bytes"),
             space_missing_bytes: gauge!("kube_image_keeper_node_room_missing_bytes"),
@@ -152,6 +156,9 @@ impl Gauges {
         self.extra_replicas_bytes
             .set(status.extra_copies.unwrap_or_default().bytes as f64);
         self.fills.set(status.fills.len() as f64);
+        let load = status.load.unwrap_or_default();
+        self.fills_queued.set(load.queued_fills as f64);
+        self.readers.set(load.readers);
         self.disk_free_bytes.set(status.disk.free_bytes as f64);
         self.disk_total_bytes.set(status.disk.total_bytes as f64);
         let shortage = status.shortage.as_ref();

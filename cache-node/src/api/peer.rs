@@ -10,9 +10,9 @@ use proto::v1::peer_server::Peer;
 use proto::v1::{
     ChangeImagesReply, ChangeImagesRequest, ChangeObjectStoreReply, ChangeObjectStoreRequest, ChargeDownloadReply,
     ChargeDownloadRequest, CheckImagesReply, CheckImagesRequest, ConfirmCopiesReply, ConfirmCopiesRequest,
-    ControllerHeardReply, ControllerHeardRequest, GetBootReply, GetBootRequest, HeldReply, HeldRequest, KeepReply,
-    KeepRequest, MayStopReply, MayStopRequest, RequestRoomReply, RequestRoomRequest, SettleReply, SettleRequest,
-    WantedBlob,
+    ControllerHeardReply, ControllerHeardRequest, GetBootReply, GetBootRequest, GetLoadReply, GetLoadRequest,
+    HeldReply, HeldRequest, KeepReply, KeepRequest, MayStopReply, MayStopRequest, RequestRoomReply, RequestRoomRequest,
+    SettleReply, SettleRequest, WantedBlob,
 };
 use tonic::{Request, Response, Status};
 
@@ -131,6 +131,11 @@ impl Peer for PeerApi {
         };
         let is_charged = self.blobs()?.charge_download(&digest, portion);
         Ok(Response::new(ChargeDownloadReply { is_charged }))
+    }
+
+    async fn get_load(&self, _: Request<GetLoadRequest>) -> Result<Response<GetLoadReply>, Status> {
+        let control = self.control.get().ok_or_else(no_member)?;
+        Ok(Response::new(control.reports.load()))
     }
 
     async fn controller_heard(

@@ -18,6 +18,7 @@ use upstream::RegistryClient;
 use crate::access::hosts;
 use crate::access::read_access::{ReadAccess, Reader};
 use crate::api::metrics::Answers;
+use crate::balance::Balancer;
 use crate::error::{PullError, RequestedObject};
 use crate::images::gc::usage_log::UsageLog;
 use crate::pull::blobs::Blobs;
@@ -48,6 +49,7 @@ pub(crate) struct RegistryParts {
     pub manifests: Arc<Manifests>,
     pub tags: Arc<Tags>,
     pub blobs: Arc<Blobs>,
+    pub balancer: Arc<Balancer>,
     pub swarms: Arc<Swarms>,
     pub listings: Listings,
     pub referrers: Referrers,
@@ -184,6 +186,16 @@ impl Registry {
         }
     }
 
+    async fn find_blob(&self, query: &BlobQuery, request: RequestScope) -> Result<(Repository, BlobAnswer), PullError> {
+        let repository = self.repository(&query.name, &query.context, true).await?;
+        let answer = if query.head {
+            self.parts.blobs.stat(&repository, &query.digest, request).await?
+        } else {
+            self.parts.blobs.answer(&repository, &query.digest, request).await?
+        };
+        Ok((repository, answer))
+    }
+
     async fn find_manifest(&self, query: &ManifestQuery) -> Result<ManifestAnswer, PullError> {
         let by_digest = matches!(query.reference, ManifestReference::Digest(_));
         let repository = self.repository(&query.name, &query.context, by_digest).await?;
@@ -252,26 +264,22 @@ impl distribution::Registry for Registry {
 
     async fn blob(&self, query: BlobQuery) -> Result<BlobAnswer, RegistryError> {
         let request = self.scope(&query.context);
-        let answer = async {
-            let repository = self.repository(&query.name, &query.context, true).await?;
-            let answer = match query.head {
-                true => self.parts.blobs.stat(&repository, &query.digest, request).await?,
-                false => self.parts.blobs.answer(&repository, &query.digest, request).await?,
-            };
-            if !query.head && request.counts_as_use() {
-                self.parts.usage.note_blob(&repository, &query.digest);
-            }
-            self.parts.traffic.blob(&repository, &query, &answer, request);
-            Ok(answer)
-        };
-        let answer = within_client_timeout(request, answer).await;
-        let answer = answer.map_err(|error| error.into_registry_error(RequestedObject::Blob));
-        self.metrics.blob(answer.as_ref().map(|found| &found.notes));
-        if let Some(referral) = answer.as_ref().ok().and_then(|answer| self.referral(&query, answer)) {
-            return Err(referral);
+        let found = within_client_timeout(request, self.find_blob(&query, request)).await;
+        let (repository, answer) = found.map_err(|error| {
+            let error = error.into_registry_error(RequestedObject::Blob);
+            self.metrics.blob(Err(&error));
+            let reference = ManifestReference::Digest(query.digest.clone());
+            self.count_failure(&query.name, &reference, &query.context, &error);
+            error
+        })?;
+        // A redirected request counts on the node that serves it.
+        let answer = self.parts.balancer.admit(&repository, &query, answer, request)?;
+        if !query.head && request.counts_as_use() {
+            self.parts.usage.note_blob(&repository, &query.digest);
         }
-        let reference = ManifestReference::Digest(query.digest);
-        answer.inspect_err(|error| self.count_failure(&query.name, &reference, &query.context, error))
+        self.parts.traffic.blob(&repository, &query, &answer, request);
+        self.metrics.blob(Ok(&answer.notes));
+        self.referral(&query, &answer).map_or(Ok(answer), Err)
     }
 
     async fn tags(&self, query: TagsQuery) -> Result<TagList, RegistryError> {

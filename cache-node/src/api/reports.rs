@@ -30,6 +30,7 @@ use tokio::task::spawn_blocking;
 
 use crate::access::cloud_tokens::CloudTokens;
 use crate::access::rules::Rules;
+use crate::balance::Balancer;
 use crate::blob_store::BlobStore;
 use crate::blob_store::disk::{DiskState, Fullness};
 use crate::blob_store::provenance::Provenance;
@@ -67,6 +68,7 @@ pub(crate) struct ReportParts {
     pub peers: Peers,
     /// Stored blobs, and fills in progress.
     pub blobs: Arc<Blobs>,
+    pub balancer: Arc<Balancer>,
     pub swarms: Arc<Swarms>,
     /// Knows which manifests could not be cached.
     pub manifests: Arc<Manifests>,
@@ -111,6 +113,11 @@ impl Reports {
         self.lost_volumes.replace(volumes);
     }
 
+    /// Returns how busy this node is.
+    pub(crate) fn load(&self) -> proto::v1::GetLoadReply {
+        self.parts.balancer.report()
+    }
+
     /// Returns this node's view of itself and of the cluster.
     pub(crate) async fn status(&self) -> NodeStatus {
         self.examine().await.0
@@ -121,7 +128,14 @@ impl Reports {
         let raft = self.parts.metadata.status().borrow().clone();
         let inventory = self.parts.inventory.inventory();
         let space = self.parts.store.space().await.ok();
-        let fills = self.parts.blobs.fills().into_iter().map(|fill| FillProgress {
+        // A fill has no repository while it waits in the queue.
+        let running = self
+            .parts
+            .blobs
+            .fills()
+            .into_iter()
+            .filter(|fill| fill.repository.is_some());
+        let fills = running.map(|fill| FillProgress {
             digest: fill.digest.to_string(),
             repository: fill
                 .repository
@@ -166,6 +180,7 @@ impl Reports {
             is_counting: inventory.is_outdated,
             desired_images: view::wanted(&self.parts.metadata.local()).map_or(0, |wanted| wanted.n_desired),
             fills: fills.collect(),
+            load: Some(self.parts.balancer.status()),
             disk: space.map_or_else(DiskSpace::default, |space| DiskSpace {
                 free_bytes: space.free_bytes,
                 total_bytes: space.total_bytes,

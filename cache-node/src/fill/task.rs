@@ -24,6 +24,7 @@ const BEGIN_WRITE_DEADLINE: Duration = Duration::from_secs(2);
 pub(super) struct FillTask {
     shared: Arc<Shared>,
     flight: Arc<Flight>,
+    may_store: bool,
 }
 
 /// Ends the flight for its readers and removes it from the map, even if its task is dropped or panics.
@@ -47,8 +48,12 @@ enum Outcome {
 }
 
 impl FillTask {
-    pub(super) fn new(shared: Arc<Shared>, flight: Arc<Flight>) -> Self {
-        Self { shared, flight }
+    pub(super) fn new(shared: Arc<Shared>, flight: Arc<Flight>, may_store: bool) -> Self {
+        Self {
+            shared,
+            flight,
+            may_store,
+        }
     }
 
     /// Runs the fill to its end. `slot` is not occupied while a "not found" is remembered afterwards.
@@ -203,21 +208,21 @@ impl FillTask {
             .digest
             .verifier()
             .map_err(|error| PullError::unavailable(error.to_string()))?;
-        let start_writing = self.shared.store.begin_write(&key, self.flight.total());
-        let writer = timeout(BEGIN_WRITE_DEADLINE, start_writing)
-            .await
-            .unwrap_or(Err(WriteError::Busy));
-        match writer {
-            Ok(writer) => {
-                self.flight.set_stored(Some(writer.partial()));
-                Ok(FillWriter::Storing(writer))
-            }
-            Err(error) => {
-                self.warn_not_stored(&error);
-                self.flight.set_stored(None);
-                Ok(FillWriter::Hashing(Box::new(verifier)))
+        if self.may_store {
+            let begun = timeout(
+                BEGIN_WRITE_DEADLINE,
+                self.shared.store.begin_write(&key, self.flight.total()),
+            );
+            match begun.await.unwrap_or(Err(WriteError::Busy)) {
+                Ok(writer) => {
+                    self.flight.set_stored(Some(writer.partial()));
+                    return Ok(FillWriter::Storing(writer));
+                }
+                Err(error) => self.warn_not_stored(&error),
             }
         }
+        self.flight.set_stored(None);
+        Ok(FillWriter::Hashing(Box::new(verifier)))
     }
 
     /// Receives bytes from one source. After an inner error the next source can continue; an outer error ends the fill.

@@ -19,6 +19,7 @@ use crate::api::authorization::ProxyRoutes;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::{Registry, RegistryParts};
 use crate::api::reports::{ReportParts, Reports};
+use crate::balance::Balancer;
 use crate::blob_store::BlobStore;
 use crate::blob_store::read_times::ReadTimes;
 use crate::config::Config;
@@ -142,7 +143,9 @@ impl Domain {
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
         let is_on_one_machine = config.listen.registry.ip().is_loopback();
         let swarms = Arc::new(Swarms::new(Arc::clone(&blobs), is_on_one_machine, base.tasks.clone()));
+        let balancer = Balancer::start(base.peers.clone(), Arc::clone(&blobs), &base.workers);
         let reports = Arc::new(Reports::new(ReportParts {
+            balancer: Arc::clone(&balancer),
             swarms: Arc::clone(&swarms),
             gc_requests: base.gc_requests.clone(),
             metadata: base.metadata.clone(),
@@ -176,6 +179,7 @@ impl Domain {
             client: base.sources.client().clone(),
             trusts_plain: config.tls.is_none(),
             read_access: read_access.clone(),
+            balancer,
             swarms,
             manifests,
             tags,

@@ -5,8 +5,9 @@ use std::time::Duration;
 use oci::{Digest, Repository};
 use proto::v1::peer_client::PeerClient;
 use proto::v1::{
-    ChargeDownloadRequest, ConfirmCopiesRequest, ControllerHeardRequest, GetBootReply, GetBootRequest, HeldReply,
-    HeldRequest, KeepReply, KeepRequest, LayoutVersion, MayStopReply, MayStopRequest, RequestRoomRequest, WantedBlob,
+    ChargeDownloadRequest, ConfirmCopiesRequest, ControllerHeardRequest, GetBootReply, GetBootRequest, GetLoadReply,
+    GetLoadRequest, HeldReply, HeldRequest, KeepReply, KeepRequest, LayoutVersion, MayStopReply, MayStopRequest,
+    RequestRoomRequest, WantedBlob,
 };
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
@@ -150,6 +151,13 @@ impl Peers {
     /// Queries the current boot of a node: its node id, its boot count, and whether it is ready.
     pub(crate) async fn get_boot(&self, ordinal: Ordinal) -> Result<GetBootReply, PeerError> {
         let reply = self.grpc(ordinal)?.get_boot(Request::new(GetBootRequest {})).await;
+        let reply = reply.map_err(|status| failed(ordinal, status))?;
+        Ok(reply.into_inner())
+    }
+
+    /// Queries how busy a node is.
+    pub(crate) async fn get_load(&self, ordinal: Ordinal) -> Result<GetLoadReply, PeerError> {
+        let reply = self.grpc(ordinal)?.get_load(Request::new(GetLoadRequest {})).await;
         let reply = reply.map_err(|status| failed(ordinal, status))?;
         Ok(reply.into_inner())
     }

@@ -65,6 +65,19 @@ impl PeerView {
         })
     }
 
+    /// Returns all nodes in the order in which this node asks them for a replica: first the replica nodes, and of these
+    /// first the node in its zone. Nodes that make extra replicas begin at different replica nodes.
+    pub(crate) fn copy_order(&self, digest: &Digest) -> Vec<Ordinal> {
+        let mut replica_nodes = self.current_replicas(digest);
+        let mut further_nodes = self.ranking(digest.as_str());
+        further_nodes.retain(|node| !replica_nodes.contains(node));
+        let position = further_nodes.iter().position(|node| *node == self.own);
+        let turn = position.and_then(|position| position.checked_rem(replica_nodes.len()));
+        replica_nodes.rotate_left(turn.unwrap_or(0));
+        replica_nodes.sort_by_key(|node| self.zones.get(node) != self.zones.get(&self.own));
+        [replica_nodes, further_nodes].concat()
+    }
+
     /// Whether this node is among the [`current_replicas`](Self::current_replicas) of a blob.
     pub(crate) fn is_replica_node(&self, digest: &Digest) -> bool {
         self.current_replicas(digest).contains(&self.own)

@@ -16,6 +16,7 @@ mod object_source;
 mod priority;
 mod range_request;
 mod recorded;
+mod spare_space;
 mod stored;
 
 use std::sync::{Arc, Mutex};
@@ -48,6 +49,7 @@ use misses::Misses;
 use priority::Priority;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
 use recorded::RecordedBlob;
+use spare_space::SpareSpace;
 
 /// The dependencies of [`Blobs`].
 pub(crate) struct BlobParts {
@@ -84,6 +86,7 @@ pub(crate) struct Blobs {
     /// Locked while a background fill starts.
     background_start: Mutex<()>,
     pub(crate) misses: Misses,
+    pub(crate) spare_space: SpareSpace,
 }
 
 impl Blobs {
@@ -97,6 +100,7 @@ impl Blobs {
             range_request_slots: Arc::new(Semaphore::new(RANGE_REQUESTS_MAX)),
             background_start: Mutex::default(),
             misses: Misses::default(),
+            spare_space: SpareSpace::default(),
         }
     }
 
@@ -113,9 +117,9 @@ impl Blobs {
     ) -> Result<BlobAnswer, PullError> {
         let answer = self.find_answer(repository, digest, request).await?;
         let reader = if request.is_background_copy() {
-            let (fills, repository, digest) = (self.parts.fills.clone(), repository.clone(), digest.clone());
+            let (blobs, repository, digest) = (Arc::clone(self), repository.clone(), digest.clone());
             // The slowest reader of a blob that cannot be stored delays all its readers.
-            let is_storing = move || fills.statuses_for(&repository, &digest).all(|fill| fill.is_storing);
+            let is_storing = move || blobs.is_storing(&repository, &digest);
             self.priority.of_copy(answer.reader, answer.digest.clone(), is_storing)
         } else if request.may_fetch() {
             let is_download = answer.notes.source == Some(Source::Upstream) && request.has_client();
@@ -289,6 +293,19 @@ impl Blobs {
         self.parts.fills.status()
     }
 
+    /// Returns the number of fills that wait for a slot.
+    pub(crate) fn n_queued_fills(&self) -> usize {
+        self.parts.fills.n_queued()
+    }
+
+    /// Returns `false` while a fill only streams a blob, and does not store it.
+    pub(crate) fn is_storing(&self, repository: &Repository, digest: &Digest) -> bool {
+        self.parts
+            .fills
+            .statuses_for(repository, digest)
+            .all(|fill| fill.is_storing)
+    }
+
     /// Whether clients wait for blobs that this node is fetching. Background work yields to these clients.
     pub(crate) fn has_waiting_clients(&self) -> bool {
         self.fills().iter().any(|fill| fill.n_readers > 0)
@@ -328,9 +345,15 @@ impl Blobs {
             source_registry: request.may_ask_source(),
             sharing: Sharing::Shared,
         };
+        // An extra replica reserves its space at once. Without spare space, the blob is only forwarded.
+        let is_extra = request.has_client()
+            && self.fill_status(digest).is_none()
+            && !self.parts.peers.view().is_replica_node(digest);
+        let extra_bytes = if is_extra { recorded.cached_size } else { None };
         self.attach(FetchPlanParts {
             object: recorded.object,
-            ..self.plan(repository, digest, size_bytes, allowed)
+            may_store: extra_bytes.is_none_or(|bytes| self.spare_space.take(bytes)),
+            ..self.plan(repository, digest, size_bytes.or(extra_bytes), allowed)
         })
     }
 
@@ -395,6 +418,7 @@ impl Blobs {
             allowed,
             object: None,
             limit: None,
+            may_store: true,
         }
     }
 
@@ -404,6 +428,7 @@ impl Blobs {
             repository: plan.repository.clone(),
             size_bytes: plan.size_bytes,
             sharing: plan.allowed.sharing,
+            may_store: plan.may_store,
             sources: Box::new(FetchPlan::new(plan)),
         };
         self.parts.fills.attach(&digest, plan)

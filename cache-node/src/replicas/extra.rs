@@ -4,7 +4,7 @@
 //! Extra replicas stay while there is free space, since they serve pulls and can replace lost replicas.
 //! [`super::placement`] decides which replicas are extra, and explains why one replica of each blob always remains.
 //! [`own_replicas`] confirms replicas to other nodes and is the only way to delete an extra replica. [`free_space`]
-//! decides when to delete, and how much. The scan in [`super::repair`] fills the [`list`].
+//! decides when to delete, and how much. [`super::repair`] fills the [`list`].
 
 mod confirmations;
 mod free_space;
@@ -32,8 +32,8 @@ use crate::pull::blobs::Blobs;
 use crate::worker::{Next, Worker, WorkerError, Workers};
 use confirmations::ask_replica_nodes;
 pub(crate) use confirmations::confirmed_by_all_replica_nodes;
-use free_space::bytes_for_waiting_blob;
 pub(crate) use free_space::{FreeSpace, spare_bytes};
+use free_space::{bytes_for_waiting_blob, bytes_until_short};
 use list::{ExtraReplicaList, Position};
 pub(crate) use own_replicas::OwnReplicas;
 
@@ -54,8 +54,9 @@ pub(crate) struct ExtraReplicas {
 
 impl ExtraReplicas {
     /// Notes an extra replica, which was stored at this time in milliseconds since 1970; 0 if that is unknown.
-    pub(crate) fn note(&self, copy: BlobStat, stored_at_ms: u64) {
-        self.lock().add(copy, stored_at_ms);
+    /// Returns whether the replica is new.
+    pub(crate) fn note(&self, copy: BlobStat, stored_at_ms: u64) -> bool {
+        self.lock().add(copy, stored_at_ms)
     }
 
     /// Returns the replicas that were deleted since the last complete scan.
@@ -189,12 +190,18 @@ pub(crate) struct ExtraReplicaParts {
 /// Starts the worker.
 pub(crate) fn start(parts: ExtraReplicaParts, workers: &Workers) {
     let room = FreeSpace::default();
-    workers.start(Cleaner { parts, room });
+    workers.start(Cleaner {
+        parts,
+        room,
+        is_evicting: false,
+    });
 }
 
 struct Cleaner {
     parts: ExtraReplicaParts,
     room: FreeSpace,
+    /// Whether the disk was still nearly full without its extra replicas, and has not got enough space since.
+    is_evicting: bool,
 }
 
 /// An extra replica, and the replica nodes of its blob.
@@ -213,8 +220,17 @@ impl Worker for Cleaner {
         let extra_copies = &self.parts.extra_copies;
         // The disk monitor reports a disk that does not respond.
         let Ok(space) = self.parts.store.space().await else {
+            self.parts.blobs.spare_space.set(0);
             return Ok(Next::Interval);
         };
+        let spare_bytes = if self.is_only_a_cache() {
+            space.free_bytes
+        } else if self.is_evicting {
+            0
+        } else {
+            bytes_until_short(space)
+        };
+        self.parts.blobs.spare_space.set(spare_bytes);
         let extra_bytes = extra_copies.lock().total_bytes();
         let missing_bytes = self.room.missing_bytes(space, extra_bytes);
         let blob_bytes = bytes_for_waiting_blob(space);
@@ -223,6 +239,7 @@ impl Worker for Cleaner {
         if missing_bytes == 0 && blob_bytes == 0 {
             extra_copies.set_needs_removals(false);
             extra_copies.lock().rewind();
+            self.is_evicting = false;
             return Ok(Next::Interval);
         }
         let page = match missing_bytes {
@@ -231,6 +248,13 @@ impl Worker for Cleaner {
             _ => extra_copies.lock().next_page(PAGE),
         };
         if page.is_empty() {
+            // If only extra replicas had made the disk nearly full, no image has to go.
+            self.is_evicting |= blob_bytes > 0 || bytes_until_short(space) == 0;
+            if !self.is_evicting {
+                self.room = FreeSpace::default();
+                return Ok(Next::Interval);
+            }
+
             extra_copies.search_if_empty();
             self.request_evictions(space, blob_bytes, missing_bytes).await;
             return Ok(Next::After(self.after_failure()));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, BlobQuery, ManifestAnswer, ManifestQuery, Source, Warning};
 use meta::view::Links;
-use oci::{Digest, ManifestReference, Repository, ResolvedRange};
+use oci::{Digest, ManifestReference, Repository};
 use proto::traffic::Traffic;
 use raft::MetaHandle;
 
@@ -64,11 +64,7 @@ impl RequestCounter {
         let exists = || self.source_exists(repository, &answer.digest);
         let place = self.meter.place(&repository.host, exists);
         let size_bytes = answer.size.unwrap_or(0);
-        let body_bytes = (!query.head).then(|| match query.range.map(|range| range.resolve(size_bytes)) {
-            Some(ResolvedRange::Partial(range)) => range.len_bytes(),
-            Some(ResolvedRange::Unsatisfiable) => 0,
-            Some(ResolvedRange::Full) | None => size_bytes,
-        });
+        let body_bytes = (!query.head).then(|| query.body_bytes(size_bytes));
         let portion = Portion { body_bytes, size_bytes };
         match query.head && answer.notes.source == Some(Source::Upstream) {
             true => self.meter.add(place, served(portion, true)),

@@ -52,6 +52,12 @@ pub enum RegistryError {
         /// The notes that the blob's response would have had.
         notes: Notes,
     },
+    /// 300: a cache node could send the blob, but one of the proxy's alternatives is less busy.
+    #[error("redirected to cache node {node}")]
+    Redirected {
+        /// The ordinal of that alternative.
+        node: u32,
+    },
     /// 403 `DENIED`: the client has no access to the repository.
     #[error("access denied: {why}")]
     Denied {
@@ -116,6 +122,7 @@ impl RegistryError {
             | Self::NoReferrersApi
             | Self::LoginNeeded
             | Self::Referred { .. }
+            | Self::Redirected { .. }
             | Self::Unsupported { .. }
             | Self::Internal { .. } => None,
         }
@@ -140,6 +147,7 @@ impl RegistryError {
             | Self::NoReferrersApi
             | Self::LoginNeeded
             | Self::Referred { .. }
+            | Self::Redirected { .. }
             | Self::Unauthorized { .. }
             | Self::Denied { .. }
             | Self::Unsupported { .. } => None,
@@ -157,7 +165,7 @@ impl RegistryError {
             }
             Self::BlobUnknown => (StatusCode::NOT_FOUND, ErrorCode::BlobUnknown),
             Self::Unauthorized { .. } | Self::LoginNeeded => (StatusCode::UNAUTHORIZED, ErrorCode::Unauthorized),
-            Self::Referred { .. } => (StatusCode::MULTIPLE_CHOICES, ErrorCode::Unknown),
+            Self::Referred { .. } | Self::Redirected { .. } => (StatusCode::MULTIPLE_CHOICES, ErrorCode::Unknown),
             Self::Denied { .. } => (StatusCode::FORBIDDEN, ErrorCode::Denied),
             Self::Unsupported { .. } => (StatusCode::METHOD_NOT_ALLOWED, ErrorCode::Unsupported),
             Self::NoReferrersApi => (StatusCode::NOT_FOUND, ErrorCode::Unsupported),

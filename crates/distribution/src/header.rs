@@ -49,3 +49,7 @@ pub const X_KUIK_SWARM: HeaderName = HeaderName::from_static(proto::swarm::JOIN_
 pub const X_KUIK_SIZE: HeaderName = HeaderName::from_static(proto::swarm::SIZE_HEADER);
 /// The [`NodeFailure`](node_http::NodeFailure) of a response without the requested content.
 pub const X_KUIK_FAILURE: HeaderName = HeaderName::from_static(node_http::FAILURE_HEADER);
+/// See [`RequestContext::alternatives`](crate::RequestContext).
+pub const X_KUIK_ALTERNATIVES: HeaderName = HeaderName::from_static(node_http::ALTERNATIVES_HEADER);
+/// See [`RegistryError::Redirected`](crate::RegistryError).
+pub const X_KUIK_REDIRECT: HeaderName = HeaderName::from_static(node_http::REDIRECT_HEADER);

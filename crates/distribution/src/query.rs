@@ -5,14 +5,15 @@ use std::sync::Arc;
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
-use oci::{Digest, ManifestReference, RangeHeader, RepositoryName, SourceHost, Tag};
+use oci::{Digest, ManifestReference, RangeHeader, RepositoryName, ResolvedRange, SourceHost, Tag};
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use proto::node_http::{CacheIndex, Hops, Urgency};
 
 use crate::header::{
-    KUIK_NODE, X_CACHE_INDEX, X_KUIK_CONTINUES, X_KUIK_HOP, X_KUIK_LOGIN, X_KUIK_SWARM, X_KUIK_URGENCY,
+    KUIK_NODE, X_CACHE_INDEX, X_KUIK_ALTERNATIVES, X_KUIK_CONTINUES, X_KUIK_HOP, X_KUIK_LOGIN, X_KUIK_SWARM,
+    X_KUIK_URGENCY,
 };
 
 /// The data that every request has in addition to its endpoint.
@@ -42,6 +43,8 @@ pub struct RequestContext {
     pub login: Option<HeaderValue>,
     /// The wish of a proxy to join the swarm of a blob (`X-Kuik-Swarm`), which `Debug` does not show.
     pub swarm: Option<HeaderValue>,
+    /// The further cache nodes from which a proxy could read a blob (`X-Kuik-Alternatives`).
+    pub alternatives: Vec<u32>,
 }
 
 impl RequestContext {
@@ -65,8 +68,13 @@ impl RequestContext {
             authorization: secret(AUTHORIZATION),
             login: secret(X_KUIK_LOGIN),
             swarm: secret(X_KUIK_SWARM),
+            alternatives: text(X_KUIK_ALTERNATIVES).map(ordinals).unwrap_or_default(),
         }
     }
+}
+
+fn ordinals(list: &str) -> Vec<u32> {
+    list.split(',').filter_map(|node| node.parse().ok()).collect()
 }
 
 /// The client certificate, verified according to the server configuration. It is also an extension of each request that
@@ -112,6 +120,18 @@ pub struct BlobQuery {
     /// The requested range, only as a hint. The server resolves it against the size in the answer, and passes the
     /// result to [`BlobReader::read`](crate::BlobReader::read); a registry may ignore it.
     pub range: Option<RangeHeader>,
+}
+
+impl BlobQuery {
+    /// Returns the length of the response's body, for a blob of `size_bytes`.
+    pub fn body_bytes(&self, size_bytes: u64) -> u64 {
+        match self.range.map(|range| range.resolve(size_bytes)) {
+            _ if self.head => 0,
+            Some(ResolvedRange::Partial(range)) => range.len_bytes(),
+            Some(ResolvedRange::Unsatisfiable) => 0,
+            Some(ResolvedRange::Full) | None => size_bytes,
+        }
+    }
 }
 
 /// `GET /v2/<name>/tags/list`.

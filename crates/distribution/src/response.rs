@@ -19,7 +19,7 @@ use crate::conditional::EntityTag;
 use crate::error::RegistryError;
 use crate::header::{
     DOCKER_CONTENT_DIGEST, DOCKER_DISTRIBUTION_API_VERSION, OCI_FILTERS_APPLIED, OCI_NAMESPACE, X_CACHE_INDEX,
-    X_KUIK_CAUSE, X_KUIK_FAILURE, X_KUIK_FRESH_FOR, X_KUIK_SIZE, X_KUIK_SOURCE,
+    X_KUIK_CAUSE, X_KUIK_FAILURE, X_KUIK_FRESH_FOR, X_KUIK_REDIRECT, X_KUIK_SIZE, X_KUIK_SOURCE,
 };
 use crate::query::{ReferrersQuery, RequestContext, TagsQuery};
 use crate::registry::{ManifestAnswer, ReferrersAnswer, TagList};
@@ -212,6 +212,7 @@ pub(crate) fn failure(err: &RegistryError, detail: Option<String>, head: bool) -
             RETRY_AFTER,
             HeaderValue::from(after.as_millis().div_ceil(1000).max(1) as u64),
         ),
+        RegistryError::Redirected { node } => reply.header(X_KUIK_REDIRECT, (*node).into()),
         RegistryError::LoginNeeded => reply.header(WWW_AUTHENTICATE, CHALLENGE),
         RegistryError::Referred { size_bytes, notes } => reply.header(X_KUIK_SIZE, (*size_bytes).into()).notes(notes),
         _ => reply,

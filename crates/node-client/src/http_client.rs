@@ -10,6 +10,7 @@ mod documents;
 mod liveness;
 mod node_url;
 mod notes;
+mod offer;
 mod swarm;
 
 use std::sync::Arc;
@@ -41,6 +42,7 @@ use notes::text;
 
 pub use node_url::{NodeUrl, NodeUrlError};
 pub use notes::{NodeCall, node_failure, node_notes};
+pub use offer::{Offer, OfferReply};
 pub use swarm::{JoinedBlob, PeerClient};
 
 /// The time within which a cache node accepts a connection, unless it is busy.

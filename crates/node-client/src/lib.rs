@@ -15,5 +15,5 @@ pub use grpc_client::{ControlNode, ControlNodes, Failover, Timeouts};
 #[cfg(feature = "http")]
 pub use http_client::{
     CONNECT_TIMEOUT, JoinedBlob, NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError,
-    PeerClient, is_node_down, node_failure, node_notes,
+    Offer, OfferReply, PeerClient, is_node_down, node_failure, node_notes,
 };

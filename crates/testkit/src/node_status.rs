@@ -28,6 +28,7 @@ pub fn node_status(ordinal: u32) -> NodeStatus {
         is_counting: false,
         desired_images: 7,
         fills: Vec::new(),
+        load: None,
         disk: DiskSpace {
             free_bytes: 1 << 30,
             total_bytes: 1 << 32,

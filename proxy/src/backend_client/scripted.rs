@@ -43,6 +43,8 @@ pub(crate) struct Script {
     pub(crate) breaks: Option<(usize, Break)>,
     /// Offset of a byte that is sent corrupted.
     pub(crate) flips: Option<usize>,
+    /// The cache node to which it redirects, if the request offers that node.
+    pub(crate) redirects_to: Option<Ordinal>,
     /// It notices the corruption before the end and cuts the answer short, like a cache node that relays a fill.
     pub(crate) checks: bool,
 }
@@ -84,6 +86,7 @@ impl Script {
             frame_bytes: 10,
             breaks: None,
             flips: None,
+            redirects_to: None,
             checks: false,
         }
     }
@@ -192,11 +195,15 @@ impl BackendClient for ScriptedBackends {
         })
     }
 
-    fn blob<'a>(&'a self, from: Backend, _request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob> {
-        self.answer(from, part, |behaviour| match behaviour {
-            Behaviour::Serves(script) => Some(script.open(part)),
+    fn blob<'a>(&'a self, from: Backend, request: &'a BlobRequest, part: Part) -> BackendFuture<'a, OpenBlob> {
+        let answer = self.answer(from, part, |behaviour| match behaviour {
+            Behaviour::Serves(script) => Some(match script.redirects_to {
+                Some(node) if request.offer.alternatives.contains(&node) => Err(Failure::Redirected(node)),
+                _ => Ok(script.open(part)),
+            }),
             _ => None,
-        })
+        });
+        answer.map(Result::flatten).boxed()
     }
 
     fn stat<'a>(&'a self, from: Backend, _request: &'a BlobRequest) -> BackendFuture<'a, BlobStat> {

@@ -4,6 +4,7 @@ mod bodies;
 mod hedging;
 mod manifests;
 mod node_queries;
+mod redirects;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +71,7 @@ async fn fetch(
         repository: repository(),
         digest: Digest::sha256(body),
         is_resumed: false,
-        swarm: None,
+        offer: Offer::default(),
     };
     let range = range.map(|range| RangeHeader::parse(range).unwrap());
     let (stat, mut found) = pull.blob(request, range).await?;

@@ -235,6 +235,7 @@ async fn empty_plan_and_unknown_digest_algorithm_fail_at_once() {
         size_bytes: None,
         sources,
         sharing: crate::fill::Sharing::Shared,
+        may_store: true,
     };
     let error = kit
         .fills

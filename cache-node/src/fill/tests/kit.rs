@@ -265,6 +265,7 @@ impl Kit {
             size_bytes,
             sources: self.sources(scripts),
             sharing: crate::fill::Sharing::Shared,
+            may_store: true,
         }
     }
 

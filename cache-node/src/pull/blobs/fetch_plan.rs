@@ -58,6 +58,8 @@ pub(super) struct FetchPlanParts {
     pub(super) limit: Option<LimitedCopy>,
     /// The blob in the object store, if it is there.
     pub(super) object: Option<ObjectSource>,
+    /// See [`FillPlan::may_store`](crate::fill::FillPlan).
+    pub(super) may_store: bool,
 }
 
 impl FetchPlanParts {
@@ -351,7 +353,7 @@ impl Attempts {
             |ordinal: &&Ordinal| **ordinal != view.own() && is_usable(ordinal) && !self.tried_peers.contains(ordinal);
         let untried_peer = ranking.iter().find(is_untried).copied();
         if allowed.copies
-            && let Some(peer) = untried_peer
+            && let Some(&peer) = view.copy_order(digest).iter().find(is_untried)
         {
             return Some(FetchFrom::Copy(peer));
         }

@@ -26,6 +26,12 @@ impl RecordedBlob {
 }
 
 impl Blobs {
+    /// Whether the replica nodes of a blob should have it on their disks.
+    pub(crate) fn is_replicated(&self, digest: &Digest) -> bool {
+        self.recorded(digest)
+            .is_ok_and(|blob| blob.is_cached() && blob.object.is_none_or(|object| object.has_replicas))
+    }
+
     pub(super) fn recorded(&self, digest: &Digest) -> Result<RecordedBlob, PullError> {
         let state = self.parts.metadata.local();
         let unreadable = |error: ReadError| PullError::unreadable_state(&error);

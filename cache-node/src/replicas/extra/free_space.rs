@@ -38,6 +38,13 @@ impl FreeSpace {
     }
 }
 
+/// Returns how many bytes can be stored before the node starts to reclaim space.
+pub(super) fn bytes_until_short(space: Space) -> u64 {
+    space
+        .free_bytes
+        .saturating_sub(Thresholds::of(space.total_bytes).low_bytes / 2)
+}
+
 /// Returns the bytes missing for a refused blob; 0 if the blob is so large that no images are evicted for it.
 pub(super) fn bytes_for_waiting_blob(space: Space) -> u64 {
     let bytes_max = Thresholds::of(space.total_bytes).evicting_blob_bytes_max;

@@ -1,4 +1,4 @@
-//! The extra replicas on this node, as the scan finds them. Pure.
+//! The extra replicas on this node. Pure.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -35,13 +35,14 @@ pub(super) struct ExtraReplicaList {
 }
 
 impl ExtraReplicaList {
-    /// Adds a replica, unless it is listed. At the limit, the newest replica is left out.
-    pub(super) fn add(&mut self, copy: BlobStat, stored_at_ms: u64) {
+    /// Adds a replica, unless it is listed. At the limit, the newest replica is left out. Returns whether it is new.
+    pub(super) fn add(&mut self, copy: BlobStat, stored_at_ms: u64) -> bool {
         let position = Position {
             stored_at_ms,
             key: copy.key,
         };
-        if self.size_bytes.insert(position, copy.size_bytes).is_none() {
+        let is_new = self.size_bytes.insert(position, copy.size_bytes).is_none();
+        if is_new {
             self.total_bytes += copy.size_bytes;
         }
         if self.size_bytes.len() > COPIES_MAX
@@ -49,6 +50,7 @@ impl ExtraReplicaList {
         {
             self.total_bytes -= size_bytes;
         }
+        is_new
     }
 
     /// Removes a replica that is no longer extra.

@@ -178,6 +178,33 @@ impl NodeComparison {
         Ok(())
     }
 
+    /// Lists a new extra replica without a scan, so that it is deleted before any image is evicted.
+    async fn note_if_extra(&self, digest: &Digest, peers: &PeerView) -> Result<(), ReadError> {
+        if peers.is_replica_node(digest) {
+            return Ok(());
+        }
+        let Some(stat) = self.parts.blobs.find(digest).await else {
+            return Ok(());
+        };
+        let metadata = &self.parts.metadata;
+        let placement = Placement::read(&metadata.local(), metadata.member().node, peers.replicas_max())?;
+        let stored_at_ms = self
+            .parts
+            .provenance
+            .of(digest)
+            .map_or(0, |origin| origin.fetched_at_ms);
+        let size_bytes = stat.size_bytes;
+        if placement.is_some_and(|placement| placement.is_extra(digest))
+            && self.parts.extra_copies.note(stat, stored_at_ms)
+        {
+            self.results.send_modify(|result| {
+                result.extra_copies.count += 1;
+                result.extra_copies.bytes += size_bytes;
+            });
+        }
+        Ok(())
+    }
+
     async fn note_unneeded(&self, digest: &Digest) -> Result<(), ReadError> {
         if self.is_unneeded(digest)?
             && let Some(stat) = self.parts.blobs.find(digest).await
@@ -272,6 +299,7 @@ impl Comparison for NodeComparison {
             self.parts.peers.view(),
         );
         match &record {
+            Some(record) if record.present().is_some() => self.note_if_extra(digest, &peers).await?,
             Some(record) => self.restore_lost(digest, record).await?,
             None => self.note_unneeded(digest).await?,
         }

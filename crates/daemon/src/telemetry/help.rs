@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 97] = [
+pub const HELP: [(&str, &str); 100] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -80,6 +80,10 @@ pub const HELP: [(&str, &str); 97] = [
         "kube_image_keeper_node_blob_bytes",
         "Size of all blobs on this cache node",
     ),
+    (
+        "kube_image_keeper_node_blob_readers",
+        "Responses of at least 1 MiB that this cache node is sending, and for which a client waits",
+    ),
     ("kube_image_keeper_node_blobs", "Blobs on this cache node"),
     (
         "kube_image_keeper_node_copies_expected",
@@ -138,6 +142,10 @@ pub const HELP: [(&str, &str); 97] = [
         "Blobs that this cache node is fetching",
     ),
     (
+        "kube_image_keeper_node_fills_queued",
+        "Blobs that this cache node will fetch once other fills have ended",
+    ),
+    (
         "kube_image_keeper_node_images_removed_total",
         "Unused images that were removed from the cache, as counted by the leader; the label reason is expired, removed or \
          evicted",
@@ -193,6 +201,10 @@ pub const HELP: [(&str, &str); 97] = [
     (
         "kube_image_keeper_node_scrub_overdue",
         "1 while the current round of checks takes much longer than it should",
+    ),
+    (
+        "kube_image_keeper_node_sent_bytes_total",
+        "Bytes of blobs that this cache node has sent; the label to is client or node",
     ),
     (
         "kube_image_keeper_node_stale_answers_total",

@@ -3,17 +3,16 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use oci::{Digest, Endpoint, Repository};
+use http::{HeaderValue, Method};
+use oci::{Digest, Repository};
 use proto::access::Role;
 use proto::node_http::Notes;
-use proto::swarm::{JOIN_HEADER, PEER_TIMEOUT, Parent, SIZE_HEADER};
+use proto::swarm::{PEER_TIMEOUT, Parent};
 use rustls::ClientConfig;
 use upstream::low_level::{Outgoing, Transport, USER_AGENT_DEFAULT, body, range_headers};
 use upstream::{BlobPart, BodyStream, Connector, LargeFrames, Target, UpstreamError};
 
-use super::notes::text;
-use super::{NodeBlob, NodeCall, NodeClient, NodeUrl, failure, node_notes};
+use super::{NodeBlob, NodeCall, NodeClient, NodeUrl, Offer, OfferReply, failure};
 
 /// A cache node's response to a proxy that asks to join a swarm.
 #[derive(Debug)]
@@ -30,34 +29,25 @@ pub enum JoinedBlob {
 }
 
 impl NodeClient {
-    /// Requests a complete blob, and asks to join its swarm. `join` is the value of [`JOIN_HEADER`].
+    /// Requests a complete blob, and asks to join its swarm. `join` is the value of [`proto::swarm::JOIN_HEADER`].
     ///
     /// # Errors
     /// The same as [`NodeClient::get_blob`].
     pub async fn join_swarm(
         &self,
         node: &NodeUrl,
-        (repository, digest): (&Repository, &Digest),
+        blob: (&Repository, &Digest),
         join: HeaderValue,
         call: &NodeCall,
     ) -> Result<JoinedBlob, UpstreamError> {
-        let endpoint = Endpoint::Blob {
-            name: repository.name.clone(),
-            digest: digest.clone(),
+        let offer = Offer {
+            swarm: Some(join),
+            alternatives: Vec::new(),
         };
-        let target = node.target(format!("blob {digest} of {repository}"));
-        let mut headers = HeaderMap::new();
-        headers.insert(JOIN_HEADER, join);
-        let request = self.request(node, Method::GET, (repository, &endpoint), headers, call, &target);
-        let response = request.await?;
-        let size_bytes = text(response.headers(), SIZE_HEADER).and_then(|size| size.parse().ok());
-        if let Some(size_bytes) = size_bytes.filter(|_| response.status() == StatusCode::MULTIPLE_CHOICES) {
-            let notes = node_notes(response.headers());
-            body::discard(response.into_body()).await;
-            return Ok(JoinedBlob::Referred { size_bytes, notes });
+        match self.get_blob_offering(node, blob, 0.into(), &offer, call).await? {
+            OfferReply::Served(blob) => Ok(blob),
+            OfferReply::Redirected(_) => unreachable!("the offer has no alternatives"),
         }
-        let whole = BlobPart { start: 0, end: None };
-        self.blob_in(response, whole, node, target).await.map(JoinedBlob::Sent)
     }
 }
 

@@ -8,7 +8,9 @@ use distribution::{Hops, ManifestAnswer, ReferrersAnswer, Source, TagList, Urgen
 use futures::{StreamExt, stream};
 use http::header::LINK;
 use http::{HeaderValue, Method, Response, StatusCode};
-use node_client::{JoinedBlob, NodeCall, NodeClient, NodeManifest, NodeUrl, is_node_down, node_failure, node_notes};
+use node_client::{
+    JoinedBlob, NodeCall, NodeClient, NodeManifest, NodeUrl, OfferReply, is_node_down, node_failure, node_notes,
+};
 use oci::{Digest, Endpoint, ErrorCode, ErrorDocument, ManifestReference, RawManifest, Repository, Tag};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{AUTHORIZATION_PATH, FACTS_PATH, SourceAuthorization, TierFacts};
@@ -95,17 +97,12 @@ impl Node {
             call(),
         );
         let client = resuming.as_ref().unwrap_or(&self.client);
-        let (repository, digest) = (&request.repository, &request.digest);
-        let answer = match request.swarm.clone() {
-            Some(join) => client.join_swarm(&self.url, (repository, digest), join, &call).await,
-            None => client
-                .get_blob(&self.url, repository, digest, part, &call)
-                .await
-                .map(JoinedBlob::Sent),
-        };
-        let answer = match answer {
-            Ok(JoinedBlob::Sent(answer)) => answer,
-            Ok(JoinedBlob::Referred { size_bytes, notes }) => {
+        let blob = (&request.repository, &request.digest);
+        let answer = client.get_blob_offering(&self.url, blob, part.into(), &request.offer, &call);
+        let answer = match answer.await {
+            Ok(OfferReply::Served(JoinedBlob::Sent(answer))) => answer,
+            Ok(OfferReply::Redirected(node)) => return Err(Failure::Redirected(node)),
+            Ok(OfferReply::Served(JoinedBlob::Referred { size_bytes, notes })) => {
                 return Ok(OpenBlob::referral(size_bytes, notes.source.unwrap_or(Source::Peer)));
             }
             Err(UpstreamError::Protocol { .. }) if part.start > 0 => return self.past_the_end(request, part).await,

@@ -476,7 +476,7 @@ proptest! {
                 let flips = flip.filter(|at| *at < length && !(checks && source == Source::Local));
                 // A trusted node frames its answers, so a clean end is never an early one.
                 let tells_size = tells_size || breaks.is_some_and(|(_, how)| how == Break::End);
-                pull.serve(*backend, Script { body, source, tells_size, ignores_ranges, frame_bytes, breaks, flips, checks });
+                pull.serve(*backend, Script { body, source, tells_size, ignores_ranges, frame_bytes, breaks, flips, checks, redirects_to: None });
             }
             match fetch(&pull, &body, None, ClientFallback::None).await {
                 Ok((got, Ok(()))) => prop_assert_eq!(got, body),

@@ -9,7 +9,7 @@ use crate::known_hosts::KnownHosts;
 fn blob_request(body: &Bytes) -> BlobRequest {
     BlobRequest {
         is_resumed: false,
-        swarm: None,
+        offer: Offer::default(),
         client: ClientFallback::None.into(),
         repository: repository(),
         digest: Digest::sha256(body),
