@@ -1,4 +1,4 @@
-// The cache nodes and the object store: their health, their space, and whether a node may be stopped.
+// The cache nodes and the object store: their health, their space, their load, and whether a node may be stopped.
 
 import { h } from "../dom.js";
 import { count, duration, number, percent, sentence, shortDigest, size } from "../format.js";
@@ -32,6 +32,7 @@ export async function nodes(_parameters, pendingStatus) {
     { label: "Disk" },
     { label: "Blobs", isNumber: true },
     { label: "Replicas", isNumber: true },
+    { label: "Sending", isNumber: true },
     { label: "May it be stopped?" },
   ];
   const shortages = status.nodes.flatMap((node) => node.status?.shortage ?? []);
@@ -112,9 +113,20 @@ function row({ name, state, status, error, lag, may_stop: mayStop, lost_volume: 
     status ? diskBar(status) : "–",
     status ? number(status.blobs.count) : "–",
     status ? replicas : "–",
+    status?.load ? sending(status.load) : "–",
     [mayStop.safe ? badge("Yes", "good") : badge("No", "bad"), h("p.muted", null, sentence(mayStop.reason))],
   ];
   return { key: name, cells };
+}
+
+/** @param {NonNullable<NonNullable<Status["nodes"][number]["status"]>["load"]>} load */
+function sending({ readers, sent_bytes: total, sent_bytes_per_second: rate, queued_fills: queued }) {
+  return [
+    `${size(rate)}/s`,
+    readers > 0 ? h("p.muted", null, count(readers, "reader")) : null,
+    h("p.muted", null, `${size(total)} sent`),
+    queued > 0 ? h("p.muted", null, `${count(queued, "download")} waiting`) : null,
+  ];
 }
 
 /** @param {NonNullable<Status["object_store"]>} store */

@@ -585,3 +585,20 @@ fn backlog_names_the_work_that_is_left() {
     );
     assert_eq!(with_store("store", 0), None);
 }
+
+#[test]
+fn status_shows_what_each_node_sends_and_how_many_downloads_wait() {
+    let mut answers = healthy(0..3);
+    assert!(!merge(answers.clone()).to_string().contains("queue"));
+    answers[1].result.as_mut().unwrap().load = Some(proto::report::Load {
+        readers: 12,
+        sent_bytes: 900,
+        sent_bytes_per_second: 250,
+        queued_fills: 7,
+    });
+    let text = merge(answers).to_string();
+    let row = |name| text.lines().find(|line| line.starts_with(name)).unwrap().trim_end();
+    assert!(row("node-1").ends_with("900 B  250 B/s, 12 readers"), "{text}");
+    assert!(row("node-2").ends_with('-'), "an earlier release: {text}");
+    assert!(row("queue").contains("7 downloads waiting"), "{text}");
+}

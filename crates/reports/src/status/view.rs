@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use proto::report::{LostVolume, NO_QUORUM, NodeStatus, Role};
+use proto::report::{Load, LostVolume, NO_QUORUM, NodeStatus, Role};
 
 use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, jobs, object_store};
-use crate::text::{RECOVER_ADVICE, Table, advice, age, failure, short_digest, size, source_name};
+use crate::text::{RECOVER_ADVICE, Table, advice, age, count, failure, short_digest, size, source_name};
 
 impl fmt::Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -49,6 +49,15 @@ impl fmt::Display for ClusterStatus {
                  deletes them immediately"
             )?;
         }
+        let loads = self.nodes.iter().filter_map(|node| node.status.as_ref()?.load);
+        let n_queued: u64 = loads.map(|load| load.queued_fills).sum();
+        if n_queued > 0 {
+            writeln!(
+                f,
+                "queue         {} waiting; more cache nodes would run more at once",
+                count(n_queued, "download")
+            )?;
+        }
         if let Some(summary) = jobs::summary(&self.nodes) {
             writeln!(f, "jobs          {summary}")?;
         }
@@ -64,6 +73,8 @@ impl fmt::Display for ClusterStatus {
             "REPLICAS",
             "DISK FREE",
             "SCRUB",
+            "SENT",
+            "SENDING",
             "",
         ]);
         self.nodes.iter().for_each(|node| node.add_to(&mut nodes));
@@ -184,6 +195,7 @@ impl MemberStatus {
 
     fn add_to(&self, table: &mut Table) {
         let cell = |of: &dyn Fn(&NodeStatus) -> String| self.status.as_ref().map_or_else(|| "-".to_owned(), of);
+        let load = |of: &dyn Fn(Load) -> String| cell(&|status| status.load.map_or_else(|| "-".to_owned(), of));
         table.row([
             self.name.clone(),
             self.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
@@ -210,8 +222,18 @@ impl MemberStatus {
                     .scrub
                     .map_or_else(|| "-".to_owned(), |scrub| format!("{} %", scrub.percent))
             }),
+            load(&|load| size(load.sent_bytes)),
+            load(&sending),
             self.remarks(),
         ]);
+    }
+}
+
+fn sending(load: Load) -> String {
+    let rate = format!("{}/s", size(load.sent_bytes_per_second));
+    match load.readers {
+        0 => rate,
+        n_readers => format!("{rate}, {}", count(n_readers.into(), "reader")),
     }
 }
 
