@@ -1,5 +1,6 @@
 //! Judges the history of a run. Each check is a pure function in [`CHECKS`].
 
+mod slow_pulls;
 mod tag_reads;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,8 @@ pub(crate) struct Promise {
     pub(crate) n_nodes: usize,
     /// Whether a mirror replaces a source that is stopped.
     pub(crate) has_mirror: bool,
+    /// Whether the limits for the time of a pull apply. The first release does not keep them.
+    pub(crate) is_timed: bool,
 }
 
 /// A broken promise of the product, or a failed step of the run.
@@ -30,11 +33,12 @@ pub(crate) struct Violation {
 
 type Check = fn(&History, Promise) -> Vec<Violation>;
 
-const CHECKS: [Check; 12] = [
+const CHECKS: [Check; 13] = [
     failed_steps,
     wrong_bytes,
     ignored_rules,
     failed_pulls,
+    slow_pulls::of_cached_images,
     lost_images,
     second_clusters,
     lost_quorums,
@@ -233,6 +237,7 @@ mod tests {
         n_copies: 3,
         n_nodes: 3,
         has_mirror: false,
+        is_timed: true,
     };
 
     pub(super) fn seconds(number: u64) -> Duration {

@@ -79,6 +79,10 @@ pub enum Kind {
     PeerHangs,
     /// Lets such a proxy send wrong bytes.
     PeerLies,
+    /// Lets a node run for only a tenth of the time, as a low CPU limit does.
+    Starved,
+    /// Starts a hundred first pulls at once, from a slow source registry.
+    Storm,
 }
 
 /// The part of the cluster that a kind of fault affects.
@@ -93,6 +97,8 @@ pub(crate) enum Scope {
     Store,
     /// A proxy in a rollout with peer exchange.
     Peer,
+    /// All nodes get much work, and none of them fails.
+    Load,
 }
 
 impl Kind {
@@ -106,13 +112,14 @@ impl Kind {
             self,
             Self::WipedDisk | Self::WipedMajority | Self::ReplaceAll | Self::FlippedDatabase | Self::FlippedSnapshots
         );
-        !needs_new_disk && self != Self::Resize && !matches!(self.scope(), Scope::Peer | Scope::Store)
+        !needs_new_disk && self != Self::Resize && !matches!(self.scope(), Scope::Peer | Scope::Store | Scope::Load)
     }
 
     pub(crate) fn scope(self) -> Scope {
         match self {
             Self::Kill
             | Self::Pause
+            | Self::Starved
             | Self::Isolate
             | Self::Separate
             | Self::OneWay
@@ -133,6 +140,7 @@ impl Kind {
             Self::Resize => Scope::Highest,
             Self::SourceStopped | Self::SourceUnreachable | Self::SourceLies => Scope::Source,
             Self::StoreLies => Scope::Store,
+            Self::Storm => Scope::Load,
             Self::PeerDies | Self::PeerHangs | Self::PeerLies => Scope::Peer,
         }
     }
@@ -182,6 +190,8 @@ impl fmt::Display for Kind {
             Self::PeerDies => "peer dies",
             Self::PeerHangs => "peer hangs",
             Self::PeerLies => "peer lies",
+            Self::Starved => "starved of CPU",
+            Self::Storm => "storm of first pulls",
         })
     }
 }

@@ -3,6 +3,7 @@
 mod corruption;
 mod delay;
 mod disk;
+mod load;
 mod network;
 mod replacement;
 mod system_calls;
@@ -31,6 +32,7 @@ pub(crate) use corruption::delete_replicas;
 use corruption::{FlippedBlobs, FlippedDatabase};
 use delay::Delay;
 use disk::PowerCut;
+use load::Starvation;
 use system_calls::Tampering;
 
 /// Timeout for the proof of a fault, such as the first dropped packet.
@@ -59,6 +61,7 @@ enum State<'site> {
     /// The process ids of the killed nodes.
     Killed(Vec<u32>),
     Paused,
+    Starved(Starvation),
     Blocked(PacketFilter<'site>),
     WithoutPower(Vec<PowerCut>),
     FullDisk(Evidence),
@@ -157,6 +160,8 @@ impl<'site> Injection<'site> {
                 State::SourceLies(lies)
             }
             Kind::StoreLies => corruption::read_from_lying_store(targets).map(|()| State::StoreLies)?,
+            Kind::Starved => State::Starved(Starvation::begin(targets.processes.node(fault.nodes[0])?.pid())?),
+            Kind::Storm => State::Over(load::storm(targets)?),
             Kind::PeerDies => State::Over(targets.roll_out(PeerFault::Dies)?),
             Kind::PeerHangs => State::Over(targets.roll_out(PeerFault::Hangs)?),
             Kind::PeerLies => State::Over(targets.roll_out(PeerFault::Lies)?),
@@ -206,6 +211,7 @@ impl<'site> Injection<'site> {
                 ensure!(was_frozen, "the disk of node {} did not hang", nodes[0]);
                 Ok("the disk was frozen until now".to_owned())
             }
+            State::Starved(starvation) => starvation.end(),
             State::Delayed(delay) => delay.end(),
             State::Dripping => delay::end_drip(&site.nodes[nodes[0]].host, &site.proxy),
             State::Tampered(tampering) => tampering.end(),

@@ -65,7 +65,7 @@ impl Plan {
             Scope::OneNode => 1,
             Scope::Majority => n_nodes / 2 + 1,
             Scope::AllNodes => n_nodes,
-            Scope::Source | Scope::Store | Scope::Peer => 0,
+            Scope::Source | Scope::Store | Scope::Peer | Scope::Load => 0,
             Scope::Highest => return (self.random.usize(1..n_nodes)..n_nodes).collect(),
         };
         let mut nodes: Vec<usize> = (0..n_nodes).collect();
@@ -104,13 +104,14 @@ impl Iterator for Plan {
         let nodes = self.targets(kind.scope());
         let first = Fault { kind, nodes };
         let faults = match kind.scope() {
-            // The rollout takes place when its fault begins, so the other fault must have begun.
+            // A rollout or a storm takes place when its fault begins, so the other fault must have begun.
             Scope::Peer => self
                 .source_fault(&first)
                 .or_else(|| self.node_fault())
                 .into_iter()
                 .chain([first])
                 .collect(),
+            Scope::Load => self.node_fault().into_iter().chain([first]).collect(),
             _ => {
                 let second = self.source_fault(&first);
                 [first].into_iter().chain(second).collect()
@@ -174,7 +175,7 @@ mod tests {
             let (source, nodes): (Vec<_>, Vec<_>) = round
                 .faults
                 .iter()
-                .filter(|fault| fault.kind.scope() != Scope::Peer)
+                .filter(|fault| !matches!(fault.kind.scope(), Scope::Peer | Scope::Load))
                 .partition(|fault| fault.kind.scope() == Scope::Source);
             assert!(source.len() <= 1 && nodes.len() <= 1, "{round:?}");
             assert!(

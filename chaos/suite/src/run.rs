@@ -313,6 +313,7 @@ impl<'site> Run<'site> {
             n_copies: self.site.n_copies(),
             n_nodes: self.site.nodes.len(),
             has_mirror: !self.options.upgrade,
+            is_timed: !self.options.upgrade,
         }
     }
 

@@ -131,6 +131,12 @@ impl Source {
         registry.push(image);
     }
 
+    /// Limits the rate of each blob of a repository, until the fault is lifted.
+    pub(crate) fn slow_down(&self, repository: &str, bytes_per_second: u64) -> FaultHandle {
+        self.registry()
+            .fault(On::blobs().repository(repository), Fault::Rate { bytes_per_second })
+    }
+
     /// Lets the registry send a wrong byte in each blob, until the fault is lifted.
     pub(crate) fn begin_lying(&self) -> FaultHandle {
         self.registry().fault(On::blobs(), Fault::FlipByte { at: 100 })
