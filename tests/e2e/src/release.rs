@@ -12,6 +12,8 @@ use crate::process::{built_by, program};
 pub const FIRST_RELEASE: &str = "0cdc728";
 /// The first version with backups and object stores. It wrote data version 2.
 pub const SECOND_RELEASE: &str = "8a36b19e";
+/// The last version in which all proxies read a blob from the same cache node.
+pub const THIRD_RELEASE: &str = "d649f581";
 
 /// Returns the directory of a commit's programs. Builds them the first time, which takes about ten minutes.
 ///

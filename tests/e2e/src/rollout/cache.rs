@@ -30,6 +30,7 @@ pub struct Cache {
     authority: CertificateAuthority,
     /// The section of a configuration with the source registry.
     upstream: String,
+    settings: String,
     nodes: Vec<Node>,
     /// The processes, by ordinal.
     pub processes: Vec<Process>,
@@ -48,6 +49,20 @@ impl Cache {
     /// # Errors
     /// If a node does not start.
     pub fn start(directory: &Path, hosts: &[Arc<Host>], source_url: &str, programs: &Path) -> Result<Self> {
+        Self::start_with(directory, hosts, source_url, programs, "")
+    }
+
+    /// Does the same as [`Cache::start`], with further lines for the top of each configuration.
+    ///
+    /// # Errors
+    /// If a node does not start.
+    pub fn start_with(
+        directory: &Path,
+        hosts: &[Arc<Host>],
+        source_url: &str,
+        programs: &Path,
+        settings: &str,
+    ) -> Result<Self> {
         write_keys(directory)?;
         let node = |host: &Arc<Host>| {
             let [registry, grpc, admin] = [(); 3].map(|()| SocketAddr::from((host.address, free_port())));
@@ -63,6 +78,7 @@ impl Cache {
             directory: directory.to_owned(),
             authority: CertificateAuthority::create(directory)?,
             upstream: format!("[upstream.hosts.{SOURCE_HOST:?}]\nurl = {source_url:?}\n"),
+            settings: settings.to_owned(),
             nodes: hosts.iter().map(node).collect(),
             processes: Vec::new(),
         };
@@ -131,7 +147,8 @@ impl Cache {
         let text = format!(
             "ordinal = {ordinal}\ndata_dir = {data:?}\nallow_genesis = true\n\
              listen = {{ registry = '{registry}', grpc = '{grpc}', admin = '{admin}' }}\n\
-             access = {{ enforce = true, keys_dir = {keys:?} }}\n{}{}{}",
+             access = {{ enforce = true, keys_dir = {keys:?} }}\n{}\n{}{}{}",
+            self.settings,
             peers.collect::<String>(),
             self.authority.issue(Role::CacheNode, &name, host.address)?,
             self.upstream,
@@ -139,6 +156,8 @@ impl Cache {
         fs::write(data.with_extension("toml"), text).context("write a configuration")?;
         let mut command = Command::new(programs.join("kuik-cache-node"));
         command.arg("--config").arg(data.with_extension("toml"));
+        // Without keys, the client of an object store would look for them at a metadata service.
+        command.envs(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "unchecked")));
         host.enter(|| Process::start(&mut command, &data.with_extension("log")))?
     }
 

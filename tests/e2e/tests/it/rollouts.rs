@@ -1,6 +1,8 @@
-//! Many nodes pull one layer through real proxies and cache nodes: peer exchange, zones and mirror mode.
+//! Many nodes pull one layer through real proxies and cache nodes: load balancing, peer exchange, zones and mirror mode.
 
+mod balance;
 mod mirror;
+mod overload;
 mod peers;
 mod zones;
 
@@ -55,6 +57,14 @@ impl World {
     }
 
     fn of(n_cache_nodes: usize, auth: Auth, programs: &Path) -> Self {
+        Self::configured(n_cache_nodes, auth, programs, "")
+    }
+
+    fn with_settings(n_cache_nodes: usize, settings: &str) -> Self {
+        Self::configured(n_cache_nodes, Auth::Anonymous, &current_programs().unwrap(), settings)
+    }
+
+    fn configured(n_cache_nodes: usize, auth: Auth, programs: &Path, settings: &str) -> Self {
         let (runtime, directory) = (Runtime::new().unwrap(), tempfile::tempdir().unwrap());
         let source = runtime.block_on(FakeRegistry::builder().auth(auth).start()).unwrap();
         let image = testkit::image("library/app")
@@ -63,7 +73,7 @@ impl World {
         source.push(&image);
         let hosts: Vec<_> = (0..n_cache_nodes).map(|_| Arc::new(Host::loopback())).collect();
         Self {
-            cache: Cache::start(directory.path(), &hosts, &source.url(), programs).unwrap(),
+            cache: Cache::start_with(directory.path(), &hosts, &source.url(), programs, settings).unwrap(),
             source,
             image,
             runtime,

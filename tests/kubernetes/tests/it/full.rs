@@ -1,6 +1,7 @@
 //! The long tests on Kubernetes.
 
 mod backup;
+mod balance;
 mod certificates;
 mod chart;
 mod clouds;
