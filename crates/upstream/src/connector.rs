@@ -37,6 +37,7 @@ use crate::address::origin::Origin;
 use crate::config::{Protocol, Proxy, ProxyRules, UpstreamConfig};
 use crate::tls::{LazyTls, SystemRoots};
 pub use arrivals::Arrivals;
+use dialer::Remote;
 pub use error::ConnectError;
 pub(crate) use error::is_ca_as_server;
 pub use resolver::KnownAddresses;
@@ -81,6 +82,7 @@ struct Shared {
     /// The name that the certificate of every server must have, instead of the host in its URL.
     server_name: Option<&'static str>,
     tcp_timeout: Duration,
+    remote: Remote,
 }
 
 /// The allowed destinations of connections.
@@ -193,6 +195,7 @@ impl Connector {
             default_tls: tls.map(LazyTls::ready).unwrap_or_default(),
             server_name,
             tcp_timeout: TCP_TIMEOUT_INTERNAL,
+            remote: Remote::Component,
         };
         Self::new(shared, timeout)
     }
@@ -269,6 +272,7 @@ impl Shared {
             default_tls: LazyTls::default(),
             server_name: None,
             tcp_timeout: config.connect_timeout,
+            remote: Remote::External,
         }
     }
 
@@ -321,7 +325,7 @@ impl Shared {
             Some(rules) => rules.allowed(to.origin.host(), addresses)?,
             None => addresses.to_vec(),
         };
-        let tcp = dialer::dial(to.uri.clone(), addresses, self.tcp_timeout).await?;
+        let tcp = dialer::dial(to.uri.clone(), addresses, self.tcp_timeout, self.remote).await?;
         to.accepts.store(true, Ordering::Relaxed);
         self.secure(Socket::Left(tcp), to).await
     }
@@ -348,7 +352,7 @@ impl Shared {
     async fn connect_to_proxy(&self, server: &Origin) -> Result<Socket, ConnectError> {
         let uri: Uri = format!("{server}/").parse().map_err(|_| ConnectError::Destination)?;
         let addresses = self.resolver.look_up(server.host()).answer().await?;
-        let tcp = dialer::dial(uri, addresses.to_vec(), self.tcp_timeout).await?;
+        let tcp = dialer::dial(uri, addresses.to_vec(), self.tcp_timeout, self.remote).await?;
         if !server.is_https() {
             return Ok(Socket::Left(tcp));
         }

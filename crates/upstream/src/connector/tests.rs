@@ -85,6 +85,7 @@ impl Fixture {
             roots: Arc::default(),
             default_tls: LazyTls::ready(Arc::new(tls)),
             tcp_timeout: TIMEOUT,
+            remote: Remote::External,
             server_name: None,
         };
         let connector = Connector::new(shared, TIMEOUT);
