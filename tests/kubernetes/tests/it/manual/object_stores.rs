@@ -50,10 +50,9 @@ fn assert_tries(location: &str, commands: impl FnOnce(&Terminal<'_>) -> Result<S
 #[ignore = "long: 80 s, needs the test cluster and an object store"]
 fn values_of_the_readme_keep_blobs_in_s3() {
     assert_uses_s3(|terminal| {
-        let values = block("README.md", "## Install it on Kubernetes", "yaml")?;
-        let file = terminal.write("values.yaml", &fill_in(&values, &KEYS)?)?;
-        let command = values.lines().next().unwrap().trim_start_matches("# ");
-        fill_in(command, &[REGISTRY, ("values.yaml", &file)])
+        let file = terminal.write("values.yaml", &block("README.md", "### With S3", "yaml")?)?;
+        let commands = fill_in(&block("README.md", "### With S3", "sh")?, &KEYS)?;
+        fill_in(&commands, &[REGISTRY, ("values.yaml", &file)])
     });
 }
 
