@@ -37,7 +37,7 @@ use self::slots::Slots;
 use self::task::FillTask;
 use crate::blob_store::generations::Generations;
 use crate::blob_store::{BlobStat, BlobStore};
-use crate::error::PullError;
+use crate::error::{PullError, SOURCE_RETRY_AFTER};
 
 pub(crate) use reader::FillReader;
 pub(crate) use slots::Class;
@@ -353,6 +353,14 @@ impl Shared {
 
 fn too_many_fills() -> PullError {
     PullError::unavailable("too many fills")
+}
+
+/// Like a failure of the source, this sends a proxy to the source registry, and not into the queue of the next node.
+fn queued_too_long() -> PullError {
+    PullError::Unavailable {
+        why: "the download has waited too long for other downloads".to_owned(),
+        after: Some(SOURCE_RETRY_AFTER),
+    }
 }
 
 /// The process is stopping, or the fill panicked. The blob can be read elsewhere.

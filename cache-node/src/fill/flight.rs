@@ -212,10 +212,14 @@ impl Flight {
         });
     }
 
+    pub(super) fn has_readers(&self) -> bool {
+        !self.lock().readers.is_empty()
+    }
+
     /// Waits until the fill has no readers.
     pub(super) async fn abandoned(&self) {
         let mut readers = self.reader_changes();
-        while !self.lock().readers.is_empty() && readers.changed().await.is_ok() {}
+        while self.has_readers() && readers.changed().await.is_ok() {}
     }
 
     /// Discards all received bytes and the length from the source. Does nothing and returns `false` if a reader may

@@ -24,15 +24,15 @@ pub(crate) enum Class {
     Download,
     /// From a replica, or else from the owner.
     CachedAtOwner,
-    /// From a replica.
-    Cached,
-    /// From a replica, or else from the object store. It has the priority of [`Class::Cached`].
+    /// From the object store, in several chunks.
     Object,
+    /// From a replica, or from a small object.
+    Cached,
 }
 
 impl Class {
     fn priority(self) -> usize {
-        (self as usize).min(Self::Cached as usize)
+        self as usize
     }
 
     /// A read of an object keeps whole chunks in memory to check them, so it counts as several fills.
@@ -41,8 +41,8 @@ impl Class {
     }
 }
 
-/// The sixteenths of the slots that each class, together with the lower classes, leaves free.
-const RESERVED: [usize; 4] = [6, 2, 1, 0];
+/// How many of every 32 slots each class, together with the lower classes, leaves free.
+const RESERVED: [usize; 5] = [12, 4, 2, 1, 0];
 
 /// The slots of one node. Clones share them.
 #[derive(Clone)]
@@ -171,7 +171,7 @@ impl Counts {
 
     fn n_free(&self, class: Class) -> usize {
         let free_up_to = |class: usize| {
-            let limit = self.max - self.max.saturating_mul(RESERVED[class]).div_ceil(16);
+            let limit = self.max - self.max.saturating_mul(RESERVED[class]).div_ceil(32);
             limit.max(1).saturating_sub(self.by_class[..=class].iter().sum())
         };
         (class.priority()..RESERVED.len()).map(free_up_to).min().unwrap_or(0)
@@ -209,10 +209,11 @@ mod tests {
             Class::DownloadAtOwner,
             Class::Download,
             Class::CachedAtOwner,
+            Class::Object,
             Class::Cached,
         ];
         let requested = classes.map(|class| request(&slots, class, 300));
-        assert_eq!(requested.each_ref().map(|fills| n_running(fills)), [160, 64, 16, 16]);
+        assert_eq!(requested.each_ref().map(|fills| n_running(fills)), [160, 64, 16, 2, 4]);
     }
 
     #[test]

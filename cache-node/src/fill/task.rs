@@ -8,6 +8,7 @@ use oci::Repository;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::buffers::LARGE_MAX;
 use super::download::{Download, Received};
 use super::flight::{Flight, WindowSpace};
 use super::plans::Plans;
@@ -109,18 +110,20 @@ impl FillTask {
         self.shared.sink.committed(filled).await;
     }
 
-    /// Waits for a slot, as long as the fill has a reader and as long as it would wait for a source.
+    /// Waits for a slot, as long as the fill has a reader. The wait ends before a proxy would hedge its request, and take
+    /// the silence for a firewall.
     async fn wait_for_turn(&self, slot: &Slot) -> Result<(), PullError> {
         tokio::select! {
             biased;
             () = slot.turn() => Ok(()),
-            _ = timeout(self.shared.limits.first_byte, self.flight.abandoned()) => Err(super::too_many_fills()),
+            _ = timeout(self.shared.limits.no_progress, self.flight.abandoned()) => Err(super::queued_too_long()),
         }
     }
 
-    /// Gives the fill large buffers, if some are free.
+    /// Gives the fill large buffers, if some are free. Half of them are only for fills with readers.
     fn try_enlarge_buffers(&self, share: &mut Share) {
         if share.large_buffers.is_none()
+            && (self.shared.large_buffers.available_permits() > LARGE_MAX / 2 || self.flight.has_readers())
             && let Ok(permit) = Arc::clone(&self.shared.large_buffers).try_acquire_owned()
         {
             share.large_buffers = Some(permit);

@@ -37,6 +37,8 @@ use crate::sources::Sources;
 const ATTEMPTS_MAX: u32 = 24;
 /// Limit of consecutive failures of the source registry. New bytes reset the count.
 const REGISTRY_FAILURES_MAX: u32 = 3;
+/// An object up to this size takes no more memory than any other fill.
+const SMALL_OBJECT_BYTES: u64 = 512 << 10;
 /// Timeout for reading a replica. A node that has a replica sends it immediately, and two nodes that ask each other for
 /// a replica must not wait for each other.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -255,6 +257,7 @@ impl SourcePlan for FetchPlan {
     }
 
     fn class(&self) -> Class {
+        let is_large_read = |object: &ObjectSource| !object.has_replicas && object.size_bytes > SMALL_OBJECT_BYTES;
         let is_out_of_reach = |object: &ObjectSource| !object.has_replicas && !object.is_promising();
         let FetchPlanParts {
             allowed,
@@ -269,7 +272,7 @@ impl SourcePlan for FetchPlan {
             (false, true) => Class::DownloadAtOwner,
             (false, false) => Class::Download,
             (true, true) => Class::CachedAtOwner,
-            (true, false) if object.is_some() => Class::Object,
+            (true, false) if object.as_ref().is_some_and(is_large_read) => Class::Object,
             (true, false) => Class::Cached,
         }
     }
