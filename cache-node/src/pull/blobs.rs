@@ -347,7 +347,7 @@ impl Blobs {
         };
         // An extra replica reserves its space at once. Without spare space, the blob is only forwarded.
         let is_extra = request.has_client()
-            && self.fill_status(digest).is_none()
+            && !self.fill_status(digest).is_some_and(|fill| fill.is_storing)
             && !self.parts.peers.view().is_replica_node(digest);
         let extra_bytes = if is_extra { recorded.cached_size } else { None };
         self.attach(FetchPlanParts {

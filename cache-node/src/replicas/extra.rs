@@ -33,7 +33,7 @@ use crate::worker::{Next, Worker, WorkerError, Workers};
 use confirmations::ask_replica_nodes;
 pub(crate) use confirmations::confirmed_by_all_replica_nodes;
 pub(crate) use free_space::{FreeSpace, spare_bytes};
-use free_space::{bytes_for_waiting_blob, bytes_until_short};
+use free_space::{bytes_for_extra_replicas, bytes_for_waiting_blob, is_short_without};
 use list::{ExtraReplicaList, Position};
 pub(crate) use own_replicas::OwnReplicas;
 
@@ -225,10 +225,8 @@ impl Worker for Cleaner {
         };
         let spare_bytes = if self.is_only_a_cache() {
             space.free_bytes
-        } else if self.is_evicting {
-            0
         } else {
-            bytes_until_short(space)
+            bytes_for_extra_replicas(space)
         };
         self.parts.blobs.spare_space.set(spare_bytes);
         let extra_bytes = extra_copies.lock().total_bytes();
@@ -248,8 +246,8 @@ impl Worker for Cleaner {
             _ => extra_copies.lock().next_page(PAGE),
         };
         if page.is_empty() {
-            // If only extra replicas had made the disk nearly full, no image has to go.
-            self.is_evicting |= blob_bytes > 0 || bytes_until_short(space) == 0;
+            // No image goes for extra replicas, even if they have to stay while one of their replica nodes is down.
+            self.is_evicting |= blob_bytes > 0 || is_short_without(space, extra_bytes);
             if !self.is_evicting {
                 self.room = FreeSpace::default();
                 return Ok(Next::Interval);

@@ -38,11 +38,16 @@ impl FreeSpace {
     }
 }
 
-/// Returns how many bytes can be stored before the node starts to reclaim space.
-pub(super) fn bytes_until_short(space: Space) -> u64 {
+/// Returns how many bytes new extra replicas may take. They stop half a reserve before the node would reclaim space.
+pub(super) fn bytes_for_extra_replicas(space: Space) -> u64 {
     space
         .free_bytes
-        .saturating_sub(Thresholds::of(space.total_bytes).low_bytes / 2)
+        .saturating_sub(Thresholds::of(space.total_bytes).low_bytes)
+}
+
+/// Whether the node would have to reclaim space even without its extra replicas.
+pub(super) fn is_short_without(space: Space, extra_bytes: u64) -> bool {
+    space.free_bytes.saturating_add(extra_bytes) < Thresholds::of(space.total_bytes).low_bytes / 2
 }
 
 /// Returns the bytes missing for a refused blob; 0 if the blob is so large that no images are evicted for it.
