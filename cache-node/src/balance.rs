@@ -83,8 +83,10 @@ impl Balancer {
 
     /// Returns this node's load, for the other nodes.
     pub(crate) fn report(&self) -> GetLoadReply {
+        // A queued fill has a reader that gets no bytes yet.
+        let n_queued = self.blobs.n_queued_fills() as u32;
         GetLoadReply {
-            readers: self.loads().n_readers(),
+            readers: self.loads().n_readers() + n_queued,
             spare_bytes: self.blobs.spare_space.bytes(),
         }
     }
@@ -103,9 +105,12 @@ impl Balancer {
     fn read(&self, repository: &Repository, query: &BlobQuery, size_bytes: u64) -> Read {
         let view = self.peers.view();
         let is_replicated = self.blobs.is_replicated(&query.digest);
-        // A swarm has one tracker. And a node that joins an unstored download late would cause a second download.
+        // A swarm has one tracker.
         let has_swarm = query.context.swarm.is_some() && proto::swarm::BLOB_BYTES.contains(&size_bytes);
-        let may_redirect = !has_swarm && (is_replicated || self.blobs.is_storing(repository, &query.digest));
+        // Even a replica node may still have to copy the blob, and would reach a range too late.
+        let is_range = query.body_bytes(size_bytes) < size_bytes;
+        let may_redirect =
+            !has_swarm && !is_range && (is_replicated || self.blobs.can_supply(repository, &query.digest));
         let is_usable =
             |node: Ordinal| query.context.alternatives.contains(&node) && view.is_up(node) && !view.is_leaving(node);
         let mut alternatives = view.ranking(query.digest.as_str());
@@ -113,7 +118,6 @@ impl Balancer {
         Read {
             digest: query.digest.clone(),
             size_bytes,
-            is_range: query.body_bytes(size_bytes) < size_bytes,
             alternatives,
             replica_nodes: view.current_replicas(&query.digest),
             is_replicated,

@@ -32,8 +32,6 @@ pub(super) struct Report {
 pub(super) struct Read {
     pub(super) digest: Digest,
     pub(super) size_bytes: u64,
-    /// Whether it is for a range, which a node that still copies the blob would reach too late.
-    pub(super) is_range: bool,
     /// The other nodes that the client can use, in the order of the blob's ranking.
     pub(super) alternatives: Vec<Ordinal>,
     pub(super) replica_nodes: Vec<Ordinal>,
@@ -144,9 +142,6 @@ impl Loads {
             return (audience.is_some() || self.n_readers >= BUSY_READERS).then_some(estimate.most());
         }
         let audience = audience?;
-        if read.is_range {
-            return None;
-        }
         if is_replica_node || audience.nodes.contains(&node) {
             return Some(estimate.most());
         }

@@ -299,7 +299,7 @@ impl Blobs {
     }
 
     /// Returns `false` while a fill only streams a blob, and does not store it.
-    pub(crate) fn is_storing(&self, repository: &Repository, digest: &Digest) -> bool {
+    fn is_storing(&self, repository: &Repository, digest: &Digest) -> bool {
         self.parts
             .fills
             .statuses_for(repository, digest)

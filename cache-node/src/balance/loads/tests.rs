@@ -21,7 +21,6 @@ fn cached(blob: u8) -> Read {
     Read {
         digest: Digest::sha256(&[blob]),
         size_bytes: SIZE_BYTES,
-        is_range: false,
         alternatives: (1..6).collect(),
         replica_nodes: vec![0, 1, 2],
         is_replicated: true,
@@ -62,11 +61,8 @@ fn lone_pull_and_lone_downloads_are_never_redirected() {
 }
 
 #[test]
-fn quiet_blobs_and_ranges_use_only_the_replicas() {
+fn quiet_blobs_use_only_the_replicas() {
     assert_eq!(assign(&mut loads(&[0; 5]), (0..99).map(cached)), [33, 33, 33, 0, 0, 0]);
-    let ranges = |read| vec![Read { is_range: true, ..read }; 36];
-    assert_eq!(assign(&mut loads(&[0; 5]), ranges(cached(0))), [12, 12, 12, 0, 0, 0]);
-    assert_eq!(assign(&mut loads(&[0; 5]), ranges(downloading(0)))[0], 36);
 }
 
 #[test]

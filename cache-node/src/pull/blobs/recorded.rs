@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use meta::{ObjectName, ReadError, view};
-use oci::Digest;
+use oci::{Digest, Repository};
 
 use super::Blobs;
 use super::object_source::ObjectSource;
 use crate::error::PullError;
+use crate::peers::Owner;
 
 /// The record of a blob at one moment.
 #[derive(Default)]
@@ -30,6 +31,13 @@ impl Blobs {
     pub(crate) fn is_replicated(&self, digest: &Digest) -> bool {
         self.recorded(digest)
             .is_ok_and(|blob| blob.is_cached() && blob.object.is_none_or(|object| object.has_replicas))
+    }
+
+    /// Whether other nodes can copy a blob that this node is sending, without another download and within their zone. They
+    /// copy a running download from its owner, and cannot join a fill that does not store.
+    pub(crate) fn can_supply(&self, repository: &Repository, digest: &Digest) -> bool {
+        let is_owner = self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode;
+        self.is_storing(repository, digest) && (is_owner || self.recorded(digest).is_ok_and(|blob| blob.is_cached()))
     }
 
     pub(super) fn recorded(&self, digest: &Digest) -> Result<RecordedBlob, PullError> {
