@@ -373,14 +373,7 @@ impl NodeClient {
                 Err(error) if is_node_down(&error) && self.ping(node).await => error,
                 result => return result,
             };
-            let is_dropped = matches!(
-                error,
-                UpstreamError::Timeout {
-                    phase: Phase::Connect,
-                    ..
-                }
-            );
-            if !is_dropped || began.elapsed() >= DOWN_AFTER {
+            if !is_attempt_dropped(&error) || began.elapsed() >= DOWN_AFTER {
                 return Err(of_live_node(&error));
             }
         }
@@ -436,6 +429,17 @@ pub fn is_node_down(error: &UpstreamError) -> bool {
         UpstreamError::Timeout { phase, .. } => phase.is_before_request(),
         _ => false,
     }
+}
+
+/// Whether an attempt to connect got no answer, which also happens on a congested link.
+fn is_attempt_dropped(error: &UpstreamError) -> bool {
+    matches!(
+        error,
+        UpstreamError::Timeout {
+            phase: Phase::Connect,
+            ..
+        }
+    )
 }
 
 /// Converts the failure of one connection to a node that is up.

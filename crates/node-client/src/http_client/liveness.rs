@@ -14,14 +14,15 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use http::Method;
 use oci::Endpoint;
+use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 use upstream::Connector;
 use upstream::low_level::{Arrivals, Outgoing, Transport, USER_AGENT_DEFAULT, body};
 
-use super::NodeUrl;
+use super::{NodeUrl, is_attempt_dropped};
 
-/// Whether a node has sent anything during a ping.
+/// `false` if a ping has shown that its node is down.
 type Verdict = Shared<BoxFuture<'static, bool>>;
 
 /// Judges the cache nodes of one client.
@@ -30,6 +31,8 @@ pub(super) struct Liveness {
     arrivals: Arrivals,
     transport: Transport,
     ping_deadline: Duration,
+    /// The runtime that created the client. The runtime of a caller may be busy with data.
+    runtime: Option<Handle>,
     pings: Mutex<HashMap<NodeUrl, (AbortHandle, Verdict)>>,
 }
 
@@ -40,6 +43,7 @@ impl Liveness {
             arrivals,
             transport: Transport::new(connector.with_timeout(ping_deadline), 1, USER_AGENT_DEFAULT),
             ping_deadline,
+            runtime: Handle::try_current().ok(),
             pings: Mutex::default(),
         }
     }
@@ -61,7 +65,8 @@ impl Liveness {
         pings.retain(|_, (task, _)| !task.is_finished());
         let (_, verdict) = pings.entry(node.clone()).or_insert_with(|| {
             let mut owner = JoinSet::new();
-            let task = owner.spawn(self.ping(node.clone()));
+            let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
+            let task = owner.spawn_on(self.ping(node.clone()), &runtime);
             let verdict = async move { matches!(owner.join_next().await, Some(Ok(true))) };
             (task, verdict.boxed().shared())
         });
@@ -77,11 +82,13 @@ impl Liveness {
                 return false;
             };
             let request = Outgoing::new(Method::GET, uri);
-            let Ok(response) = transport.send(&request, &node.target("API".to_owned()), deadline).await else {
-                return arrivals.has_changed().unwrap_or(false);
-            };
-            body::discard(response.into_body()).await;
-            true
+            match transport.send(&request, &node.target("API".to_owned()), deadline).await {
+                Ok(response) => {
+                    body::discard(response.into_body()).await;
+                    true
+                }
+                Err(error) => is_attempt_dropped(&error) || arrivals.has_changed().unwrap_or(false),
+            }
         }
     }
 }
