@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use node_client::CONNECT_TIMEOUT;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use upstream::liveness::DOWN_AFTER;
 
 use super::Pull;
 use super::node_queries::{TOKEN_DEADLINE_IN_PULL, TokenReply};
@@ -56,8 +57,16 @@ impl<S: BackendClient> Pull<S> {
                     self.node_or_source(node, &mut hedge, search, query).await
                 }
                 Backend::Upstream => {
-                    let answer = hedge.take().unwrap_or_else(|| query(chosen));
-                    within(limit, answer).await.map(|content| (chosen, content))
+                    let mut answer = hedge.take().unwrap_or_else(|| query(chosen));
+                    tokio::select! {
+                        biased;
+                        result = within(limit, &mut answer) => result.map(|content| (chosen, content)),
+                        node = self.recovered_node(search.skipped_nodes()) => {
+                            search.set_suspect(Backend::Node(node), false);
+                            hedge = Some(answer);
+                            continue;
+                        }
+                    }
                 }
             };
             if let Err(failure) = outcome
@@ -78,6 +87,24 @@ impl<S: BackendClient> Pull<S> {
                 }
                 Err(failure) => self.failed(chosen, failure, search),
             }
+        }
+    }
+
+    /// Returns one of `nodes` once it is up. Its breaker may stay open for seconds longer, and the source registry, which
+    /// is queried instead, may hang for minutes.
+    async fn recovered_node(&self, nodes: Vec<Ordinal>) -> Ordinal {
+        let recovery = |node| async move {
+            loop {
+                sleep(DOWN_AFTER).await;
+                if self.backends.ping(node).await {
+                    return node;
+                }
+            }
+        };
+        let mut recoveries: FuturesUnordered<_> = nodes.into_iter().map(recovery).collect();
+        match recoveries.next().await {
+            Some(node) => node,
+            None => pending().await,
         }
     }
 

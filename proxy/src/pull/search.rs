@@ -178,6 +178,19 @@ impl Search {
         untried.map(|(node, _)| *node).collect()
     }
 
+    /// Returns the cache nodes that were skipped as down, unless some cache node has answered.
+    pub(crate) fn skipped_nodes(&self) -> Vec<Ordinal> {
+        let mut skipped = Vec::new();
+        for (node, state) in self.nodes.iter().zip(&self.state.nodes) {
+            match state {
+                BackendState::Untried { suspect: true } => skipped.push(*node),
+                BackendState::Failed(failure) if failure.is_of_node() => {}
+                _ => return Vec::new(),
+            }
+        }
+        skipped
+    }
+
     /// Makes a backend a last resort: it broke off, but only after it had sent something.
     pub(crate) fn broke_off(&mut self, backend: Backend) {
         self.has_lost_node |= backend != Backend::Upstream;

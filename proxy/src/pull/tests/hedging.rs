@@ -197,3 +197,18 @@ async fn very_slow_source_gets_a_hedged_request_in_the_end() {
         [HEDGE_DELAY_LONG + GRACE_AFTER_SOURCE]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_is_back_before_its_next_probe_replaces_a_hanging_source() {
+    let pull = pull();
+    let body = content(100);
+    let began = Instant::now();
+    for node in pull.nodes_for(&body) {
+        pull.breakers
+            .failed(node, &repository().host, Failure::Unreachable, began);
+    }
+    pull.backends.set(Backend::Upstream, Behaviour::Hangs);
+    pull.serve(Backend::Node(1), Script::new(&body, Source::Local));
+    let fetched = tokio::time::timeout(Duration::from_secs(2), fetch_whole(&pull, &body)).await;
+    assert_eq!(fetched, Ok((body, Ok(()))));
+}
