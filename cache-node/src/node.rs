@@ -12,6 +12,7 @@ mod backup_service;
 pub(crate) mod consensus;
 mod descriptors;
 mod grpc;
+mod low_priority;
 mod servers;
 pub(crate) mod tls;
 
@@ -247,8 +248,7 @@ impl Starting {
         let catch_up = CatchUp::find(&self.config.data_dir, &metadata);
         let base = Base::start(&self.config, self.tls.as_ref(), metadata, &self.workers, &self.shutdown)?;
         let limits = (self.usage.clone(), self.descriptors);
-        let fill_tasks = self.on_own_threads("kuik-fill", Phase::Work)?;
-        let registry_tasks = self.on_own_threads("kuik-serve", Phase::Serve)?;
+        let (registry_tasks, fill_tasks) = self.start_thread_pools().map_err(StartError::Threads)?;
         let disk = Disk::open(&self.config, &base, self.disk.clone(), limits, fill_tasks).await?;
         if let Some(time_max) = self.config.leave_max {
             let lifecycle = base.lifecycle(&disk, &self.config, time_max);
@@ -283,10 +283,13 @@ impl Starting {
         Ok(())
     }
 
-    /// Returns the tasks of `phase`, on a new pool of threads.
-    fn on_own_threads(&self, thread_name: &'static str, phase: Phase) -> Result<TaskSet, StartError> {
-        let pool = thread_pool::start(thread_name, self.shutdown.tasks(Phase::Flush));
-        Ok(self.shutdown.tasks(phase).on(pool.map_err(StartError::Threads)?))
+    /// Returns the tasks of the registry ports and those of the fills, each on a new pool of threads.
+    fn start_thread_pools(&self) -> std::io::Result<(TaskSet, TaskSet)> {
+        let tasks = |phase| self.shutdown.tasks(phase);
+        let owner = tasks(Phase::Flush);
+        let serving = thread_pool::start("kuik-serve", owner)?;
+        let filling = low_priority::with_low_priority(|| thread_pool::start("kuik-fill", owner))?;
+        Ok((tasks(Phase::Serve).on(serving), tasks(Phase::Work).on(filling)))
     }
 
     fn serve(

@@ -31,7 +31,7 @@ use crate::mirrors::WithoutCacheNodes;
 use crate::missed_manifests::MissedManifests;
 use crate::node_memory::NodeMemory;
 use crate::peers::Peers;
-use crate::pull::Pull;
+use crate::pull::{DownloadTurns, Pull};
 use crate::registry::ProxyRegistry;
 use crate::tag_tokens::TagTokens;
 
@@ -145,6 +145,7 @@ pub fn start(
         delegated_tokens,
         missed_manifests: MissedManifests::default(),
         metrics,
+        download_turns: DownloadTurns::default(),
         next_host_limit: config.next_host_after,
         source_timeouts: registries.timeouts().clone(),
         backends,

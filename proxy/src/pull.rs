@@ -8,6 +8,7 @@
 //! - A client with a next host gets an error after [`Pull::next_host_limit`], so that it tries that host.
 
 mod body;
+mod download_turns;
 mod hedging;
 mod next_backend;
 mod node_queries;
@@ -28,6 +29,7 @@ use oci::{ByteRange, ManifestReference, RangeHeader, Repository, ResolvedRange, 
 use tokio::time::Instant;
 
 pub(crate) use body::Body;
+pub(crate) use download_turns::DownloadTurns;
 use search::Search;
 
 use crate::backend_client::{
@@ -55,6 +57,7 @@ pub(crate) struct Pull<S> {
     /// `None` without peer exchange.
     pub(crate) peers: Option<Arc<Peers>>,
     pub(crate) metrics: Metrics,
+    pub(crate) download_turns: DownloadTurns,
     /// The timeout of a request whose client has a next host.
     pub(crate) next_host_limit: Duration,
     /// The timeouts that the cache nodes use for a source registry.

@@ -148,6 +148,9 @@ impl<S: BackendClient> Body<S> {
             let waiting_since = Instant::now();
             let frame = self.frame().await?;
             self.silent_for += waiting_since.elapsed();
+            if self.provenance.source == Source::Upstream {
+                self.pull.download_turns.wait().await;
+            }
             let failure = match frame {
                 Ok(Some(frame)) if frame.is_empty() => continue,
                 Ok(Some(frame)) => match self.take(frame) {

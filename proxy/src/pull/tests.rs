@@ -30,6 +30,7 @@ fn pull_over(backends: ScriptedBackends) -> Arc<Pull<ScriptedBackends>> {
         missed_manifests: MissedManifests::default(),
         peers: None,
         metrics,
+        download_turns: DownloadTurns::default(),
         next_host_limit: Duration::from_secs(3),
         source_timeouts: upstream::Timeouts::default(),
     })

@@ -549,3 +549,16 @@ async fn node_that_has_just_recovered_comes_before_the_source_if_the_other_nodes
         Some(recovered)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn cached_blob_overtakes_downloads_that_are_ready() {
+    let pull = pull();
+    let body = content(100);
+    let first = pull.nodes_for(&body)[0];
+    pull.serve(first, Script::new(&body, Source::Upstream));
+    let mut downloads = futures::future::join_all((0..20).map(|_| fetch_whole(&pull, &body)));
+    assert!(futures::poll!(&mut downloads).is_pending());
+    pull.serve(first, Script::new(&body, Source::Local));
+    assert_eq!(fetch_whole(&pull, &body).now_or_never(), Some((body.clone(), Ok(()))));
+    assert_eq!(downloads.await, vec![(body.clone(), Ok(())); 20]);
+}
