@@ -23,8 +23,8 @@ const CACHES: [(&str, u8); 4] = [
     ("kuik, 9 cache nodes", CACHE_NODES_MAX),
 ];
 const DISTRIBUTION_REPLICAS: usize = 3;
-/// Low enough that two cores can fill nine links.
-const LINK_MEGABITS: u32 = 200;
+/// Low enough that two slow cores can fill nine links.
+const LINK_MEGABITS: u32 = 100;
 const LAYER_BYTES: usize = 20_000_000;
 
 pub(super) fn run(site: &mut Site, n_rounds: u8) -> Result<FanOut> {
