@@ -16,6 +16,7 @@ mod io_breaker;
 mod layout;
 mod reader;
 mod refusals;
+mod writeback;
 mod writer;
 
 use std::collections::BTreeSet;

@@ -17,6 +17,7 @@ use super::index::Index;
 use super::io_breaker::IoBreaker;
 use super::layout::{self, Layout};
 use super::reader::BlobFile;
+use super::writeback::Writeback;
 use crate::blob_store::{BlobKey, StoreError};
 
 /// Corrupt replicas kept for investigation, two files each.
@@ -33,6 +34,7 @@ pub(super) struct Shared {
     pub(super) descriptors: Arc<Semaphore>,
     pub(super) read_breaker: Arc<IoBreaker>,
     pub(super) write_breaker: Arc<IoBreaker>,
+    pub(super) writeback: Writeback,
     pub(super) n_quarantined: AtomicU64,
     open_files: Mutex<HashMap<BlobKey, Weak<BlobFile>>>,
     buffer_pool: Mutex<Weak<BufferPool>>,
@@ -54,6 +56,7 @@ impl Shared {
             descriptors: Arc::new(Semaphore::new(options.open_blobs_max)),
             read_breaker: Arc::default(),
             write_breaker: Arc::default(),
+            writeback: Writeback::default(),
             n_quarantined: AtomicU64::new(blobs.without_checksums.len() as u64),
             open_files: Mutex::default(),
             n_temporary: AtomicU64::new(0),

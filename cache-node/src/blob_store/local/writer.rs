@@ -118,6 +118,8 @@ impl BlobWriter for LocalWriter {
             .await;
         appended.unwrap_or_else(|error| Err(self.partial_file.error("write", error)))?;
         self.last_batch.clear();
+        let PartialFile { shared, temporary, .. } = &*self.partial_file;
+        shared.writeback.appended(&temporary.path, end - batch_bytes..end);
         Ok(())
     }
 

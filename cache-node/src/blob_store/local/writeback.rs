@@ -1,0 +1,42 @@
+//! Writes growing blobs to the disk in small steps, in the background.
+//!
+//! The kernel would collect gigabytes and write them at once, and the Raft log and the reads of cached blobs would wait for
+//! seconds behind them. No fill waits for these steps, so a slow disk does not slow a pull.
+
+use std::fs::File;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+
+const STEP_BYTES: u64 = 1 << 20;
+/// Limit of concurrent steps. A file that misses a step writes more at its next step.
+const STEPS_MAX: usize = 2;
+
+/// The steps of one blob store.
+#[derive(Debug)]
+pub(super) struct Writeback(Arc<Semaphore>);
+
+impl Default for Writeback {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(STEPS_MAX)))
+    }
+}
+
+impl Writeback {
+    /// Notes that these bytes were appended to a file, and starts a step if one is due.
+    pub(super) fn appended(&self, path: &Path, bytes: Range<u64>) {
+        if bytes.start / STEP_BYTES < bytes.end / STEP_BYTES
+            && let Ok(permit) = Arc::clone(&self.0).try_acquire_owned()
+        {
+            let path = path.to_owned();
+            drop(spawn_blocking(move || {
+                // Linux reports a failed write once to each open file. The commit must still get it, so this opens another.
+                let _ = File::open(path).and_then(|file| file.sync_data());
+                drop(permit);
+            }));
+        }
+    }
+}
