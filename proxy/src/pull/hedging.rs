@@ -57,13 +57,12 @@ impl<S: BackendClient> Pull<S> {
                     self.node_or_source(node, &mut hedge, search, query).await
                 }
                 Backend::Upstream => {
-                    let mut answer = hedge.take().unwrap_or_else(|| query(chosen));
+                    let answer = hedge.take().unwrap_or_else(|| query(chosen));
                     tokio::select! {
                         biased;
-                        result = within(limit, &mut answer) => result.map(|content| (chosen, content)),
+                        result = within(limit, answer) => result.map(|content| (chosen, content)),
                         node = self.recovered_node(search.skipped_nodes()) => {
                             search.set_suspect(Backend::Node(node), false);
-                            hedge = Some(answer);
                             continue;
                         }
                     }
