@@ -366,7 +366,7 @@ registry:
   resources:
     requests:
       # -- CPU request
-      cpu: 50m
+      cpu: 200m
       # -- Memory request
       memory: 256Mi
     limits:
