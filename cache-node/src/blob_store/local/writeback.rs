@@ -15,13 +15,22 @@ const STEP_BYTES: u64 = 1 << 20;
 /// Limit of concurrent steps. A file that misses a step writes more at its next step.
 const STEPS_MAX: usize = 2;
 
-/// The steps of one blob store.
-#[derive(Debug)]
-pub(super) struct Writeback(Arc<Semaphore>);
+/// With fewer growing files, a step would only take CPU time from a lone pull.
+const FILES_MIN: usize = 8;
+
+/// The steps of one blob store. Each growing file has a clone.
+#[derive(Clone, Debug)]
+pub(super) struct Writeback {
+    steps: Arc<Semaphore>,
+    clones: Arc<()>,
+}
 
 impl Default for Writeback {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(STEPS_MAX)))
+        Self {
+            steps: Arc::new(Semaphore::new(STEPS_MAX)),
+            clones: Arc::default(),
+        }
     }
 }
 
@@ -29,7 +38,8 @@ impl Writeback {
     /// Notes that these bytes were appended to a file, and starts a step if one is due.
     pub(super) fn appended(&self, path: &Path, bytes: Range<u64>) {
         if bytes.start / STEP_BYTES < bytes.end / STEP_BYTES
-            && let Ok(permit) = Arc::clone(&self.0).try_acquire_owned()
+            && Arc::strong_count(&self.clones) > FILES_MIN
+            && let Ok(permit) = Arc::clone(&self.steps).try_acquire_owned()
         {
             let path = path.to_owned();
             drop(spawn_blocking(move || {

@@ -17,6 +17,7 @@ use super::files::Shared;
 use super::io_breaker::{self, IoBreaker};
 use super::layout::sync_directory;
 use super::reader::{BlobFile, OpenBlob};
+use super::writeback::Writeback;
 use crate::blob_store::checksum::{ChunkSums, GrowingSums};
 use crate::blob_store::{BlobKey, BlobReader, BlobStat, BlobWriter, VerifiedBlob, WriteError};
 
@@ -31,6 +32,7 @@ pub(super) struct LocalWriter {
     last_batch: Vec<Bytes>,
     /// All bytes passed to `append`, including a failed call.
     appended_bytes: u64,
+    writeback: Writeback,
 }
 
 /// A blob that matches its digest.
@@ -81,6 +83,7 @@ impl LocalWriter {
             partial_file: Arc::new(partial_file),
             last_batch: Vec::new(),
             appended_bytes: 0,
+            writeback: shared.writeback.clone(),
         })
     }
 
@@ -118,8 +121,8 @@ impl BlobWriter for LocalWriter {
             .await;
         appended.unwrap_or_else(|error| Err(self.partial_file.error("write", error)))?;
         self.last_batch.clear();
-        let PartialFile { shared, temporary, .. } = &*self.partial_file;
-        shared.writeback.appended(&temporary.path, end - batch_bytes..end);
+        self.writeback
+            .appended(&self.partial_file.temporary.path, end - batch_bytes..end);
         Ok(())
     }
 
