@@ -5,9 +5,8 @@ use std::time::Duration;
 use crate::support::{Node, SOON, fastest_of_three};
 use http::Method;
 use oci::Digest;
-use testkit::{FakeRegistry, Fault, Image, On, Pull, Stage, image};
+use testkit::{FakeRegistry, Fault, Image, On, Pull, Stage, eventually, image};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 fn hello(seed: u64) -> Image {
     image("team/hello").tag("1").random_layer(300_000, seed).build()
@@ -56,14 +55,16 @@ async fn hanging_registry_leaves_fills_for_other_registries() {
         let pull = pull.clone();
         requests.spawn(async move { pull.blob(&Digest::sha256(&[n])).await.is_ok() });
     }
-    // At most `in_flight_max` requests wait. The others fail at once.
-    for _ in 16..24 {
-        let refused = timeout(SOON, requests.join_next())
-            .await
-            .expect("requests beyond the limit fail");
-        assert!(!refused.unwrap().unwrap());
-    }
+    // Downloads have 14 of the slots, and one registry gets half of them until it sends a byte.
+    eventually(SOON, "the other requests are queued", || async {
+        (node.report("/status").await["load"]["queued_fills"] == 24 - 7).then_some(())
+    })
+    .await;
     let name = format!("other.example/{}", image.repository());
     let pulled = Pull::new(&node.url, &name, "1").within(SOON).run().await.unwrap();
     assert_eq!(pulled.blobs.len(), image.blobs().len());
+    assert!(
+        requests.try_join_next().is_none(),
+        "no request has ended to free a slot"
+    );
 }

@@ -8,7 +8,8 @@ use kube::{Client, Config};
 use testkit::{free_port, installed};
 
 const TOKEN: &str = "admin-token";
-const START_DEADLINE: Duration = Duration::from_secs(60);
+/// Seven API servers that start at once on two slow cores need a minute.
+const START_DEADLINE: Duration = Duration::from_secs(180);
 
 /// etcd and kube-apiserver. They end when this is dropped or the test is killed: their shell waits for the end of a pipe.
 pub(crate) struct ApiServer {

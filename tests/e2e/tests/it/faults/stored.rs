@@ -9,15 +9,13 @@ use oci::Digest;
 use testkit::image as make;
 
 use crate::faults::download::Download;
-use crate::faults::world::{World, blob_url, digests, manifest_url, name};
+use crate::faults::world::{HOST, World, blob_url, digests, name};
 
 /// Timeout for the repair of a corrupt copy, which is fetched again from another node in the background.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
 const SIZE: usize = 5_000_000;
 /// After this time, requests to a node on this machine have reached its disk.
 const READS_BEGUN: Duration = Duration::from_millis(500);
-/// On a busy machine, about one restart in ten has the records in memory before its reads hang.
-const RESTARTS_MAX: usize = 6;
 
 #[test]
 fn corrupt_blob_never_reaches_a_client_and_is_repaired_from_another_node() {
@@ -63,8 +61,7 @@ fn pulls_work_and_the_liveness_probe_passes_while_disk_reads_hang() {
     world.source.push(&image);
     world.cache(&image);
     world.cluster.wait_copies_made().unwrap();
-    let hung = (0..RESTARTS_MAX).find_map(|_| restart_and_hang_reads(&mut world, &image));
-    let hung = hung.expect("the requests did not read from the disk");
+    let hung = restart_and_hang_reads(&mut world, &image);
     world.assert_pulls(&image);
     drop(hung);
     let pulled = image::digests(&world.cluster.nodes()[1].url, &name(&image)).unwrap();
@@ -72,12 +69,17 @@ fn pulls_work_and_the_liveness_probe_passes_while_disk_reads_hang() {
 }
 
 /// Makes the reads of node 1 hang after a restart, when little of its state is in memory, and checks its responses.
-/// Returns `None` if its background work has read the image's records first, so that requests do not need the disk.
-fn restart_and_hang_reads(world: &mut World, image: &testkit::Image) -> Option<e2e::Process> {
+fn restart_and_hang_reads(world: &mut World, image: &testkit::Image) -> e2e::Process {
     world.cluster.restart().unwrap();
     let hung = world.cluster.hang_reads(1).unwrap();
     let node = &world.cluster.nodes()[1];
-    let manifest = manifest_url(&node.url, image);
+    // The scans after a start load the tags into memory, but not the bytes of manifests.
+    let manifest = format!(
+        "{}/v2/{HOST}/{}/manifests/{}",
+        node.url,
+        image.repository(),
+        image.root()
+    );
     thread::scope(|scope| {
         // More requests than a node has worker threads.
         let readers: Vec<_> = (0..16).map(|_| scope.spawn(|| http::get(&manifest))).collect();
@@ -88,11 +90,8 @@ fn restart_and_hang_reads(world: &mut World, image: &testkit::Image) -> Option<e
             .into_iter()
             .map(|reader| reader.join().unwrap().unwrap().status)
             .collect();
-        if statuses.iter().all(|status| *status == 200) {
-            return None;
-        }
         assert!(all_wait, "a request did not wait for the disk: {statuses:?}");
         assert_eq!(statuses, [500; 16], "a response without the state");
-        Some(hung)
+        hung
     })
 }
