@@ -247,8 +247,8 @@ impl Worker for Cleaner {
         };
         if page.is_empty() {
             // No image goes for extra replicas, even if they have to stay while one of their replica nodes is down.
-            self.is_evicting |= blob_bytes > 0 || is_short_without(space, extra_bytes);
-            if !self.is_evicting {
+            self.is_evicting |= is_short_without(space, extra_bytes);
+            if !self.is_evicting && blob_bytes == 0 {
                 self.room = FreeSpace::default();
                 return Ok(Next::Interval);
             }
