@@ -299,10 +299,15 @@ fn fills_are_listed_with_their_node_and_progress() {
         source: "upstream".to_owned(),
         started_ms_ago: 3000,
     });
-    let status = merge(vec![answer(node_status(0)), answer(filling)]);
+    let mut status = merge(vec![answer(node_status(0)), answer(filling)]);
     assert_eq!(status.fills[0].node, "node-1");
     let text = status.to_string();
     assert!(text.contains("1.0 MiB of 4.0 MiB (25 %)"), "{text}");
+
+    status.fills = vec![status.fills[0].clone(); 400];
+    let text = status.to_string();
+    assert_eq!(text.matches("library/nginx").count(), 20);
+    assert!(text.ends_with("\nand 380 more; --output json lists all\n"), "{text}");
 }
 
 #[test]
@@ -600,5 +605,5 @@ fn status_shows_what_each_node_sends_and_how_many_downloads_wait() {
     let row = |name| text.lines().find(|line| line.starts_with(name)).unwrap().trim_end();
     assert!(row("node-1").ends_with("900 B  250 B/s, 12 readers"), "{text}");
     assert!(row("node-2").ends_with('-'), "an earlier release: {text}");
-    assert!(row("queue").contains("7 downloads waiting"), "{text}");
+    assert!(row("queue").contains("7 downloads waiting on node-1"), "{text}");
 }

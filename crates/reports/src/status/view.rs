@@ -1,5 +1,6 @@
 //! The text output of `kuik status`.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
@@ -7,6 +8,9 @@ use proto::report::{Load, LostVolume, NO_QUORUM, NodeStatus, Role};
 
 use super::{ClusterStatus, FillStatus, MemberState, MemberStatus, jobs, object_store};
 use crate::text::{RECOVER_ADVICE, Table, advice, age, count, failure, short_digest, size, source_name};
+
+/// Hundreds of fills would push the nodes off the screen.
+const FILLS_MAX: usize = 20;
 
 impl fmt::Display for ClusterStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -49,14 +53,10 @@ impl fmt::Display for ClusterStatus {
                  deletes them immediately"
             )?;
         }
-        let loads = self.nodes.iter().filter_map(|node| node.status.as_ref()?.load);
-        let n_queued: u64 = loads.map(|load| load.queued_fills).sum();
-        if n_queued > 0 {
-            writeln!(
-                f,
-                "queue         {} waiting; more cache nodes would run more at once",
-                count(n_queued, "download")
-            )?;
+        let queues: Vec<String> = self.nodes.iter().filter_map(queue_text).collect();
+        if !queues.is_empty() {
+            let queues = queues.join(", ");
+            writeln!(f, "queue         {queues}; more cache nodes would run more at once")?;
         }
         if let Some(summary) = jobs::summary(&self.nodes) {
             writeln!(f, "jobs          {summary}")?;
@@ -108,8 +108,14 @@ impl fmt::Display for ClusterStatus {
             return Ok(());
         }
         let mut fills = Table::new(["FILL", "REPOSITORY", "NODE", "FROM", "PROGRESS", "SINCE"]);
-        self.fills.iter().for_each(|fill| fill.add_to(&mut fills));
-        write!(f, "\n{fills}")
+        let mut oldest: Vec<&FillStatus> = self.fills.iter().collect();
+        oldest.sort_by_key(|fill| Reverse(fill.progress.started_ms_ago));
+        oldest.iter().take(FILLS_MAX).for_each(|fill| fill.add_to(&mut fills));
+        write!(f, "\n{fills}")?;
+        match self.fills.len().saturating_sub(FILLS_MAX) {
+            0 => Ok(()),
+            n_more => writeln!(f, "and {n_more} more; --output json lists all"),
+        }
     }
 }
 
@@ -227,6 +233,11 @@ impl MemberStatus {
             self.remarks(),
         ]);
     }
+}
+
+fn queue_text(node: &MemberStatus) -> Option<String> {
+    let n_queued = node.status.as_ref()?.load?.queued_fills;
+    (n_queued > 0).then(|| format!("{} waiting on {}", count(n_queued, "download"), node.name))
 }
 
 fn sending(load: Load) -> String {
