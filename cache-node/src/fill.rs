@@ -8,6 +8,7 @@
 //! The caller decides which sources are used ([`SourcePlan`]) and which clients may read the blob. Repositories share a
 //! fill only if each of them may have the blob. Otherwise a repository gets an exclusive fill ([`Sharing`]).
 
+mod admission;
 mod buffers;
 mod deliveries;
 mod download;
@@ -184,6 +185,7 @@ pub(crate) struct Fills {
 }
 
 struct Shared {
+    admission: admission::Admission,
     store: Arc<dyn BlobStore>,
     generations: Arc<Generations>,
     sink: Arc<dyn CommittedSink>,
@@ -206,6 +208,7 @@ impl Fills {
         limits: FillLimits,
     ) -> Self {
         let shared = Shared {
+            admission: admission::Admission::new(tasks.clone()),
             store,
             generations,
             sink,
@@ -309,6 +312,11 @@ impl Fills {
     /// Returns the number of fills that wait for a slot.
     pub(crate) fn n_queued(&self) -> usize {
         self.shared.slots.n_queued()
+    }
+
+    /// Waits until this node has CPU time for another first pull.
+    pub(crate) async fn admit(&self) {
+        self.shared.admission.wait().await;
     }
 
     /// Returns the progress of all fills in flight, sorted by digest.

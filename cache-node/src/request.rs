@@ -74,6 +74,11 @@ impl RequestScope {
         self.urgency != Urgency::Background
     }
 
+    /// Whether a miss begins a first pull: no other node has admitted it, and no cached answer would replace a late one.
+    pub(crate) fn begins_first_pull(&self) -> bool {
+        !self.is_from_cache_node() && self.urgency == Urgency::Needed
+    }
+
     /// Whether the request is for the rest of a blob whose response has broken off.
     pub(crate) fn is_resumed(&self) -> bool {
         self.urgency == Urgency::Resumed

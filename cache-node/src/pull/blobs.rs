@@ -293,6 +293,11 @@ impl Blobs {
         self.parts.fills.status()
     }
 
+    /// Waits until this node has CPU time for another first pull.
+    pub(crate) async fn admit_first_pull(&self) {
+        self.parts.fills.admit().await;
+    }
+
     /// Returns the number of fills that wait for a slot.
     pub(crate) fn n_queued_fills(&self) -> usize {
         self.parts.fills.n_queued()

@@ -140,6 +140,18 @@ impl Manifests {
         Ok(FoundManifest { raw, source })
     }
 
+    /// Waits until a request for an uncached tag or manifest may go on.
+    ///
+    /// # Errors
+    /// As [`RequestScope::allow_miss`].
+    pub(crate) async fn admit_miss(&self, request: RequestScope) -> Result<(), PullError> {
+        request.allow_miss()?;
+        if request.begins_first_pull() {
+            self.blobs.admit_first_pull().await;
+        }
+        Ok(())
+    }
+
     /// Fetches a manifest through the digest's owner, or from the source.
     async fn fetch(
         &self,
@@ -147,7 +159,7 @@ impl Manifests {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<FoundManifest, PullError> {
-        request.allow_miss()?;
+        self.admit_miss(request).await?;
         if !self.sources.allows_fetch(repository, digest, request.urgency()) {
             return Err(PullError::reserved_for_pulls(&repository.host));
         }

@@ -190,7 +190,7 @@ impl Tags {
 
     /// Waits for the source of a tag that is not cached, as a direct pull would.
     async fn ask(&self, tag_request: TagRequest<'_>) -> Result<TagAnswer, PullError> {
-        tag_request.request.allow_miss()?;
+        self.parts.manifests.admit_miss(tag_request.request).await?;
         let deadline = Instant::now() + self.parts.sources.response_timeout();
         self.check(tag_request, None, deadline).await
     }
