@@ -97,7 +97,13 @@ impl Host {
             ))
         };
         limit(&format!("to-{}", self.name))?;
-        self.enter(|| limit("eth0"))?
+        self.enter(|| {
+            // Linux sends larger packets on a connection that has seen a round trip of microseconds, as only an emulated link of this
+            // rate has. Such a connection would get up to eight times the share of a later one, so all get packets of one size.
+            run("sysctl --quiet --ignore net.ipv4.tcp_tso_rtt_log=31")?;
+            run("ip link set eth0 gso_max_size 16384")?;
+            limit("eth0")
+        })?
     }
 
     /// Returns the bytes that the host has sent over its link.
