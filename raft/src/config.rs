@@ -7,8 +7,7 @@ use std::time::Duration;
 use meta::{Addresses, FeatureLevel};
 use openraft::SnapshotPolicy;
 
-/// Interval between the heartbeats of a leader. Also their timeout, so it must be longer than a slow disk sync:
-/// stalls of 40 ms are common on busy or cloud disks.
+/// Interval between the heartbeats of a leader.
 const HEARTBEAT: Duration = Duration::from_millis(200);
 /// Shortest election timeout. A follower waits for [`ELECTION_MAX`] and then for this, unless the leader has
 /// crashed. Also the timeout of a vote: if a busy node needs longer to respond, there is no leader.
@@ -54,7 +53,7 @@ pub struct Peer {
 /// Heartbeat and election timing of Raft.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval between the heartbeats of a leader; also their timeout.
+    /// Interval between the heartbeats of a leader.
     pub heartbeat: Duration,
     /// Shortest election timeout.
     pub election_min: Duration,
@@ -89,7 +88,7 @@ pub struct Retention {
     pub snapshot_entries: u64,
     /// Entries kept behind a snapshot.
     pub kept_entries: u64,
-    /// A follower further behind gets a snapshot.
+    /// A new learner that is further behind has not caught up yet.
     pub lag_entries_max: u64,
     /// Entries purged at a time.
     pub purge_batch_entries: u64,

@@ -13,19 +13,20 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt, TryFutureExt};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
 use openraft::StorageError;
 use openraft::errors::ErrorSource;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::impls::BoxedErrorSource;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use proto::status::Failure;
 use proto::v1 as pb;
 use proto::v1::raft_client::RaftClient;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -52,6 +53,8 @@ const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
     pub(crate) member: Member,
+    /// Ends the appends in flight. openraft keeps the log open until then, even if a follower hangs.
+    pub(crate) stop: CancellationToken,
 }
 
 /// Calls one member over one connection.
@@ -61,6 +64,7 @@ pub(crate) struct PeerClient {
     lane: Lane,
     route: pb::Route,
     appender: Appender,
+    stop: CancellationToken,
 }
 
 impl Network {
@@ -76,6 +80,7 @@ impl Network {
             lane,
             route,
             appender: Appender::default(),
+            stop: self.stop.clone(),
         }
     }
 }
@@ -146,18 +151,22 @@ impl<RT: Runtime> RaftNetworkV2<TypeConfig<RT>> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig<RT>>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig<RT>>, RpcError<RT>> {
+    ) -> Result<AppendResult<TypeConfig<RT>>, RpcError<RT>> {
         let (client, request) = (self.client()?, wire::append_to_wire(self.route(), &rpc));
         let append = self.appender.append(client, request).map_ok(Response::new);
+        let append = self
+            .stop
+            .run_until_cancelled(append)
+            .map(|response| response.unwrap_or_else(|| Err(Status::unavailable("this node has stopped"))));
         let response = call(option.hard_ttl().max(APPEND_DEADLINE), append).await?;
-        wire::append_response_from_wire(response).map_err(malformed)
+        wire::append_response_from_wire(response, &rpc).map_err(malformed)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig<RT>>, RpcError<RT>>>, RpcError<RT>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig<RT>>, RpcError<RT>>>, RpcError<RT>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig<RT>>> + Send + Unpin + 'static,
     {

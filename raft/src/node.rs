@@ -306,8 +306,11 @@ impl<RT: Runtime, S: StateStore> Replica for Node<RT, S> {
     async fn hand_over(&self) -> bool {
         let deadline = Instant::now() + HAND_OVER_DEADLINE;
         let mut tried = TriedSuccessors::default();
-        while self.is_leader() && !self.is_only_voter() && Instant::now() < deadline {
-            if !self.hand_over_once(&mut tried, Duration::ZERO).await {
+        let was_leader = self.is_leader();
+        // A leader whose successor is late campaigns itself, and may win.
+        let may_lead = || self.is_leader() || was_leader && self.metrics().state.is_candidate();
+        while may_lead() && !self.is_only_voter() && Instant::now() < deadline {
+            if !self.is_leader() || !self.hand_over_once(&mut tried, Duration::ZERO).await {
                 tokio::time::sleep(HAND_OVER_POLL).await;
             }
         }

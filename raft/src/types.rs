@@ -24,8 +24,7 @@ pub struct NodeInfo {
 }
 
 /// Payload of openraft's log entries: an encoded [`meta::Envelope`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Vec<u8>", into = "Vec<u8>")]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
 impl fmt::Display for Proposal {
@@ -35,44 +34,18 @@ impl fmt::Display for Proposal {
 }
 
 /// Result of applying a proposal: an encoded [`meta::Outcome`], empty for entries without a command.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Vec<u8>", into = "Vec<u8>")]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Reply(pub(crate) Bytes);
-
-// openraft requires serde for these types but never uses it: our own formats are in `codec`.
-impl From<Vec<u8>> for Proposal {
-    fn from(bytes: Vec<u8>) -> Self {
-        Proposal(bytes.into())
-    }
-}
-
-impl From<Proposal> for Vec<u8> {
-    fn from(proposal: Proposal) -> Self {
-        proposal.0.into()
-    }
-}
-
-impl From<Vec<u8>> for Reply {
-    fn from(bytes: Vec<u8>) -> Self {
-        Reply(bytes.into())
-    }
-}
-
-impl From<Reply> for Vec<u8> {
-    fn from(reply: Reply) -> Self {
-        reply.0.into()
-    }
-}
 
 pub(crate) type LeaderId = leader_id_std::LeaderId<u64, NodeId>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = openraft::EntryPayload<Proposal, NodeId, NodeInfo>;
+pub(crate) type Payload = openraft::EntryPayload<Proposal, Membership>;
 pub(crate) type Entry = openraft::Entry<CommittedLeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<NodeId, NodeInfo>;
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, NodeId, NodeInfo>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, NodeId, NodeInfo>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, Membership>;
 
 /// openraft's type configuration over any [`Runtime`]; only the runtime differs between production and simulation.
 pub(crate) struct TypeConfig<RT>(PhantomData<fn() -> RT>);
@@ -85,6 +58,8 @@ impl<RT: Runtime> openraft::RaftTypeConfig for TypeConfig<RT> {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, NodeInfo>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = RT;

@@ -90,7 +90,9 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
         let state_is_ahead = close_gap_after_snapshot::<RT, IO, S>(&mut self.log, &mut self.state)
             .await
             .map_err(|error| stopped(&format!("make a snapshot of the state: {error}")))?;
+        let stop = self.dependencies.tasks.stop_token().child_token();
         let network = Network {
+            stop: stop.clone(),
             peers: Arc::clone(&self.peers),
             member,
         };
@@ -121,7 +123,7 @@ impl<RT: Runtime, IO: LogIo, S: StateStore> FormationTask<RT, IO, S> {
             leader_contact: LeaderContact::default(),
             contact_max: self.config.timing.contact_max(),
             log_verified: AtomicBool::new(false),
-            stop: self.dependencies.tasks.stop_token().child_token(),
+            stop,
             closed: Mutex::new(Some(self.closed)),
         });
         let (status_tx, status) = watch::channel(RaftStatus::unknown(member.cluster, member.node));

@@ -1,8 +1,8 @@
 //! openraft's requests and responses as messages, and back.
 
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use proto::v1 as pb;
 
@@ -11,7 +11,7 @@ use crate::codec::{
     vote_to_wire,
 };
 use crate::environment::runtime::Runtime;
-use crate::types::{TypeConfig, Vote};
+use crate::types::{LogId, TypeConfig, Vote};
 
 fn required_vote(vote: Option<pb::Vote>) -> Result<Vote, CodecError> {
     required(vote, "vote").map(vote_from_wire)
@@ -25,15 +25,22 @@ pub(super) fn vote_request_to_wire<RT: Runtime>(
         route,
         vote: Some(vote_to_wire(&rpc.vote)),
         last_log_id: rpc.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: rpc.leadership_transfer,
+        leadership_transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
+/// The message does not name the leader that hands over, but its successor always campaigns for the next term. So `own_vote`
+/// names that leader if it is of the preceding term. A delayed request cannot end the lease of a later leader.
 pub(crate) fn vote_request_from_wire<RT: Runtime>(
     request: pb::VoteRequest,
+    own_vote: Option<Vote>,
 ) -> Result<VoteRequest<TypeConfig<RT>>, CodecError> {
-    let mut rpc = VoteRequest::new(required_vote(request.vote)?, request.last_log_id.map(log_id_from_wire));
-    rpc.leadership_transfer = request.leadership_transfer;
+    let vote = required_vote(request.vote)?;
+    let mut rpc = VoteRequest::new(vote, request.last_log_id.map(log_id_from_wire));
+    if request.leadership_transfer {
+        rpc.leadership_transfer_from =
+            own_vote.filter(|own| own.leader_id.term.checked_add(1) == Some(vote.leader_id.term));
+    }
     Ok(rpc)
 }
 
@@ -84,30 +91,36 @@ pub(crate) fn append_from_wire<RT: Runtime>(
     })
 }
 
+/// `last` is the last log id of the request.
 pub(crate) fn append_response_to_wire<RT: Runtime>(
-    response: &AppendEntriesResponse<TypeConfig<RT>>,
+    response: &AppendResult<TypeConfig<RT>>,
+    last: Option<LogId>,
 ) -> pb::AppendResponse {
     use pb::append_response::Result as Wire;
     let result = match response {
-        AppendEntriesResponse::Success => Wire::Success(pb::AppendSuccess {}),
-        AppendEntriesResponse::PartialSuccess(matching) => Wire::Partial(pb::AppendPartial {
+        Ok(matching) if *matching == last => Wire::Success(pb::AppendSuccess {}),
+        Ok(matching) => Wire::Partial(pb::AppendPartial {
             matching: matching.as_ref().map(log_id_to_wire),
         }),
-        AppendEntriesResponse::Conflict => Wire::Conflict(pb::AppendConflict {}),
-        AppendEntriesResponse::HigherVote(vote) => Wire::HigherVote(vote_to_wire(vote)),
+        Err(AppendError::Conflict { .. }) => Wire::Conflict(pb::AppendConflict {}),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(vote)),
     };
     pb::AppendResponse { result: Some(result) }
 }
 
 pub(super) fn append_response_from_wire<RT: Runtime>(
     response: pb::AppendResponse,
-) -> Result<AppendEntriesResponse<TypeConfig<RT>>, CodecError> {
+    request: &AppendEntriesRequest<TypeConfig<RT>>,
+) -> Result<AppendResult<TypeConfig<RT>>, CodecError> {
     use pb::append_response::Result as Wire;
     Ok(match required(response.result, "result of an append")? {
-        Wire::Success(_) => AppendEntriesResponse::Success,
-        Wire::Partial(partial) => AppendEntriesResponse::PartialSuccess(partial.matching.map(log_id_from_wire)),
-        Wire::Conflict(_) => AppendEntriesResponse::Conflict,
-        Wire::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_from_wire(vote)),
+        Wire::Success(_) => Ok(request.last_log_id()),
+        Wire::Partial(partial) => Ok(partial.matching.map(log_id_from_wire)),
+        Wire::Conflict(_) => Err(AppendError::Conflict {
+            log_id: required(request.prev_log_id, "entry of a conflict")?,
+            hint: None,
+        }),
+        Wire::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(vote))),
     })
 }
 
@@ -173,4 +186,25 @@ pub(super) fn transfer_response_from_wire<RT: Runtime>(
             actual: behind.actual.map(log_id_from_wire),
         }),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::environment::runtime::Tokio;
+
+    #[test]
+    fn handover_ends_only_the_lease_of_the_leader_that_hands_over() {
+        let from = |leadership_transfer, own_term| {
+            let request = pb::VoteRequest {
+                vote: Some(vote_to_wire(&Vote::new(8, 2))),
+                leadership_transfer,
+                ..Default::default()
+            };
+            let rpc = vote_request_from_wire::<Tokio>(request, Some(Vote::new_committed(own_term, 1)));
+            rpc.unwrap().leadership_transfer_from
+        };
+        assert_eq!(from(true, 7), Some(Vote::new_committed(7, 1)));
+        assert_eq!([from(false, 7), from(true, 8), from(true, u64::MAX)], [None; 3]);
+    }
 }

@@ -71,13 +71,14 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
 #[tonic::async_trait]
 impl<RT: Runtime, S: StateStore> Protocol for Node<RT, S> {
     async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        let rpc = network::vote_request_from_wire(request).map_err(malformed)?;
+        let own_vote = self.raft.with_raft_state(|state| *state.vote_ref()).await.ok();
+        let rpc = network::vote_request_from_wire(request, own_vote).map_err(malformed)?;
         let response = self.raft.vote(rpc).await.map_err(raft_failed)?;
         Ok(network::vote_response_to_wire(&response))
     }
 
     async fn pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        let rpc = network::vote_request_from_wire(request).map_err(malformed)?;
+        let rpc = network::vote_request_from_wire(request, None).map_err(malformed)?;
         let response = self.raft.pre_vote(rpc).await.map_err(raft_failed)?;
         Ok(network::vote_response_to_wire(&response))
     }
@@ -96,8 +97,9 @@ impl<RT: Runtime, S: StateStore> Protocol for Node<RT, S> {
         // one that is refused because the disk is full would end a healthy node.
         let acknowledged = request.previous.filter(|_| is_heartbeat);
         let rpc = network::append_from_wire(request).map_err(malformed)?;
+        let last = rpc.last_log_id();
         let response = self.raft.append_entries(rpc).await.map_err(raft_failed)?;
-        let response = network::append_response_to_wire(&response);
+        let response = network::append_response_to_wire(&response, last);
         match (&response.result, acknowledged) {
             (Some(pb::append_response::Result::Conflict(_)), Some(acknowledged)) => {
                 return Err(self.end_after_lost_entry(acknowledged.index));

@@ -81,7 +81,7 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
             committed: index(metrics.local_committed.map(|log_id| log_id.index)),
             cluster_committed: index(cluster_committed.map(|log_id| log_id.index)),
             applied: index(metrics.last_applied.map(|log_id| log_id.index)),
-            learners: membership.membership().learner_ids().map(NodeId::new).collect(),
+            learners: membership.membership().non_write_voter_ids().map(NodeId::new).collect(),
             has_quorum: self.has_quorum(metrics),
             state_differs: self.state_differs.load(Ordering::Relaxed),
             matched: matched
@@ -171,6 +171,7 @@ mod tests {
         let state = StateMachine::open(MemoryStore::new(), LogDisk::default()).unwrap();
         let peers = Arc::new(Peers::new(Arc::new(PlainConnect)));
         let network = Network {
+            stop: Default::default(),
             peers: Arc::clone(&peers),
             member: MEMBER,
         };

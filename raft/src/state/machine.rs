@@ -25,8 +25,7 @@ pub(crate) use applied::{AppliedCell, AppliedState};
 const APPLY_BATCH_LEN: usize = 256;
 
 /// openraft's form of our snapshots.
-pub(crate) type RaftSnapshot =
-    openraft::Snapshot<crate::types::CommittedLeaderId, u64, crate::types::NodeInfo, Snapshot>;
+pub(crate) type RaftSnapshot = openraft::Snapshot<crate::types::CommittedLeaderId, crate::types::Membership, Snapshot>;
 
 /// The replicated state of this node. Clones share it; only openraft's clone applies entries.
 pub(crate) struct StateMachine<S> {

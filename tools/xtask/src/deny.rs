@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
 use crate::licence;
-use crate::metadata::{Graph, PATCHED, Package};
+use crate::metadata::{Graph, Package};
 use crate::workspace::workspace_root;
 
 #[derive(Deserialize)]
@@ -62,8 +62,16 @@ pub(crate) fn check() -> Result<()> {
 fn judge(package: &Package, rules: &Rules) -> Option<String> {
     let source = package.source.as_deref()?;
     let name = format!("{} {}", package.name, package.version);
-    if !source.starts_with("registry+") && source != PATCHED {
+    if !source.starts_with("registry+") {
         return Some(format!("{name}: its source is {source}, not the registry"));
+    }
+    if package
+        .version
+        .split('+')
+        .next()
+        .is_some_and(|version| version.contains('-'))
+    {
+        return Some(format!("{name}: is a pre-release"));
     }
     if let Some(ban) = rules.bans.deny.iter().find(|ban| ban.name == package.name) {
         return Some(format!("{name}: banned: {}", ban.reason));
@@ -103,6 +111,15 @@ mod tests {
             judge(&package("good", "registry+index", Some("MIT OR GPL-3.0")), &rules()),
             None
         );
+    }
+
+    #[test]
+    fn pre_release_fails_and_build_metadata_passes() {
+        let mut package = package("good", "registry+index", Some("MIT"));
+        for (version, is_allowed) in [("0.10.0-alpha.37", false), ("1.11.1+lz4-1.10.0", true)] {
+            package.version = version.to_owned();
+            assert_eq!(judge(&package, &rules()).is_none(), is_allowed, "{version}");
+        }
     }
 
     #[test]

@@ -13,14 +13,7 @@ use crate::workspace::workspace_root;
 /// Names all broken links.
 pub(crate) fn check() -> Result<()> {
     let root = workspace_root();
-    let arguments = [
-        "ls-files",
-        "-z",
-        "--cached",
-        "--others",
-        "--exclude-standard",
-        ":!crates/third_party",
-    ];
+    let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
     let listed = Command::new("git")
         .args(arguments)
         .current_dir(root)

@@ -10,9 +10,6 @@ use crate::step::cargo;
 /// The supported platforms; deny.toml has the same list.
 const PLATFORMS: [&str; 2] = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"];
 
-/// The [`Package::source`] of packages in crates/third_party/, which replace those of the registry.
-pub(crate) const PATCHED: &str = "patched";
-
 /// How one package depends on another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -63,7 +60,7 @@ impl Graph {
         }
         let members = raw.workspace_members;
         let packages = raw.packages.into_iter().map(|package| {
-            let patched = package.source.is_none() && !members.contains(&package.id);
+            let is_copy = package.source.is_none() && !members.contains(&package.id);
             let dependencies = dependencies.remove(&package.id).unwrap_or_default();
             let RawPackage {
                 id,
@@ -78,7 +75,11 @@ impl Graph {
                     name,
                     version,
                     licence: license,
-                    source: if patched { Some(PATCHED.to_owned()) } else { source },
+                    source: if is_copy {
+                        Some("a directory".to_owned())
+                    } else {
+                        source
+                    },
                     dependencies,
                 },
             )
