@@ -107,15 +107,15 @@ async fn a_follower_with_an_exhausted_disk_accepts_no_entries_and_catches_up_lat
     let follower = (leader(&nodes).await + 1) % 3;
     assert_same_state(&nodes).await;
     nodes[follower].health.set_room(LogRoom::Exhausted);
-    let before = nodes[follower].handle().status().borrow().last_log_index;
 
     let version = write_layout(nodes[follower].handle()).await;
 
-    assert_eq!(nodes[follower].handle().status().borrow().last_log_index, before);
-    assert!(layout_version(nodes[follower].handle()) < version);
     nodes[follower]
-        .wait_until("it knows that it is behind", |status| status.behind() > 0)
+        .wait_until("it knows that its log lacks a committed entry", |status| {
+            status.last_log_index < status.cluster_committed && status.behind() > 0
+        })
         .await;
+    assert!(layout_version(nodes[follower].handle()) < version);
     nodes[follower].health.set_room(LogRoom::Enough);
     assert_same_state(&nodes).await;
     assert_eq!(layout_version(nodes[follower].handle()), version);
@@ -129,15 +129,19 @@ async fn a_follower_with_an_exhausted_disk_accepts_no_snapshot() {
     let leader = leader(&nodes).await;
     let follower = (leader + 1) % 3;
     assert_same_state(&nodes).await;
-    let before = nodes[follower].handle().status().borrow().applied;
+
     nodes[follower].health.set_room(LogRoom::Exhausted);
+    // The follower may still apply earlier entries, and its status may not show them yet.
+    let first_refused = write_layout(nodes[leader].handle()).await;
 
     // So many that the leader has purged them and has only a snapshot.
     for _ in 0..100 {
         write_layout(nodes[leader].handle()).await;
     }
 
-    let applies_more = nodes[follower].wait_until("it has applied more", |status| status.applied > before + 1);
+    let applies_more = nodes[follower].wait_until("it has applied more", |_| {
+        layout_version(nodes[follower].handle()) >= first_refused
+    });
     let waited = tokio::time::timeout(Duration::from_secs(3), applies_more).await;
     assert!(waited.is_err(), "a snapshot was installed");
     nodes[follower].health.set_room(LogRoom::Enough);
