@@ -8,8 +8,9 @@
 set -euo pipefail
 out=${1:?usage: build-rocksdb.sh OUT}
 units=8
+# RocksDB does not check for x86 instructions at run time, and many virtual CPUs have no more than this level.
 case $(uname -m) in
-  x86_64) march='-march=x86-64-v2 -mpclmul' ;;
+  x86_64) march=-march=x86-64-v2 ;;
   aarch64) march=-march=armv8-a+crc+aes+crypto ;;
   *) march= ;;
 esac

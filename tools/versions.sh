@@ -42,7 +42,7 @@ VERSITYGW_VERSION=v1.8.0
 AZURITE_VERSION=3.35.0
 
 # Increment this when tools/build-rocksdb.sh changes its output.
-ROCKSDB_BUILD_VERSION=2
+ROCKSDB_BUILD_VERSION=3
 # Increment this when tools/build-roots changes its output.
 DEBIAN_ROOTS_VERSION=1
 # Increment this when tools/images changes its output.
