@@ -57,8 +57,6 @@ jobs:
         run: make chaos ARGS="--seed 2 --duration 1m"
       - if: ${{ !cancelled() }}
         run: make e2e ARGS="--share auto"
-        env:
-          KUIK_CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
       - if: always()
         uses: ./.github/actions/reports
         with: { name: system }
@@ -68,4 +66,4 @@ jobs:
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
-      - uses: EmbarkStudios/cargo-deny-action@34899fc7ba81ca6268d5947a7a16b4649013fea1 # v2.0.11
+      - uses: EmbarkStudios/cargo-deny-action@91bf2b620e09e18d6eb78b92e7861937469acedb # v2.0.17

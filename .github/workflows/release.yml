@@ -16,6 +16,9 @@ jobs:
   tests:
     uses: ./.github/workflows/ci.yml
 
+  long-tests:
+    uses: ./.github/workflows/nightly.yml
+
   programs:
     strategy:
       matrix:
@@ -94,7 +97,7 @@ jobs:
         with: { name: dist, path: dist/, retention-days: 1 }
 
   publish:
-    needs: [tests, services, files]
+    needs: [tests, long-tests, services, files]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -4,17 +4,18 @@
 //! started on a machine that meets them. Every other selected test is reported as skipped, or as failed if `CI` is set.
 
 mod catalogue;
-mod changes;
 mod label;
 mod need;
 mod nextest;
 mod share;
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::step::output;
+use crate::workspace::workspace_root;
 use catalogue::Test;
 pub(crate) use label::Group;
 use need::Need;
@@ -131,11 +132,17 @@ impl Part {
             }
             Self::ForThisCommit => {
                 let is_built = need::are_releases_built();
-                let chosen = share::choose(shares, &changes::paths(), changes::n_commits()?, is_built);
+                let chosen = share::choose(shares, n_commits()?, is_built);
                 Ok(chosen.into_iter().collect())
             }
         }
     }
+}
+
+fn n_commits() -> Result<usize> {
+    let mut git = Command::new("git");
+    git.args(["rev-list", "--count", "HEAD"]).current_dir(workspace_root());
+    Ok(output(git).context("count the commits")?.trim().parse()?)
 }
 
 /// Returns the tests with one of the texts in their name.

@@ -13,8 +13,8 @@ const SHARE_SECONDS: u32 = 240;
 const SHORT_TEST_SECONDS: u32 = 10;
 
 /// The modules of the end-to-end tests that are not repeated with a store: their clusters have a store of their own or cannot
-/// have one, or they start no cluster.
-const NEVER_WITH_A_STORE: [&str; 4] = ["object_store::", "packages::", "releases::", "source::"];
+/// have one, they start no cluster, or they only test how something is shown.
+const NEVER_WITH_A_STORE: [&str; 5] = ["object_store::", "packages::", "page::", "releases::", "source::"];
 
 /// The kind of the tests in a share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,27 +25,6 @@ pub(super) enum Area {
     Store,
     Kubernetes,
 }
-
-/// The area that a change of a path concerns most. The first match counts.
-const PATHS: [(&str, Area); 17] = [
-    ("cache-node/src/object_store", Area::Store),
-    ("proto/src/object_store", Area::Store),
-    ("tests/e2e/tests/it/object_store", Area::Store),
-    ("charts/", Area::Kubernetes),
-    ("controller/", Area::Kubernetes),
-    ("webhook/", Area::Kubernetes),
-    ("tests/chart/", Area::Kubernetes),
-    ("tests/kubernetes/", Area::Kubernetes),
-    ("tools/cluster/", Area::Kubernetes),
-    ("raft/", Area::OneMachine),
-    ("crates/meta/", Area::OneMachine),
-    ("cache-node/", Area::OneMachine),
-    ("proxy/", Area::OneMachine),
-    ("kuik/", Area::OneMachine),
-    ("packaging/", Area::OneMachine),
-    ("chaos/", Area::OneMachine),
-    ("tests/e2e/", Area::OneMachine),
-];
 
 impl Area {
     const ALL: [Self; 3] = [Self::OneMachine, Self::Store, Self::Kubernetes];
@@ -66,11 +45,6 @@ impl Area {
             Self::Store => test.program.starts_with("e2e::") && is_repeated,
             Self::Kubernetes => is_long && is_on_kubernetes,
         }
-    }
-
-    fn of_path(path: &str) -> Option<Self> {
-        let found = PATHS.iter().find(|(start, _)| path.starts_with(start));
-        found.map(|(_, area)| *area)
     }
 }
 
@@ -138,34 +112,18 @@ pub(super) fn divide(tests: &[Test]) -> Vec<Share<'_>> {
     shares
 }
 
-/// Returns the index of the share for a commit. The shares of the area with the most changed paths take turns; all
-/// shares do if no path has an area.
-pub(super) fn choose(
-    shares: &[Share<'_>],
-    changed: &[String],
-    n_commits: usize,
-    are_releases_built: bool,
-) -> Option<usize> {
-    let n_changed = |area: &Area| changed.iter().filter(|path| Area::of_path(path) == Some(*area)).count();
-    let area = Area::ALL
-        .into_iter()
-        .filter(|area| n_changed(area) > 0)
-        .max_by_key(n_changed);
-    let takes_turns = |index: &usize| {
-        let share = &shares[*index];
-        share.fits_into_ci(are_releases_built) && area.is_none_or(|area| share.area == area)
-    };
+/// Returns the index of the share for a commit. The shares take turns.
+pub(super) fn choose(shares: &[Share<'_>], n_commits: usize, are_releases_built: bool) -> Option<usize> {
+    let takes_turns = |index: &usize| shares[*index].fits_into_ci(are_releases_built);
     let candidates: Vec<usize> = (0..shares.len()).filter(takes_turns).collect();
     candidates.get(n_commits.checked_rem(candidates.len())?).copied()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::super::label::Label;
     use super::*;
-    use crate::workspace::workspace_root;
 
     fn catalogue() -> Vec<Test> {
         let test = |(program, name, seconds): (&str, &str, Option<u32>)| Test {
@@ -210,27 +168,22 @@ mod tests {
     }
 
     #[test]
-    fn shares_of_the_changed_area_take_turns() {
+    fn shares_that_fit_into_ci_take_turns() {
         let tests = catalogue();
         let shares = divide(&tests);
-        let chosen = |changed: &[&str]| -> BTreeSet<usize> {
-            let changed: Vec<String> = changed.iter().map(ToString::to_string).collect();
-            (0..10)
-                .filter_map(|commit| choose(&shares, &changed, commit, true))
-                .collect()
-        };
-        assert_eq!(chosen(&["README.md"]), [0, 2, 4, 5].into());
-        assert_eq!(chosen(&["cache-node/src/object_store_client.rs"]), [2].into());
-        assert_eq!(chosen(&["charts/a", "webhook/b", "raft/c", "README.md"]), [4, 5].into());
+        let chosen = [0, 1, 2, 3, 4].map(|commit| choose(&shares, commit, true).unwrap());
+        assert_eq!(chosen, [0, 2, 4, 5, 0]);
     }
 
     #[test]
     fn share_that_needs_a_release_takes_its_turn_only_once_that_is_built() {
         let mut tests = catalogue();
         tests[1].label.needs.push(Need::Releases);
-        let (shares, changed) = (divide(&tests), ["charts/a".to_owned()]);
-        let chosen = |is_built| [0, 1].map(|commit| choose(&shares, &changed, commit, is_built).unwrap());
-        assert_eq!((chosen(true), chosen(false)), ([4, 5], [4, 4]));
+        let shares = divide(&tests);
+        assert_eq!(
+            [true, false].map(|is_built| choose(&shares, 3, is_built)),
+            [Some(5), Some(0)]
+        );
     }
 
     #[test]
@@ -239,13 +192,5 @@ mod tests {
         tests[0].label.needs.push(Need::Releases);
         let shares: Vec<String> = divide(&tests).iter().skip(4).map(names).collect();
         assert_eq!(shares, ["full::a", "full::b full::c"]);
-    }
-
-    #[test]
-    fn paths_of_the_areas_exist() {
-        for (path, _) in PATHS {
-            let path = workspace_root().join(path);
-            assert!(path.exists() || path.with_extension("rs").exists(), "{path:?}");
-        }
     }
 }
