@@ -22,6 +22,8 @@ const OF_IDENTITY: &[(&str, Form)] = &[
     ("metadata_endpoint", Form::Url),
     ("container_credentials_full_uri", Form::Url),
     ("container_authorization_token_file", Form::TokenFile),
+    ("web_identity_token_file", Form::SmallFile),
+    ("federated_token_file", Form::SmallFile),
     ("authority_host", Form::Url),
     ("msi_endpoint", Form::Url),
     ("tenant_id", Form::Tenant),
@@ -44,6 +46,7 @@ enum Form {
     Word,
     Signature,
     TokenFile,
+    SmallFile,
 }
 
 /// Fails with the name of the first malformed setting, without its value. May read a file.
@@ -88,7 +91,10 @@ impl Form {
                 Self::Word.fits(text) && !has_more.contains(&true)
             }
             // The request for credentials reports a file that cannot be read.
-            Self::TokenFile => std::fs::read_to_string(text).map_or(true, |token| !token.contains(char::is_control)),
+            Self::TokenFile | Self::SmallFile => match daemon::small_file::read_to_string(text) {
+                Ok(token) => matches!(self, Self::SmallFile) || !token.contains(char::is_control),
+                Err(error) => error.kind() != std::io::ErrorKind::FileTooLarge,
+            },
         }
     }
 
@@ -102,6 +108,7 @@ impl Form {
             Self::Word => "be one word, without line breaks",
             Self::Signature => "be only the token (sv=...&sig=...) in one word, not a URL or a connection string",
             Self::TokenFile => "name a file with only the token, without a line end",
+            Self::SmallFile => "name a file with only the token, of at most 4 MiB",
         };
         CloudError::new(CloudErrorKind::Misconfigured, format!("{subject} must {expected}"))
     }

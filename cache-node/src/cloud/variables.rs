@@ -67,7 +67,7 @@ impl Variables {
     /// Reads each variable from its file in `directory`, or from the environment if there is no such file. Blocks.
     pub(crate) fn read(directory: Option<&Path>) -> Self {
         Self::from_source(|name| {
-            let file = directory.and_then(|directory| std::fs::read_to_string(directory.join(name)).ok());
+            let file = directory.and_then(|directory| daemon::small_file::read_to_string(directory.join(name)).ok());
             file.or_else(|| std::env::var(name).ok())
         })
     }
@@ -77,7 +77,7 @@ impl Variables {
             .iter()
             .filter_map(|(_, name, _)| Some((*name, trimmed(&get(name)?))));
         let by_name: BTreeMap<_, _> = values.filter(|(_, value)| !value.is_empty()).collect();
-        let key = by_name.get(GOOGLE_KEY_FILE).map(std::fs::read_to_string);
+        let key = by_name.get(GOOGLE_KEY_FILE).map(daemon::small_file::read_to_string);
         Self {
             google_key_file: key.map(|key| key.map(|key| trimmed(&key)).map_err(|error| error.kind())),
             by_name,

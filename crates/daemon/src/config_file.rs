@@ -40,7 +40,7 @@ impl ConfigFileError {
     /// value. The error names the line of the deepest of these keys that is in the file.
     pub fn at(path: &Path, keys: &[&str], reason: impl Into<String>) -> Self {
         let (path, reason) = (path.to_owned(), reason.into());
-        let bytes = std::fs::read(&path).unwrap_or_default();
+        let bytes = crate::small_file::read(&path).unwrap_or_default();
         let text = decode(&bytes).unwrap_or_default();
         match position::of(&text, keys) {
             Some(position) => {
@@ -69,7 +69,7 @@ pub struct Mistake {
 /// # Errors
 /// [`ConfigFileError`].
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFileError> {
-    let bytes = std::fs::read(path).map_err(|source| ConfigFileError::Read {
+    let bytes = crate::small_file::read(path).map_err(|source| ConfigFileError::Read {
         path: path.to_owned(),
         source,
     })?;

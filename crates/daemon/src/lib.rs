@@ -20,6 +20,7 @@ pub mod readiness;
 pub mod reload;
 pub mod runtime;
 pub mod shutdown;
+pub mod small_file;
 pub mod task;
 pub mod telemetry;
 pub mod thread_pool;

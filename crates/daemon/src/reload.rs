@@ -9,8 +9,8 @@
 //! directly: [`every`] and [`read`].
 
 use std::error::Error;
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,9 +20,6 @@ use tokio::sync::watch;
 use crate::readiness::Gate;
 use crate::runtime::one_line;
 use crate::task::TaskSet;
-
-/// Maximum size of a file. A Kubernetes Secret has up to 1 MiB, and base64 or UTF-16 make it longer.
-const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The value in use; `None` until the files have been valid once.
 pub type Current<T> = watch::Receiver<Option<Arc<T>>>;
@@ -159,12 +156,7 @@ pub fn read(file: &Path) -> io::Result<Vec<u8>> {
     if !metadata.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let mut bytes = Vec::new();
-    File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is larger than 4 MiB"));
-    }
-    Ok(bytes)
+    crate::small_file::read(file)
 }
 
 #[cfg(test)]

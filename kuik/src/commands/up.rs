@@ -269,7 +269,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<(Prepared, Op
 /// Returns the number of replicas. It is remembered, since a forgotten flag would fill the disks with more replicas.
 fn replicas(requested: Option<u8>, nodes: u8, data: &DataDir) -> Result<u8, UpError> {
     let Some(replicas) = requested else {
-        let remembered = std::fs::read_to_string(data.replicas_file()).ok();
+        let remembered = daemon::small_file::read_to_string(data.replicas_file()).ok();
         let remembered = remembered.and_then(|text| text.trim().parse().ok());
         return Ok(remembered.unwrap_or(REPLICAS_DEFAULT).clamp(1, nodes));
     };

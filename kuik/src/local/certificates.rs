@@ -73,7 +73,7 @@ impl<'dir> CertificateAuthority<'dir> {
     pub(crate) fn controller(&self) -> Result<ClientTlsConfig, CertificateError> {
         let (certificate, key) = self.sign("kuik up", &[Role::Controller.dns_name()])?;
         let ca = self.dir.join("ca.pem");
-        let ca = std::fs::read(&ca).map_err(|source| io_error("read", &ca, source))?;
+        let ca = daemon::small_file::read(&ca).map_err(|source| io_error("read", &ca, source))?;
         Ok(ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(ca))
             .identity(Identity::from_pem(certificate, key)))
@@ -125,7 +125,7 @@ fn valid_for(params: &mut CertificateParams, years: i32) {
 }
 
 fn read_if_there(path: &Path) -> Result<Option<String>, CertificateError> {
-    match std::fs::read_to_string(path) {
+    match daemon::small_file::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(io_error("read", path, source).into()),

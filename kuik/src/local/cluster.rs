@@ -118,7 +118,7 @@ impl Cluster {
     /// Loads the cluster in `data`; `None` if the directory never had one.
     pub(crate) fn load(data: &DataDir) -> Result<Option<Self>, ClusterError> {
         let path = data.cluster_file();
-        let text = match std::fs::read_to_string(&path) {
+        let text = match daemon::small_file::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return refuse_foreign(data),
             Err(source) => return Err(ClusterError::Read { path, source }),
@@ -199,7 +199,7 @@ impl Cluster {
 
 fn removed_nodes(data: &DataDir) -> Result<Vec<NodeAddresses>, ClusterError> {
     let path = data.removed_nodes_file();
-    let text = match std::fs::read_to_string(&path) {
+    let text = match daemon::small_file::read_to_string(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(source) => return Err(ClusterError::Read { path, source }),
@@ -278,7 +278,7 @@ pub(crate) mod tests {
         for node in &before.nodes {
             assert_eq!(loaded.addresses_of(node.ordinal), Some(node));
         }
-        let file = std::fs::read_to_string(data.cluster_file()).unwrap();
+        let file = daemon::small_file::read_to_string(data.cluster_file()).unwrap();
         assert!(!file.contains("removed"), "earlier versions refuse another key: {file}");
     }
 

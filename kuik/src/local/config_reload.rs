@@ -92,7 +92,7 @@ impl FollowedFile {
 
     /// Applies the file's settings if it has changed. Returns notes for the console.
     fn check(&mut self, changes: &mut Changes) -> Vec<String> {
-        let content = std::fs::read(&self.file).map_err(|error| error.kind());
+        let content = daemon::small_file::read(&self.file).map_err(|error| error.kind());
         let mut notes = Vec::new();
         if changes.is_emptied(&content) {
             notes.push(format!("{} is empty; the old settings stay", self.file.display()));
@@ -101,7 +101,7 @@ impl FollowedFile {
         let is_truncated = content.as_ref().is_ok_and(Vec::is_empty);
         if !is_truncated && changes.has_changed(content.clone()) {
             let settings = Settings::load(Some(&self.file), &self.rules);
-            if std::fs::read(&self.file).map_err(|error| error.kind()) == content {
+            if daemon::small_file::read(&self.file).map_err(|error| error.kind()) == content {
                 notes.extend(self.apply(settings));
             } else {
                 // The file is being written right now.

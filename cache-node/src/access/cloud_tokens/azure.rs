@@ -38,11 +38,15 @@ pub(super) async fn token(context: &Context, host: &SourceHost, server: &str) ->
     Ok(Token::new(USER, token, lifetime_of(token).unwrap_or(LIFETIME_UNKNOWN)))
 }
 
+async fn read_token(file: String) -> std::io::Result<String> {
+    tokio::task::spawn_blocking(|| daemon::small_file::read_to_string(file)).await?
+}
+
 /// Requests a token with the pod's federated token, with a client secret, or else from the machine.
 async fn entra_token(context: &Context, settings: &Settings) -> Result<Value, CloudError> {
     let get = |name| settings.get(name).map(String::as_str);
     let assertion = match get("federated_token_file") {
-        Some(file) => Some(tokio::fs::read_to_string(file).await.map_err(|error| {
+        Some(file) => Some(read_token(file.to_owned()).await.map_err(|error| {
             misconfigured(format!(
                 "AZURE_FEDERATED_TOKEN_FILE names no readable file: {}",
                 error.kind()

@@ -264,7 +264,7 @@ fn states(files: &[PathBuf]) -> Vec<FileState> {
 
 /// Returns the certificates in a file, and the problems with it.
 fn certificates(path: &Path) -> (Vec<CertificateDer<'static>>, Vec<String>) {
-    match fs::read(path) {
+    match daemon::small_file::read(path) {
         Ok(bytes) => {
             let file = CertificateFile::read(&bytes);
             let describe = |problem| format!("{} {problem}", path.display());
