@@ -11,12 +11,12 @@ use std::process::ExitCode;
 use admin_commands::Restore;
 use clap::Args;
 use daemon::runtime::one_line;
+use proto::v1::RestoreReply;
 use raft::{DataDir, DataDirError, Unpacked};
 
 use super::ConfigFile;
 use crate::config::Config;
 use crate::node::consensus;
-use job::Restored;
 
 const FAILED: u8 = 1;
 
@@ -97,13 +97,15 @@ fn send(config: &Path, from: &Path, force: bool) -> Result<String, Box<dyn Error
     Ok(format!("{backup}: {result}. The state before is in {before}"))
 }
 
-fn result(restored: Restored) -> String {
-    match restored {
-        Restored::Added(n_images) => format!("restored; images that were new to the cache: {n_images}"),
-        Restored::Replacing => {
-            "restored; a node restarts with it, and the other nodes follow within a minute".to_owned()
-        }
+fn result(reply: RestoreReply) -> String {
+    let restored = match reply.n_added {
+        Some(n_images) => format!("restored; images that were new to the cache: {n_images}"),
+        None => "restored; a node restarts with it, and the other nodes follow within a minute".to_owned(),
+    };
+    if reply.has_finalized_upgrade {
+        return format!("the restore has finalized the last upgrade, which can no longer be rolled back\n{restored}");
     }
+    restored
 }
 
 fn runtime() -> io::Result<tokio::runtime::Runtime> {

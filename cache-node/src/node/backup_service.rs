@@ -1,6 +1,7 @@
 //! Sends the state of this node as a backup over the network, and restores backups. The format is the same as in backup
 //! files.
 
+use std::error::Error;
 use std::io::{self, BufWriter};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Member, consensus};
 use crate::config::Config;
 use crate::images::merge::{Origin, catch_up, merge, unpack};
+use crate::membership::feature_level;
 use crate::object_store::Objects;
 use crate::pipe::{PIECE_BYTES, PIECES_MAX, PipeWriter};
 
@@ -38,6 +40,19 @@ impl BackupService {
             member,
             running: Arc::new(Semaphore::new(1)),
         }
+    }
+
+    /// Ends the rollback window, and waits until this node has the new feature level.
+    async fn finalize_upgrade(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
+        let parts = self.member.control.get().ok_or(super::NOT_A_MEMBER)?;
+        let leader = parts.peers.leader(&parts.metadata).ok_or("no leader")?;
+        if leader == parts.peers.view().own() {
+            feature_level::raise(&parts.metadata, FeatureLevel::SUPPORTED).await?;
+        } else {
+            parts.peers.finalize_upgrade(leader).await?;
+        }
+        parts.metadata.linearizable().await?;
+        Ok(())
     }
 
     /// Returns the metadata of this node, unless the node has no cluster or its state differs from the other nodes'
@@ -95,18 +110,27 @@ impl Backup for BackupService {
             _ => None,
         };
         let level = metadata.and_then(|metadata| view::feature_level(&metadata.local()).ok());
-        if level.is_some_and(|level| level < FeatureLevel::KEEPING) {
-            return Err(refused(RestoreError::NotSettled));
+        // Nodes before this level can neither merge a backup nor follow a replaced state.
+        let has_finalized_upgrade = level.is_some_and(|level| level < FeatureLevel::KEEPING);
+        if has_finalized_upgrade {
+            self.finalize_upgrade().await.map_err(|error| Status::failed_precondition(format!(
+"nothing restored: the upgrade cannot be finalized ({}); upgrade and start all cache nodes, then repeat it", one_line(&*error))))?;
         }
         let Some(metadata) = metadata.filter(|_| !force) else {
             let config = Arc::clone(&self.config);
             let replacing = spawn_blocking(move || replace_and_restart(&config, backup, force));
             replacing.await.map_err(|error| Status::internal(error.to_string()))??;
-            return Ok(Response::new(RestoreReply { n_added: None }));
+            return Ok(Response::new(RestoreReply {
+                n_added: None,
+                has_finalized_upgrade,
+            }));
         };
         let objects = self.member.control.get().and_then(|parts| parts.reports.objects());
         match merge(metadata, &backup, Origin::Backup(objects.map(Objects::bucket))).await {
-            Ok(n_added) => Ok(Response::new(RestoreReply { n_added: Some(n_added) })),
+            Ok(n_added) => Ok(Response::new(RestoreReply {
+                n_added: Some(n_added),
+                has_finalized_upgrade,
+            })),
             Err(error) => Err(Status::failed_precondition(format!(
                 "the restore has stopped halfway ({}); nothing is lost, so repeat it",
                 one_line(&error)

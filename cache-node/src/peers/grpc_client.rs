@@ -7,7 +7,7 @@ use proto::v1::peer_client::PeerClient;
 use proto::v1::{
     ChargeDownloadRequest, ConfirmCopiesRequest, ControllerHeardRequest, GetBootReply, GetBootRequest, GetLoadReply,
     GetLoadRequest, HeldReply, HeldRequest, KeepReply, KeepRequest, LayoutVersion, MayStopReply, MayStopRequest,
-    RequestRoomRequest, WantedBlob,
+    RequestRoomRequest, SettleRequest, WantedBlob,
 };
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
@@ -160,6 +160,12 @@ impl Peers {
         let reply = self.grpc(ordinal)?.get_load(Request::new(GetLoadRequest {})).await;
         let reply = reply.map_err(|status| failed(ordinal, status))?;
         Ok(reply.into_inner())
+    }
+
+    /// Asks the leader to end the rollback window of an upgrade.
+    pub(crate) async fn finalize_upgrade(&self, leader: Ordinal) -> Result<(), PeerError> {
+        let reply = self.grpc(leader)?.settle(Request::new(SettleRequest {})).await;
+        reply.map(drop).map_err(|status| failed(leader, status))
     }
 
     /// Asks the leader to evict unused images to free space on this node. Returns `false` if the leader postpones that.

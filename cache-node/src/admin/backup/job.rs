@@ -14,7 +14,7 @@ use futures::{Stream, stream};
 use jiff::Timestamp;
 use meta::snapshot::{self, SnapshotError, Summary};
 use proto::v1::backup_client::BackupClient;
-use proto::v1::{BackupPart, DescribeRequest, SaveRequest};
+use proto::v1::{BackupPart, DescribeRequest, RestoreReply, SaveRequest};
 use raft::{BadAddress, Connect};
 use tokio::fs::{self, File, OpenOptions};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -108,15 +108,6 @@ pub(super) struct SavedBackup {
     cluster: String,
 }
 
-/// How a backup was restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Restored {
-    /// The running cluster has added the backup's images. Contains the number of images that were new to the cluster.
-    Added(u64),
-    /// The backup replaces the state: a node restarts with it, and the other nodes follow.
-    Replacing,
-}
-
 /// Writes a backup of the cluster of `config` to a new file in `directory`, and deletes all but the newest `keep`
 /// backups of that cluster.
 ///
@@ -144,7 +135,7 @@ pub(super) async fn restore_backup(
     config: &Config,
     from: &Path,
     force: bool,
-) -> Result<(PathBuf, Restored, SavedBackup), BackupJobError> {
+) -> Result<(PathBuf, RestoreReply, SavedBackup), BackupJobError> {
     let metadata = fs::metadata(from).await.map_err(failed("read", from))?;
     let (directory, backup) = if metadata.is_dir() {
         let newest = newest(list(from, PREFIX, SUFFIX).await?)?;
@@ -296,12 +287,11 @@ pub(super) async fn send(
     node: &str,
     backup: impl AsyncRead + Send + Unpin + 'static,
     force: bool,
-) -> Result<Restored, BackupJobError> {
+) -> Result<RestoreReply, BackupJobError> {
     let mut client = BackupClient::new(PeerConnect::load(config.tls.clone())?.channel(node)?);
     let sent = timeout(TIMEOUT, client.restore(parts(backup, force))).await;
     let sent = sent.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
-    let restored = sent.map(|reply| reply.get_ref().n_added.map_or(Restored::Replacing, Restored::Added));
-    restored.map_err(|status| {
+    sent.map(tonic::Response::into_inner).map_err(|status| {
         let message = format!("{node}: {}", status.message());
         match status.code() {
             Code::FailedPrecondition => BackupJobError::Refused(message),

@@ -94,6 +94,22 @@ fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release()
     until("its image", || image::digests(cluster.proxy_url(), CACHED[0]).is_ok());
 }
 
+#[test]
+fn restore_ends_the_rollback_window_of_the_second_release_and_says_so() {
+    let data = data_of(SECOND_RELEASE);
+    let cluster = on(&data.join("three.tar.gz")).start().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("kuik.backup");
+    std::fs::copy(data.join("kuik.backup"), &backup).unwrap();
+    for is_first in [true, false] {
+        let output = cluster.kuik_output(&["restore", backup.to_str().unwrap()]).unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{text}");
+        assert_eq!(text.contains("can no longer be rolled back"), is_first, "{text}");
+        assert_served(&cluster);
+    }
+}
+
 fn assert_data_opens(release: &str) {
     for archive in archives(release) {
         let mut cluster = on(&archive).start().unwrap();
