@@ -2,6 +2,8 @@
 # `make image` and `make install` need neither, and make a smaller image with the same programs, user and directories.
 FROM docker.io/library/rust:1.95-bookworm AS build
 ARG PROFILE=release
+# For --version: --build-arg KUIK_COMMIT="$(git rev-parse --short=8 HEAD)"
+ARG KUIK_COMMIT
 WORKDIR /kuik
 COPY . .
 RUN --mount=type=cache,target=/cache KUIK_CACHE=/cache make build PROFILE="$PROFILE"

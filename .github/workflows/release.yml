@@ -33,12 +33,11 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - name: Check that the tag matches the version
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make build
       - run: for program in bin/*; do "$program" --version; done
       - name: Build the packages
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          tools/package-programs bin dist
+        run: tools/package-programs bin dist
       - uses: actions/upload-artifact@ea165f8d65b6e75b540449e92b4886f43607fa02 # v4
         with:
           name: packages-${{ matrix.architecture }}

@@ -15,7 +15,7 @@ use daemon::telemetry::{self, Metrics};
 #[derive(Parser)]
 #[command(
     name = "kuik-cache-node",
-    version,
+    version = daemon::version::text(),
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
 )]
@@ -31,6 +31,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    daemon::version::set_commit(option_env!("KUIK_COMMIT"));
     let arguments = Arguments::parse();
     match (arguments.command, arguments.config) {
         (Some(command), _) => command.run(),

@@ -2,8 +2,8 @@ apiVersion: v2
 name: kube-image-keeper
 description: A highly available image cache - pods start even if their registry is down
 type: application
-version: 0.2.0
-appVersion: 0.2.0
+version: 0.3.0
+appVersion: 0.3.0
 kubeVersion: ">=1.24.0-0"
 keywords:
   - registry
@@ -19,31 +19,15 @@ annotations:
   artifacthub.io/containsSecurityUpdates: "true"
   artifacthub.io/changes: |
     - kind: added
-      description: The number of cache nodes can be changed at any time, and a lost disk is replaced without help
-    - kind: added
-      description: Upgrades replace cache nodes one after the other, with and without volumes
-    - kind: added
-      description: Backups on a schedule, and commands that restore one or recover a cluster whose quorum is lost
-    - kind: added
-      description: Cache nodes that are told to stop together restart in order, so that no image is lost
-    - kind: added
-      description: Alerts, events and a condition on the cache nodes' pods say whether another cache node may fail
-    - kind: added
-      description: Blobs can be kept in S3, Google Cloud Storage or Azure Blob Storage
-    - kind: added
-      description: Garbage collection removes unused images and reclaims their space
-    - kind: added
-      description: Cache nodes scrub their disks, and replace corrupt replicas
-    - kind: added
-      description: Access rules, with which images of ECR, Artifact Registry and ACR are cached without pull secrets
-    - kind: added
-      description: Tags can be frozen, rolled back and given a cool-down
-    - kind: added
-      description: A condition, an event and an alert say when the cache has the only copy of an image
-    - kind: added
-      description: Mirrors replace a source registry that fails or limits the rate
+      description: Pulls of a popular layer spread over all cache nodes
+    - kind: changed
+      description: A cache node requests 200m of CPU
+    - kind: fixed
+      description: Hundreds of first pulls at once no longer cost the quorum or hold up cached pulls
+    - kind: fixed
+      description: Cache nodes run on the default CPU of Proxmox
     - kind: security
-      description: A layer of a private image is no longer served through another repository that only names it
+      description: A layer of a private image is no longer served through another repository that only names it, as in the early build of 0.2.0
   artifacthub.io/crds: |
     - kind: CachedImage
       version: v1alpha1

@@ -18,7 +18,7 @@ const THREADS_MAX: usize = 2;
 
 /// Manages certificates, CachedImages and Repositories, and tells the cache nodes which images the cluster uses.
 #[derive(Parser)]
-#[command(name = "kuik-controller", version, args_conflicts_with_subcommands = true)]
+#[command(name = "kuik-controller", version = daemon::version::text(), args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
@@ -106,6 +106,7 @@ struct PageArguments {
 }
 
 fn main() -> ExitCode {
+    daemon::version::set_commit(option_env!("KUIK_COMMIT"));
     let arguments = Arguments::parse();
     match (arguments.command, arguments.config) {
         (Some(Command::Crds { rules }), _) => print_definitions(rules),

@@ -34,7 +34,7 @@ use pin_and_remove::Change;
 
 /// A container image cache that keeps serving images when registries, nodes or disks fail.
 #[derive(Debug, Parser)]
-#[command(name = "kuik", version, propagate_version = true)]
+#[command(name = "kuik", version = daemon::version::text(), propagate_version = true)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -3,5 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    daemon::version::set_commit(option_env!("KUIK_COMMIT"));
     kuik::main()
 }

@@ -72,6 +72,9 @@ pub struct NodeStatus {
     /// How busy the node is. `None` in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
+    /// The version of the node's program, with its commit. `None` before version 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// Space on the node's data volume.
     pub disk: DiskSpace,
     /// Number of cache nodes that can still be lost, one after another without replacement, before the cluster loses its

@@ -28,7 +28,7 @@ const AFTER_DRAIN: Duration = Duration::from_secs(10);
 #[derive(Parser)]
 #[command(
     name = "kuik-proxy",
-    version,
+    version = daemon::version::text(),
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
 )]
@@ -59,6 +59,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    daemon::version::set_commit(option_env!("KUIK_COMMIT"));
     let arguments = Arguments::parse();
     match (arguments.command, arguments.config) {
         (Some(Command::Check { config, socket }), _) => check(config.as_deref(), socket),

@@ -25,7 +25,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(65);
 
 /// Sends the images of new pods through the proxy on their node.
 #[derive(Parser)]
-#[command(name = "kuik-webhook", version)]
+#[command(name = "kuik-webhook", version = daemon::version::text())]
 struct Arguments {
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
@@ -33,6 +33,7 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
+    daemon::version::set_commit(option_env!("KUIK_COMMIT"));
     let arguments = Arguments::parse();
     daemon::runtime::run_on(THREADS_MAX, run(arguments))
 }

@@ -181,6 +181,7 @@ impl Reports {
             desired_images: view::wanted(&self.parts.metadata.local()).map_or(0, |wanted| wanted.n_desired),
             fills: fills.collect(),
             load: Some(self.parts.balancer.status()),
+            version: Some(daemon::version::text().to_owned()),
             disk: space.map_or_else(DiskSpace::default, |space| DiskSpace {
                 free_bytes: space.free_bytes,
                 total_bytes: space.total_bytes,

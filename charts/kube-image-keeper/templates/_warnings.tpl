@@ -81,7 +81,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- if not (include "kuik.persistent" .) }}
 - registry.persistence: the cache nodes store data in emptyDirs, which are lost with their pods
 {{- if include "kuik.hasOnlyCopies" . }}. An upgrade would empty the cache, so it leaves the pod of the only cache node as it is. To update it, upgrade with registry.replicas=3; one node is enough again when all are ready
-{{- else if include "kuik.lacksVotes" . }}. Cache nodes of version 0.1.0 have lost one before, and with it a vote, so this upgrade replaces none of them: it would cost the quorum. See "Upgrade from 0.1.0 without volumes" in docs/guides/upgrade-from-older-versions.md
+{{- else if include "kuik.lacksVotes" . }}. Cache nodes of version 0.1.0 have lost one before, and with it a vote, so this upgrade replaces none of them: it would cost the quorum. See "Upgrade from 0.1.0 without volumes" in CHANGELOG.md
 {{- else if eq (int .Values.registry.copies) 1 }}. There is only one copy of each blob, so every upgrade and drain loses blobs; set registry.copies to 2 or 3
 {{- else if gt $replicas 1 }}. An upgrade replaces one after the other, and each is ready when it has copied its blobs; with --wait, add --timeout 30m, and avoid --atomic. If most are lost at the same time, nothing new is cached for five minutes
 {{- end }}

@@ -25,3 +25,4 @@ pub mod task;
 pub mod telemetry;
 pub mod thread_pool;
 pub mod tls;
+pub mod version;

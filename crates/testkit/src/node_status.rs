@@ -29,6 +29,7 @@ pub fn node_status(ordinal: u32) -> NodeStatus {
         desired_images: 7,
         fills: Vec::new(),
         load: None,
+        version: None,
         disk: DiskSpace {
             free_bytes: 1 << 30,
             total_bytes: 1 << 32,

@@ -607,3 +607,15 @@ fn status_shows_what_each_node_sends_and_how_many_downloads_wait() {
     assert!(row("node-2").ends_with('-'), "an earlier release: {text}");
     assert!(row("queue").contains("7 downloads waiting on node-1"), "{text}");
 }
+
+#[test]
+fn status_shows_the_version_of_each_node_during_an_upgrade() {
+    let mut answers = healthy(0..3);
+    answers[2].result.as_mut().unwrap().version = Some("0.3.0+0a1b2c3d".to_owned());
+    let text = merge(answers).to_string();
+    let row = |name| text.lines().find(|line| line.starts_with(name)).unwrap();
+    assert!(
+        row("node-1").contains(" <0.3.0 ") && row("node-2").contains(" 0.3.0+0a1b2c3d "),
+        "{text}"
+    );
+}

@@ -73,6 +73,7 @@ impl fmt::Display for ClusterStatus {
             "REPLICAS",
             "DISK FREE",
             "SCRUB",
+            "VERSION",
             "SENT",
             "SENDING",
             "",
@@ -228,6 +229,7 @@ impl MemberStatus {
                     .scrub
                     .map_or_else(|| "-".to_owned(), |scrub| format!("{} %", scrub.percent))
             }),
+            cell(&|status| status.version.as_deref().unwrap_or("<0.3.0").to_owned()),
             load(&|load| size(load.sent_bytes)),
             load(&sending),
             self.remarks(),

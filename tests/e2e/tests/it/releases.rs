@@ -110,6 +110,28 @@ fn restore_ends_the_rollback_window_of_the_second_release_and_says_so() {
     }
 }
 
+#[test]
+fn programs_and_status_name_the_version_and_the_commit() {
+    let commit = std::env::var("KUIK_COMMIT").unwrap_or_default();
+    let version = format!("{}+{commit}", env!("CARGO_PKG_VERSION"));
+    let version = version.trim_end_matches('+');
+    for name in [
+        "kuik",
+        "kuik-cache-node",
+        "kuik-proxy",
+        "kuik-controller",
+        "kuik-webhook",
+    ] {
+        let output = Command::new(current_programs().unwrap().join(name))
+            .arg("--version")
+            .output()
+            .unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{name} {version}\n"));
+    }
+    let cluster = Cluster::builder().nodes(1).start().unwrap();
+    assert_eq!(cluster.node_status(0).unwrap().version.as_deref(), Some(version));
+}
+
 fn assert_data_opens(release: &str) {
     for archive in archives(release) {
         let mut cluster = on(&archive).start().unwrap();

@@ -119,7 +119,7 @@ fn cache_nodes_that_have_lost_a_vote_get_the_new_image_in_place_first() {
     fixture.remove_kuik();
 }
 
-/// Restarts the container of a cache node with the new image, as docs/guides/upgrade-from-older-versions.md says. Its emptyDir stays.
+/// Restarts the container of a cache node with the new image, as CHANGELOG.md says. Its emptyDir stays.
 fn replace_program(fixture: &Fixture, pod: &str) -> Result<()> {
     let (cluster, image) = (fixture.cluster(), format!("registry={}", fixture.image()));
     let pod = ["pod", pod, "--namespace", NAMESPACE];
