@@ -101,6 +101,7 @@ mod tests {
             version: "1.0.0".to_owned(),
             licence: licence.map(str::to_owned),
             source: Some(source.to_owned()),
+            manifest_path: "Cargo.toml".into(),
             dependencies: Vec::new(),
         }
     }

@@ -8,6 +8,7 @@ mod deny;
 mod image;
 mod layers;
 mod licence;
+mod licence_texts;
 mod links;
 mod metadata;
 mod module_cycles;
@@ -34,6 +35,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   image --output DIR --tag REF [--programs [ARCH=]DIR]... [--compression best|fast] [--label K=V]...
            container image of the built programs, as an OCI image layout
   chart-readme    update the tables in the chart's README from its values
+  licences        print the licence texts of the dependencies
   fix      format, and apply clippy's suggestions";
 
 fn main() -> ExitCode {
@@ -48,6 +50,7 @@ fn main() -> ExitCode {
         }
         ["image", rest @ ..] => return finish("image", image::run(rest).map(|()| ExitCode::SUCCESS)),
         ["chart-readme"] => step::run_all(&check::chart_readme()),
+        ["licences"] => return finish("licences", print_licences()),
         ["fix"] => step::run_all(&check::fix()),
         ["test", rest @ ..] => return finish("test", testing::run(Group::Quick, rest)),
         ["test-system", rest @ ..] => return finish("test-system", testing::run(Group::System, rest)),
@@ -59,6 +62,11 @@ fn main() -> ExitCode {
         _ => return usage(),
     };
     report.finish()
+}
+
+fn print_licences() -> anyhow::Result<ExitCode> {
+    std::io::stdout().write_all(licence_texts::collect()?.as_bytes())?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn finish(command: &str, result: anyhow::Result<ExitCode>) -> ExitCode {

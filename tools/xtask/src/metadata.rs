@@ -1,6 +1,7 @@
 //! Reads the dependency graph from `cargo metadata`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
@@ -24,6 +25,7 @@ pub(crate) struct Package {
     pub(crate) name: String,
     pub(crate) version: String,
     pub(crate) licence: Option<String>,
+    pub(crate) manifest_path: PathBuf,
     /// `None` for the workspace's own packages.
     pub(crate) source: Option<String>,
     pub(crate) dependencies: Vec<(Kind, String)>,
@@ -67,6 +69,7 @@ impl Graph {
                 name,
                 version,
                 license,
+                manifest_path,
                 source,
             } = package;
             (
@@ -75,6 +78,7 @@ impl Graph {
                     name,
                     version,
                     licence: license,
+                    manifest_path,
                     source: if is_copy {
                         Some("a directory".to_owned())
                     } else {
@@ -105,6 +109,26 @@ impl Graph {
             let target = self.packages.get(id)?;
             target.source.is_none().then_some((*kind, target.name.as_str()))
         })
+    }
+
+    /// Returns the foreign packages that these members depend on at run time, directly or not.
+    pub(crate) fn linked_into(&self, members: &[&str]) -> impl Iterator<Item = &Package> {
+        let mut open: Vec<&Package> = self
+            .members()
+            .filter(|member| members.contains(&member.name.as_str()))
+            .collect();
+        let mut linked = BTreeSet::new();
+        while let Some(package) = open.pop() {
+            for (kind, id) in &package.dependencies {
+                if *kind == Kind::Normal && linked.insert(id) {
+                    open.push(&self.packages[id]);
+                }
+            }
+        }
+        linked
+            .into_iter()
+            .map(|id| &self.packages[id])
+            .filter(|package| package.source.is_some())
     }
 
     /// Returns a shortest chain of normal dependencies from the member `from` to a package named `to`, if there is one.
@@ -143,6 +167,7 @@ struct RawPackage {
     name: String,
     version: String,
     license: Option<String>,
+    manifest_path: PathBuf,
     source: Option<String>,
 }
 

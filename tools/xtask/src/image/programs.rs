@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use super::arguments::Input;
 use super::platform::Architecture;
 use super::tree::{Entry, Tree};
+use crate::licence_texts;
 
 /// The names of all programs; the image has them in `/usr/bin`.
 pub(crate) const NAMES: [&str; 5] = [
@@ -63,6 +64,8 @@ pub(crate) fn collect(input: &Input) -> Result<Programs> {
     }
     // With this name it is a kubectl plugin.
     tree.add("usr/bin/kubectl-kuik", Entry::Link("kuik".to_owned()));
+    tree.add_text("usr/share/doc/kuik/LICENSE", include_str!("../../../../LICENSE"));
+    tree.add_text("usr/share/doc/kuik/THIRD-PARTY-LICENSES", &licence_texts::collect()?);
     Ok(Programs {
         tree,
         files,
