@@ -112,7 +112,7 @@ with_go_module() {
   say "building $name $version"
   mkdir -p "$part/module"
   (
-    cd "$part/module"
+    cd "$part/module" || exit
     export CGO_ENABLED=0 GOWORK=off
     go mod init kuik.test/build
     go get "$1@$version"

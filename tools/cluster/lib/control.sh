@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # settings.sh has the variables
 # The control plane: etcd, the API server, the controller manager and the scheduler.
 
 start_control() {

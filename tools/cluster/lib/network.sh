@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # settings.sh has the variables
 # The network: a host `switch` with a bridge, and a veth pair from every other host to it. No host has a default route.
 
 start_switch() {

@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # settings.sh has the variables
 # A node: containerd, kubelet, kube-proxy, the CNI bridge plugin.
 
 prepare_nodes() {

@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # settings.sh has the variables
 # Hosts (sets of Linux namespaces, each with its own first process) and their programs. A pid file also contains the process's
 # start time, so that a reused process id is never mistaken for ours. Killing a host's first process ends the whole host.
 
@@ -95,9 +95,9 @@ stop() {
 
 # Removes the host's cgroups, as a reboot would. The next kubelet would need three seconds for leftover ones.
 remove_cgroups() {
-  local group i
+  local group
   for group in /sys/fs/cgroup/*/"kuik-$cluster-$1" "/sys/fs/cgroup/kuik-$cluster-$1"; do
-    for i in 1 2 3 4 5 6 7 8 9 10; do
+    for _ in 1 2 3 4 5 6 7 8 9 10; do
       [ -d "$group" ] || break
       find "$group" -depth -type d -exec rmdir {} \; 2>/dev/null
       [ ! -d "$group" ] || sleep 0.2

@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # settings.sh has the variables
 # The source registries of the pods' images, with plain HTTP on port 80, and the DNS server for them and for the
 # cluster's Services. `private` requires the user `puller`. Its password occurs nowhere else, so that tests can search
 # logs for it.

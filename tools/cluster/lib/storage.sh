@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154 # settings.sh has the variables
 # The default StorageClass. Its volumes are directories on each node (type `local`), created in advance.
 
 n_volumes_per_node=3

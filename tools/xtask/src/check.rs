@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::step::{Step, cargo, run};
+use crate::step::{Step, cargo, output, run};
 use crate::workspace::workspace_root;
 use crate::{chart, deny, layers, links};
 
@@ -38,6 +38,10 @@ pub(crate) fn lint() -> Vec<Step> {
         Step {
             name: "tsc",
             run: || check_page("KUIK_TSC", &[]),
+        },
+        Step {
+            name: "shellcheck",
+            run: shellcheck,
         },
         Step {
             name: "clippy",
@@ -86,6 +90,19 @@ fn check_page(variable: &str, arguments: &[&str]) -> Result<()> {
     let program = std::env::var_os(variable).with_context(|| format!("{variable} is not set: run make lint"))?;
     let mut command = Command::new(program);
     command.args(arguments).current_dir(workspace_root().join("page"));
+    run(command)
+}
+
+fn shellcheck() -> Result<()> {
+    let mut git = Command::new("git");
+    git.args(["grep", "--untracked", "--files-with-matches", "--extended-regexp"]);
+    git.arg("^#!.*sh$|^# shellcheck shell").current_dir(workspace_root());
+    let scripts = output(git)?;
+    let mut command = Command::new("shellcheck");
+    command
+        .arg("--severity=warning")
+        .args(scripts.lines())
+        .current_dir(workspace_root());
     run(command)
 }
 

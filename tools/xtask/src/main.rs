@@ -23,8 +23,8 @@ use testing::Group;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  lint     fmt, layers, links, deny, chart, clippy
-  fmt | layers | links | deny | chart | clippy      one part of it
+  lint     fmt, layers, links, deny, chart, biome, tsc, shellcheck, clippy
+  fmt | layers | ...                one part of it
   test           the tests that need only Rust and Debian's packages
   test-system    the tests that need root, Kubernetes or an object store
   e2e            the long tests
