@@ -2,14 +2,14 @@
 //! its certificate. [`admin_commands`] defines the arguments that both binaries share. Each command or family has a
 //! module here with its request and its output; the leader's part is in [`crate::api`].
 
-mod backup;
+pub(crate) mod backup;
 mod blobs;
 mod check;
 pub(crate) mod finalize_upgrade;
 mod fsck;
 pub(crate) mod leader_request;
-mod pin_and_remove;
-mod recover;
+pub(crate) mod pin_and_remove;
+pub(crate) mod recover;
 
 use std::io::Write;
 use std::path::PathBuf;

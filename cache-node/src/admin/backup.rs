@@ -1,6 +1,6 @@
 //! The commands `backup` and `restore`, on the machine of a node.
 
-mod job;
+pub(crate) mod job;
 
 use std::error::Error;
 use std::io::{self, BufReader, BufWriter};

@@ -6,7 +6,7 @@ use daemon::runtime::Failure;
 use oci::ImageReference;
 use proto::v1::{ChangeImagesReply, ChangeImagesRequest};
 
-use super::leader_request::ask_leader;
+use super::leader_request::{LeaderRequestError, ask_leader};
 use crate::config::Config;
 
 /// Pause before a requested GC run. By then the controllers have reported CachedImages that were just deleted, and the
@@ -14,8 +14,8 @@ use crate::config::Config;
 const GC_DELAY: Duration = Duration::from_secs(3);
 
 /// A change of how long images stay.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Change {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
     Pin,
     Unpin,
     Remove,
@@ -23,6 +23,15 @@ pub(super) enum Change {
 
 /// Changes which images stay, and returns a line for each image.
 pub(super) async fn change(config: &Config, change: Change, images: &[ImageReference]) -> Result<String, Failure> {
+    let reply = request_change(config, change, images).await.map_err(Failure::failed)?;
+    Ok(report(change, images, &reply))
+}
+
+pub(crate) async fn request_change(
+    config: &Config,
+    change: Change,
+    images: &[ImageReference],
+) -> Result<ChangeImagesReply, LeaderRequestError> {
     let mut request = ChangeImagesRequest::default();
     let names = match change {
         Change::Pin => &mut request.pin,
@@ -30,17 +39,12 @@ pub(super) async fn change(config: &Config, change: Change, images: &[ImageRefer
         Change::Remove => &mut request.remove,
     };
     names.extend(images.iter().map(ImageReference::canonical));
-    Ok(report(change, images, &send(config, &request).await?))
+    send(config, &request).await
 }
 
 /// Reclaims the space of all removed images immediately.
 pub(super) async fn gc(config: &Config) -> Result<String, Failure> {
-    tokio::time::sleep(GC_DELAY).await;
-    let request = ChangeImagesRequest {
-        collect: true,
-        ..ChangeImagesRequest::default()
-    };
-    let reply = send(config, &request).await?;
+    let reply = request_gc(config).await.map_err(Failure::failed)?;
     let size = proto::units::size(reply.collected_bytes);
     let images = match reply.n_collected {
         Some(0) => return Ok("no removed or expired image is left".to_owned()),
@@ -54,11 +58,20 @@ pub(super) async fn gc(config: &Config) -> Result<String, Failure> {
     ))
 }
 
-async fn send(config: &Config, request: &ChangeImagesRequest) -> Result<ChangeImagesReply, Failure> {
+pub(crate) async fn request_gc(config: &Config) -> Result<ChangeImagesReply, LeaderRequestError> {
+    tokio::time::sleep(GC_DELAY).await;
+    let request = ChangeImagesRequest {
+        collect: true,
+        ..ChangeImagesRequest::default()
+    };
+    send(config, &request).await
+}
+
+async fn send(config: &Config, request: &ChangeImagesRequest) -> Result<ChangeImagesReply, LeaderRequestError> {
     let reply = ask_leader(config, |mut leader| async move {
         leader.change_images(request.clone()).await
     });
-    reply.await.map_err(Failure::failed)
+    reply.await
 }
 
 fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) -> String {

@@ -23,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why the command failed. Nothing has changed then, except perhaps after [`RecoverError::Unconfirmed`].
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RecoverError {
+pub enum RecoverError {
     /// The certificates are invalid.
     #[error("certificates of this node")]
     Tls(#[from] TlsError),
@@ -51,7 +51,7 @@ pub(super) enum RecoverError {
 
 /// The result of the command, to be printed.
 #[derive(Debug, PartialEq)]
-pub(super) enum Recovery {
+pub enum Recovery {
     /// The cluster has a leader, or can elect one. Contains the reason.
     NotNeeded(String),
     /// The cluster can be recovered if an operator confirms which disks are lost.
@@ -62,7 +62,7 @@ pub(super) enum Recovery {
 
 /// The nodes of a cluster that has lost its quorum.
 #[derive(Debug, PartialEq)]
-pub(super) struct Plan {
+pub struct Plan {
     /// The first node recovers the cluster.
     nodes: Vec<RecoveryNode>,
     /// Names of the nodes whose disks are lost, or which do not respond.
@@ -74,7 +74,7 @@ pub(super) struct Plan {
 ///
 /// # Errors
 /// [`RecoverError`]. The cluster is then unchanged, except perhaps after [`RecoverError::Unconfirmed`].
-pub(super) async fn recover(config: &Config, lost: Option<&[String]>) -> Result<Recovery, RecoverError> {
+pub async fn recover(config: &Config, lost: Option<&[String]>) -> Result<Recovery, RecoverError> {
     let connect = PeerConnect::load(config.tls.clone())?;
     let requests = config.grpc_addresses().into_iter().map(async |address| {
         let answer = ask(&connect, address, RecoverRequest::default()).await;

@@ -14,6 +14,7 @@ mod apply;
 mod change;
 mod codec;
 mod command;
+mod deprecated;
 mod envelope;
 mod family;
 mod feature_level;
@@ -51,6 +52,7 @@ pub use command::{
     FRESHNESS_BYTES_MAX, Merge, MergeStep, MergedLink, MergedObject, NoteOnlyCopy, NoteSaves, SAVES_MAX, SetTagRules,
     TAG_RULES_MAX,
 };
+pub use deprecated::*;
 pub use envelope::Envelope;
 pub use family::Family;
 pub use feature_level::FeatureLevel;

@@ -23,6 +23,7 @@ mod cause;
 mod client;
 mod config;
 mod connector;
+mod deprecated;
 mod error;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -46,6 +47,7 @@ pub use config::{
     UpstreamConfig,
 };
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses, ReadLimit};
+pub use deprecated::*;
 pub use error::explanation::Diagnosis;
 pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};
 pub use health::failures::Failure;

@@ -49,7 +49,7 @@ const PART_BYTES: usize = 256 << 10;
 
 /// Why a backup could not be made or restored.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BackupJobError {
+pub enum BackupJobError {
     /// The certificates are invalid.
     #[error("certificates of this node")]
     Tls(#[from] TlsError),
@@ -97,13 +97,13 @@ pub(super) enum BackupJobError {
 
 /// A backup in a file.
 #[derive(Debug)]
-pub(super) struct SavedBackup {
+pub struct SavedBackup {
     /// Path of the file.
-    pub(super) path: PathBuf,
+    pub path: PathBuf,
     /// Number of records in it.
-    pub(super) n_records: u64,
+    pub n_records: u64,
     /// gRPC address of the node that sent it.
-    pub(super) node: String,
+    pub node: String,
     /// Beginning of the cluster's storage id.
     cluster: String,
 }
@@ -113,11 +113,7 @@ pub(super) struct SavedBackup {
 ///
 /// # Errors
 /// [`BackupJobError`]. No earlier backup is deleted then.
-pub(super) async fn save_backup(
-    config: &Config,
-    directory: &Path,
-    keep: NonZeroUsize,
-) -> Result<SavedBackup, BackupJobError> {
+pub async fn save_backup(config: &Config, directory: &Path, keep: NonZeroUsize) -> Result<SavedBackup, BackupJobError> {
     let saved = save(config, directory, PREFIX).await?;
     let backups = list(directory, PREFIX, SUFFIX).await?.into_iter();
     let same_cluster = backups.filter(|path| cluster_of(path) == saved.cluster);
@@ -131,7 +127,7 @@ pub(super) async fn save_backup(
 ///
 /// # Errors
 /// [`BackupJobError`]. Nothing has changed then, except after [`BackupJobError::Unconfirmed`].
-pub(super) async fn restore_backup(
+pub(crate) async fn restore_backup(
     config: &Config,
     from: &Path,
     force: bool,
