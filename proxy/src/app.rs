@@ -19,21 +19,21 @@ use crate::backend_client::BackendClient;
 use crate::backend_client::network::{NODES_TO_SOURCE, NetworkBackends};
 use crate::breakers::Breakers;
 use crate::cache_nodes::CacheNodes;
+use crate::cache_nodes::saved::SavedNodes;
 use crate::check::{self, CheckError};
+use crate::cluster_facts::ClusterFacts;
 use crate::config::Config;
 use crate::delegated_tokens::DelegatedTokens;
-use crate::http_totals::{self, HttpTotals};
-use crate::known_hosts::KnownHosts;
 use crate::listener::{self, BoundSocket, Bounds, ListenError};
 use crate::metrics::Metrics;
+use crate::metrics::v1::{self, HttpTotals};
 use crate::mirror_mode::{self, MirrorMode};
-use crate::mirrors::WithoutCacheNodes;
 use crate::missed_manifests::MissedManifests;
-use crate::node_memory::NodeMemory;
-use crate::peers::Peers;
 use crate::pull::{DownloadTurns, Pull};
 use crate::registry::ProxyRegistry;
-use crate::tag_tokens::TagTokens;
+use crate::source_mirrors::WithoutCacheNodes;
+use crate::swarm::Swarms;
+use crate::tag_versions::TagVersions;
 
 /// Reasons why the proxy cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -88,7 +88,7 @@ pub fn start(
     readiness: &Readiness,
 ) -> Result<Proxy, StartError> {
     let gate = readiness.gate("proxy");
-    http_totals::started();
+    v1::started();
     let tls = config.tls.clone().map(Tls::load).transpose()?;
     if let Some(tls) = &tls {
         tls.start_reload(shutdown.tasks(Phase::Work));
@@ -103,7 +103,7 @@ pub fn start(
     let cache_nodes = CacheNodes::new(&config.nodes, &config.seeds, tls.is_some());
     let cache_nodes = Arc::new(cache_nodes.with_zone_reads(config.zone_reads));
     let has_cache_nodes = !cache_nodes.is_empty();
-    let known_hosts = Arc::new(KnownHosts::for_node(config.node_name.as_ref()));
+    let cluster_facts = Arc::new(ClusterFacts::for_node(config.node_name.as_ref()));
     let metrics = Metrics::new();
     let breakers = Arc::new(Breakers::new(&cache_nodes.ordinals(), metrics.clone()));
     let backends = NetworkBackends::new(
@@ -115,13 +115,13 @@ pub fn start(
         |nodes| {
             Arc::new(WithoutCacheNodes::new(
                 nodes,
-                Arc::clone(&known_hosts),
+                Arc::clone(&cluster_facts),
                 Arc::clone(&breakers),
             ))
         },
     );
     if let Some(socket) = &config.check_socket {
-        let memory = NodeMemory::beside(socket, Arc::clone(&cache_nodes), backends.node_client().clone());
+        let memory = SavedNodes::beside(socket, Arc::clone(&cache_nodes), backends.node_client().clone());
         memory.restore();
         spawn_until_stopped(shutdown.tasks(Phase::Work), "node memory", async move {
             match memory.keep().await {}
@@ -129,7 +129,7 @@ pub fn start(
     }
     let peers = config.peers.zip(tls.as_ref()).map(|(settings, tls)| {
         let trackers = (Arc::clone(&cache_nodes), backends.node_client().clone());
-        Peers::start(settings, tls, trackers, (config.reuse_port, config.drain), shutdown)
+        Swarms::start(settings, tls, trackers, (config.reuse_port, config.drain), shutdown)
     });
     let is_mirror = config.mirror.is_some();
     let skip = config.mirror.unwrap_or_default().skip;
@@ -141,7 +141,7 @@ pub fn start(
     let pull = Arc::new(Pull {
         peers,
         breakers,
-        tag_tokens: TagTokens::default(),
+        tag_versions: TagVersions::default(),
         delegated_tokens,
         missed_manifests: MissedManifests::default(),
         metrics,
@@ -151,14 +151,14 @@ pub fn start(
         backends,
         cache_nodes,
     });
-    let hosts = Arc::clone(&known_hosts);
+    let hosts = Arc::clone(&cluster_facts);
     let registry = Arc::new(ProxyRegistry {
         pull: Arc::clone(&pull),
         mirror: Arc::clone(&mirror),
         totals: HttpTotals::default(),
         knows_host: Box::new(move |host| registries.knows(host) || hosts.knows(host)),
         has_cache_nodes,
-        known_hosts: Arc::clone(&known_hosts),
+        cluster_facts: Arc::clone(&cluster_facts),
     });
     let bounds = Bounds {
         connections_max: config.connections_max,
@@ -166,7 +166,7 @@ pub fn start(
         answer_max,
     };
     let addresses = listener::serve(&registry, sockets, bounds, shutdown)?;
-    start_background(&pull, &known_hosts, token_requests, logins, shutdown);
+    start_background(&pull, &cluster_facts, token_requests, logins, shutdown);
     gate.open();
     Ok(Proxy { addresses, mirror })
 }
@@ -188,7 +188,7 @@ fn start_mirror_mode(mirror: &Arc<MirrorMode>, check_socket: &Path, shutdown: &S
 /// requests to cache missed manifests. `logins` is open while all cache nodes judge mirror requests by their logins.
 fn start_background<S: BackendClient>(
     pull: &Arc<Pull<S>>,
-    known_hosts: &Arc<KnownHosts>,
+    cluster_facts: &Arc<ClusterFacts>,
     token_requests: mpsc::Receiver<Repository>,
     logins: Option<Gate>,
     shutdown: &Shutdown,
@@ -198,14 +198,14 @@ fn start_background<S: BackendClient>(
     spawn_until_stopped(tasks, "node probes", async move {
         probing.breakers.run_probes(|node| probing.backends.ping(node)).await;
     });
-    let (querying, known_hosts) = (Arc::clone(pull), Arc::clone(known_hosts));
+    let (querying, cluster_facts) = (Arc::clone(pull), Arc::clone(cluster_facts));
     spawn_until_stopped(tasks, "known hosts", async move {
         let on_facts = |facts: &TierFacts| match &logins {
             Some(gate) if facts.logins => gate.open(),
             Some(gate) => gate.close("some run an earlier version"),
             None => {}
         };
-        match known_hosts.run(&querying, on_facts).await {}
+        match cluster_facts.run(&querying, on_facts).await {}
     });
     let requesting = Arc::clone(pull);
     spawn_until_stopped(tasks, "delegated tokens", async move {

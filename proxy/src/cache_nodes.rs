@@ -2,6 +2,8 @@
 //!
 //! The proxy ranks them for a digest or tag in the same order as the cache nodes do when they choose its owner.
 
+pub(crate) mod saved;
+
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 

@@ -3,6 +3,8 @@
 //! Handles are created once, except those of cache nodes. Labels come from enums and from the numbers of cache nodes, never
 //! from digests, tags or repositories.
 
+pub(crate) mod v1;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use oci::{Repository, RepositoryName, SourceHost};
 use proto::mirror::{FilesReport, MirrorReport, PROBE_PREFIX, SkippedHost};
 use tokio::time::sleep;
 
-use crate::peers::Peers;
+use crate::swarm::Swarms;
 
 /// The first component of the path of a mirror request from CRI-O, which does not send `ns`. The registry follows.
 const CRIO_PREFIX: &str = "mirror.kuik.internal/";
@@ -32,13 +32,13 @@ pub(crate) struct MirrorMode {
     skip: BTreeSet<SourceHost>,
     /// The file with the report of the process that writes the runtime's files.
     files_report: Option<PathBuf>,
-    peers: Option<Arc<Peers>>,
+    peers: Option<Arc<Swarms>>,
     is_used: AtomicBool,
     probes: Mutex<VecDeque<String>>,
 }
 
 impl MirrorMode {
-    pub(crate) fn new(skip: BTreeSet<SourceHost>, check_socket: Option<&Path>, peers: Option<Arc<Peers>>) -> Self {
+    pub(crate) fn new(skip: BTreeSet<SourceHost>, check_socket: Option<&Path>, peers: Option<Arc<Swarms>>) -> Self {
         Self {
             skip,
             files_report: check_socket.map(files_report_beside),

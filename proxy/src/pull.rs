@@ -42,20 +42,20 @@ use crate::delegated_tokens::DelegatedTokens;
 use crate::failure::Failure;
 use crate::metrics::{Metrics, Outcome};
 use crate::missed_manifests::MissedManifests;
-use crate::peers::{Invitation, Peers};
 use crate::refusal::Refusal;
-use crate::tag_tokens::{Judgement, TagTokens};
+use crate::swarm::{Invitation, Swarms};
+use crate::tag_versions::{Judgement, TagVersions};
 
 /// The state that all pulls share.
 pub(crate) struct Pull<S> {
     pub(crate) backends: S,
     pub(crate) cache_nodes: Arc<CacheNodes>,
     pub(crate) breakers: Arc<Breakers>,
-    pub(crate) tag_tokens: TagTokens,
+    pub(crate) tag_versions: TagVersions,
     pub(crate) delegated_tokens: Arc<DelegatedTokens>,
     pub(crate) missed_manifests: MissedManifests,
     /// `None` without peer exchange.
-    pub(crate) peers: Option<Arc<Peers>>,
+    pub(crate) peers: Option<Arc<Swarms>>,
     pub(crate) metrics: Metrics,
     pub(crate) download_turns: DownloadTurns,
     /// The timeout of a request whose client has a next host.
@@ -70,7 +70,7 @@ impl<S: BackendClient> Pull<S> {
         let tag = tag_of(&request.reference).cloned();
         request.cache_index = tag
             .as_ref()
-            .and_then(|tag| self.tag_tokens.get(&request.repository, tag));
+            .and_then(|tag| self.tag_versions.get(&request.repository, tag));
         let key = manifest_key(&request.repository, &request.reference);
         let mut search = self.search(&self.cache_nodes.ranked(&key), &request.repository, &request.client);
         let mut behind = None;
@@ -231,7 +231,7 @@ impl<S: BackendClient> Pull<S> {
         let Some((tag, index)) = tag.zip(answer.notes.cache_index) else {
             return false;
         };
-        self.tag_tokens.judge(&request.repository, tag, index) == Judgement::Behind
+        self.tag_versions.judge(&request.repository, tag, index) == Judgement::Behind
     }
 
     fn answered(&self, search: &Search, backend: Backend, answer: ManifestAnswer) -> ManifestAnswer {

@@ -22,8 +22,8 @@ use crate::backend_client::{
     BackendClient, BlobRequest, BlobStat, Client, ClientAccess, ClientFallback, FailureReasons, ManifestRequest,
     ReferrersRequest, TagsRequest,
 };
-use crate::http_totals::{HttpEnd, HttpTotals};
-use crate::known_hosts::KnownHosts;
+use crate::cluster_facts::ClusterFacts;
+use crate::metrics::v1::{HttpEnd, HttpTotals};
 use crate::mirror_mode::{self, MirrorMode};
 use crate::pull::{Body, Pull};
 use crate::refusal::Refusal;
@@ -41,7 +41,7 @@ pub(crate) struct ProxyRegistry<S> {
     /// Whether there are cache nodes, which know the registries in pods.
     pub(crate) has_cache_nodes: bool,
     /// The hosts that the cache nodes know; refreshed if a path may name an unknown host.
-    pub(crate) known_hosts: Arc<KnownHosts>,
+    pub(crate) cluster_facts: Arc<ClusterFacts>,
     pub(crate) mirror: Arc<MirrorMode>,
 }
 
@@ -107,15 +107,15 @@ impl<S> ProxyRegistry<S> {
     /// Returns whether a path that begins like an unknown host with a port can be interpreted unambiguously.
     async fn can_read(&self, name: &RepositoryName) -> bool {
         let is_plain = name.components().next().and_then(only_host_and_port).is_some();
-        if (is_plain && self.known_hosts.are_all_nodes_down())
-            || self.known_hosts.refresh().await
+        if (is_plain && self.cluster_facts.are_all_nodes_down())
+            || self.cluster_facts.refresh().await
             || !self.has_cache_nodes
         {
             return true;
         }
         if is_plain {
             // The path can hardly mean anything else, so it is not refused if the cache nodes are up but do not answer.
-            self.known_hosts.first_query().await;
+            self.cluster_facts.first_query().await;
         }
         is_plain
     }

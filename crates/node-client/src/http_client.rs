@@ -43,7 +43,7 @@ use notes::text;
 pub use node_url::{NodeUrl, NodeUrlError};
 pub use notes::{NodeCall, node_failure, node_notes};
 pub use offer::{Offer, OfferReply};
-pub use swarm::{JoinedBlob, PeerClient};
+pub use swarm::{JoinedBlob, SwarmClient};
 
 /// The time within which a cache node accepts a connection, unless it is busy.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);

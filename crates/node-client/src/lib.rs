@@ -15,5 +15,10 @@ pub use grpc_client::{ControlNode, ControlNodes, Failover, Timeouts};
 #[cfg(feature = "http")]
 pub use http_client::{
     CONNECT_TIMEOUT, JoinedBlob, NodeBlob, NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl, NodeUrlError,
-    Offer, OfferReply, PeerClient, is_node_down, node_failure, node_notes,
+    Offer, OfferReply, SwarmClient, is_node_down, node_failure, node_notes,
 };
+
+/// The former name of [`SwarmClient`].
+#[cfg(feature = "http")]
+#[deprecated(note = "use `SwarmClient`")]
+pub type PeerClient = SwarmClient;

@@ -25,8 +25,8 @@ use crate::backend_client::network::NODES_TO_SOURCE;
 use crate::backend_client::{Backend, BackendClient, BlobRequest, Frames, OpenBlob};
 use crate::failure::Failure;
 use crate::metrics::BodyEnd;
-use crate::peers::Member;
 use crate::refusal::Refusal;
+use crate::swarm::Member;
 
 /// Maximum number of backend changes within one body. If the cache nodes restart one by one during a 20 GB layer, it
 /// needs a handful.

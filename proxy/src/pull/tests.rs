@@ -25,7 +25,7 @@ fn pull_over(backends: ScriptedBackends) -> Arc<Pull<ScriptedBackends>> {
         backends,
         cache_nodes: Arc::new(nodes(0..NODES)),
         breakers: Breakers::new(&[0, 1, 2], metrics.clone()).into(),
-        tag_tokens: TagTokens::default(),
+        tag_versions: TagVersions::default(),
         delegated_tokens: Arc::new(DelegatedTokens::new().0),
         missed_manifests: MissedManifests::default(),
         peers: None,

@@ -53,12 +53,12 @@ impl NodeClient {
 
 /// A client for the peer ports of other proxies. It keeps no idle connections.
 #[derive(Clone, Debug)]
-pub struct PeerClient {
+pub struct SwarmClient {
     transport: Transport,
     large_frames: LargeFrames,
 }
 
-impl PeerClient {
+impl SwarmClient {
     /// Creates a client that only accepts servers with the certificate of a proxy.
     pub fn new(tls: Arc<ClientConfig>) -> Self {
         let connector = Connector::to_role(Some(tls), PEER_TIMEOUT, Role::Proxy.dns_name());

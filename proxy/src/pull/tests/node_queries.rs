@@ -4,7 +4,7 @@ use proto::access::{SourceAuthorization, TierFacts};
 use tokio::time::Instant;
 
 use super::*;
-use crate::known_hosts::KnownHosts;
+use crate::cluster_facts::ClusterFacts;
 
 fn blob_request(body: &Bytes) -> BlobRequest {
     BlobRequest {
@@ -19,7 +19,7 @@ fn blob_request(body: &Bytes) -> BlobRequest {
 #[tokio::test(start_paused = true)]
 async fn known_hosts_are_kept_during_an_outage() {
     let pull = pull();
-    let known_hosts = KnownHosts::default();
+    let cluster_facts = ClusterFacts::default();
     let host = "reg.corp:5000".parse().unwrap();
     let facts = TierFacts {
         hosts_with_port: vec!["reg.corp:5000".to_owned()],
@@ -27,16 +27,16 @@ async fn known_hosts_are_kept_during_an_outage() {
     };
     let scenario = async {
         tokio::time::sleep(Duration::from_secs(6)).await;
-        assert!(!known_hosts.knows(&host));
+        assert!(!cluster_facts.knows(&host));
         *pull.backends.facts.lock().unwrap() = Some(facts);
         tokio::time::sleep(Duration::from_secs(6)).await;
-        assert!(known_hosts.knows(&host));
+        assert!(cluster_facts.knows(&host));
         *pull.backends.facts.lock().unwrap() = None;
         tokio::time::sleep(Duration::from_secs(600)).await;
-        assert!(known_hosts.knows(&host));
+        assert!(cluster_facts.knows(&host));
     };
     tokio::select! {
-        never = known_hosts.run(&pull, |_| {}) => match never {},
+        never = cluster_facts.run(&pull, |_| {}) => match never {},
         () = scenario => (),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use node_client::PeerClient;
+use node_client::SwarmClient;
 use oci::Digest;
 use proto::swarm::{CHUNK_BYTES, Event, PEER_TIMEOUT, Parent, STALL_TIMEOUT, Supplier};
 use tokio::sync::watch;
@@ -19,7 +19,7 @@ use super::health::{Health, ParentFailure};
 pub(crate) struct Member {
     digest: Digest,
     download: watch::Sender<Download>,
-    client: PeerClient,
+    client: SwarmClient,
     health: Arc<Health>,
     /// The response of the current parent.
     response: Option<Response>,
@@ -39,7 +39,7 @@ impl Member {
     pub(super) fn new(
         digest: Digest,
         download: watch::Sender<Download>,
-        client: PeerClient,
+        client: SwarmClient,
         health: Arc<Health>,
     ) -> Self {
         Self {

@@ -32,7 +32,7 @@ const FIRST_QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The newest known hosts.
 #[derive(Debug, Default)]
-pub(crate) struct KnownHosts {
+pub(crate) struct ClusterFacts {
     /// The name of this node, which decides which cache node is queried first.
     node_name: Vec<u8>,
     hosts: RwLock<Hosts>,
@@ -72,7 +72,7 @@ impl Default for LikePort {
     }
 }
 
-impl KnownHosts {
+impl ClusterFacts {
     /// Creates the state for the proxy on the node `name`; no hosts are known yet.
     pub(crate) fn for_node(name: Option<&HeaderValue>) -> Self {
         Self {
@@ -175,9 +175,9 @@ mod tests {
 
     #[test]
     fn newer_hosts_replace_older_and_need_a_port() {
-        let known_hosts = KnownHosts::default();
-        let known = |host: &str| known_hosts.knows(&host.parse().unwrap());
-        known_hosts.replace(&TierFacts {
+        let cluster_facts = ClusterFacts::default();
+        let known = |host: &str| cluster_facts.knows(&host.parse().unwrap());
+        cluster_facts.replace(&TierFacts {
             hosts_with_port: ["reg.corp:5000", "quay.io", "not a host", ""]
                 .map(str::to_owned)
                 .to_vec(),
@@ -186,7 +186,7 @@ mod tests {
         });
         assert!(known("reg.corp:5000") && !known("quay.io") && !known("reg.corp:5001"));
         assert!(known("old.corp-5000") && !known("new.corp-5000"));
-        known_hosts.replace(&TierFacts {
+        cluster_facts.replace(&TierFacts {
             hosts_like_port: Some(Vec::new()),
             ..TierFacts::default()
         });
@@ -195,21 +195,21 @@ mod tests {
 
     #[test]
     fn older_cache_nodes_keep_their_reading_of_paths() {
-        let known_hosts = KnownHosts::default();
+        let cluster_facts = ClusterFacts::default();
         let host = "reg.corp-5000".parse().unwrap();
-        assert!(!known_hosts.knows(&host), "no cache node has answered yet");
-        known_hosts.replace(&serde_json::from_str(r#"{"hosts_with_port":[]}"#).unwrap());
-        assert!(known_hosts.knows(&host));
+        assert!(!cluster_facts.knows(&host), "no cache node has answered yet");
+        cluster_facts.replace(&serde_json::from_str(r#"{"hosts_with_port":[]}"#).unwrap());
+        assert!(cluster_facts.knows(&host));
     }
 
     #[test]
     fn number_of_known_hosts_is_not_limited() {
         let learned = (0..LEARNED_HOSTS_MAX).map(|number| format!("a{number}.example:5000"));
-        let known_hosts = KnownHosts::default();
-        known_hosts.replace(&TierFacts {
+        let cluster_facts = ClusterFacts::default();
+        cluster_facts.replace(&TierFacts {
             hosts_with_port: learned.chain(["reg.corp:5000".to_owned()]).collect(),
             ..TierFacts::default()
         });
-        assert!(known_hosts.knows(&"reg.corp:5000".parse().unwrap()));
+        assert!(cluster_facts.knows(&"reg.corp:5000".parse().unwrap()));
     }
 }

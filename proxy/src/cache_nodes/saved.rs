@@ -20,7 +20,7 @@ use crate::cache_nodes::CacheNodes;
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The file, and the parts of the proxy whose state it saves.
-pub(crate) struct NodeMemory {
+pub(crate) struct SavedNodes {
     file: PathBuf,
     cache_nodes: Arc<CacheNodes>,
     client: NodeClient,
@@ -35,7 +35,7 @@ struct Content {
     addresses: KnownAddresses,
 }
 
-impl NodeMemory {
+impl SavedNodes {
     /// Uses a file in the directory of the check socket, which survives a restart of the container.
     pub(crate) fn beside(socket: &Path, cache_nodes: Arc<CacheNodes>, client: NodeClient) -> Self {
         Self {
@@ -108,10 +108,10 @@ mod tests {
 
     use super::*;
 
-    fn memory(directory: &Path) -> NodeMemory {
+    fn memory(directory: &Path) -> SavedNodes {
         let cache_nodes = Arc::new(CacheNodes::new(&[], &[], false));
         let client = NodeClient::new(NodeTransport::default());
-        NodeMemory::beside(&directory.join("proxy.sock"), cache_nodes, client)
+        SavedNodes::beside(&directory.join("proxy.sock"), cache_nodes, client)
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,20 +8,20 @@ use oci::{Digest, Repository};
 use upstream::{MirrorOutcome, MirrorPolicy};
 
 use crate::breakers::Breakers;
-use crate::known_hosts::KnownHosts;
+use crate::cluster_facts::ClusterFacts;
 
 /// Allows mirrors only in place of the cache nodes. A cache node that has refused a request has either tried the
 /// mirrors, or knows why not to.
 #[derive(Debug)]
 pub(crate) struct WithoutCacheNodes {
     nodes: NodeClient,
-    known: Arc<KnownHosts>,
+    known: Arc<ClusterFacts>,
     breakers: Arc<Breakers>,
 }
 
 impl WithoutCacheNodes {
     /// The metrics recorder must be installed by now.
-    pub(crate) fn new(nodes: NodeClient, known: Arc<KnownHosts>, breakers: Arc<Breakers>) -> Self {
+    pub(crate) fn new(nodes: NodeClient, known: Arc<ClusterFacts>, breakers: Arc<Breakers>) -> Self {
         for outcome in MirrorOutcome::ALL {
             requests(outcome).increment(0);
         }

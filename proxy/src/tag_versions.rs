@@ -1,6 +1,6 @@
-//! The newest token (version) per tag that this proxy has seen, so that it never serves an older version of a tag.
+//! The newest version per tag that this proxy has seen, so that it never serves an older version of a tag.
 //!
-//! Guarantees that [`TagTokens::judge`] never accepts an index older than one it accepted before for the same tag,
+//! Guarantees that [`TagVersions::judge`] never accepts an index older than one it accepted before for the same tag,
 //! while it remembers that tag; it remembers at least the [`TAGS_MAX`]/2 tags used last. Nothing is promised across
 //! two proxies or a restart, as `docs/design/consistency.md` says.
 
@@ -22,9 +22,9 @@ pub(crate) enum Judgement {
     Behind,
 }
 
-/// The tokens by tag; the least recently used ones are dropped first.
+/// The versions by tag; the least recently used ones are dropped first.
 #[derive(Debug, Default)]
-pub(crate) struct TagTokens {
+pub(crate) struct TagVersions {
     seen: Mutex<Seen>,
 }
 
@@ -40,8 +40,8 @@ struct Entry {
     used: u64,
 }
 
-impl TagTokens {
-    /// Returns the token for a request for a tag.
+impl TagVersions {
+    /// Returns the version for a request for a tag.
     pub(crate) fn get(&self, repository: &Repository, tag: &Tag) -> Option<CacheIndex> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.clock += 1;
@@ -51,7 +51,7 @@ impl TagTokens {
         Some(entry.index)
     }
 
-    /// Compares the token of an answer with the last one, and remembers it unless it is older.
+    /// Compares the version of an answer with the last one, and remembers it unless it is older.
     pub(crate) fn judge(&self, repository: &Repository, tag: &Tag, index: CacheIndex) -> Judgement {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.clock += 1;
@@ -98,34 +98,37 @@ mod tests {
 
     #[test]
     fn older_token_does_not_replace_a_newer_one() {
-        let tokens = TagTokens::default();
-        assert_eq!(tokens.judge(&repository(), &tag(0), index(1, 7)), Judgement::Current);
-        assert_eq!(tokens.judge(&repository(), &tag(0), index(1, 6)), Judgement::Behind);
-        assert_eq!(tokens.get(&repository(), &tag(0)), Some(index(1, 7)));
-        assert_eq!(tokens.judge(&repository(), &tag(0), index(1, 7)), Judgement::Current);
+        let versions = TagVersions::default();
+        assert_eq!(versions.judge(&repository(), &tag(0), index(1, 7)), Judgement::Current);
+        assert_eq!(versions.judge(&repository(), &tag(0), index(1, 6)), Judgement::Behind);
+        assert_eq!(versions.get(&repository(), &tag(0)), Some(index(1, 7)));
+        assert_eq!(versions.judge(&repository(), &tag(0), index(1, 7)), Judgement::Current);
         assert_eq!(
-            tokens.judge(&repository(), &tag(0), index(2, 1)),
+            versions.judge(&repository(), &tag(0), index(2, 1)),
             Judgement::Current,
             "a new epoch starts over"
         );
-        assert_eq!(tokens.judge(&repository(), &tag(0), index(1, 9)), Judgement::Behind);
+        assert_eq!(versions.judge(&repository(), &tag(0), index(1, 9)), Judgement::Behind);
     }
 
     #[test]
     fn tags_do_not_share_tokens() {
-        let tokens = TagTokens::default();
-        tokens.judge(&repository(), &tag(0), index(1, 7));
-        assert_eq!(tokens.get(&repository(), &tag(1)), None);
-        assert_eq!(tokens.judge(&repository(), &tag(1), index(1, 2)), Judgement::Current);
+        let versions = TagVersions::default();
+        versions.judge(&repository(), &tag(0), index(1, 7));
+        assert_eq!(versions.get(&repository(), &tag(1)), None);
+        assert_eq!(versions.judge(&repository(), &tag(1), index(1, 2)), Judgement::Current);
     }
 
     #[test]
     fn memory_is_bounded_and_used_tags_are_kept() {
-        let tokens = TagTokens::default();
+        let versions = TagVersions::default();
         for n in 0..3 * TAGS_MAX {
-            tokens.judge(&repository(), &tag(n), index(1, 1));
-            assert!(tokens.get(&repository(), &tag(0)).is_some(), "in use, after {n} others");
+            versions.judge(&repository(), &tag(n), index(1, 1));
+            assert!(
+                versions.get(&repository(), &tag(0)).is_some(),
+                "in use, after {n} others"
+            );
         }
-        assert!(tokens.seen.lock().unwrap().tags.len() <= TAGS_MAX);
+        assert!(versions.seen.lock().unwrap().tags.len() <= TAGS_MAX);
     }
 }

@@ -33,7 +33,7 @@ use daemon::task::TaskSet;
 use daemon::tls::{Protocol, Tls};
 use distribution::{Limits, Server, Source};
 use http::HeaderValue;
-use node_client::{NodeClient, PeerClient};
+use node_client::{NodeClient, SwarmClient};
 use oci::Digest;
 use proto::swarm::{BLOB_BYTES, Join, Ticket};
 use tokio::sync::watch;
@@ -53,12 +53,12 @@ use reporter::Reporter;
 const CONNECTIONS_MAX: usize = 64;
 
 /// The state that all downloads share.
-pub(crate) struct Peers {
+pub(crate) struct Swarms {
     /// The peer port; `None` if it could not be opened.
     address: Option<SocketAddr>,
     fan_out: u8,
     offers: Arc<Offers>,
-    client: PeerClient,
+    client: SwarmClient,
     health: Arc<Health>,
     cache_nodes: Arc<CacheNodes>,
     node_client: NodeClient,
@@ -68,12 +68,12 @@ pub(crate) struct Peers {
 /// A download that asks to join a swarm. Its offer exists before the request is sent, because the first child may come
 /// before the response does.
 pub(crate) struct Invitation {
-    peers: Arc<Peers>,
+    peers: Arc<Swarms>,
     join: Join,
     offer: Option<Offer>,
 }
 
-impl Peers {
+impl Swarms {
     /// Opens the peer port. If that fails, the proxy only receives: pulls must not depend on the port.
     pub(crate) fn start(
         config: PeersConfig,
@@ -101,7 +101,7 @@ impl Peers {
             address,
             fan_out: config.fan_out,
             offers,
-            client: PeerClient::new(tls.client_config(Protocol::Http1)),
+            client: SwarmClient::new(tls.client_config(Protocol::Http1)),
             health: Arc::new(Health::new()),
             cache_nodes,
             node_client,
