@@ -1,10 +1,7 @@
 //! The interfaces between kuik's components: headers, JSON documents, annotations, and the generated gRPC services.
 
 pub mod access;
-pub mod access_rules;
 pub mod chart;
-pub mod cloud;
-pub mod freshness;
 pub mod mirror;
 pub mod node_http;
 pub mod node_list;
@@ -14,16 +11,17 @@ pub mod pod;
 pub mod prefetch;
 pub mod prepared_restore;
 pub mod report;
-pub mod settings;
 pub mod shared_machine;
 pub mod shortage;
 #[cfg(feature = "grpc")]
 pub mod status;
 pub mod swarm;
-pub mod tag_rules;
+#[cfg(feature = "grpc")]
+mod tag_rule_messages;
 pub mod traffic;
-pub mod units;
 pub mod worker;
+
+pub use ::settings::{access_rules, cache_node as settings, cloud, freshness, tag_rules, units};
 
 /// Version 1 of the gRPC services and their messages.
 #[cfg(feature = "grpc")]

@@ -1,7 +1,5 @@
 //! The settings and the status of an object store, which `kuik` and the cache nodes share.
 
-mod url;
-
 use std::fmt;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -9,7 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-pub use url::{Provider, StoreUrl, StoreUrlError};
+pub use settings::store_url::{Provider, StoreUrl, StoreUrlError};
 
 /// The `[object_store]` section. `Url` is optional where an argument may give it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,34 +10,35 @@ use crate::workspace::workspace_root;
 /// The layer of each crate. A crate may only depend on crates of lower layers.
 const LAYERS: &[(&str, u8)] = &[
     ("oci", 0),
-    ("meta", 1),
-    ("proto", 1),
-    ("daemon", 1),
-    ("docker-config", 1),
-    ("admin-commands", 2),
-    ("raft", 2),
-    ("upstream", 2),
-    ("distribution", 2),
-    ("reports", 2),
-    ("swarm", 2),
-    ("node-client", 3),
-    ("page", 3),
-    ("drill", 3),
-    ("cache-node", 4),
-    ("proxy", 4),
-    ("webhook", 4),
-    ("controller", 4),
-    ("testkit", 4),
-    ("kuik", 5),
-    ("e2e", 5),
-    ("sim", 5),
-    ("kubernetes-e2e", 5),
-    ("chart-tests", 5),
-    ("parsers", 5),
-    ("xtask", 5),
-    ("suite", 6),
+    ("settings", 1),
+    ("meta", 2),
+    ("proto", 2),
+    ("daemon", 2),
+    ("docker-config", 2),
+    ("admin-commands", 3),
+    ("raft", 3),
+    ("upstream", 3),
+    ("distribution", 3),
+    ("reports", 3),
+    ("swarm", 3),
+    ("node-client", 4),
+    ("page", 4),
+    ("drill", 4),
+    ("cache-node", 5),
+    ("proxy", 5),
+    ("webhook", 5),
+    ("controller", 5),
+    ("testkit", 5),
+    ("kuik", 6),
+    ("e2e", 6),
+    ("sim", 6),
+    ("kubernetes-e2e", 6),
+    ("chart-tests", 6),
+    ("parsers", 6),
+    ("xtask", 6),
+    ("suite", 7),
     // Measures the clusters that e2e starts.
-    ("bench", 6),
+    ("bench", 7),
 ];
 
 /// A crate that all tests may use, but no shipped program.
@@ -98,7 +99,7 @@ fn direct(graph: &Graph) -> Vec<String> {
 /// Returns why this dependency is forbidden, if it is.
 fn judge(from: &str, layer: u8, kind: Kind, target: &str) -> Option<String> {
     if target == TEST_ONLY {
-        let in_tests = kind == Kind::Dev || (layer >= 5 && !SHIPPED.contains(&from));
+        let in_tests = kind == Kind::Dev || (layer >= 6 && !SHIPPED.contains(&from));
         return (!in_tests).then(|| format!("{from} -> {target}: {target} is for tests only"));
     }
     let target_layer = layer_of(target)?;
@@ -132,17 +133,17 @@ mod tests {
 
     #[test]
     fn only_dependencies_on_lower_layers_are_allowed() {
-        assert_eq!(judge("proxy", 4, Kind::Normal, "oci"), None);
+        assert_eq!(judge("proxy", 5, Kind::Normal, "oci"), None);
         assert!(judge("oci", 0, Kind::Normal, "meta").is_some());
-        assert!(judge("proxy", 4, Kind::Normal, "cache-node").is_some());
-        assert!(judge("meta", 1, Kind::Build, "proto").is_some());
+        assert!(judge("proxy", 5, Kind::Normal, "cache-node").is_some());
+        assert!(judge("meta", 2, Kind::Build, "proto").is_some());
     }
 
     #[test]
     fn testkit_is_allowed_in_tests_and_not_in_shipped_programs() {
-        assert_eq!(judge("upstream", 2, Kind::Dev, "testkit"), None);
-        assert_eq!(judge("e2e", 5, Kind::Normal, "testkit"), None);
-        assert!(judge("kuik", 5, Kind::Normal, "testkit").is_some());
-        assert!(judge("proxy", 4, Kind::Normal, "testkit").is_some());
+        assert_eq!(judge("upstream", 3, Kind::Dev, "testkit"), None);
+        assert_eq!(judge("e2e", 6, Kind::Normal, "testkit"), None);
+        assert!(judge("kuik", 6, Kind::Normal, "testkit").is_some());
+        assert!(judge("proxy", 5, Kind::Normal, "testkit").is_some());
     }
 }

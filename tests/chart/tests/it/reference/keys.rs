@@ -10,7 +10,7 @@
 use super::sources;
 
 /// The crates with sections that several components have.
-const SHARED: [&str; 3] = ["proto", "crates/daemon", "crates/upstream"];
+const SHARED: [&str; 4] = ["proto", "crates/settings", "crates/daemon", "crates/upstream"];
 /// The enums and other types that are parsed from a string.
 const STRINGS: [&str; 6] = ["String", "Url", "Home", "Mode", "Repository", "SourceHost"];
 

@@ -181,44 +181,6 @@ impl Edit {
     }
 }
 
-#[cfg(feature = "grpc")]
-impl From<crate::v1::TagRule> for WrittenRule {
-    fn from(
-        crate::v1::TagRule {
-            pattern,
-            frozen_at,
-            freshness,
-            cool_down,
-        }: crate::v1::TagRule,
-    ) -> Self {
-        Self {
-            pattern,
-            frozen_at,
-            freshness,
-            cool_down,
-        }
-    }
-}
-
-#[cfg(feature = "grpc")]
-impl From<WrittenRule> for crate::v1::TagRule {
-    fn from(
-        WrittenRule {
-            pattern,
-            frozen_at,
-            freshness,
-            cool_down,
-        }: WrittenRule,
-    ) -> Self {
-        Self {
-            pattern,
-            frozen_at,
-            freshness,
-            cool_down,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
