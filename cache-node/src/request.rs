@@ -158,9 +158,10 @@ impl RequestScope {
     /// client without TLS.
     pub(crate) fn from_context(context: &RequestContext, trusts_plain: bool) -> Self {
         let is_trusted = context.client == Client::TlsVerified || (trusts_plain && context.client == Client::Plain);
-        let (hops, urgency) = match is_trusted {
-            true => (context.hop, context.urgency),
-            false => (Hops::Client, Urgency::Needed),
+        let (hops, urgency) = if is_trusted {
+            (context.hop, context.urgency)
+        } else {
+            (Hops::Client, Urgency::Needed)
         };
         Self {
             hops,

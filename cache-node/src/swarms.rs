@@ -227,9 +227,10 @@ impl Members {
         // The offset includes the unverified part of a parent's chunk, which is no byte of a cache node.
         let is_exact = report.progress.parent.is_none() || offset == size_bytes && report.progress.event.is_some();
         let new = Exchanged {
-            cache_node_bytes: match is_exact {
-                true => reported.cache_node_bytes.saturating_sub(counted.cache_node_bytes),
-                false => 0,
+            cache_node_bytes: if is_exact {
+                reported.cache_node_bytes.saturating_sub(counted.cache_node_bytes)
+            } else {
+                0
             },
             peer_bytes: peer_bytes.saturating_sub(counted.peer_bytes),
         };

@@ -96,9 +96,10 @@ impl Workers {
         progress.push(Progress::new(W::NAME));
         drop(progress);
         let task = async move { stop.run_until_cancelled_owned(run).await.unwrap_or(()) };
-        match W::IS_CRITICAL {
-            true => self.tasks.spawn_critical(W::NAME, task),
-            false => self.tasks.spawn(W::NAME, task),
+        if W::IS_CRITICAL {
+            self.tasks.spawn_critical(W::NAME, task)
+        } else {
+            self.tasks.spawn(W::NAME, task)
         }
     }
 

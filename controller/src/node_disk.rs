@@ -37,11 +37,10 @@ impl NodeDisk {
     pub(crate) fn shortage(self, bytes: u64, max_percent: u8) -> String {
         let (used, then) = (self.percent_with(0), self.percent_with(bytes));
         let more = size(bytes);
-        match self.fits(1, max_percent) {
-            true => format!(
-                "the disk is {used} % full; {more} more would make {then} %, and maxDiskPercent is {max_percent}"
-            ),
-            false => format!("the disk is already {used} % full, and maxDiskPercent is {max_percent}"),
+        if self.fits(1, max_percent) {
+            format!("the disk is {used} % full; {more} more would make {then} %, and maxDiskPercent is {max_percent}")
+        } else {
+            format!("the disk is already {used} % full, and maxDiskPercent is {max_percent}")
         }
     }
 

@@ -163,9 +163,10 @@ async fn check_quorum(address: &str) -> Result<Option<u32>, SelfTestError> {
             survived = survived.max(Some(status.failure_tolerance.unwrap_or(0)));
         }
     }
-    match answered && survived.is_none() {
-        true => Err(SelfTestError::NoQuorum),
-        false => Ok(survived),
+    if answered && survived.is_none() {
+        Err(SelfTestError::NoQuorum)
+    } else {
+        Ok(survived)
     }
 }
 
@@ -202,14 +203,15 @@ where
 }
 
 fn check_ready(parts: &'static str, ready: i32, wanted: i32, namespace: &str) -> Result<(), SelfTestError> {
-    match ready >= wanted {
-        true => Ok(()),
-        false => Err(SelfTestError::NotReady {
+    if ready >= wanted {
+        Ok(())
+    } else {
+        Err(SelfTestError::NotReady {
             parts,
             ready,
             wanted,
             namespace: namespace.to_owned(),
-        }),
+        })
     }
 }
 

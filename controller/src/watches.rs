@@ -118,9 +118,10 @@ impl WatchSettings {
         let events = watcher::watcher(api, self.config).default_backoff();
         let mut events = std::pin::pin!(events.inspect_err(|error| {
             let error = daemon::runtime::one_line(error);
-            match self.is_optional {
-                true => tracing::debug!(error, "watch failed, restarting"),
-                false => tracing::warn!(error, "watch failed, restarting"),
+            if self.is_optional {
+                tracing::debug!(error, "watch failed, restarting")
+            } else {
+                tracing::warn!(error, "watch failed, restarting")
             }
         }));
         while let Some(Some(event)) = self.stop.run_until_cancelled(events.next()).await {

@@ -135,9 +135,10 @@ impl Writer {
                 return Ok(());
             };
             disk::remove_unfinished(&path);
-            let plan: Plan = match self.settings.crio_directory() == Some(path.clone()) {
-                true => crio::plan_removal(&disk::read_drop_ins(&path)?),
-                false => containerd::plan_removal(&disk::read_hosts(&path)?),
+            let plan: Plan = if self.settings.crio_directory() == Some(path.clone()) {
+                crio::plan_removal(&disk::read_drop_ins(&path)?)
+            } else {
+                containerd::plan_removal(&disk::read_hosts(&path)?)
             };
             disk::apply_all(&plan.edits)
         };

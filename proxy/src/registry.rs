@@ -73,9 +73,10 @@ impl<S> ProxyRegistry<S> {
         if !self.mirror.serves(&repository, &self.knows_host) {
             return Err(unknown);
         }
-        let fallback = match self.pull.breakers.slow_sources.contains(&repository, Instant::now()) {
-            true => ClientFallback::NextHostImmediately,
-            false => ClientFallback::NextHost,
+        let fallback = if self.pull.breakers.slow_sources.contains(&repository, Instant::now()) {
+            ClientFallback::NextHostImmediately
+        } else {
+            ClientFallback::NextHost
         };
         let access = ClientAccess::OfLogin(login);
         Ok((

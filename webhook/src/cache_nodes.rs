@@ -81,9 +81,10 @@ enum NodeAnswer {
 impl From<Vec<ImageAdmission>> for NodeAnswer {
     fn from(answers: Vec<ImageAdmission>) -> Self {
         let may_change = |admission| matches!(admission, Admission::NotReady | Admission::SourceUnreachable);
-        match answers.iter().any(|answer| may_change(answer.admission)) {
-            true => Self::Provisional(answers),
-            false => Self::Usable(answers),
+        if answers.iter().any(|answer| may_change(answer.admission)) {
+            Self::Provisional(answers)
+        } else {
+            Self::Usable(answers)
         }
     }
 }

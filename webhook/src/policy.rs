@@ -131,9 +131,10 @@ impl Policy {
     /// Returns which images of this pod are checked. Opting out must not open other namespaces' private images, so
     /// images that already name the proxy are still checked.
     pub fn scope(&self, pod: &Pod, namespace: &str) -> Scope {
-        match has_opted_out(pod) || self.ignored_namespaces.contains(namespace) {
-            true => Scope::BehindProxy,
-            false => Scope::Whole,
+        if has_opted_out(pod) || self.ignored_namespaces.contains(namespace) {
+            Scope::BehindProxy
+        } else {
+            Scope::Whole
         }
     }
 

@@ -149,9 +149,10 @@ impl Reviewer {
         {
             prefetched.borrow().admit(&references, &mut answers);
         }
-        match answers.is_empty() {
-            true => Admissions::Withheld(NotRewritten::TierSilent),
-            false => Admissions::Answered(answers),
+        if answers.is_empty() {
+            Admissions::Withheld(NotRewritten::TierSilent)
+        } else {
+            Admissions::Answered(answers)
         }
     }
 

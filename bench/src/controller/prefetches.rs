@@ -40,12 +40,13 @@ pub(super) async fn run(size: Size, server: &ApiServer) {
             let mut pod: Value = serde_json::from_str(&pod).unwrap_or_default();
             let key = format!("{NAMESPACE}/{}", pod["metadata"]["name"].as_str().unwrap_or_default());
             // The watch of all pods sees prefetch pods too.
-            match run_next_container(&mut pod) {
-                true => drop((
+            if run_next_container(&mut pod) {
+                drop((
                     pods.put(key.clone(), pod.to_string()),
                     all_pods.put(key, pod.to_string()),
-                )),
-                false => drop(all_pods.delete(&key)),
+                ))
+            } else {
+                drop(all_pods.delete(&key))
             }
         }
     }

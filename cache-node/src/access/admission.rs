@@ -139,17 +139,17 @@ impl Admissions {
                 .as_ref()
                 .is_none_or(|heartbeat| heartbeat.is_alive()),
         };
-        let answer = match facts.need_source() {
-            true => {
-                let reference = image.manifest();
-                let query = self.query_source(facts, &image.repository, &reference);
-                let answer = async { timeout(SOURCE_TIMEOUT, query).await.unwrap_or(SourceAnswer::NoAnswer) };
-                match facts.access == KnownAccess::Unknown && !facts.is_cached {
-                    true => mirrors::source_or_mirror(&self.parts.sources, image, answer).await,
-                    false => answer.await,
-                }
+        let answer = if facts.need_source() {
+            let reference = image.manifest();
+            let query = self.query_source(facts, &image.repository, &reference);
+            let answer = async { timeout(SOURCE_TIMEOUT, query).await.unwrap_or(SourceAnswer::NoAnswer) };
+            if facts.access == KnownAccess::Unknown && !facts.is_cached {
+                mirrors::source_or_mirror(&self.parts.sources, image, answer).await
+            } else {
+                answer.await
             }
-            false => SourceAnswer::NoAnswer,
+        } else {
+            SourceAnswer::NoAnswer
         };
         if facts.access == KnownAccess::Private && answer == SourceAnswer::Found {
             let repository = image.repository.clone();

@@ -105,9 +105,10 @@ impl PrivacyCheck {
     }
 
     async fn check(&self, repository: &Repository) -> Result<(), WorkerError> {
-        match self.rules.cover(repository) {
-            true => record(&self.metadata, repository).await,
-            false => Ok(()),
+        if self.rules.cover(repository) {
+            record(&self.metadata, repository).await
+        } else {
+            Ok(())
         }
     }
 }

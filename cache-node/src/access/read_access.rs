@@ -165,9 +165,10 @@ impl ReadAccess {
 
     fn check_login(&self, login: Option<&Login>, repository: &Repository) -> Result<(), PullError> {
         let login = login.ok_or(PullError::LoginNeeded)?;
-        match logins::has_grant(&self.metadata.local(), &self.keys, repository, login).map_err(unreadable)? {
-            true => Ok(()),
-            false => Err(denied(repository, "no namespace has a grant with this login")),
+        if logins::has_grant(&self.metadata.local(), &self.keys, repository, login).map_err(unreadable)? {
+            Ok(())
+        } else {
+            Err(denied(repository, "no namespace has a grant with this login"))
         }
     }
 

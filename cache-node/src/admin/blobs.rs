@@ -45,9 +45,10 @@ pub(super) async fn check_store(arguments: CheckStore<OptionalConfigFile>) -> Re
         (None, None) => return Err(Failure::bad_start("no object store is configured: give the URL of one")),
     };
     let location = settings.url.location();
-    let note = match settings.url.prefix().ends_with([' ', '*']) {
-        true => "\nnote: the space or * at the end of the prefix is part of the name of each object",
-        false => "",
+    let note = if settings.url.prefix().ends_with([' ', '*']) {
+        "\nnote: the space or * at the end of the prefix is part of the name of each object"
+    } else {
+        ""
     };
     // Ignore write errors here: if the output is closed, writing the last line reports that.
     let passed = |step| drop(writeln!(std::io::stdout(), "ok  {step}"));
@@ -66,9 +67,10 @@ pub(super) async fn move_blobs(arguments: MoveBlobs<ConfigFile>) -> Result<Strin
         Home::Store => "to the object store",
         Home::Both => "to both the object store and the nodes",
     };
-    Ok(match reply.is_unchanged {
-        true => format!("nothing changed: the home of the blobs is {} already", to.name()),
-        false => format!("the blobs move {place} in the background; kuik status --wait shows the progress"),
+    Ok(if reply.is_unchanged {
+        format!("nothing changed: the home of the blobs is {} already", to.name())
+    } else {
+        format!("the blobs move {place} in the background; kuik status --wait shows the progress")
     })
 }
 

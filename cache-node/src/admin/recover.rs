@@ -250,16 +250,17 @@ impl fmt::Display for Plan {
             "Images that only those nodes recorded are then forgotten, and blobs that only they stored are fetched again."
         )?;
         let silent: Vec<String> = self.silent().map(|node| node.name.clone()).collect();
-        match silent.is_empty() {
-            true => writeln!(
+        if silent.is_empty() {
+            writeln!(
                 f,
                 "The cluster recovers automatically after five minutes, in which a lost disk may return."
-            )?,
-            false => writeln!(
+            )?
+        } else {
+            writeln!(
                 f,
                 "If a disk of {} still exists, start its node or repair its network instead: what it recorded alone would be lost.",
                 nodes(&silent)
-            )?,
+            )?
         }
         writeln!(
             f,

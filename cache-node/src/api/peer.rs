@@ -94,9 +94,10 @@ impl Peer for PeerApi {
         // Read the token before checking the replicas, so that the caller sees it change if a replica disappears
         // meanwhile.
         let copies_token = blobs.copies_token();
-        let held = match request.from_index {
-            true => Some(blobs.are_indexed(&digests).await),
-            false => blobs.are_stored(&digests).await,
+        let held = if request.from_index {
+            Some(blobs.are_indexed(&digests).await)
+        } else {
+            blobs.are_stored(&digests).await
         };
         let held = held.ok_or_else(|| Status::unavailable("disk does not respond"))?;
         Ok(Response::new(HeldReply { held, copies_token }))

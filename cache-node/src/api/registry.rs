@@ -151,10 +151,11 @@ impl Registry {
     fn scope(&self, context: &RequestContext) -> RequestScope {
         let read_access = &self.parts.read_access;
         let request = RequestScope::from_context(context, self.parts.trusts_plain);
-        match read_access.is_enforced() && Reader::of(context) != Reader::CacheNode {
+        if read_access.is_enforced() && Reader::of(context) != Reader::CacheNode {
             // Otherwise a client that claims to be a cache node would get blobs without proof.
-            true => request.limited_to_proxy(),
-            false => request,
+            request.limited_to_proxy()
+        } else {
+            request
         }
     }
 

@@ -91,9 +91,10 @@ impl HttpService for Transport {
         let sending = Duration::from_secs(request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
         let response = timeout(SILENCE_MAX + sending, self.client.request(request)).await;
         let response = response.map_err(|_| silent(&host))?.map_err(|error| {
-            let kind = match error.is_connect() {
-                true => HttpErrorKind::Connect,
-                false => HttpErrorKind::Interrupted,
+            let kind = if error.is_connect() {
+                HttpErrorKind::Connect
+            } else {
+                HttpErrorKind::Interrupted
             };
             let cause = std::error::Error::source(&error).unwrap_or(&error);
             let cause = one_line(cause);
@@ -125,9 +126,10 @@ fn error_of_identity(host: &str, head: &Parts, body: &str) -> Option<HttpError> 
 
 /// Returns a kind of error that `object_store` retries only if the problem is temporary.
 pub(crate) fn error_kind(is_temporary: bool) -> HttpErrorKind {
-    match is_temporary {
-        true => HttpErrorKind::Request,
-        false => HttpErrorKind::Unknown,
+    if is_temporary {
+        HttpErrorKind::Request
+    } else {
+        HttpErrorKind::Unknown
     }
 }
 

@@ -91,8 +91,9 @@ fn is_in_use(state: &impl Read, image: &ImageReference) -> Result<bool, ReadErro
     {
         return Ok(false);
     }
-    match view::has_controller(state)? {
-        true => view::must_stay(state, image),
-        false => Ok(view::usage(state, image)?.is_some_and(|usage| usage.released_at_s.is_none())),
+    if view::has_controller(state)? {
+        view::must_stay(state, image)
+    } else {
+        Ok(view::usage(state, image)?.is_some_and(|usage| usage.released_at_s.is_none()))
     }
 }

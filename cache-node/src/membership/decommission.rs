@@ -115,9 +115,10 @@ impl Decommission {
     /// Waits for one poll interval. Fails if this node is wanted again.
     async fn wait_while_unwanted(&self) -> Result<(), DecommissionError> {
         sleep(POLL_INTERVAL).await;
-        match self.is_unwanted()? {
-            true => Ok(()),
-            false => Err(DecommissionError::Wanted),
+        if self.is_unwanted()? {
+            Ok(())
+        } else {
+            Err(DecommissionError::Wanted)
         }
     }
 

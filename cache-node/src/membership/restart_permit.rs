@@ -52,17 +52,19 @@ fn time_before_shutdown(leave_max: Duration) -> Duration {
 /// have to be decommissioned afterwards.
 fn wait_max(left: Duration, keeps_disk: bool) -> Duration {
     let time_max = left.saturating_sub(LEAVE_MIN);
-    match keeps_disk {
-        true => time_max.min(WAIT_MAX_WITH_DISK),
-        false => time_max,
+    if keeps_disk {
+        time_max.min(WAIT_MAX_WITH_DISK)
+    } else {
+        time_max
     }
 }
 
 /// Returns how long a node waits without a leader.
 fn no_leader_max(do_others_restart: bool) -> Duration {
-    match do_others_restart {
-        true => NO_LEADER_MAX_DURING_RESTARTS,
-        false => NO_LEADER_MAX,
+    if do_others_restart {
+        NO_LEADER_MAX_DURING_RESTARTS
+    } else {
+        NO_LEADER_MAX
     }
 }
 

@@ -15,9 +15,10 @@ pub(crate) async fn wait<T>(
     let mut done = pin!(done);
     loop {
         let reason = reasons.borrow_and_update().clone();
-        gate.close(match reason.is_empty() {
-            true => text.to_owned(),
-            false => format!("{text}: {reason}"),
+        gate.close(if reason.is_empty() {
+            text.to_owned()
+        } else {
+            format!("{text}: {reason}")
         });
         tokio::select! {
             biased;

@@ -60,11 +60,12 @@ impl BackupService {
     fn metadata(&self) -> Result<&MetaHandle, Status> {
         let parts = self.member.control.get();
         let metadata = &parts.ok_or_else(|| Status::unavailable(super::NOT_A_MEMBER))?.metadata;
-        match metadata.status().borrow().state_differs {
-            true => Err(Status::unavailable(
+        if metadata.status().borrow().state_differs {
+            Err(Status::unavailable(
                 "the state of this node differs from that of the other nodes",
-            )),
-            false => Ok(metadata),
+            ))
+        } else {
+            Ok(metadata)
         }
     }
 }

@@ -141,9 +141,10 @@ pub(super) async fn save(objects: &Objects) -> Result<u64, ObjectError> {
         let written = writing.await.map_err(io::Error::other).flatten();
         written.map_err(ObjectError::Save)?;
         // Another leader may have saved a newer state by now.
-        match objects.leads() && bucket.health.is_owned() {
-            true => Ok(bytes::Bytes::new()),
-            false => Err(ObjectError::Deposed),
+        if objects.leads() && bucket.health.is_owned() {
+            Ok(bytes::Bytes::new())
+        } else {
+            Err(ObjectError::Deposed)
         }
     });
     let sent = upload

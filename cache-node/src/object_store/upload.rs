@@ -206,9 +206,10 @@ impl Uploader {
     fn end(&mut self, digest: Digest, attempt: Result<Attempt, ObjectError>) {
         let now = Instant::now();
         let is_done = matches!(attempt, Ok(Attempt::Uploaded | Attempt::Unneeded));
-        match attempt.is_err() {
-            true => self.failed = Some(digest.clone()),
-            false => drop(self.failed.take_if(|failed| *failed == digest)),
+        if attempt.is_err() {
+            self.failed = Some(digest.clone())
+        } else {
+            drop(self.failed.take_if(|failed| *failed == digest))
         }
         let retry_after = match &attempt {
             // Other kinds of error affect all blobs, and uploads should resume as soon as the object store works.

@@ -92,9 +92,10 @@ impl ChunkReader {
             pieces.extend((!piece.is_empty()).then_some(piece));
         }
         self.chunk += 1;
-        match sum == expected {
-            true => Ok(Some(pieces)),
-            false => Err(BucketError::new(ErrorKind::Corrupt, "an object has wrong bytes")),
+        if sum == expected {
+            Ok(Some(pieces))
+        } else {
+            Err(BucketError::new(ErrorKind::Corrupt, "an object has wrong bytes"))
         }
     }
 }

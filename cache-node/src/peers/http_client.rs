@@ -33,12 +33,11 @@ impl Peers {
         let manifest = manifest.await.map_err(|error| self.failed(peer, error))?;
         let raw = RawManifest::verified(manifest.bytes, manifest.media_type, &manifest.digest)
             .map_err(|error| PullError::unavailable(one_line(&error)))?;
-        match reference.digest().is_none_or(|digest| digest == raw.digest()) {
-            true => Ok((raw, manifest.notes)),
-            false => {
-                let why = format!("node {peer} sent {} for {reference}", raw.digest());
-                Err(PullError::unavailable(why))
-            }
+        if reference.digest().is_none_or(|digest| digest == raw.digest()) {
+            Ok((raw, manifest.notes))
+        } else {
+            let why = format!("node {peer} sent {} for {reference}", raw.digest());
+            Err(PullError::unavailable(why))
         }
     }
 

@@ -245,9 +245,10 @@ impl Blobs {
         digest: &Digest,
         request: RequestScope,
     ) -> Result<BlobAnswer, PullError> {
-        let size = match request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
-            true => None,
-            false => self.known_size(digest).await?,
+        let size = if request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
+            None
+        } else {
+            self.known_size(digest).await?
         };
         let (size, source) = match size {
             Some(size) => {

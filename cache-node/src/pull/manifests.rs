@@ -56,9 +56,10 @@ struct MemoryManifest {
 impl MemoryManifest {
     /// Whether the caller should look the manifest up in the state now.
     fn take_due_check(&mut self, now: Instant, applied: u64) -> bool {
-        let interval = match applied == self.checked.1 {
-            true => RECORD_CHECK_EVERY,
-            false => RECORD_CHECK_AFTER_CHANGES,
+        let interval = if applied == self.checked.1 {
+            RECORD_CHECK_EVERY
+        } else {
+            RECORD_CHECK_AFTER_CHANGES
         };
         let is_due = now.duration_since(self.checked.0) >= interval;
         if is_due {

@@ -115,9 +115,10 @@ impl Tags {
             repository,
             tag,
             settings: &settings,
-            policy: match cached.as_ref().is_some_and(|cached| cached.record.is_from_mirror()) {
-                true => Freshness::Always,
-                false => self.policy(repository, tag, &settings),
+            policy: if cached.as_ref().is_some_and(|cached| cached.record.is_from_mirror()) {
+                Freshness::Always
+            } else {
+                self.policy(repository, tag, &settings)
             },
             request,
         };

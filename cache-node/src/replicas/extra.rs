@@ -270,9 +270,10 @@ impl Worker for Cleaner {
 impl Cleaner {
     /// Has images evicted, because no extra replica is left to delete.
     async fn request_evictions(&self, space: Space, blob_bytes: u64, missing_bytes: u64) {
-        let spare_bytes = match self.is_only_a_cache() {
-            true => 0,
-            false => spare_bytes(space, self.parts.store.total().bytes),
+        let spare_bytes = if self.is_only_a_cache() {
+            0
+        } else {
+            spare_bytes(space, self.parts.store.total().bytes)
         };
         let room = EvictionRequest {
             blob_bytes,

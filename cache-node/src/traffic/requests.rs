@@ -66,9 +66,10 @@ impl RequestCounter {
         let size_bytes = answer.size.unwrap_or(0);
         let body_bytes = (!query.head).then(|| query.body_bytes(size_bytes));
         let portion = Portion { body_bytes, size_bytes };
-        match query.head && answer.notes.source == Some(Source::Upstream) {
-            true => self.meter.add(place, served(portion, true)),
-            false => self.hit_or_miss(place, &answer.digest, portion),
+        if query.head && answer.notes.source == Some(Source::Upstream) {
+            self.meter.add(place, served(portion, true))
+        } else {
+            self.hit_or_miss(place, &answer.digest, portion)
         }
     }
 

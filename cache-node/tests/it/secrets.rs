@@ -97,20 +97,22 @@ async fn output(change: impl Fn(String) -> String, hosts: &[String], environment
         let has_ended = program.ended().unwrap().is_some();
         let ready = get(&ports.admin, "/readyz");
         async move {
-            match has_ended {
-                true => Some(false),
+            if has_ended {
+                Some(false)
+            } else {
                 // With some settings the node never becomes ready. Those tests request no image.
-                false => ready
+                ready
                     .await
                     .filter(|answer| hosts.is_empty() || answer.contains(" 200 "))
-                    .map(|_| true),
+                    .map(|_| true)
             }
         }
     })
     .await;
-    let responses = match is_up {
-        true => responses(&ports, hosts).await,
-        false => String::new(),
+    let responses = if is_up {
+        responses(&ports, hosts).await
+    } else {
+        String::new()
     };
     responses + &program.end()
 }

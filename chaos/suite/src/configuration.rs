@@ -54,11 +54,10 @@ impl Addresses {
                  registry = \"https://{address}:{REGISTRY_PORT}\"\nadmin = \"http://{address}:{ADMIN_PORT}\"\n"
             )
         });
-        let leave = match self.can_leave {
-            true => {
-                format!("leave_seconds = {LEAVE_SECONDS}\nkeeps_disk = false\nsnapshot_entries = {SNAPSHOT_ENTRIES}\n")
-            }
-            false => String::new(),
+        let leave = if self.can_leave {
+            format!("leave_seconds = {LEAVE_SECONDS}\nkeeps_disk = false\nsnapshot_entries = {SNAPSHOT_ENTRIES}\n")
+        } else {
+            String::new()
         };
         let access = self
             .private

@@ -92,9 +92,10 @@ impl Observer<'_> {
                 continue;
             };
             let n_stored = |blob: &String| disks.iter().filter(|disk| disk.contains(blob)).count();
-            let n_copies = match reported.in_store {
-                true => self.site.n_copies(),
-                false => image.blobs.iter().map(n_stored).min().unwrap_or(0),
+            let n_copies = if reported.in_store {
+                self.site.n_copies()
+            } else {
+                image.blobs.iter().map(n_stored).min().unwrap_or(0)
             };
             let copied_at = (n_copies >= self.site.n_copies()).then(|| self.recorder.now());
             // After the loss of a disk, a node may not know yet that the only copy was there.

@@ -252,9 +252,10 @@ impl<'site> Run<'site> {
 
     /// Waits for the votes of nodes whose disks were replaced, so that the next fault cannot cost the quorum.
     fn wait_votes(&self) -> Result<()> {
-        match self.options.upgrade {
-            true => Ok(()),
-            false => self.observer().wait_votes(),
+        if self.options.upgrade {
+            Ok(())
+        } else {
+            self.observer().wait_votes()
         }
     }
 

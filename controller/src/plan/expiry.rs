@@ -46,9 +46,10 @@ impl Expiry {
             .and_then(|status| status.unused_since.as_ref())
             .map_or(view.now, |since| since.0);
         let since = since.min(view.now);
-        let delay = match was_never_fetched(view, image, object)? {
-            true => view.policy.expiry_delay.min(NEVER_FETCHED_DELAY),
-            false => view.policy.expiry_delay,
+        let delay = if was_never_fetched(view, image, object)? {
+            view.policy.expiry_delay.min(NEVER_FETCHED_DELAY)
+        } else {
+            view.policy.expiry_delay
         };
         let requested = object.spec.expires_at.as_ref().map(|at| at.0).filter(|at| *at > since);
         let at = requested.or_else(|| since.checked_add(delay).ok());

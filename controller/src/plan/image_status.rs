@@ -66,9 +66,10 @@ fn one(view: &View<'_>, image: &Image, object: &CachedImage) -> Option<Action> {
     let last_write = view.state.status_written_at.get(&object.name_any());
     let count = after.used_by.as_ref().map_or(0, |users| users.count);
     let has_many_pods = usize::try_from(count).is_ok_and(|count| count > PODS_NAMED_MAX);
-    let interval = match has_many_pods && reasons(&before) == reasons(&after) {
-        true => COUNT_INTERVAL,
-        false => PODS_INTERVAL,
+    let interval = if has_many_pods && reasons(&before) == reasons(&after) {
+        COUNT_INTERVAL
+    } else {
+        PODS_INTERVAL
     };
     let is_recent = last_write.is_some_and(|last_write| view.now.duration_since(*last_write).unsigned_abs() < interval);
     let is_due = worth_writing(&before, &after) && !(is_recent && can_wait(&before, &after));

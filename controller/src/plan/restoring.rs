@@ -108,9 +108,10 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
         return has_failed_for(PULL_FAILS_IN_OUTAGE).then(reason);
     }
     // While the source is available, a direct pull cannot be worse.
-    let timeout = match failed_pulls.is_usual_on(node) {
-        true => PULL_FAILS_AGAIN,
-        false => PULL_FAILS,
+    let timeout = if failed_pulls.is_usual_on(node) {
+        PULL_FAILS_AGAIN
+    } else {
+        PULL_FAILS
     };
     has_failed_for(timeout).then(|| {
         format!(

@@ -13,17 +13,19 @@ pub(crate) struct NodeAccessSync {
 impl NodeAccessSync {
     /// Records whether a plan contains node access that must be sent.
     pub(crate) fn plan(&mut self, has_node_access: bool, now: Timestamp) {
-        match has_node_access {
-            true => _ = self.waits_since.get_or_insert(now),
-            false => *self = Self::default(),
+        if has_node_access {
+            self.waits_since.get_or_insert(now);
+        } else {
+            *self = Self::default();
         }
     }
 
     /// Records whether the cache nodes acknowledged the node access.
     pub(crate) fn finish(&mut self, is_confirmed: bool) {
-        match is_confirmed {
-            true => *self = Self::default(),
-            false => self.is_failing = true,
+        if is_confirmed {
+            *self = Self::default()
+        } else {
+            self.is_failing = true
         }
     }
 

@@ -74,9 +74,10 @@ mod tests {
 
     /// A proxy that has just restarted, or that the kubelet holds back after a crash.
     fn proxy(is_ready: bool) -> (PodKey, PodFacts) {
-        let (ready, state) = match is_ready {
-            true => ("True", json!({"running": {}})),
-            false => ("False", json!({"waiting": {"reason": "CrashLoopBackOff"}})),
+        let (ready, state) = if is_ready {
+            ("True", json!({"running": {}}))
+        } else {
+            ("False", json!({"waiting": {"reason": "CrashLoopBackOff"}}))
         };
         read(json!({
             "metadata": {"name": "proxy", "namespace": "kuik", "labels": {"app.kubernetes.io/component": "proxy"}},

@@ -94,13 +94,14 @@ impl Finding {
     }
 
     fn of_space(is_full: bool) -> Self {
-        let (status, reason, message) = match is_full {
-            true => (
+        let (status, reason, message) = if is_full {
+            (
                 "True",
                 "ImagesInUse",
                 "images that are used or retained fill the disks: new ones are streamed without being stored",
-            ),
-            false => ("False", "HasRoom", "the cache has free space for new images"),
+            )
+        } else {
+            ("False", "HasRoom", "the cache has free space for new images")
         };
         Self {
             kind: FULL,

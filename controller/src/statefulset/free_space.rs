@@ -92,9 +92,10 @@ impl Fullness {
 
     /// Returns whether the cache is full. `None` if that is unknown, or if the cache may still reclaim enough space.
     pub(super) fn is_full(&self, needs_space: Option<bool>) -> Option<bool> {
-        match self.full.is_reported() {
-            true => Some(true),
-            false => needs_space.filter(|needs_space| !needs_space),
+        if self.full.is_reported() {
+            Some(true)
+        } else {
+            needs_space.filter(|needs_space| !needs_space)
         }
     }
 }

@@ -209,11 +209,10 @@ impl Watch {
             machine,
             ..
         } = volume;
-        let automatic = match self.replaces {
-            true => {
-                " The controllers do that after ten minutes if the cache has a quorum and all other cache nodes are ready."
-            }
-            false => "",
+        let automatic = if self.replaces {
+            " The controllers do that after ten minutes if the cache has a quorum and all other cache nodes are ready."
+        } else {
+            ""
         };
         let outcome = match replicas {
             1 => "The cache then starts empty",

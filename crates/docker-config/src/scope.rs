@@ -41,9 +41,10 @@ impl Scope {
         let example: SourceHost = ["x", "1"]
             .iter()
             .find_map(|filling| host.replace('*', filling).parse().ok())?;
-        let host = match host.contains('*') {
-            true => host.trim_end_matches(":443").to_ascii_lowercase(),
-            false => canonical(&example).into_owned(),
+        let host = if host.contains('*') {
+            host.trim_end_matches(":443").to_ascii_lowercase()
+        } else {
+            canonical(&example).into_owned()
         };
         let path = match path {
             "v1" | "v2" => "",

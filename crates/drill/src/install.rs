@@ -92,9 +92,10 @@ impl Install {
             return Some(Finding::failure(text).remedy(setting("registry.copies", "--copies")));
         }
         let weakness = self.weakness.as_ref()?;
-        let remedy = match weakness.starts_with(STORE_FAILS) {
-            true => "repair the object store (docs/runbooks/object-store.md), and repeat the drill",
-            false => "repeat the drill when kuik status says that the cache can lose a node",
+        let remedy = if weakness.starts_with(STORE_FAILS) {
+            "repair the object store (docs/runbooks/object-store.md), and repeat the drill"
+        } else {
+            "repeat the drill when kuik status says that the cache can lose a node"
         };
         Some(Finding::failure(format!("the cache is not redundant now: {weakness}")).remedy(remedy))
     }

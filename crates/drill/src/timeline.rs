@@ -147,8 +147,9 @@ pub fn rounded(seconds: f64) -> f64 {
 
 /// Returns a duration for people: `12 ms`, `3.4 s`.
 pub fn duration_text(seconds: f64) -> String {
-    match seconds < 0.9995 {
-        true => format!("{:.0} ms", seconds * 1000.0),
-        false => format!("{seconds:.1} s"),
+    if seconds < 0.9995 {
+        format!("{:.0} ms", seconds * 1000.0)
+    } else {
+        format!("{seconds:.1} s")
     }
 }

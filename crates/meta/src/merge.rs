@@ -155,10 +155,13 @@ impl Pass {
                 None => None,
             },
             Self::Lookups => lookup(key, LookupAnswer::from_value(value)?, theirs, ours)?,
-            Self::Pins => match DesiredRecord::from_value(value)?.retain {
-                true => Some(MergeStep::Pin(text_of_key(family, key)?)),
-                false => None,
-            },
+            Self::Pins => {
+                if DesiredRecord::from_value(value)?.retain {
+                    Some(MergeStep::Pin(text_of_key(family, key)?))
+                } else {
+                    None
+                }
+            }
             Self::TagRules => Some(MergeStep::TagRules(SetTagRules {
                 repository: text_of_key(family, key)?,
                 rules: TagRules::from_value(value)?,

@@ -159,18 +159,20 @@ impl RawManifest {
     /// # Errors
     /// The same errors as [`RawManifest::parse`].
     pub fn parse_strictly(&self) -> Result<Manifest, ManifestError> {
-        let required_fields = match self.is_index() {
-            true => serde_json::from_slice::<required::Index>(&self.bytes).map(drop),
-            false => serde_json::from_slice::<required::Image>(&self.bytes).map(drop),
+        let required_fields = if self.is_index() {
+            serde_json::from_slice::<required::Index>(&self.bytes).map(drop)
+        } else {
+            serde_json::from_slice::<required::Image>(&self.bytes).map(drop)
         };
         required_fields.map_err(|source| self.malformed(source))?;
         self.read()
     }
 
     fn read(&self) -> Result<Manifest, ManifestError> {
-        let manifest = match self.is_index() {
-            true => serde_json::from_slice(&self.bytes).map(Manifest::Index),
-            false => serde_json::from_slice(&self.bytes).map(Manifest::Image),
+        let manifest = if self.is_index() {
+            serde_json::from_slice(&self.bytes).map(Manifest::Index)
+        } else {
+            serde_json::from_slice(&self.bytes).map(Manifest::Image)
         };
         checked_count(manifest.map_err(|source| self.malformed(source))?)
     }

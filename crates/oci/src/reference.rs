@@ -169,9 +169,10 @@ fn split_host(name: &str) -> Result<(SourceHost, &str), NameError> {
             let host: SourceHost = first.parse()?;
             // Hosts are written in lower case, and `team/app` is on Docker Hub.
             let reason = "write a Docker Hub account in lower case, or a registry with its domain or port";
-            match is_host(host.as_str()) {
-                true => Ok((host, rest)),
-                false => Err(NameError::new("source host", first, reason)),
+            if is_host(host.as_str()) {
+                Ok((host, rest))
+            } else {
+                Err(NameError::new("source host", first, reason))
             }
         }
         _ => Ok((SourceHost::docker_hub(), name)),

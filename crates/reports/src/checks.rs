@@ -64,9 +64,10 @@ impl fmt::Display for Checks {
         }
         let mut table = Table::new(["IMAGE", "SOURCE", "NOTE"]);
         for check in &self.images {
-            let copy = match check.cached {
-                true => "the cache has the only copy".to_owned(),
-                false => "NOT cached either: pulls fail".to_owned(),
+            let copy = if check.cached {
+                "the cache has the only copy".to_owned()
+            } else {
+                "NOT cached either: pulls fail".to_owned()
             };
             let (source, note) = match check.verdict {
                 Verdict::Available => continue,

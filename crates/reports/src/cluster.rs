@@ -205,9 +205,10 @@ impl Cluster {
             () = giving_up, if has_hung => (Err(RequestError::Unreachable("no response".to_owned())), true),
         };
         responded.send_modify(|has_responded| *has_responded |= !matches!(result, Err(RequestError::Unreachable(_))));
-        match hangs {
-            true => self.lock_hanging().insert(node.name.clone()),
-            false => self.lock_hanging().remove(&node.name),
+        if hangs {
+            self.lock_hanging().insert(node.name.clone())
+        } else {
+            self.lock_hanging().remove(&node.name)
         };
         result
     }

@@ -69,20 +69,19 @@ impl TaggedImage {
     pub async fn freeze(&self, store: &dyn RuleStore, digest: &str) -> Result<String, ReportError> {
         let is_changed = self.set_frozen_at(store, digest).await?;
         let digest = short_digest(digest);
-        Ok(match is_changed {
-            true => {
-                format!("is frozen at {digest}: new pods and pulls get that image, and running pods are not restarted")
-            }
-            false => format!("is already frozen at {digest}"),
+        Ok(if is_changed {
+            format!("is frozen at {digest}: new pods and pulls get that image, and running pods are not restarted")
+        } else {
+            format!("is already frozen at {digest}")
         })
     }
 
     /// Ends the freeze of the tag.
     pub async fn unfreeze(&self, store: &dyn RuleStore) -> Result<String, ReportError> {
-        Ok(match self.set_frozen_at(store, "").await? {
-            true => "follows its source registry again: check that the image there is good, or freeze the tag again"
-                .to_owned(),
-            false => "was not frozen".to_owned(),
+        Ok(if self.set_frozen_at(store, "").await? {
+            "follows its source registry again: check that the image there is good, or freeze the tag again".to_owned()
+        } else {
+            "was not frozen".to_owned()
         })
     }
 

@@ -90,9 +90,12 @@ impl fmt::Display for Table {
 
 /// Returns `text` with its long lines continued on indented ones, so that it fits a terminal.
 pub fn fold(text: &str) -> String {
-    let fold_line = |line: &str| match line.chars().count() > WIDTH_MAX {
-        true => wrap(line, WIDTH_MAX - INDENT).join(&format!("\n{:INDENT$}", "")) + "\n",
-        false => format!("{line}\n"),
+    let fold_line = |line: &str| {
+        if line.chars().count() > WIDTH_MAX {
+            wrap(line, WIDTH_MAX - INDENT).join(&format!("\n{:INDENT$}", "")) + "\n"
+        } else {
+            format!("{line}\n")
+        }
     };
     text.lines().map(fold_line).collect()
 }

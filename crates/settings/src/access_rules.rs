@@ -115,9 +115,10 @@ impl AccessRules {
     pub fn advice(&self, namespace: &str, repository: &Repository) -> Option<String> {
         if let Some(rule) = self.rule_for(repository) {
             let pattern = &rule.repositories;
-            let advice = match self.problems.is_empty() {
-                true => format!("add '{namespace}' to the namespaces of the rule for '{pattern}' in access.rules"),
-                false => format!("correct access.rules, whose rule for '{pattern}' must name '{namespace}'"),
+            let advice = if self.problems.is_empty() {
+                format!("add '{namespace}' to the namespaces of the rule for '{pattern}' in access.rules")
+            } else {
+                format!("correct access.rules, whose rule for '{pattern}' must name '{namespace}'")
             };
             return (!rule.admits(namespace)).then_some(advice);
         }

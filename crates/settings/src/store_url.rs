@@ -173,9 +173,10 @@ fn parse_option(provider: Provider, text: &str) -> Result<(&'static str, String)
         "kms_key_id" => (true, "the id or the ARN of a key"),
         _ => (is_name(value), "a name of letters, digits and dashes"),
     };
-    match is_printable && is_valid {
-        true => Ok((option, value.to_owned())),
-        false => Err(StoreUrlError::Value { option, expected }),
+    if is_printable && is_valid {
+        Ok((option, value.to_owned()))
+    } else {
+        Err(StoreUrlError::Value { option, expected })
     }
 }
 

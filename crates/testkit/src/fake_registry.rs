@@ -251,9 +251,10 @@ impl FakeRegistry {
     }
 
     async fn run(&mut self, listener: TcpListener) -> io::Result<()> {
-        let content = match self.shared.redirect_blobs {
-            true => Some(TcpListener::bind((self.address.ip(), 0)).await?),
-            false => None,
+        let content = if self.shared.redirect_blobs {
+            Some(TcpListener::bind((self.address.ip(), 0)).await?)
+        } else {
+            None
         };
         let content_address = content.as_ref().map(TcpListener::local_addr).transpose()?;
         let main = BoundListener {

@@ -61,9 +61,12 @@ fn leaves(command: &Command) -> Vec<&Command> {
     let shown = command
         .get_subcommands()
         .filter(|command| !command.is_hide_set() && command.get_name() != "help");
-    let nested = shown.flat_map(|command| match command.has_subcommands() {
-        true => leaves(command),
-        false => vec![command],
+    let nested = shown.flat_map(|command| {
+        if command.has_subcommands() {
+            leaves(command)
+        } else {
+            vec![command]
+        }
     });
     nested.collect()
 }

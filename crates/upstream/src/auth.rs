@@ -44,9 +44,10 @@ impl Access {
     /// because the registry rejected it earlier.
     pub(crate) fn shown(&self) -> Shown {
         let entry = || self.entry.as_ref().and_then(Scope::shown);
-        match self.credential.is_some() || self.is_held_back() {
-            true => Shown::Credentials(entry().map(Arc::from)),
-            false => Shown::Nothing,
+        if self.credential.is_some() || self.is_held_back() {
+            Shown::Credentials(entry().map(Arc::from))
+        } else {
+            Shown::Nothing
         }
     }
 

@@ -265,9 +265,10 @@ impl UpstreamError {
 
     /// Returns the error for a response that is not HTTP.
     pub(crate) fn malformed(target: &Target, error: &dyn Error) -> Self {
-        let advice = match target.is_plain_http() {
-            true => "; if it requires TLS, set an https:// url",
-            false => "",
+        let advice = if target.is_plain_http() {
+            "; if it requires TLS, set an https:// url"
+        } else {
+            ""
         };
         Self::Protocol {
             target: target.clone(),

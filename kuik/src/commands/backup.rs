@@ -118,9 +118,10 @@ fn reason_to_keep(old: &Summary, new: &Summary) -> Option<&'static str> {
             .as_ref()
             .map(|cluster| (cluster.epoch, cluster.logical_now_ms))
     };
-    match id(old) == id(new) {
-        true => (time(old) > time(new)).then_some("the earlier backup, which has a newer state: check kuik status"),
-        false => Some("the earlier backup, which is of another cluster"),
+    if id(old) == id(new) {
+        (time(old) > time(new)).then_some("the earlier backup, which has a newer state: check kuik status")
+    } else {
+        Some("the earlier backup, which is of another cluster")
     }
 }
 

@@ -106,9 +106,10 @@ struct Drill<'a> {
 
 pub(crate) async fn run(arguments: ChaosArguments) -> Result<Ended, Failure> {
     let shutdown = Shutdown::new();
-    let result = match arguments.query.cluster.is_on_kubernetes() {
-        true => on_kubernetes(&arguments, &shutdown).await,
-        false => on_machine(&arguments, &shutdown).await,
+    let result = if arguments.query.cluster.is_on_kubernetes() {
+        on_kubernetes(&arguments, &shutdown).await
+    } else {
+        on_machine(&arguments, &shutdown).await
     };
     shutdown.abort();
     result
@@ -136,9 +137,12 @@ async fn on_kubernetes(arguments: &ChaosArguments, shutdown: &Shutdown) -> Resul
     let target = &arguments.query.cluster;
     if !arguments.dry_run {
         // The operator may have adopted a change since, such as the fourth cache node.
-        let ask = || match arguments.yes || arguments.clean {
-            true => Ok(()),
-            false => confirm("Repair?"),
+        let ask = || {
+            if arguments.yes || arguments.clean {
+                Ok(())
+            } else {
+                confirm("Repair?")
+            }
         };
         let has_repaired = kubernetes::repair_earlier_drill(target, ask).await?;
         if arguments.clean {
@@ -288,9 +292,10 @@ impl<'a> Drill<'a> {
             replicas_per_blob,
             ..
         } = self.install;
-        let blobs = match self.install.has_object_store {
-            true => "an object store".to_owned(),
-            false => format!("{} of each blob", count(replicas_per_blob as u64, "replica")),
+        let blobs = if self.install.has_object_store {
+            "an object store".to_owned()
+        } else {
+            format!("{} of each blob", count(replicas_per_blob as u64, "replica"))
         };
         let mut subject = vec![format!(
             "The cache has {} and {blobs}.",

@@ -36,9 +36,10 @@ pub(crate) struct CheckArguments {
 
 pub(crate) async fn run(CheckArguments { images, query }: CheckArguments) -> Result<Ended, Failure> {
     let running = RunningCluster::find(&query.cluster).await.map_err(Failure::failed)?;
-    let images = match images.is_empty() {
-        true => in_use(&running).await.map_err(Failure::failed)?,
-        false => images,
+    let images = if images.is_empty() {
+        in_use(&running).await.map_err(Failure::failed)?
+    } else {
+        images
     };
     let without_proxy = |image| proxy_name::without_proxy(image, running.nodes().proxy()).normalized();
     let mut images: Vec<ImageReference> = images.into_iter().map(without_proxy).collect();

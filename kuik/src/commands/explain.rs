@@ -75,9 +75,10 @@ async fn ask(
 
 /// Returns the platform of the machines that pull through the cache.
 async fn platform_of_clients(cluster: &ClusterArguments) -> PlatformFilter {
-    let architecture = match cluster.is_on_kubernetes() {
-        true => kubectl::Installation::architecture(cluster).await,
-        false => None,
+    let architecture = if cluster.is_on_kubernetes() {
+        kubectl::Installation::architecture(cluster).await
+    } else {
+        None
     };
     architecture.map_or_else(PlatformFilter::of_this_machine, |architecture| {
         PlatformFilter::One(format!("linux/{architecture}"))

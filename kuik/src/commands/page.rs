@@ -81,9 +81,10 @@ pub(crate) fn listen(
     flag: &'static str,
 ) -> Result<PageListener, PageError> {
     let open = |address| {
-        let opened = match is_taken(address) {
-            true => Err(io::ErrorKind::AddrInUse.into()),
-            false => listener::open(address).and_then(|listener| Ok((listener.local_addr()?, listener))),
+        let opened = if is_taken(address) {
+            Err(io::ErrorKind::AddrInUse.into())
+        } else {
+            listener::open(address).and_then(|listener| Ok((listener.local_addr()?, listener)))
         };
         let (address, listener) = opened.map_err(|reason| PageError { address, reason, flag })?;
         Ok(PageListener { listener, address })

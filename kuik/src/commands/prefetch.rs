@@ -109,9 +109,10 @@ pub(crate) async fn run(arguments: PrefetchArguments) -> Result<Ended, Failure> 
             image.image
         ));
     }
-    let done = match waits || arguments.query.output == Output::Json {
-        true => query::print(&prefetch, arguments.query.output)?,
-        false => query::done(),
+    let done = if waits || arguments.query.output == Output::Json {
+        query::print(&prefetch, arguments.query.output)?
+    } else {
+        query::done()
     };
     let Some(problem) = problem(&prefetch) else {
         return Ok(done);

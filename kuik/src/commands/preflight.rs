@@ -92,9 +92,10 @@ pub(crate) async fn run(PreflightArguments { nodes, registry, query }: Preflight
         .await?;
     let preflight = Preflight::new(checks.ok_or_else(|| Failure::failed("interrupted"))?);
     let done = query::print(&preflight, query.output)?;
-    match preflight.has_passed() {
-        true => Ok(done),
-        false => Err(Failure::ExitCode(EXIT_NODE_FAILS)),
+    if preflight.has_passed() {
+        Ok(done)
+    } else {
+        Err(Failure::ExitCode(EXIT_NODE_FAILS))
     }
 }
 

@@ -102,9 +102,10 @@ pub(super) async fn without_proxy(
     cluster: &ClusterArguments,
     image: ImageReference,
 ) -> Result<ImageReference, ReportError> {
-    Ok(match cluster.is_on_kubernetes() {
-        true => proxy_name::without_proxy(image, &[]),
-        false => proxy_name::without_proxy(image, RunningCluster::find(cluster).await?.nodes().proxy()),
+    Ok(if cluster.is_on_kubernetes() {
+        proxy_name::without_proxy(image, &[])
+    } else {
+        proxy_name::without_proxy(image, RunningCluster::find(cluster).await?.nodes().proxy())
     })
 }
 

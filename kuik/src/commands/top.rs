@@ -66,16 +66,15 @@ pub(crate) async fn run(arguments: TopArguments) -> Result<Ended, Failure> {
         .map_err(Failure::failed)?;
     let monitor = Monitor::start((*running).clone(), tasks);
     let controls = Controls::new(arguments.view, arguments.period);
-    let shown = match arguments.once || !io::stdout().is_terminal() {
-        true => print_once(&monitor, controls).await,
-        false => {
-            shutdown.begin_on_signals().map_err(Failure::failed)?;
-            let mut terminal = ratatui::try_init().map_err(Failure::failed)?;
-            let showing = show(&mut terminal, &monitor, controls);
-            let shown = shutdown.begun_token().run_until_cancelled_owned(showing).await;
-            ratatui::restore();
-            shown.unwrap_or(Ok(())).map_err(Failure::failed)
-        }
+    let shown = if arguments.once || !io::stdout().is_terminal() {
+        print_once(&monitor, controls).await
+    } else {
+        shutdown.begin_on_signals().map_err(Failure::failed)?;
+        let mut terminal = ratatui::try_init().map_err(Failure::failed)?;
+        let showing = show(&mut terminal, &monitor, controls);
+        let shown = shutdown.begun_token().run_until_cancelled_owned(showing).await;
+        ratatui::restore();
+        shown.unwrap_or(Ok(())).map_err(Failure::failed)
     };
     shutdown.begin(Cause::Requested("done"));
     let ended = shutdown.run(GRACE_DEFAULT).await;

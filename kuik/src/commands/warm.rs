@@ -85,9 +85,10 @@ pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
         is_quiet: true,
         ..cluster
     };
-    let running = match console::is_watched() {
-        true => RunningCluster::find(&quiet).await.ok(),
-        false => None,
+    let running = if console::is_watched() {
+        RunningCluster::find(&quiet).await.ok()
+    } else {
+        None
     };
     let waits = objects
         .into_iter()

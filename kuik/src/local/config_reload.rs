@@ -166,9 +166,10 @@ impl FollowedFile {
         match self.configurations.write(&self.data) {
             Ok(()) => {
                 self.writing = Writing::Done;
-                let exceptions = match self.current.warnings.is_empty() {
-                    true => "",
-                    false => ", except for the warnings above",
+                let exceptions = if self.current.warnings.is_empty() {
+                    ""
+                } else {
+                    ", except for the warnings above"
                 };
                 Some(format!(
                     "{file}: new settings for source registries apply within 30 s{exceptions}"

@@ -126,9 +126,10 @@ async fn wait_for_all(
             return Err(lost);
         }
         let waited = started.elapsed();
-        let n_required = match waited >= all_nodes_timeout {
-            true => 0,
-            false => children.nodes.iter().filter(|node| !node.has_ended()).count(),
+        let n_required = if waited >= all_nodes_timeout {
+            0
+        } else {
+            children.nodes.iter().filter(|node| !node.has_ended()).count()
         };
         if let Some(formed) = state.formed(n_required) {
             return Ok(formed);

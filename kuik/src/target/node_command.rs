@@ -143,9 +143,10 @@ pub(crate) async fn wait_for(
     let output = tokio::time::timeout(TIMEOUT, running).await;
     let output = output.map_err(|_elapsed| Failure::failed(NodeCommandError::Timeout))?;
     let output = output.map_err(|source| Failure::failed(NodeCommandError::Start { binary: name, source }))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
         // The binary has given its reason.
-        false => Err(Failure::failed(NodeCommandError::Failed { node: node.to_owned() })),
+        Err(Failure::failed(NodeCommandError::Failed { node: node.to_owned() }))
     }
 }

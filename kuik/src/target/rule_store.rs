@@ -25,11 +25,12 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the rules of the cluster that `arguments` select.
 pub(crate) fn of(arguments: &ClusterArguments) -> Result<Arc<dyn RuleStore>, ReportError> {
-    Ok(match arguments.is_on_kubernetes() {
-        true => Arc::new(Repositories(Arc::new(KubectlApi(arguments.clone())))),
-        false => Arc::new(LocalRules(
+    Ok(if arguments.is_on_kubernetes() {
+        Arc::new(Repositories(Arc::new(KubectlApi(arguments.clone()))))
+    } else {
+        Arc::new(LocalRules(
             DataDir::find(arguments.data.clone()).map_err(ReportError::new)?,
-        )),
+        ))
     })
 }
 

@@ -156,9 +156,12 @@ impl Member {
         }
         let now = Instant::now();
         self.health.failed(failure, now);
-        self.download.send_modify(|download| match self.health.is_paused(now) {
-            true => download.leave_peers(true),
-            false => download.fail(parent),
+        self.download.send_modify(|download| {
+            if self.health.is_paused(now) {
+                download.leave_peers(true)
+            } else {
+                download.fail(parent)
+            }
         });
     }
 

@@ -45,9 +45,10 @@ async fn one(peers: &Peers, address: &str) -> Option<PeerState> {
 }
 
 fn epoch(member: &pb::ProbeMember) -> Option<Epoch> {
-    let (storage, number) = match member.knows_epochs {
-        true => (&member.storage_id, member.epoch),
-        false => (&member.cluster_id, 0),
+    let (storage, number) = if member.knows_epochs {
+        (&member.storage_id, member.epoch)
+    } else {
+        (&member.cluster_id, 0)
     };
     let storage = storage.parse().ok()?;
     Some(Epoch { storage, number })

@@ -67,9 +67,10 @@ impl ClusterWatch {
         if !request.apply || declared != found {
             return Verdict::Possible(disks);
         }
-        match self.plan_epoch(&lost) {
-            true => Verdict::Begun(disks),
-            false => Verdict::Refused("the next epoch cannot be recorded on the disk of this node".to_owned()),
+        if self.plan_epoch(&lost) {
+            Verdict::Begun(disks)
+        } else {
+            Verdict::Refused("the next epoch cannot be recorded on the disk of this node".to_owned())
         }
     }
 

@@ -71,10 +71,7 @@ pub(crate) async fn run<RT: Runtime, S: StateStore>(node: Arc<Node<RT, S>>, mut 
                 request.done.send(result).ok();
             }
             _ = steps.tick() => {
-                match node.is_leader() {
-                    true => step(&node, &mut leadership).await,
-                    false => leadership = Leadership::default(),
-                }
+                if node.is_leader() { step(&node, &mut leadership).await } else { leadership = Leadership::default() }
             }
         }
     }
@@ -177,9 +174,10 @@ fn members<'a, RT: Runtime>(
         let is_leader = *id == metrics.id;
         let response = responses.get(id).and_then(Option::as_ref);
         let known_for = known.get(id).map_or(Duration::ZERO, Instant::elapsed);
-        let silent_for = match is_leader {
-            true => Duration::ZERO,
-            false => response.map_or(known_for, |at| at.elapsed().min(known_for)),
+        let silent_for = if is_leader {
+            Duration::ZERO
+        } else {
+            response.map_or(known_for, |at| at.elapsed().min(known_for))
         };
         let matched = replication.get(id).and_then(Option::as_ref);
         Member {

@@ -64,9 +64,10 @@ pub(super) fn next_change(members: &[Member<'_>]) -> Option<Change> {
     if leader_leaves && has_successor {
         return Some(Change::HandOver);
     }
-    let wanted = match leader_leaves {
-        true => with_successor(members, &current),
-        false => wanted_voters(members),
+    let wanted = if leader_leaves {
+        with_successor(members, &current)
+    } else {
+        wanted_voters(members)
     };
     if wanted != current && is_majority_responsive(members, &wanted) {
         return Some(Change::SetVoters(wanted));

@@ -220,9 +220,10 @@ fn load(state: &RocksState, backup: &mut impl io::Read) -> Result<(), RestoreErr
     let mut batch = Vec::new();
     snapshot::read(backup, |record| {
         batch.push(record);
-        match batch.len() < BATCH_LEN {
-            true => Ok(()),
-            false => commit(state, std::mem::take(&mut batch)),
+        if batch.len() < BATCH_LEN {
+            Ok(())
+        } else {
+            commit(state, std::mem::take(&mut batch))
         }
     })?;
     commit(state, batch)?;

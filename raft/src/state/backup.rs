@@ -74,8 +74,9 @@ fn open_complete(path: &Path) -> Result<(LatestReader, AppliedState), BackupErro
         return Err(BackupError::Empty { path: path.to_owned() });
     };
     let applied = AppliedState::decode(record).map_err(|error| failed(error.into()))?;
-    match StateHash::of(&reader).map_err(|error| failed(io::Error::other(error)))? == applied.hash {
-        true => Ok((reader, applied)),
-        false => Err(BackupError::Corrupt),
+    if StateHash::of(&reader).map_err(|error| failed(io::Error::other(error)))? == applied.hash {
+        Ok((reader, applied))
+    } else {
+        Err(BackupError::Corrupt)
     }
 }

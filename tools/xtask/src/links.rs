@@ -27,9 +27,10 @@ pub(crate) fn check() -> Result<()> {
         let Ok(text) = std::fs::read_to_string(&file) else {
             continue;
         };
-        let targets: Vec<&str> = match name.ends_with(".md") {
-            true => links(&text).filter(|link| !leads_somewhere(&file, link)).collect(),
-            false => named_pages(&text).filter(|page| !root.join(page).exists()).collect(),
+        let targets: Vec<&str> = if name.ends_with(".md") {
+            links(&text).filter(|link| !leads_somewhere(&file, link)).collect()
+        } else {
+            named_pages(&text).filter(|page| !root.join(page).exists()).collect()
         };
         broken.extend(targets.iter().map(|target| format!("{name}: {target} does not exist")));
     }

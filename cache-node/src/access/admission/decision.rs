@@ -149,9 +149,10 @@ impl Facts {
     /// cached and the source is unreachable, the pod is admitted anyway, because a direct pull would fail on every
     /// node.
     fn decide_granted(self, answer: SourceAnswer) -> Admission {
-        match self.node_gets_access || (self.is_cached && answer == SourceAnswer::NoAnswer) {
-            true => Admission::Admitted,
-            false => Admission::NotReady(NotReadyReason::NoController),
+        if self.node_gets_access || (self.is_cached && answer == SourceAnswer::NoAnswer) {
+            Admission::Admitted
+        } else {
+            Admission::NotReady(NotReadyReason::NoController)
         }
     }
 }

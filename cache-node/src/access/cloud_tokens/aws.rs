@@ -84,9 +84,10 @@ async fn keys(context: &Context, mut settings: Settings, region: &str) -> Result
 /// Returns the URL of ECR's API, with FIPS and IPv6 if the registry's host has them. The domain follows from the region
 /// alone, so that the keys go only to Amazon.
 fn api_url(region: &str, host: Option<EcrHost<'_>>) -> String {
-    let service = match host.is_some_and(|host| host.is_fips) {
-        true => "ecr-fips",
-        false => "ecr",
+    let service = if host.is_some_and(|host| host.is_fips) {
+        "ecr-fips"
+    } else {
+        "ecr"
     };
     if !host.is_some_and(|host| host.is_dual_stack) {
         return format!("https://api.{service}.{region}.{}", domain(region));

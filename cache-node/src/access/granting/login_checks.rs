@@ -56,9 +56,10 @@ impl LoginChecks {
     ) -> Result<Result<GrantOutcome, NoAnswer>, GrantError> {
         // A configured credential opens a repository to everyone, unless an access rule covers it.
         let has_rule = self.rules.cover(&image.repository);
-        let without_grant = match !has_rule && self.client.has_configured_credential(&image.repository) {
-            true => Identity::Known,
-            false => Identity::Anonymous,
+        let without_grant = if !has_rule && self.client.has_configured_credential(&image.repository) {
+            Identity::Known
+        } else {
+            Identity::Anonymous
         };
         let mut no_answers = Vec::new();
         let mut last_reason = match self.check(without_grant, image).await {

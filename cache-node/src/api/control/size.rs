@@ -66,10 +66,7 @@ struct Surplus {
 impl Surplus {
     /// Returns the time without a response after which the node counts as removed.
     fn gone_after(&self) -> Duration {
-        match self.can_leave {
-            true => REMOVED_AFTER,
-            false => UPGRADED_WITHIN,
-        }
+        if self.can_leave { REMOVED_AFTER } else { UPGRADED_WITHIN }
     }
 }
 

@@ -183,9 +183,10 @@ impl Reports {
             .as_ref()
             .is_some_and(|(objects, object)| objects.bucket().health.is_bad(object));
         let in_store = object.is_some() && !is_object_bad;
-        let reason = match in_store && !view::needs_copies(&state, digest).unwrap_or(true) {
-            true => here.then(|| "cached until the disk is nearly full".to_owned()),
-            false => Some(self.reason(digest, here, space.filter(|space| space.free_bytes < size_bytes))),
+        let reason = if in_store && !view::needs_copies(&state, digest).unwrap_or(true) {
+            here.then(|| "cached until the disk is nearly full".to_owned())
+        } else {
+            Some(self.reason(digest, here, space.filter(|space| space.free_bytes < size_bytes)))
         };
         BlobHeld {
             digest: digest.to_string(),

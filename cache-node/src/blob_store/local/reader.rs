@@ -167,9 +167,12 @@ impl BlobFile {
             return Ok(checked);
         }
         let file = Arc::clone(self);
-        let read = move || match file.is_disk_check {
-            true => file.read_from_disk(span),
-            false => file.read_blocking(span),
+        let read = move || {
+            if file.is_disk_check {
+                file.read_from_disk(span)
+            } else {
+                file.read_blocking(span)
+            }
         };
         let read = self.shared.read_breaker.run(io_breaker::IO_TIMEOUT, read);
         read.await.unwrap_or_else(|error| Err(io_error(&self.key, error)))
@@ -180,9 +183,10 @@ impl BlobFile {
     fn read_cached(&self, span: Span) -> Option<Checked> {
         let read = |bytes: &mut [u8], at| {
             let n_bytes = preadv2(&self.file, &mut [IoSliceMut::new(bytes)], at, ReadWriteFlags::NOWAIT)?;
-            match n_bytes == bytes.len() {
-                true => Ok(()),
-                false => Err(io::ErrorKind::WouldBlock.into()),
+            if n_bytes == bytes.len() {
+                Ok(())
+            } else {
+                Err(io::ErrorKind::WouldBlock.into())
             }
         };
         span.read(self.buffer_pool.get(span.length), read).ok()?

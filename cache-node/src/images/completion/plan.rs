@@ -55,9 +55,10 @@ pub(super) fn next_step(state: &impl Read, repository: &Repository, digest: &Dig
         }
     }
     if record.references.children.is_empty() {
-        return Ok(match record.is_complete() {
-            true => NextStep::Done,
-            false => NextStep::Complete(Vec::new()),
+        return Ok(if record.is_complete() {
+            NextStep::Done
+        } else {
+            NextStep::Complete(Vec::new())
         });
     }
     let requested = match links {

@@ -182,9 +182,10 @@ impl Inner {
         let manifest = manifests
             .by_digest(repository, digest, RequestScope::background())
             .await;
-        let manifest = match reference.digest.as_ref() == Some(digest) {
-            true => manifest?,
-            false => manifest.map_err(|error| missing_part_error(error, repository, digest))?,
+        let manifest = if reference.digest.as_ref() == Some(digest) {
+            manifest?
+        } else {
+            manifest.map_err(|error| missing_part_error(error, repository, digest))?
         };
         self.check_format(&manifest.raw)?;
         // The node that fetched the manifest may have had no quorum to record it, so this node records it as well. If

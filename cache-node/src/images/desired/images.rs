@@ -220,9 +220,10 @@ impl DesiredImages {
             (&mut self.unsettled, !look.is_settled),
             (&mut self.showing_failure, look.shows_failure),
         ] {
-            match is_member {
-                true => names.insert(Arc::clone(name)),
-                false => names.remove(name),
+            if is_member {
+                names.insert(Arc::clone(name))
+            } else {
+                names.remove(name)
             };
         }
         before

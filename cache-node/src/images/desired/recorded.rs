@@ -40,9 +40,10 @@ impl RecordedImage {
             None => Ok(Assessment::default()),
         };
         let target = assess(resolved.target.as_ref())?;
-        let served = match resolved.served == resolved.target {
-            true => target.clone(),
-            false => assess(resolved.served.as_ref())?,
+        let served = if resolved.served == resolved.target {
+            target.clone()
+        } else {
+            assess(resolved.served.as_ref())?
         };
         let visibility = view::visibility(&state, &reference.repository)?;
         Ok(Self {

@@ -126,9 +126,10 @@ impl ReplicaCounter {
     /// has changed.
     async fn query_tokens(&mut self) -> Vec<Digest> {
         let (now, view) = (Instant::now(), self.parts.peers.view());
-        let interval = match self.is_outdated(&view) {
-            true => COUNT_MISSING_EVERY,
-            false => COUNT_EVERY,
+        let interval = if self.is_outdated(&view) {
+            COUNT_MISSING_EVERY
+        } else {
+            COUNT_EVERY
         };
         if self
             .nodes_queried_at
@@ -235,9 +236,10 @@ impl ReplicaCounter {
 
     async fn query_peer(&self, peer: &Peer, digests: &[Digest]) -> NodeAnswer {
         if !self.parts.peers.view().is_up(peer.ordinal) {
-            return match self.parts.peers.view().is_gone(peer.ordinal) {
-                true => NodeAnswer::Down,
-                false => NodeAnswer::NoResponse,
+            return if self.parts.peers.view().is_gone(peer.ordinal) {
+                NodeAnswer::Down
+            } else {
+                NodeAnswer::NoResponse
             };
         }
         match self.parts.peers.have_blobs(peer.ordinal, digests).await {

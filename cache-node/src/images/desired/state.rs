@@ -99,9 +99,10 @@ pub(super) fn image_state(facts: &Facts<'_>) -> ImageState {
 fn phase(facts: &Facts<'_>) -> ImagePhase {
     let assessment = facts.assessment;
     if assessment.is_complete && !assessment.manifests.is_empty() {
-        return match facts.copies >= facts.copies_wanted {
-            true => ImagePhase::Ready,
-            false => ImagePhase::Complete,
+        return if facts.copies >= facts.copies_wanted {
+            ImagePhase::Ready
+        } else {
+            ImagePhase::Complete
         };
     }
     if assessment.is_degraded {
@@ -110,9 +111,10 @@ fn phase(facts: &Facts<'_>) -> ImagePhase {
     if facts.record.error.is_some() {
         return ImagePhase::Failed;
     }
-    match assessment.manifests.is_empty() {
-        true => ImagePhase::Known,
-        false => ImagePhase::Filling,
+    if assessment.manifests.is_empty() {
+        ImagePhase::Known
+    } else {
+        ImagePhase::Filling
     }
 }
 

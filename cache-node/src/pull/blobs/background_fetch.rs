@@ -228,9 +228,10 @@ impl Blobs {
         // A state restored from a backup may not know the repository, and would treat it as public.
         let (state, digest) = (self.parts.metadata.local(), &stat.key.digest);
         let links = Links::of(&state, repository)?;
-        let repository = match links.needs_delivery(digest)? && !links.is_claimed(digest)? {
-            true => view::reserved_repository(),
-            false => repository.clone(),
+        let repository = if links.needs_delivery(digest)? && !links.is_claimed(digest)? {
+            view::reserved_repository()
+        } else {
+            repository.clone()
         };
         self.parts.proposals.propose(Command::CommitBlob(CommitBlob {
             digest: stat.key.digest,

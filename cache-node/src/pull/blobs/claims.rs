@@ -58,9 +58,10 @@ impl Blobs {
     pub(super) fn sharing(&self, repository: &Repository, digest: &Digest) -> Result<Sharing, PullError> {
         let state = self.parts.metadata.local();
         let needs_delivery = Links::of(&state, repository).and_then(|links| links.needs_delivery(digest));
-        match needs_delivery.map_err(unreadable)? && !self.parts.fills.was_delivered(repository, digest) {
-            true => Ok(Sharing::Exclusive),
-            false => Ok(Sharing::Shared),
+        if needs_delivery.map_err(unreadable)? && !self.parts.fills.was_delivered(repository, digest) {
+            Ok(Sharing::Exclusive)
+        } else {
+            Ok(Sharing::Shared)
         }
     }
 

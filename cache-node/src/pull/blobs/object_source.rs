@@ -91,9 +91,10 @@ impl ObjectSource {
     /// Requests the bytes from `offset` on. `None` if there is no object of the right length.
     async fn request(&self, offset: u64) -> Result<Option<ObjectStream>, BucketError> {
         let path = self.bucket.layout.blob(&self.object);
-        let opened = match self.limit.is_none() && self.last_resort_after.is_none() {
-            true => self.bucket.open_with_read_ahead(&path, offset).await?,
-            false => self.bucket.open(&path, offset).await?,
+        let opened = if self.limit.is_none() && self.last_resort_after.is_none() {
+            self.bucket.open_with_read_ahead(&path, offset).await?
+        } else {
+            self.bucket.open(&path, offset).await?
         };
         Ok(opened.and_then(|(size_bytes, content)| (size_bytes == self.size_bytes).then_some(content)))
     }

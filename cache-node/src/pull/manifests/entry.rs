@@ -28,9 +28,10 @@ impl ManifestEntry {
         let Some(record) = links.manifest(digest)? else {
             return Ok(None);
         };
-        let inline = match record.inline {
-            true => view::manifest_bytes(state, digest)?,
-            false => None,
+        let inline = if record.inline {
+            view::manifest_bytes(state, digest)?
+        } else {
+            None
         };
         let content = match inline {
             Some(bytes) => EntryContent::Inline(bytes.into()),

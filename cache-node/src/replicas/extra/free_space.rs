@@ -24,16 +24,14 @@ impl FreeSpace {
         let reserve = Thresholds::of(space.total_bytes).low_bytes;
         let wanted = if self.is_short { reserve } else { reserve / 2 };
         self.is_short = space.free_bytes < wanted;
-        let until_enough = match self.is_short {
-            true => reserve - space.free_bytes,
-            false => 0,
-        };
+        let until_enough = if self.is_short { reserve - space.free_bytes } else { 0 };
         let for_refused = space
             .refused_bytes
             .map_or(0, |bytes| bytes.saturating_sub(space.free_bytes));
-        match for_refused <= extra_bytes {
-            true => until_enough.max(for_refused),
-            false => until_enough,
+        if for_refused <= extra_bytes {
+            until_enough.max(for_refused)
+        } else {
+            until_enough
         }
     }
 }

@@ -292,9 +292,10 @@ mod tests {
     fn layouts() -> [[u64; 2]; 2] {
         let (ours, theirs) = ([1, 2], [2, 1]);
         let is_extra = |layout: &[u64]| placement_of(1, 1, 1, layout).is_extra(&Digest::sha256(CONTENT));
-        match is_extra(&ours) {
-            false => [ours, theirs],
-            true => [theirs, ours],
+        if !is_extra(&ours) {
+            [ours, theirs]
+        } else {
+            [theirs, ours]
         }
     }
 

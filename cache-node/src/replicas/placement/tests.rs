@@ -139,9 +139,10 @@ impl<'a> Model<'a> {
         nodes.filter_map(move |(slot, id)| {
             let index = usize::try_from(*id).unwrap() - 1;
             let node = &world[index];
-            let is_confirmed = match is_leaving {
-                true => self.replaces(world, index, asked),
-                false => self.confirms(index, node.layout, asked),
+            let is_confirmed = if is_leaving {
+                self.replaces(world, index, asked)
+            } else {
+                self.confirms(index, node.layout, asked)
             };
             (node.has_replica && is_confirmed).then_some(slot)
         })

@@ -81,9 +81,10 @@ impl<C: Comparison> Worker for Comparer<C> {
             let page = comparison.read_page().await?;
             pace.end_page(page.n_records, page.is_last);
         }
-        Ok(match pace.is_under_way() {
-            true => Next::After(PAGE_PAUSE),
-            false => Next::Interval,
+        Ok(if pace.is_under_way() {
+            Next::After(PAGE_PAUSE)
+        } else {
+            Next::Interval
         })
     }
 
@@ -130,9 +131,10 @@ mod tests {
         async fn check(&mut self, _digest: &Digest) -> Result<(), WorkerError> {
             let mut cache = self.lock().unwrap();
             cache.n_checks += 1;
-            match std::mem::take(&mut cache.fails) {
-                true => Err(unreadable().into()),
-                false => Ok(()),
+            if std::mem::take(&mut cache.fails) {
+                Err(unreadable().into())
+            } else {
+                Ok(())
             }
         }
 

@@ -58,11 +58,12 @@ pub(super) fn backwards(history: &History, _: Promise) -> Vec<Violation> {
             n_disturbed(history, (read.began, read.ended)) > 0
                 || losses.any(|loss| earlier.began <= loss.recovered && loss.began <= read.ended)
         };
-        let floor = match read.is_stale {
-            true => newest_stale
+        let floor = if read.is_stale {
+            newest_stale
                 .filter(|earlier| !is_excused(earlier))
-                .map_or(0, |earlier| earlier.version),
-            false => newest,
+                .map_or(0, |earlier| earlier.version)
+        } else {
+            newest
         };
         if read.version < floor {
             violations.push(violation(read, &format!("after version {floor}, so it went backwards")));

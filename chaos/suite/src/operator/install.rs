@@ -169,12 +169,13 @@ impl<'host> Install<'host> {
             ROOMY_QUOTA_BYTES
         };
         let expiry = if setup.has_expiry { EXPIRY } else { "" };
-        let store = match setup.has_store {
-            true => format!(
+        let store = if setup.has_store {
+            format!(
                 "[object_store]\nurl = {:?}\n{OWNER_TIMEOUT}",
                 self.surroundings.store_url
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
         format!("{SETTINGS}quota_bytes = {quota_bytes}\n{expiry}{store}")
     }

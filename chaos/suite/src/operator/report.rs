@@ -66,9 +66,10 @@ impl Report {
     }
 
     fn command_for(&self, scenario: &ScenarioReport) -> String {
-        let actions = match self.actions.is_empty() {
-            true => String::new(),
-            false => format!(" --actions {}", list(&self.actions).replace(' ', "")),
+        let actions = if self.actions.is_empty() {
+            String::new()
+        } else {
+            format!(" --actions {}", list(&self.actions).replace(' ', ""))
         };
         format!(
             "make chaos ARGS=\"--operator --seed {} --scenarios 1{actions}\"",

@@ -226,9 +226,10 @@ impl ImageView<'_> {
     /// Returns the disk space that the image needs on a node: none if the node has it under another name.
     pub(super) fn bytes_on(&self, node: &NodeView<'_>) -> u64 {
         let mut targets = self.wanted.targets.iter();
-        match targets.any(|target| node.state.presence(*target).is_current()) {
-            true => 0,
-            false => self.bytes,
+        if targets.any(|target| node.state.presence(*target).is_current()) {
+            0
+        } else {
+            self.bytes
         }
     }
 }

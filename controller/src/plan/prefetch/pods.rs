@@ -142,12 +142,11 @@ fn task(view: &PrefetchView<'_>, node: &NodeView<'_>) -> Option<Task> {
             }
             more => bytes.saturating_add(more),
         };
-        match disk.is_none_or(|(disk, _)| disk.fits(total, settings.max_disk_percent)) {
-            true => {
-                pulls.extend(missing());
-                bytes = total;
-            }
-            false => checks.extend(missing().filter(|target| may_be_unlisted(node, *target))),
+        if disk.is_none_or(|(disk, _)| disk.fits(total, settings.max_disk_percent)) {
+            pulls.extend(missing());
+            bytes = total;
+        } else {
+            checks.extend(missing().filter(|target| may_be_unlisted(node, *target)))
         }
     }
     let (targets, pull_policy) = match (pulls.is_empty(), settings.refresh_interval) {

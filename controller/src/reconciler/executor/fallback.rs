@@ -47,9 +47,10 @@ fn keep_rewritten(fallback: &mut Fallback, pod: &Pod) -> Result<(), ActionError>
             |image: &str| image == new.image || image.split_once('@').is_some_and(|(name, _)| name == new.image);
         containers().any(|container| container.name == new.container && container.image.as_deref().is_some_and(is_new))
     });
-    match fallback.images.is_empty() {
-        true => Err(ActionError::Declined),
-        false => Ok(()),
+    if fallback.images.is_empty() {
+        Err(ActionError::Declined)
+    } else {
+        Ok(())
     }
 }
 

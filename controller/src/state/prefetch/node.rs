@@ -196,9 +196,10 @@ impl NodeState {
                 self.pull_failures.remove(&target.name);
             } else if *presence == Presence::Listed {
                 // Larger images may have pushed it off a partial list.
-                *presence = match self.facts.is_list_partial {
-                    true => Presence::Unverified,
-                    false => Presence::Absent,
+                *presence = if self.facts.is_list_partial {
+                    Presence::Unverified
+                } else {
+                    Presence::Absent
                 };
             }
         }

@@ -30,9 +30,10 @@ type Cluster = Arc<Mutex<Objects>>;
 impl Objects {
     fn pod(&self, ordinal: usize) -> Value {
         let name = format!("r-{ordinal}");
-        let condition = match ordinal < self.n_waiting {
-            true => json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}),
-            false => json!({"type": "Ready", "status": "True"}),
+        let condition = if ordinal < self.n_waiting {
+            json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"})
+        } else {
+            json!({"type": "Ready", "status": "True"})
         };
         let claim = json!({"claimName": format!("kuik-data-{name}")});
         let volumes = json!([{"name": "kuik-data", "persistentVolumeClaim": claim}]);

@@ -34,9 +34,10 @@ fn record_visibility<R: Read>(tx: &mut Transaction<R>, repository: &Repository, 
         return Ok(());
     }
     let since_ms = tx.now_ms();
-    let visibility = match public {
-        true => Visibility::Public { since_ms },
-        false => Visibility::Private { since_ms },
+    let visibility = if public {
+        Visibility::Public { since_ms }
+    } else {
+        Visibility::Private { since_ms }
     };
     tx.put(&visibility_key(repository), &visibility);
     if !public {
@@ -171,31 +172,35 @@ pub(super) fn know_host<R: Read>(tx: &mut Transaction<R>, host: &SourceHost) -> 
 
 fn check_sealed(key_id: &str, sealed: &[u8]) -> Result<(), Rejected> {
     check_name("key id", key_id)?;
-    match sealed.len() <= SEALED_BYTES_MAX {
-        true => Ok(()),
-        false => Err(too_long("sealed")),
+    if sealed.len() <= SEALED_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(too_long("sealed"))
     }
 }
 
 /// Checks that a name is not empty, not too long, and has no `\0`, which separates the parts of a key.
 fn check_name(field: &str, name: &str) -> Result<(), Rejected> {
-    match name.is_empty() || name.contains('\0') {
-        true => Err(too_long(field)),
-        false => check_length(field, name, NAME_BYTES_MAX),
+    if name.is_empty() || name.contains('\0') {
+        Err(too_long(field))
+    } else {
+        check_length(field, name, NAME_BYTES_MAX)
     }
 }
 
 fn check_length(field: &str, text: &str, max: usize) -> Result<(), Rejected> {
-    match text.len() <= max {
-        true => Ok(()),
-        false => Err(too_long(field)),
+    if text.len() <= max {
+        Ok(())
+    } else {
+        Err(too_long(field))
     }
 }
 
 fn check_count(what: &str, count: usize, max: usize) -> Result<(), Rejected> {
-    match count <= max {
-        true => Ok(()),
-        false => Err(Rejected::TooMany { what: what.to_owned() }),
+    if count <= max {
+        Ok(())
+    } else {
+        Err(Rejected::TooMany { what: what.to_owned() })
     }
 }
 

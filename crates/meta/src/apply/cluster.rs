@@ -52,9 +52,10 @@ fn begins_epoch(cluster: &ClusterRecord, command: &InitCluster) -> bool {
 }
 
 fn check_supported(level: FeatureLevel) -> Result<(), Refusal> {
-    match level > FeatureLevel::SUPPORTED {
-        true => Err(too_old(level)),
-        false => Ok(()),
+    if level > FeatureLevel::SUPPORTED {
+        Err(too_old(level))
+    } else {
+        Ok(())
     }
 }
 

@@ -44,17 +44,16 @@ pub(super) fn collect<R: Read>(tx: &mut Transaction<R>, command: &CollectGarbage
     collection.at_ms = tx.now_ms();
     collection.delayed_through_s = collection.delayed_through_s.max(command.delayed_through_s);
     tx.put(CollectionRecord::KEY, &collection);
-    let pending = match collection.is_indexed() {
-        true => {
-            for image in &command.images {
-                if remove_image(tx, image)? {
-                    only_copies::forget(tx, &image.reference)?;
-                    record_removal(tx, &mut collection, image);
-                }
+    let pending = if collection.is_indexed() {
+        for image in &command.images {
+            if remove_image(tx, image)? {
+                only_copies::forget(tx, &image.reference)?;
+                record_removal(tx, &mut collection, image);
             }
-            remove_unneeded(tx, collection.number)?
         }
-        false => true,
+        remove_unneeded(tx, collection.number)?
+    } else {
+        true
     };
     tidying::walk(tx, &mut collection.walk)?;
     tx.put(CollectionRecord::KEY, &collection);

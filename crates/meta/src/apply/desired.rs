@@ -73,9 +73,10 @@ fn check(command: &ChangeDesired) -> Result<(), Rejected> {
         return Err(Rejected::FieldTooLong { field });
     }
     let put = command.put.iter().map(|image| &image.reference);
-    match put.chain(&command.drop).all(usage::is_canonical) {
-        true => Ok(()),
-        false => Err(Rejected::ReferenceNotCanonical),
+    if put.chain(&command.drop).all(usage::is_canonical) {
+        Ok(())
+    } else {
+        Err(Rejected::ReferenceNotCanonical)
     }
 }
 

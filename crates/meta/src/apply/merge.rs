@@ -125,9 +125,10 @@ fn add_blob<R: Read>(tx: &mut Transaction<R>, link: &MergedLink, size: u64) -> R
 }
 
 fn add_link<R: Read>(tx: &mut Transaction<R>, link: &MergedLink) -> Result<RepositoryId, Refusal> {
-    let kind = match link.may_serve {
-        true => LinkKind::Proven,
-        false => LinkKind::Claimed,
+    let kind = if link.may_serve {
+        LinkKind::Proven
+    } else {
+        LinkKind::Claimed
     };
     let repository = tx.repository_id(&link.repository)?;
     links::put(tx, repository, &link.digest, kind)?;

@@ -103,9 +103,10 @@ pub(super) fn set_size<R: Read>(tx: &mut Transaction<R>, command: &SetSize) -> R
         return Err(Rejected::LayoutInvalid.into());
     }
     // A size from the future was set with a wrong clock, and would outrank all other sizes until that time.
-    let latest_s = match tx.cluster()?.feature_level >= FeatureLevel::KEEPING {
-        true => tx.now_ms().saturating_add(CLOCK_SKEW_MAX_MS) / 1000,
-        false => u64::MAX,
+    let latest_s = if tx.cluster()?.feature_level >= FeatureLevel::KEEPING {
+        tx.now_ms().saturating_add(CLOCK_SKEW_MAX_MS) / 1000
+    } else {
+        u64::MAX
     };
     if layout
         .size

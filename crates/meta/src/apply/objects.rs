@@ -150,8 +150,9 @@ pub(super) fn set_object<R: Read>(tx: &mut Transaction<R>, digest: &Digest, blob
 }
 
 fn check_number(number: usize, max: usize, what: &str) -> Result<(), Rejected> {
-    match number > max {
-        true => Err(Rejected::TooMany { what: what.to_owned() }),
-        false => Ok(()),
+    if number > max {
+        Err(Rejected::TooMany { what: what.to_owned() })
+    } else {
+        Ok(())
     }
 }

@@ -60,16 +60,18 @@ fn visit<R: Read>(tx: &mut Transaction<R>, step: WalkStep, key: &[u8], value: &[
         }
         WalkStep::Blobs => {
             let digest: Digest = text_of_key(Family::Blobs, key)?;
-            match view::is_blob_named(tx, &digest)? {
-                true => Ok(()),
-                false => mark_unneeded(tx, &Unneeded::Blob(digest)),
+            if view::is_blob_named(tx, &digest)? {
+                Ok(())
+            } else {
+                mark_unneeded(tx, &Unneeded::Blob(digest))
             }
         }
         WalkStep::Links => {
             let (repository, digest) = split_link_key(key)?;
-            match references::is_known(tx, &digest)? {
-                true => Ok(()),
-                false => links::remove(tx, repository, &digest),
+            if references::is_known(tx, &digest)? {
+                Ok(())
+            } else {
+                links::remove(tx, repository, &digest)
             }
         }
         WalkStep::Referrers => {

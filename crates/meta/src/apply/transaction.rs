@@ -26,9 +26,10 @@ impl<R: Read> Transaction<R> {
     pub(super) fn begin(base: R, stamped_ms: u64) -> Result<Self, ReadError> {
         let mut cluster = view::cluster(&base)?;
         if let Some(cluster) = &mut cluster {
-            cluster.logical_now_ms = match cluster.feature_level >= FeatureLevel::KEEPING {
-                true => stamped_ms,
-                false => cluster.logical_now_ms.max(stamped_ms),
+            cluster.logical_now_ms = if cluster.feature_level >= FeatureLevel::KEEPING {
+                stamped_ms
+            } else {
+                cluster.logical_now_ms.max(stamped_ms)
             };
         }
         Ok(Self {

@@ -133,9 +133,10 @@ pub(super) fn release<R: Read>(tx: &mut Transaction<R>, image: &ImageReference) 
 }
 
 fn tracked_repository<R: Read>(tx: &Transaction<R>, image: &ImageReference) -> Result<Option<RepositoryId>, ReadError> {
-    match is_tracked(tx) {
-        true => view::repository_id(tx, &image.repository),
-        false => Ok(None),
+    if is_tracked(tx) {
+        view::repository_id(tx, &image.repository)
+    } else {
+        Ok(None)
     }
 }
 
@@ -155,9 +156,10 @@ fn put_tag_usage<R: Read>(
 /// Returns the usage of an image that is used now.
 pub(super) fn used_now<R: Read>(tx: &Transaction<R>) -> Result<Usage, ReadError> {
     Ok(Usage {
-        used_at_s: match reasons_add_up(tx) {
-            true => view::uptime_s(tx, tx.now_ms())?,
-            false => view::collection(tx)?.uptime_at(tx.now_ms()),
+        used_at_s: if reasons_add_up(tx) {
+            view::uptime_s(tx, tx.now_ms())?
+        } else {
+            view::collection(tx)?.uptime_at(tx.now_ms())
         },
         ..Usage::default()
     })
@@ -280,9 +282,10 @@ pub(super) fn remove_use<R: Read>(tx: &mut Transaction<R>, manifest_use: &Manife
 }
 
 fn mark_if_lone_blob<R: Read>(tx: &mut Transaction<R>, digest: &Digest) -> Result<(), ReadError> {
-    match reasons_add_up(tx) && view::is_lone_blob(tx, digest)? {
-        true => mark_unneeded(tx, &Unneeded::Blob(digest.clone())),
-        false => Ok(()),
+    if reasons_add_up(tx) && view::is_lone_blob(tx, digest)? {
+        mark_unneeded(tx, &Unneeded::Blob(digest.clone()))
+    } else {
+        Ok(())
     }
 }
 

@@ -100,9 +100,10 @@ impl TagRecord {
 
     /// Returns the time of the last check; 0 if that is in the future, since one of the two clocks is wrong then.
     pub fn checked_before(&self, now_ms: u64) -> u64 {
-        match self.checked_at_ms <= now_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
-            true => self.checked_at_ms,
-            false => 0,
+        if self.checked_at_ms <= now_ms.saturating_add(CLOCK_SKEW_MAX_MS) {
+            self.checked_at_ms
+        } else {
+            0
         }
     }
 

@@ -78,9 +78,10 @@ impl<'a, R: Read> Links<'a, R> {
     /// # Errors
     /// [`ReadError`].
     pub fn manifest(&self, digest: &Digest) -> Result<Option<record::ManifestRecord>, ReadError> {
-        match self.may_serve(digest)? {
-            true => view::manifest(self.state, digest),
-            false => Ok(None),
+        if self.may_serve(digest)? {
+            view::manifest(self.state, digest)
+        } else {
+            Ok(None)
         }
     }
 
@@ -105,9 +106,10 @@ pub(crate) fn link_kind(
 
 /// Whether everybody can get `digest` from the cache anyway. Content that is not stored yet may turn out to be private.
 pub(crate) fn is_public(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
-    match requires_proofs(state)? {
-        true => has_public_repository(state, digest),
-        false => Ok(view::blob(state, digest)?.is_some() || view::manifest(state, digest)?.is_some()),
+    if requires_proofs(state)? {
+        has_public_repository(state, digest)
+    } else {
+        Ok(view::blob(state, digest)?.is_some() || view::manifest(state, digest)?.is_some())
     }
 }
 

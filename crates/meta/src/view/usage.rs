@@ -119,9 +119,10 @@ pub fn only_copy(state: &impl Read, image: &ImageReference) -> Result<Option<Onl
 /// # Errors
 /// [`ReadError`].
 pub fn last_collection(state: &impl Read) -> Result<Option<u64>, ReadError> {
-    match view::feature_level(state)? >= FeatureLevel::COLLECTION {
-        true => Ok(Some(collection(state)?.number)),
-        false => Ok(None),
+    if view::feature_level(state)? >= FeatureLevel::COLLECTION {
+        Ok(Some(collection(state)?.number))
+    } else {
+        Ok(None)
     }
 }
 

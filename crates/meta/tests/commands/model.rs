@@ -254,15 +254,17 @@ impl Model {
     fn set_zones(&mut self, zones: &BTreeMap<u32, String>) -> Answer {
         let before = self.layout.zones.clone();
         for (slot, zone) in zones {
-            match zone.is_empty() {
-                true => self.layout.zones.remove(slot),
-                false => self.layout.zones.insert(*slot, zone.clone()),
+            if zone.is_empty() {
+                self.layout.zones.remove(slot)
+            } else {
+                self.layout.zones.insert(*slot, zone.clone())
             };
         }
         let version = self.layout.version;
-        Ok(match self.layout.zones == before {
-            true => Outcome::LayoutSet { version },
-            false => self.next_layout(),
+        Ok(if self.layout.zones == before {
+            Outcome::LayoutSet { version }
+        } else {
+            self.next_layout()
         })
     }
 
@@ -322,9 +324,10 @@ impl Model {
         );
         self.repository(&command.repository);
         self.links.insert((command.repository.clone(), command.digest.clone()));
-        Ok(match winner == generation {
-            true => Outcome::BlobCommitted,
-            false => Outcome::AlreadyPresent { generation: winner },
+        Ok(if winner == generation {
+            Outcome::BlobCommitted
+        } else {
+            Outcome::AlreadyPresent { generation: winner }
         })
     }
 

@@ -157,9 +157,10 @@ impl AccessModel {
             if let Some(grant) = self.grants.get_mut(&key)
                 && grant.credential == command.credential
             {
-                grant.refused_since_ms = match command.refused {
-                    true => grant.refused_since_ms.or(Some(now_ms)),
-                    false => None,
+                grant.refused_since_ms = if command.refused {
+                    grant.refused_since_ms.or(Some(now_ms))
+                } else {
+                    None
                 };
             }
         }

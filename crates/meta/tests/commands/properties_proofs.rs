@@ -69,10 +69,7 @@ proptest! {
             for (n, repository) in repositories.iter().enumerate() {
                 for digest in &digests {
                     let is_own = delivered.contains(&(n, digest.clone()));
-                    match may_serve(&replica, repository, digest) {
-                        true => prop_assert!(is_own || published.contains(digest), "{repository} serves {digest}"),
-                        false => prop_assert!(!is_own, "{repository} has lost {digest}"),
-                    }
+                    if may_serve(&replica, repository, digest) { prop_assert!(is_own || published.contains(digest), "{repository} serves {digest}") } else { prop_assert!(!is_own, "{repository} has lost {digest}") }
                 }
             }
         }

@@ -211,9 +211,10 @@ fn verdict(manifests: &[ManifestExplained], platform: &PlatformFilter) -> (bool,
     if !requested.iter().all(|manifest| manifest.cached) {
         return (false, "no node that answers lists the blobs of a manifest".to_owned());
     }
-    let or_object_store = match blobs.clone().any(|blob| blob.held_by == [OBJECT_STORE]) {
-        true => ", or by the object store",
-        false => "",
+    let or_object_store = if blobs.clone().any(|blob| blob.held_by == [OBJECT_STORE]) {
+        ", or by the object store"
+    } else {
+        ""
     };
     (
         true,

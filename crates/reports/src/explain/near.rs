@@ -30,9 +30,12 @@ pub(super) fn near<'known>(image: &ImageReference, known: impl Iterator<Item = &
         .next()
         .filter(|name| name.len() >= DIGEST_CHARS_MIN);
     let digest = digits.map(|digits| format!("sha256:{digits}"));
-    let distance_of = |image: &Image| match digest.as_ref().is_some_and(|digest| image.digest.starts_with(digest)) {
-        true => Some(0),
-        false => distance_of(image),
+    let distance_of = |image: &Image| {
+        if digest.as_ref().is_some_and(|digest| image.digest.starts_with(digest)) {
+            Some(0)
+        } else {
+            distance_of(image)
+        }
     };
     let mut near: Vec<_> = known
         .filter_map(|image| Some((distance_of(image)?, format!("{}:{}", image.repository, image.tag))))

@@ -77,9 +77,10 @@ impl Listing {
             .filter_map(|(name, object)| Some((name.clone(), object.error()?.to_owned())));
         self.failed.extend(errors);
         let images = std::mem::take(&mut self.images);
-        let unlisted = match self.is_truncated {
-            true => Vec::new(),
-            false => self.unlisted(&images, &by_name),
+        let unlisted = if self.is_truncated {
+            Vec::new()
+        } else {
+            self.unlisted(&images, &by_name)
         };
         let named = images.into_iter().map(|image| (image.name(), image)).chain(unlisted);
         let row = |(name, image)| self.row(name, image, objects.map(|_| &by_name));

@@ -77,10 +77,11 @@ impl fmt::Display for Images<'_> {
                 or_dash(&image.tag),
                 or_dash(short_digest(&image.digest)),
                 row.size_text(),
-                match image.complete && image.size_bytes > 0 && image.platforms.is_empty() {
+                if image.complete && image.size_bytes > 0 && image.platforms.is_empty() {
                     // Only an index names platforms.
-                    true => "single".to_owned(),
-                    false => list(&image.platforms),
+                    "single".to_owned()
+                } else {
+                    list(&image.platforms)
                 },
                 row.pods.map_or_else(|| or_dash(""), |pods| pods.to_string()),
                 row.last_use_text(),

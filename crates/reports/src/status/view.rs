@@ -214,13 +214,14 @@ impl MemberStatus {
             cell(&|status| size(status.blobs.bytes)),
             cell(&|status| {
                 let replicas = status.copies;
-                match status.is_counting {
-                    true => "counting".to_owned(),
-                    false => format!(
+                if status.is_counting {
+                    "counting".to_owned()
+                } else {
+                    format!(
                         "{}/{}",
                         replicas.expected.saturating_sub(replicas.missing),
                         replicas.expected
-                    ),
+                    )
                 }
             }),
             cell(&|status| size(status.disk.free_bytes)),

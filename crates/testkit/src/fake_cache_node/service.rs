@@ -79,9 +79,12 @@ impl Control for FakeCacheNode {
             self.state().received.admit_requests.push(request.clone());
         }
         let for_all = |admission: Admission| vec![admission.into(); references.len()];
-        let unless_private = |reference: &String| match reference.contains("private") {
-            true => i32::from(Admission::NoGrant),
-            false => i32::from(Admission::Admitted),
+        let unless_private = |reference: &String| {
+            if reference.contains("private") {
+                i32::from(Admission::NoGrant)
+            } else {
+                i32::from(Admission::Admitted)
+            }
         };
         let mut reasons = Vec::new();
         let admissions = match behaviour {

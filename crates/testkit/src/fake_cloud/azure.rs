@@ -47,9 +47,10 @@ fn client_token(state: &mut State, request: &Request) -> Answer {
 
 fn instance_token(state: &mut State, request: &Request) -> Answer {
     let is_known = ["", CLIENT_ID].contains(&request.field("client_id").as_str());
-    match request.header("metadata") == "true" && request.field("api-version").as_str() >= "2018-02-01" && is_known {
-        true => access_token(state, &request.field("resource")),
-        false => refusal("Required metadata header or identity not found"),
+    if request.header("metadata") == "true" && request.field("api-version").as_str() >= "2018-02-01" && is_known {
+        access_token(state, &request.field("resource"))
+    } else {
+        refusal("Required metadata header or identity not found")
     }
 }
 

@@ -282,9 +282,10 @@ fn outcome(result: &Exchanged) -> Option<Outcome> {
         Err(_) => return None,
     };
     if let Some(sent) = sent.filter(|sent| sent.is_rejected) {
-        return Some(Outcome::Rejected(match sent.is_new {
-            true => Rejection::Password,
-            false => Rejection::Earlier,
+        return Some(Outcome::Rejected(if sent.is_new {
+            Rejection::Password
+        } else {
+            Rejection::Earlier
         }));
     }
     let is_login = sent.is_some_and(|sent| matches!(sent.scheme, Scheme::Basic | Scheme::RegistryToken));

@@ -227,9 +227,10 @@ impl MirroredClient {
         }
         let (target, started) = (target(repository, &endpoint), Instant::now());
         let is_tag = matches!(&endpoint, Endpoint::Manifest { reference, .. } if reference.tag().is_some());
-        let delay = match is_tag && self.source.last_failure(repository).is_none() {
-            true => TAG_SILENCE_MAX.min(self.source.timeouts.headers / 2),
-            false => self.silence_max(),
+        let delay = if is_tag && self.source.last_failure(repository).is_none() {
+            TAG_SILENCE_MAX.min(self.source.timeouts.headers / 2)
+        } else {
+            self.silence_max()
         };
         let (failed, mut failure) = watch::channel(None);
         let from_source = self.ask_source(repository, &target, at_source, &failed);

@@ -54,9 +54,10 @@ impl RetryPolicy {
 }
 
 fn retry_within(total_max: Duration, elapsed: Duration, pause: Duration) -> Verdict {
-    match elapsed + pause <= total_max {
-        true => Verdict::After(pause),
-        false => Verdict::GiveUp,
+    if elapsed + pause <= total_max {
+        Verdict::After(pause)
+    } else {
+        Verdict::GiveUp
     }
 }
 
@@ -87,12 +88,13 @@ impl Timeouts {
     /// unresponsive registry: to a client without a fallback, the two cases are the same.
     pub(crate) fn verdict(&self, failure: &UpstreamError, attempt: u32, elapsed: Duration, random: f64) -> Verdict {
         let has_end = matches!(failure, UpstreamError::RateLimited { after: Some(_), .. });
-        let policy = match has_end && self.retry.awaits_end {
-            true => &RetryPolicy {
+        let policy = if has_end && self.retry.awaits_end {
+            &RetryPolicy {
                 rate_limit_max: self.retry.rate_limit_max.max(self.headers),
                 ..self.retry.clone()
-            },
-            false => &self.retry,
+            }
+        } else {
+            &self.retry
         };
         policy.verdict(failure, attempt, elapsed, random)
     }

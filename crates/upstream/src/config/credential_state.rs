@@ -93,9 +93,10 @@ impl CredentialStates {
             let mut known = self.lock();
             make_room(&mut known, &key, Instant::now());
             let state = known.entry(key.clone()).or_default();
-            match state.has_worked {
-                true => return Turn::Free,
-                false => Arc::clone(&state.turn),
+            if state.has_worked {
+                return Turn::Free;
+            } else {
+                Arc::clone(&state.turn)
             }
         };
         let guard = timeout(TURN_MAX, turn.lock_owned()).await.ok();

@@ -125,10 +125,7 @@ impl ProxyRules {
 
     /// Returns the proxy for `origin`; `None` for a direct connection.
     pub(crate) fn proxy_for(&self, origin: &Origin) -> Option<&Proxy> {
-        let proxy = match origin.is_https() {
-            true => &self.https,
-            false => &self.http,
-        };
+        let proxy = if origin.is_https() { &self.https } else { &self.http };
         let is_nearby = || self.nearby.is_some_and(|nearby| nearby.covers(origin));
         proxy.as_ref().filter(|_| !self.no_proxy.covers(origin) && !is_nearby())
     }

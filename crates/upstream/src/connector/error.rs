@@ -72,9 +72,10 @@ impl ConnectError {
 
     /// Returns the error for a failed connection to the proxy, not to the registry behind it.
     pub(super) fn at_proxy(self, proxy: &Proxy) -> Self {
-        match self.is_tcp_timeout() {
-            true => self,
-            false => Self::tunnel(proxy, io::Error::other(self)),
+        if self.is_tcp_timeout() {
+            self
+        } else {
+            Self::tunnel(proxy, io::Error::other(self))
         }
     }
 

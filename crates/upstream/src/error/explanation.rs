@@ -138,9 +138,10 @@ fn unusual_address(target: &Target) -> String {
         return String::new();
     };
     let host = target.host().parse::<SourceHost>();
-    match host.is_ok_and(|host| BaseUrl::default_of(&host).origin() == origin) {
-        true => String::new(),
-        false => format!(" at {origin}"),
+    if host.is_ok_and(|host| BaseUrl::default_of(&host).origin() == origin) {
+        String::new()
+    } else {
+        format!(" at {origin}")
     }
 }
 

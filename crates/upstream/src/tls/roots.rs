@@ -176,9 +176,10 @@ impl Locations {
 
     /// Returns the files to watch for changes. The system rewrites its bundle whenever a CA is added.
     fn watched(&self) -> Vec<PathBuf> {
-        match self.are_configured() {
-            true => self.list().0,
-            false => BUNDLES.iter().map(PathBuf::from).collect(),
+        if self.are_configured() {
+            self.list().0
+        } else {
+            BUNDLES.iter().map(PathBuf::from).collect()
         }
     }
 

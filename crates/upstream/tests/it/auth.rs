@@ -179,9 +179,12 @@ async fn every_request_has_a_user_agent() {
             .header("user-agent")
             .is_some_and(|agent| agent.starts_with("kube-image-keeper/"))
     };
-    let tokens = Server::start(move |request| match has_user_agent(request) {
-        true => reply(200).body(r#"{"token": "token-1"}"#),
-        false => reply(403),
+    let tokens = Server::start(move |request| {
+        if has_user_agent(request) {
+            reply(200).body(r#"{"token": "token-1"}"#)
+        } else {
+            reply(403)
+        }
     })
     .await;
     let realm = tokens.clone();

@@ -34,22 +34,22 @@ fn identity(names: &[&str], mutual: bool, change: impl FnOnce(&mut CertificatePa
     let mut leaf = CertificateParams::new(names).unwrap();
     change(&mut leaf);
     let is_self_signed = leaf.is_ca != IsCa::NoCa;
-    let leaf = match is_self_signed {
-        true => leaf.self_signed(&key).unwrap(),
-        false => leaf.signed_by(&key, &ca).unwrap(),
+    let leaf = if is_self_signed {
+        leaf.self_signed(&key).unwrap()
+    } else {
+        leaf.signed_by(&key, &ca).unwrap()
     };
     let provider = Arc::new(default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .unwrap();
-    let builder = match mutual {
-        true => {
-            let mut roots = RootCertStore::empty();
-            roots.add(ca.der().clone()).unwrap();
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-            builder.with_client_cert_verifier(verifier.build().unwrap())
-        }
-        false => builder.with_no_client_auth(),
+    let builder = if mutual {
+        let mut roots = RootCertStore::empty();
+        roots.add(ca.der().clone()).unwrap();
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+        builder.with_client_cert_verifier(verifier.build().unwrap())
+    } else {
+        builder.with_no_client_auth()
     };
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let server = builder.with_single_cert(vec![leaf.der().clone()], key).unwrap();
@@ -96,11 +96,12 @@ fn assert_explains(error: &UpstreamError, parts: &[&str]) {
     }
     // `kuik` says where a setting is if the kind calls for it, so an explanation that names a setting needs a kind.
     let settings = ["ca_files", "client_certificate", " url", "insecure", "`hosts`"];
-    let kind = match settings.iter().any(|setting| explanation.contains(setting)) {
-        true => Some(FailureKind::HostSettings),
-        false => explanation
+    let kind = if settings.iter().any(|setting| explanation.contains(setting)) {
+        Some(FailureKind::HostSettings)
+    } else {
+        explanation
             .contains("no credentials")
-            .then_some(FailureKind::MissingCredentials),
+            .then_some(FailureKind::MissingCredentials)
     };
     assert_eq!(error.diagnosis().kind, kind, "{explanation}");
 }
@@ -215,9 +216,10 @@ async fn denying() -> [Server; 2] {
             .body(r#"{"errors": [{"code": "UNAUTHORIZED", "message": "canary-token is unknown"}]}"#)
     })
     .await;
-    let by_tokens = Server::start(|request| match request.path.starts_with("/token") {
-        true => reply(401),
-        false => {
+    let by_tokens = Server::start(|request| {
+        if request.path.starts_with("/token") {
+            reply(401)
+        } else {
             let realm = format!(r#"Bearer realm="http://{}/token""#, request.header("host").unwrap());
             reply(401).header("www-authenticate", realm)
         }

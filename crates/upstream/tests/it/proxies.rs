@@ -55,9 +55,10 @@ async fn serve(mut client: impl AsyncRead + AsyncWrite + Unpin, to: SocketAddr, 
         }
         let head = String::from_utf8(head).unwrap();
         log.lock().unwrap().push(head.clone());
-        match head.starts_with("CONNECT") {
-            true => client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap(),
-            false => server.write_all(head.as_bytes()).await.unwrap(),
+        if head.starts_with("CONNECT") {
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap()
+        } else {
+            server.write_all(head.as_bytes()).await.unwrap()
         }
     }
     // A client that hangs up is part of the tests.

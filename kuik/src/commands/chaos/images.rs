@@ -53,11 +53,12 @@ pub(super) async fn choose(
             samples.extend(sample(cluster, row).await);
         }
     }
-    match samples.is_empty() {
-        true => Err(Failure::failed(
+    if samples.is_empty() {
+        Err(Failure::failed(
             "the cache has no public image for the probes: pull one through it first",
-        )),
-        false => Ok(samples),
+        ))
+    } else {
+        Ok(samples)
     }
 }
 

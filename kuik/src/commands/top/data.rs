@@ -35,9 +35,10 @@ impl Data {
         let cluster = monitor.cluster();
         let (status, traffic) = (cluster.status(), traffic::fetch(cluster, subject.period));
         let (status, traffic, images, image) = tokio::try_join!(status, traffic, monitor.images(), image)?;
-        let prefetches = match subject.has_prefetches {
-            true => Some(cluster.prefetches().await),
-            false => None,
+        let prefetches = if subject.has_prefetches {
+            Some(cluster.prefetches().await)
+        } else {
+            None
         };
         Ok(Self {
             prefetches,

@@ -53,9 +53,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, controls: &mut Controls, latest: &Late
 fn header(current: View, status: Option<&ClusterStatus>, width: u16) -> Text<'static> {
     let mut line = Line::from(" kuik ".bold().reversed());
     for (number, view) in (1..).zip(View::value_variants()) {
-        line.push_span(match *view == current {
-            true => format!(" [{number} {view:?}]").bold().cyan(),
-            false => format!("  {number} {view:?} ").into(),
+        line.push_span(if *view == current {
+            format!(" [{number} {view:?}]").bold().cyan()
+        } else {
+            format!("  {number} {view:?} ").into()
         });
     }
     match status.map(health) {

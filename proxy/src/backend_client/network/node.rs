@@ -79,10 +79,11 @@ impl Node {
         let answer = client
             .manifest(&self.url, Method::HEAD, repository, reference, &call())
             .await;
-        match answer.map_err(failure)?.notes.warning.is_some() {
+        if answer.map_err(failure)?.notes.warning.is_some() {
             // The cache node may only know an older image of the tag.
-            true => Err(Failure::SourceFailed),
-            false => Ok(()),
+            Err(Failure::SourceFailed)
+        } else {
+            Ok(())
         }
     }
 
@@ -178,9 +179,10 @@ impl Node {
         };
         let response = self.list(&request.repository, &endpoint).await?;
         if response.status() == StatusCode::NOT_FOUND {
-            return match says_unsupported(&read_body(response).await?) {
-                true => Ok(None),
-                false => Err(Failure::CacheMiss),
+            return if says_unsupported(&read_body(response).await?) {
+                Ok(None)
+            } else {
+                Err(Failure::CacheMiss)
             };
         }
         let response = check_status(response)?;

@@ -524,9 +524,10 @@ async fn busy_nodes_are_used_after_the_loss_of_a_node_unless_the_source_answers_
             pull.backends
                 .set(*node, Behaviour::Busy(busy_for, Box::new(serves(Source::Local))));
         }
-        let (source, expected) = match source_hangs {
-            true => (Behaviour::Hangs, 2 * busy_for),
-            false => (serves(Source::Upstream), node_client::CONNECT_TIMEOUT),
+        let (source, expected) = if source_hangs {
+            (Behaviour::Hangs, 2 * busy_for)
+        } else {
+            (serves(Source::Upstream), node_client::CONNECT_TIMEOUT)
         };
         pull.backends.set(Backend::Upstream, source);
         let started = Instant::now();

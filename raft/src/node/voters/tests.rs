@@ -166,9 +166,12 @@ fn no_change_without_a_majority_of_the_new_voters() {
 fn leaving_nodes_lose_their_votes_and_an_odd_number_remains() {
     let five = |leave: &[u64], members: usize| -> Vec<Member<'static>> {
         let all = (1..=members as u64).map(|id| voter(id, id as usize - 1));
-        all.map(|member| match leave.contains(&member.id) {
-            true => leaving(member),
-            false => member,
+        all.map(|member| {
+            if leave.contains(&member.id) {
+                leaving(member)
+            } else {
+                member
+            }
         })
         .collect()
     };

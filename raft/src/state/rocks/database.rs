@@ -50,9 +50,10 @@ pub(super) struct Database {
 impl Database {
     /// Opens the database in `path`, or creates it.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let mut names = match path.join("CURRENT").exists() {
-            true => names_in(path)?,
-            false => initial_names(),
+        let mut names = if path.join("CURRENT").exists() {
+            names_in(path)?
+        } else {
+            initial_names()
         };
         // It is missing if the process died while it created the database.
         names.insert(APPLIED.to_owned());

@@ -183,9 +183,10 @@ impl Objects {
     /// Returns all objects with a pod template, and their templates.
     pub(super) fn pods(&self) -> impl Iterator<Item = (&Value, &Value)> {
         let with_template = self.0.iter().map(|object| {
-            let spec = match object["kind"] == "CronJob" {
-                true => &object["spec"]["jobTemplate"]["spec"],
-                false => &object["spec"],
+            let spec = if object["kind"] == "CronJob" {
+                &object["spec"]["jobTemplate"]["spec"]
+            } else {
+                &object["spec"]
             };
             (object, &spec["template"])
         });

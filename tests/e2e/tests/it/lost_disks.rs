@@ -183,9 +183,10 @@ fn blobs(data: &Path) -> Vec<(String, u64)> {
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
             let metadata = entry.metadata().unwrap();
-            match metadata.is_dir() {
-                true => directories.push(entry.path()),
-                false => found.push((entry.file_name().into_string().unwrap(), metadata.ino())),
+            if metadata.is_dir() {
+                directories.push(entry.path())
+            } else {
+                found.push((entry.file_name().into_string().unwrap(), metadata.ino()))
             }
         }
     }

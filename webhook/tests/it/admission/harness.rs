@@ -125,9 +125,10 @@ async fn start_with(
     let dir = tempfile::tempdir().unwrap();
     let files = files_in(dir.path());
     let own = format!("cert = {:?}, key = {:?}", files.cert, files.key);
-    let tls = match tls {
-        true => format!("tls = {{ ca = {:?}, {own} }}\n", files.ca),
-        false => String::new(),
+    let tls = if tls {
+        format!("tls = {{ ca = {:?}, {own} }}\n", files.ca)
+    } else {
+        String::new()
     };
     let nodes = nodes.iter().enumerate();
     let nodes: Vec<_> = nodes

@@ -180,9 +180,10 @@ impl Counts {
                 // The blob is already due, and keeps its position in the queue.
                 continue;
             }
-            let next_at = match is_due {
-                true => now,
-                false => known.next_count(&self.nodes, copies_wanted, now),
+            let next_at = if is_due {
+                now
+            } else {
+                known.next_count(&self.nodes, copies_wanted, now)
             };
             // Never postpone a count, as nodes may change repeatedly.
             known.set_next(next_at.min(known.next_at), &mut self.schedule);

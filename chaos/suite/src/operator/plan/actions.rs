@@ -171,9 +171,10 @@ impl Planner {
         let is_warmed = self.random.bool();
         for _ in 0..N_LARGE {
             let image = self.new_image(Shape::Large);
-            self.steps.push(match is_warmed {
-                true => Step::Warm(image),
-                false => Step::Pull(vec![image.item(Part::Tag)]),
+            self.steps.push(if is_warmed {
+                Step::Warm(image)
+            } else {
+                Step::Pull(vec![image.item(Part::Tag)])
             });
         }
         self.steps.push(Step::Complete(DELETION_S));

@@ -31,9 +31,10 @@ impl Scenario<'_> {
     pub(super) fn pull(&mut self, items: &[Item]) -> Result<()> {
         let failures = self.pull_with_leader(items)?;
         for item in items {
-            match failures.contains_key(item) {
-                true => self.model.asked_for(item.image, self.room),
-                false => self.model.pulled(*item, self.room),
+            if failures.contains_key(item) {
+                self.model.asked_for(item.image, self.room)
+            } else {
+                self.model.pulled(*item, self.room)
             }
         }
         self.report_failures(failures)
@@ -66,9 +67,10 @@ impl Scenario<'_> {
         self.source.target(item);
         let is_cached = self.operate(&["warm", "--timeout=60s", &image.reference()])?;
         self.settle()?;
-        match is_cached {
-            true => self.model.pulled(item, self.room),
-            false => self.model.asked_for(image, self.room),
+        if is_cached {
+            self.model.pulled(item, self.room)
+        } else {
+            self.model.asked_for(image, self.room)
         }
         Ok(())
     }

@@ -54,9 +54,10 @@ pub(super) fn add<R: Read>(
         ..later.clone()
     };
     // The uptime of another state means nothing here, so the cool-down of its candidate starts now.
-    merged.candidate_seen = match merged.candidate == ours.candidate {
-        true => ours.candidate_seen,
-        false => tags::seen_now(tx, None)?.filter(|_| merged.candidate.is_some()),
+    merged.candidate_seen = if merged.candidate == ours.candidate {
+        ours.candidate_seen
+    } else {
+        tags::seen_now(tx, None)?.filter(|_| merged.candidate.is_some())
     };
     let replaces_mirror =
         earlier.is_from_mirror() && merged.serving != later.serving && merged.candidate == later.serving;

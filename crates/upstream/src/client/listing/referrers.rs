@@ -192,9 +192,10 @@ impl ReferrersList<'_> {
             let status = answer.response.status();
             if address.uri.is_none() && is_unsupported(status) {
                 let document = body::peek(answer.response.into_body(), DOCUMENT_BYTES_MAX).await;
-                return match is_name_unknown(&document) {
-                    true => Err(UpstreamError::NotFound { target }),
-                    false => Ok(None),
+                return if is_name_unknown(&document) {
+                    Err(UpstreamError::NotFound { target })
+                } else {
+                    Ok(None)
                 };
             }
             if !status.is_success() {

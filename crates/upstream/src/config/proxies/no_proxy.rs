@@ -110,9 +110,10 @@ fn parse_network(text: &str) -> Option<Entry> {
     let written: IpAddr = address.parse().ok()?;
     let bits: u32 = bits.parse().ok().filter(|_| !bits.starts_with('+'))?;
     let is_mapped = written.is_ipv6() && written.to_canonical().is_ipv4();
-    let (address, bits) = match is_mapped && bits >= 96 {
-        true => (written.to_canonical(), bits - 96),
-        false => (written, bits),
+    let (address, bits) = if is_mapped && bits >= 96 {
+        (written.to_canonical(), bits - 96)
+    } else {
+        (written, bits)
     };
     let length = if address.is_ipv4() { 32 } else { 128 };
     (bits <= length).then_some(Entry::Network { address, bits })

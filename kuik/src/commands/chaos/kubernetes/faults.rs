@@ -135,11 +135,12 @@ impl Faults<'_> {
             .await
             .has_quorum();
         self.journal.end_faults().await?;
-        Ok(match has_quorum {
-            true => Injection::Impossible(
+        Ok(if has_quorum {
+            Injection::Impossible(
                 "the network plugin does not enforce NetworkPolicies, or another policy admits the traffic".to_owned(),
-            ),
-            false => Injection::Happened(format!("{pod} reached no leader for {ISOLATION:?}")),
+            )
+        } else {
+            Injection::Happened(format!("{pod} reached no leader for {ISOLATION:?}"))
         })
     }
 

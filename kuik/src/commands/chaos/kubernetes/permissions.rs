@@ -33,12 +33,13 @@ pub(super) async fn check(
     let reviews = stream::iter(needed(release, pod_namespace, optional)).map(|permission| permission.review(api));
     let missing: Vec<Option<String>> = reviews.buffered(CONCURRENT_MAX).try_collect().await?;
     let missing: Vec<String> = missing.into_iter().flatten().collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::failed(format!(
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::failed(format!(
             "the drill needs permissions that you lack: {}",
             missing.join("; ")
-        ))),
+        )))
     }
 }
 

@@ -77,9 +77,10 @@ impl Release {
         release.facts = release.read_facts(api, &nodes).await?;
         release.has_one_architecture = nodes.iter().all(|node| node.architecture == nodes[0].architecture);
         release.probe_nodes = spread_over_zones(nodes, n_probes);
-        match release.probe_nodes.is_empty() {
-            true => Err(Failure::failed("no node has a ready proxy")),
-            false => Ok(release),
+        if release.probe_nodes.is_empty() {
+            Err(Failure::failed("no node has a ready proxy"))
+        } else {
+            Ok(release)
         }
     }
 

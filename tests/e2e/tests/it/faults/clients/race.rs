@@ -106,9 +106,10 @@ pub(super) fn run(failure: Failure, timing: Timing, clients: &[Client]) -> Vec<P
     let began = Instant::now();
     let (results, lasted) = thread::scope(|scope| {
         let threads = pulls.iter().enumerate().map(|(number, (client, image))| {
-            let reference = match number < clients.len() {
-                true => format!("{}/{}", world.cluster.authority(), name(image)),
-                false => format!("{}/{}:{}", world.source.address(), image.repository(), image.tag()),
+            let reference = if number < clients.len() {
+                format!("{}/{}", world.cluster.authority(), name(image))
+            } else {
+                format!("{}/{}:{}", world.source.address(), image.repository(), image.tag())
             };
             scope.spawn(move || (client.pull(&reference), began.elapsed()))
         });
