@@ -91,6 +91,8 @@ pub(crate) enum Command {
     /// Back up the metadata of a running cluster: manifests, tags, pins, grants and encrypted credentials
     Backup(backup::BackupArguments),
     /// Add the images of a backup to a running cluster
+    ///
+    /// After an upgrade from the early 0.2.0 or from 0.1.0, this ends the rollback window.
     Restore(Restore<backup::BackupArguments>),
     /// Print a completion script for a shell
     Completions(completions::CompletionsArguments),

@@ -115,7 +115,7 @@ impl Backup for BackupService {
         let has_finalized_upgrade = level.is_some_and(|level| level < FeatureLevel::KEEPING);
         if has_finalized_upgrade {
             self.finalize_upgrade().await.map_err(|error| Status::failed_precondition(format!(
-"nothing restored: the upgrade cannot be finalized ({}); upgrade and start all cache nodes, then repeat it", one_line(&*error))))?;
+"nothing restored: the end of the rollback window is not confirmed ({}); upgrade and start all cache nodes, then repeat it", one_line(&*error))))?;
         }
         let Some(metadata) = metadata.filter(|_| !force) else {
             let config = Arc::clone(&self.config);
@@ -133,8 +133,13 @@ impl Backup for BackupService {
                 has_finalized_upgrade,
             })),
             Err(error) => Err(Status::failed_precondition(format!(
-                "the restore has stopped halfway ({}); nothing is lost, so repeat it",
-                one_line(&error)
+                "the restore has stopped halfway ({}); nothing is lost, so repeat it{}",
+                one_line(&error),
+                if has_finalized_upgrade {
+                    ". It has ended the rollback window"
+                } else {
+                    ""
+                }
             ))),
         }
     }
