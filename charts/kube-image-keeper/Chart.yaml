@@ -23,7 +23,7 @@ annotations:
     - kind: changed
       description: A cache node requests 200m of CPU
     - kind: fixed
-      description: Hundreds of first pulls at once no longer cost the quorum or hold up cached pulls
+      description: Hundreds of first pulls at once no longer cost the quorum, and cached pulls go first
     - kind: fixed
       description: Cache nodes run on the default CPU of Proxmox
     - kind: security
