@@ -615,7 +615,7 @@ fn status_shows_the_version_of_each_node_during_an_upgrade() {
     let text = merge(answers).to_string();
     let row = |name| text.lines().find(|line| line.starts_with(name)).unwrap();
     assert!(
-        row("node-1").contains(" <0.3.0 ") && row("node-2").contains(" 0.3.0+0a1b2c3d "),
+        row("node-1").ends_with(" <0.3.0") && row("node-2").ends_with(" 0.3.0+0a1b2c3d"),
         "{text}"
     );
 }
