@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use anyhow::Result;
-use e2e::{Cluster, ClusterBuilder, FIRST_RELEASE, Programs, SECOND_RELEASE, current_programs, image, released};
+use e2e::{
+    Cluster, ClusterBuilder, FIRST_RELEASE, Programs, SECOND_RELEASE, THIRD_RELEASE, current_programs, image, released,
+};
 use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
 
@@ -195,6 +197,12 @@ fn no_pull_fails_while_nodes_are_upgraded_one_by_one_and_taken_back() {
 #[ignore = "long: 600 s, needs earlier releases"]
 fn no_pull_fails_while_nodes_of_the_second_release_are_upgraded_and_taken_back() {
     upgrade_and_roll_back(SECOND_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 60 s, needs earlier releases"]
+fn no_pull_fails_while_nodes_of_the_third_release_are_upgraded_and_taken_back() {
+    upgrade_and_roll_back(THIRD_RELEASE);
 }
 
 fn upgrade_and_roll_back(release: &str) {
