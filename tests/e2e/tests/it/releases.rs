@@ -63,12 +63,27 @@ fn this_version_starts_with_the_data_of_the_second_release() {
 }
 
 #[test]
+fn this_version_starts_with_the_data_of_the_third_release() {
+    assert_data_opens(THIRD_RELEASE);
+}
+
+#[test]
 #[ignore = "long: 40 s, needs an object store"]
 fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release() {
+    assert_bucket_and_backup_open(SECOND_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 40 s, needs an object store"]
+fn this_version_continues_with_the_bucket_and_the_backup_of_the_third_release() {
+    assert_bucket_and_backup_open(THIRD_RELEASE);
+}
+
+fn assert_bucket_and_backup_open(release: &str) {
     let (store, objects) = (Store::start(), tempfile::tempdir().unwrap());
     let mut tar = Command::new("tar");
     tar.args(["--extract", "--verbose", "--file"]);
-    tar.arg(data_of(SECOND_RELEASE).join("bucket.tar.gz"));
+    tar.arg(data_of(release).join("bucket.tar.gz"));
     let names = String::from_utf8(tar.current_dir(&objects).output().unwrap().stdout).unwrap();
     for name in names.lines().filter(|name| !name.ends_with('/')) {
         let content = std::fs::read(objects.path().join(name)).unwrap();
@@ -86,7 +101,7 @@ fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release()
 
     // A restore writes the replaced state beside the backup.
     let backup = objects.path().join("kuik.backup");
-    std::fs::copy(data_of(SECOND_RELEASE).join("kuik.backup"), &backup).unwrap();
+    std::fs::copy(data_of(release).join("kuik.backup"), &backup).unwrap();
     cluster.kuik_text(&["restore", backup.to_str().unwrap()]).unwrap();
     assert_served(&cluster);
     cluster
