@@ -52,6 +52,10 @@ impl BackupService {
             parts.peers.finalize_upgrade(leader).await?;
         }
         parts.metadata.linearizable().await?;
+        // A leader of an earlier version reports success at its own, lower level.
+        if view::feature_level(&parts.metadata.local())? < FeatureLevel::KEEPING {
+            return Err("the leader runs an earlier version".into());
+        }
         Ok(())
     }
 
@@ -114,8 +118,7 @@ impl Backup for BackupService {
         // Nodes before this level can neither merge a backup nor follow a replaced state.
         let has_finalized_upgrade = level.is_some_and(|level| level < FeatureLevel::KEEPING);
         if has_finalized_upgrade {
-            self.finalize_upgrade().await.map_err(|error| Status::failed_precondition(format!(
-"nothing restored: the end of the rollback window is not confirmed ({}); upgrade and start all cache nodes, then repeat it", one_line(&*error))))?;
+            self.finalize_upgrade().await.map_err(|error| not_finalized(&*error))?;
         }
         let Some(metadata) = metadata.filter(|_| !force) else {
             let config = Arc::clone(&self.config);
@@ -143,6 +146,13 @@ impl Backup for BackupService {
             ))),
         }
     }
+}
+
+fn not_finalized(error: &(dyn Error + 'static)) -> Status {
+    Status::failed_precondition(format!(
+        "nothing restored: finalizing the upgrade failed ({}); upgrade and start all cache nodes, then restore again",
+        one_line(error)
+    ))
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "an argument of map_err")]
