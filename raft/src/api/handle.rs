@@ -23,7 +23,7 @@ use crate::status::RaftStatus;
 
 /// Largest command: a manifest of 4 MiB, the most that the OCI specification allows, and the fields around it.
 pub(crate) const COMMAND_BYTES_MAX: usize = (4 << 20) + (64 << 10);
-/// Timeout of one attempt, after which another node is tried. Longer than an election, and than the sync of a slow disk.
+/// How long an attempt waits for a node that is not the known leader. Longer than an election.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 /// The pauses before retries.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
@@ -261,19 +261,34 @@ impl MetaHandle {
         let mut hint = None;
         loop {
             let leader = self.leader(hint.take());
-            match tokio::time::timeout(ATTEMPT_MAX, attempt(leader)).await {
-                Ok(Ok(done)) => return Ok(done),
-                Ok(Err(ReplicaError::Stopped)) => return Err(FinalError::Stopped),
-                Ok(Err(ReplicaError::NoRoom)) => return Err(FinalError::NoRoom),
-                Ok(Err(ReplicaError::NotLeader(leader))) => hint = leader,
-                Ok(Err(ReplicaError::Failed(reason))) => {
-                    tracing::debug!(reason, "request to the leader failed, retrying")
-                }
-                Err(_) => tracing::debug!("request to the leader timed out, retrying"),
+            let target = match &leader {
+                Leader::Peer { node, .. } => meta::NodeId::new(*node),
+                Leader::ThisNode | Leader::Unknown => self.member().node,
+            };
+            let result = tokio::select! {
+            biased;
+            result = attempt(leader) => result,
+            () = self.wait_until_replaced(target) => Err(ReplicaError::NotLeader(None)),
+            };
+            match result {
+                Ok(done) => return Ok(done),
+                Err(ReplicaError::Stopped) => return Err(FinalError::Stopped),
+                Err(ReplicaError::NoRoom) => return Err(FinalError::NoRoom),
+                Err(ReplicaError::NotLeader(leader)) => hint = leader,
+                Err(ReplicaError::Failed(reason)) => tracing::debug!(reason, "request to the leader failed, retrying"),
             }
             self.wait_for_status_change(pause).await;
             pause = BACKOFF.next(pause);
         }
+    }
+
+    /// Waits until an attempt at `leader` is given up. A leader that is only slow still has the request in its queue, so a
+    /// retry would add to its load.
+    async fn wait_until_replaced(&self, leader: meta::NodeId) {
+        tokio::time::sleep(ATTEMPT_MAX).await;
+        let mut status = self.inner.status.clone();
+        // If the node has stopped, the next attempt says so.
+        status.wait_for(|status| status.leader != Some(leader)).await.ok();
     }
 
     /// Waits for `pause`, or less if the status changes.

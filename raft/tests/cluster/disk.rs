@@ -170,6 +170,25 @@ async fn a_leader_with_a_hanging_log_is_replaced_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_leader_gets_each_write_only_once() {
+    let mut nodes = nodes(1, Disk::memory);
+    start_all(&mut nodes).await;
+    let handle = nodes[leader(&nodes).await].handle();
+    write(handle).await.unwrap();
+    handle.linearizable().await.unwrap();
+    let before = *handle.applied().borrow();
+
+    set_hanging(&nodes[0], true);
+    let (written, ()) = tokio::join!(write(handle), async {
+        tokio::time::sleep(Duration::from_millis(2500)).await;
+        set_hanging(&nodes[0], false);
+    });
+    written.unwrap();
+    handle.linearizable().await.unwrap();
+    assert_eq!(*handle.applied().borrow(), before + 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_no_one_can_replace_survives_a_hanging_log() {
     for n in [1, 3] {
         let mut nodes = nodes(n, Disk::memory);
