@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use e2e::http;
+use e2e::{http, image};
 use oci::Digest;
 
 use crate::configuration::{PROXY_PORT, SOURCE_HOST};
@@ -18,6 +18,18 @@ const REPOSITORY: &str = "library/moving";
 /// Long enough for a version to be cached, and short enough for a move during most faults.
 const MOVE_INTERVAL: Duration = Duration::from_secs(2);
 const READ_INTERVAL: Duration = Duration::from_millis(150);
+
+/// Pulls the first version. Until a tag has a complete image, the cache may serve an incomplete one.
+///
+/// # Errors
+/// If the pull fails.
+pub(crate) fn pull_first_version(site: &Site) -> Result<()> {
+    publish(site, 0);
+    let name = format!("{SOURCE_HOST}/{REPOSITORY}:latest");
+    site.proxy
+        .enter(|| image::digests(&format!("http://127.0.0.1:{PROXY_PORT}"), &name))?
+        .map(drop)
+}
 
 /// Moves and reads the tag on this thread until `ended` is set.
 ///
@@ -30,9 +42,7 @@ pub(crate) fn read_until(site: &Site, recorder: &Recorder, ended: &AtomicBool) -
     while !ended.load(Ordering::Relaxed) {
         if recorder.now() >= next_move {
             let version = versions.len();
-            let image = testkit::image(REPOSITORY).random_layer(2000, version as u64).build();
-            versions.insert(image.root().clone(), version);
-            site.source.publish_without_mirror(&image, is_complete(version));
+            versions.insert(publish(site, version), version);
             recorder.history().tag_moves.push(recorder.now());
             next_move = recorder.now() + MOVE_INTERVAL;
         }
@@ -53,6 +63,12 @@ pub(crate) fn read_until(site: &Site, recorder: &Recorder, ended: &AtomicBool) -
         sleep(READ_INTERVAL);
     }
     Ok(())
+}
+
+fn publish(site: &Site, version: usize) -> Digest {
+    let image = testkit::image(REPOSITORY).random_layer(2000, version as u64).build();
+    site.source.publish_without_mirror(&image, is_complete(version));
+    image.root().clone()
 }
 
 /// Returns the digest of the manifest, and whether it is marked as stale.

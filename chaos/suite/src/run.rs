@@ -140,6 +140,7 @@ impl<'site> Run<'site> {
             let mut run = || {
                 // The first release has no rules for tags, and checks no logins.
                 if !self.options.upgrade {
+                    moving_tag::pull_first_version(site)?;
                     held_tags::hold(site, &self.acknowledged)?;
                     let private = PrivateImage::cache(site)?;
                     threads.push(scope.spawn(move || private.request_until(site, recorder, ended)));
