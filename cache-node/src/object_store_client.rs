@@ -85,7 +85,11 @@ impl Bucket {
         self.transport.connector.renew_roots();
         let variables = Variables::read(self.settings.credentials_dir.as_deref());
         let lock = || self.connected.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.client().is_err() || lock().variables != variables {
+        if let Some(reason) = &variables.unreadable
+            && self.client().is_ok()
+        {
+            tracing::warn!(reason, "credentials of the object store not reloaded");
+        } else if self.client().is_err() || lock().variables != variables {
             let client = client::build(self.url(), &variables, &self.transport);
             *lock() = Connected { variables, client };
         }

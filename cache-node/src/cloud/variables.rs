@@ -58,6 +58,8 @@ pub(crate) struct Variables {
     /// The content of Google's key file. `object_store` reads it only once, unlike token files, so a new key needs a
     /// new client.
     pub(crate) google_key_file: Option<Result<String, io::ErrorKind>>,
+    /// Why a file of the directory cannot be read. Without that file, the node might use another identity.
+    pub(crate) unreadable: Option<String>,
 }
 
 /// Settings of `object_store`, by name.
@@ -66,13 +68,24 @@ pub(crate) type Settings = BTreeMap<&'static str, String>;
 impl Variables {
     /// Reads each variable from its file in `directory`, or from the environment if there is no such file. Blocks.
     pub(crate) fn read(directory: Option<&Path>) -> Self {
-        Self::from_source(|name| {
-            let file = directory.and_then(|directory| daemon::small_file::read_to_string(directory.join(name)).ok());
-            file.or_else(|| std::env::var(name).ok())
-        })
+        let mut unreadable = None;
+        let variables = Self::from_source(|name| {
+            match directory.map(|directory| daemon::small_file::read_to_string(directory.join(name))) {
+                Some(Ok(text)) => Some(text),
+                Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
+                    unreadable = Some(format!("the file {name} in credentials_dir cannot be read: {error}"));
+                    None
+                }
+                _ => std::env::var(name).ok(),
+            }
+        });
+        Self {
+            unreadable,
+            ..variables
+        }
     }
 
-    pub(crate) fn from_source(get: impl Fn(&str) -> Option<String>) -> Self {
+    pub(crate) fn from_source(mut get: impl FnMut(&str) -> Option<String>) -> Self {
         let values = VARIABLES
             .iter()
             .filter_map(|(_, name, _)| Some((*name, trimmed(&get(name)?))));
@@ -81,6 +94,7 @@ impl Variables {
         Self {
             google_key_file: key.map(|key| key.map(|key| trimmed(&key)).map_err(|error| error.kind())),
             by_name,
+            unreadable: None,
         }
     }
 
@@ -158,6 +172,19 @@ mod tests {
         std::fs::write(directory.path().join("AZURE_STORAGE_ACCOUNT_KEY"), "\u{feff}key\r\n").unwrap();
         let settings = Variables::read(Some(directory.path())).settings(Provider::Azure);
         assert_eq!(settings["account_key"], "key");
+    }
+
+    #[test]
+    fn oversized_file_does_not_count_as_absent() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(Variables::read(Some(directory.path())).unreadable, None);
+        let file = std::fs::File::create(directory.path().join("AWS_ACCESS_KEY_ID")).unwrap();
+        file.set_len(8 << 30).unwrap();
+        let reason = Variables::read(Some(directory.path())).unreadable.unwrap();
+        assert!(
+            reason.contains("AWS_ACCESS_KEY_ID") && reason.contains("4 MiB"),
+            "{reason}"
+        );
     }
 
     #[test]

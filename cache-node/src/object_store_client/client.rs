@@ -70,6 +70,9 @@ macro_rules! build_with {
 
 /// Creates a client without sending a request. May read files.
 pub(super) fn build(url: &StoreUrl, variables: &Variables, transport: &Transport) -> Result<Client, BucketError> {
+    if let Some(reason) = &variables.unreadable {
+        return Err(BucketError::new(ErrorKind::Refusing, reason.clone()));
+    }
     let settings = settings(url, variables)?;
     let build = || -> object_store::Result<Arc<dyn Api>> {
         Ok(match url.provider() {
