@@ -28,6 +28,14 @@ pub struct UnchangedImages {
     pub unknown: Vec<String>,
 }
 
+impl Config {
+    /// The former name of [`Self::source_timeouts`].
+    #[deprecated(note = "use `source_timeouts`")]
+    pub fn source_patience(&self) -> upstream::Timeouts {
+        self.source_timeouts()
+    }
+}
+
 /// Runs `pin`, `unpin` or `remove`.
 #[deprecated(note = "use `NodeCommand`")]
 pub async fn change_images(

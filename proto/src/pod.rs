@@ -56,6 +56,10 @@ pub fn original_image_key(field: ImageField, name: &str) -> String {
     format!("{}{hex}", field.prefix())
 }
 
+/// The former name of [`ImageField`].
+#[deprecated(note = "use `ImageField`")]
+pub type Place = ImageField;
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -283,3 +283,7 @@ impl Volume {
         })
     }
 }
+
+/// The former name of [`PodImage`].
+#[deprecated(note = "use `PodImage`")]
+pub type Slot<'pod> = PodImage<'pod>;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use oci::{Digest, Repository};
 
 use crate::read::{Read, ReadError};
-use crate::record::ManifestRecord;
+use crate::record::{ManifestRecord, TagRecord};
 use crate::view::{self, Links, links};
 
 /// The children of an index that somebody requested: those whose manifest is known.
@@ -79,6 +79,18 @@ pub fn is_complete_in(state: &impl Read, repository: &Repository, digest: &Diges
 /// [`ReadError`] if the state cannot be read.
 pub fn is_proven_in(state: &impl Read, repository: &Repository, digest: &Digest) -> Result<bool, ReadError> {
     holds_for_image(state, repository, digest, |links, content| links.is_proven(content))
+}
+
+/// Returns a tag's candidate if that is complete or the tag has no other image, and otherwise the image that it serves.
+///
+/// # Errors
+/// [`ReadError`] if the state cannot be read.
+#[deprecated(note = "ignores cool-downs and private repositories: use `TagRecord::image_to_serve`")]
+pub fn image_to_serve(state: &impl Read, tag: &TagRecord) -> Result<Option<Digest>, ReadError> {
+    Ok(match &tag.candidate {
+        Some(candidate) if tag.serving.is_none() || is_complete(state, candidate)? => Some(candidate.clone()),
+        _ => tag.serving.clone(),
+    })
 }
 
 /// Whether an image is complete for the children requested from `repository`, and `holds` is true of each of its manifests
