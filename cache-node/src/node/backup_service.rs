@@ -120,10 +120,19 @@ impl Backup for BackupService {
         if has_finalized_upgrade {
             self.finalize_upgrade().await.map_err(|error| not_finalized(&*error))?;
         }
+        let window = if has_finalized_upgrade {
+            ". The rollback window has ended"
+        } else {
+            ""
+        };
         let Some(metadata) = metadata.filter(|_| !force) else {
             let config = Arc::clone(&self.config);
             let replacing = spawn_blocking(move || replace_and_restart(&config, backup, force));
-            replacing.await.map_err(|error| Status::internal(error.to_string()))??;
+            let replaced = replacing
+                .await
+                .map_err(|error| Status::internal(error.to_string()))
+                .flatten();
+            replaced.map_err(|status| Status::new(status.code(), format!("{}{window}", status.message())))?;
             return Ok(Response::new(RestoreReply {
                 n_added: None,
                 has_finalized_upgrade,
@@ -136,13 +145,8 @@ impl Backup for BackupService {
                 has_finalized_upgrade,
             })),
             Err(error) => Err(Status::failed_precondition(format!(
-                "the restore has stopped halfway ({}); nothing is lost, so repeat it{}",
-                one_line(&error),
-                if has_finalized_upgrade {
-                    ". It has ended the rollback window"
-                } else {
-                    ""
-                }
+                "the restore has stopped halfway ({}); nothing is lost, so repeat it{window}",
+                one_line(&error)
             ))),
         }
     }

@@ -2,7 +2,7 @@
 //! output or input to a file.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Seek};
+use std::io::{self, BufReader, IsTerminal, Seek};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -12,6 +12,7 @@ use admin_commands::{Restore, backup_command_line};
 use clap::Args;
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
+use meta::FeatureLevel;
 use meta::snapshot::{self, SnapshotError, Summary};
 use proto::report::NodeStatus;
 use reports::Answer;
@@ -60,14 +61,14 @@ enum BackupError {
 pub(crate) async fn backup(arguments: BackupArguments) -> Result<Ended, Failure> {
     let BackupArguments { file, cluster } = arguments;
     let (_, node) = latest_node(&cluster).await?;
-    let n_records = save(&cluster, &node, &file).await?;
+    let n_records = save(&cluster, &node, &file).await?.n_records;
     let text = format!("{}: {n_records} records of {node}\n", file.display());
     console::print(&text).map_err(Failure::failed)?;
     Ok(query::done())
 }
 
-/// Writes the state of `node` to `file`, and returns the number of its records.
-async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64, Failure> {
+/// Writes the state of `node` to `file`, and returns its summary.
+async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<Summary, Failure> {
     let unfinished = with_suffix(file, ".tmp");
     let output = create(&unfinished).map_err(Failure::failed)?;
     let (console, command_line) = (Console::new(), backup_command_line());
@@ -82,7 +83,7 @@ async fn save(cluster: &ClusterArguments, node: &str, file: &Path) -> Result<u64
     let published = verified.and_then(|summary| {
         keep_unless_own_backup(file, &summary)?;
         let renamed = fs::rename(&unfinished, file).map_err(|source| failed("write", file, source));
-        renamed.map(|()| summary.n_records).map_err(Failure::failed)
+        renamed.map(|()| summary).map_err(Failure::failed)
     });
     published.inspect_err(|_| {
         // An incomplete backup is useless.
@@ -135,12 +136,14 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
     let (epoch, node) = latest_node(&cluster).await?;
     let present = unused_name(&file);
     let saved = save(&cluster, &node, &present).await;
-    let n_records = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
+    let saved = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
+    let n_records = saved.n_records;
     let text = format!(
         "{}: {n_records} records of {node}, the state before this restore\n",
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;
+    confirm_end_of_rollback_window(&saved)?;
     // The copy has the same position in the file as the node's input.
     let sent = input
         .try_clone()
@@ -160,6 +163,23 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
         console.during(wait_for_epoch_after(&cluster, epoch), update).await?;
     }
     Ok(query::done())
+}
+
+/// Asks at a terminal if the restore of a cluster in this state ends its rollback window. Scripts are not asked.
+fn confirm_end_of_rollback_window(state: &Summary) -> Result<(), Failure> {
+    const QUESTION: &str = "A restore finalizes an upgrade from the early 0.2.0 or from 0.1.0, which can then no longer \
+                            be rolled back. Restore?";
+    let is_open = state
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.feature_level < FeatureLevel::KEEPING);
+    let is_attended = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if is_open && is_attended && !console::ask(QUESTION).map_err(Failure::failed)? {
+        return Err(Failure::failed(
+            "nothing restored, because the restore was not confirmed",
+        ));
+    }
+    Ok(())
 }
 
 /// Waits until a node has restarted with the backup, so that the next command no longer sees the replaced state.
@@ -238,7 +258,7 @@ fn failed(action: &'static str, path: &Path, source: io::Error) -> BackupError {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
-    use meta::{ClusterId, ClusterRecord, FeatureLevel, NodeId, RepositoryId, StorageId};
+    use meta::{ClusterId, ClusterRecord, NodeId, RepositoryId, StorageId};
     use reports::client::RequestError;
     use testkit::node_status;
 

@@ -35,7 +35,7 @@ use reports::text::{count, now_ms};
 use tokio::time::{Instant, sleep};
 
 use crate::args::{QueryArguments, duration};
-use crate::output::console::Console;
+use crate::output::console::{self, Console};
 use crate::target::query::{self, RunningCluster};
 use kubernetes::{KubernetesSite, Settings};
 use machine::MachineSite;
@@ -364,11 +364,9 @@ fn confirm(question: &str) -> Result<(), Failure> {
             "nobody can confirm the plan, because the input is no terminal: add --yes",
         ));
     }
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    tokio::task::block_in_place(|| io::stdin().read_line(&mut answer)).map_err(Failure::failed)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::failed("the drill was not confirmed, and has changed nothing")),
+    if console::ask(question).map_err(Failure::failed)? {
+        Ok(())
+    } else {
+        Err(Failure::failed("the drill was not confirmed, and has changed nothing"))
     }
 }

@@ -133,3 +133,11 @@ impl Console {
         self.spinner.finish_and_clear();
     }
 }
+
+/// Asks a question on the terminal, and returns whether the answer is yes.
+pub(crate) fn ask(question: &str) -> io::Result<bool> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    tokio::task::block_in_place(|| io::stdin().read_line(&mut answer))?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}

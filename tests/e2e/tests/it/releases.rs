@@ -118,6 +118,21 @@ fn restore_ends_the_rollback_window_of_the_second_release_and_says_so() {
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("kuik.backup");
     std::fs::copy(data.join("kuik.backup"), &backup).unwrap();
+    let declined = Command::new("sh")
+        .args([
+            "-c",
+            r#"echo n | script --quiet --return --command '"$KUIK" restore "$FILE" --data "$DATA"' /dev/null"#,
+        ])
+        .env("KUIK", current_programs().unwrap().join("kuik"))
+        .env("FILE", &backup)
+        .env("DATA", cluster.data())
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&declined.stdout);
+    assert!(
+        !declined.status.success() && text.contains("rolled back. Restore? [y/N]"),
+        "{text}"
+    );
     for is_first in [true, false] {
         let output = cluster.kuik_output(&["restore", backup.to_str().unwrap()]).unwrap();
         let text = String::from_utf8_lossy(&output.stderr);
@@ -207,9 +222,8 @@ fn no_pull_fails_while_nodes_are_upgraded_one_by_one_and_taken_back() {
     upgrade_and_roll_back(FIRST_RELEASE);
 }
 
-/// The time includes the build of that release.
 #[test]
-#[ignore = "long: 600 s, needs earlier releases"]
+#[ignore = "long: 60 s, needs earlier releases"]
 fn no_pull_fails_while_nodes_of_the_second_release_are_upgraded_and_taken_back() {
     upgrade_and_roll_back(SECOND_RELEASE);
 }
@@ -218,6 +232,38 @@ fn no_pull_fails_while_nodes_of_the_second_release_are_upgraded_and_taken_back()
 #[ignore = "long: 60 s, needs earlier releases"]
 fn no_pull_fails_while_nodes_of_the_third_release_are_upgraded_and_taken_back() {
     upgrade_and_roll_back(THIRD_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 30 s, needs earlier releases"]
+fn restore_in_the_middle_of_an_upgrade_is_refused_and_the_rollback_still_works() {
+    let old = released(SECOND_RELEASE).unwrap();
+    let programs = Programs::of(&old).unwrap();
+    let data = data_of(SECOND_RELEASE);
+    let mut cluster = on(&data.join("three.tar.gz"))
+        .programs(programs.path())
+        .restart(true)
+        .start()
+        .unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("kuik.backup");
+    std::fs::copy(data.join("kuik.backup"), &backup).unwrap();
+
+    programs.replace_all(&current_programs().unwrap()).unwrap();
+    // A restore goes through the first of the nodes that are up to date.
+    cluster.end(0).unwrap();
+    cluster.wait_restarted(0).unwrap();
+    cluster.wait_copies_made().unwrap();
+    let output = cluster.kuik_output(&["restore", backup.to_str().unwrap()]).unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && text.contains("upgrade and start all cache nodes"),
+        "{text}"
+    );
+
+    programs.replace_all(&old).unwrap();
+    cluster.restart().unwrap();
+    assert_served(&cluster);
 }
 
 fn upgrade_and_roll_back(release: &str) {
