@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ClusterArguments {
     /// Data directory of a cluster started with kuik up [default: kuik in the XDG data directory]
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["namespace", "context", "kubeconfig"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["namespace", "context", "kubeconfig", "as_user"])]
     pub(crate) data: Option<PathBuf>,
     /// On Kubernetes: namespace of the cache nodes [default: all namespaces are searched]
     #[arg(long, short, value_name = "NAME")]
@@ -21,6 +21,12 @@ pub(crate) struct ClusterArguments {
     /// On Kubernetes: kubeconfig file
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
+    /// On Kubernetes: user or service account to impersonate
+    #[arg(long = "as", value_name = "USER")]
+    pub(crate) as_user: Option<String>,
+    /// On Kubernetes: group to impersonate; can be repeated
+    #[arg(long, value_name = "GROUP", requires = "as_user")]
+    pub(crate) as_group: Vec<String>,
     /// Whether `kubectl` must keep off the terminal, because a view stays open. Its messages are then part of errors.
     #[arg(skip)]
     pub(crate) is_quiet: bool,
@@ -29,7 +35,8 @@ pub(crate) struct ClusterArguments {
 impl ClusterArguments {
     /// Whether the cluster is on Kubernetes. This is the default of `kubectl kuik`; `kuik` needs one of the flags for it.
     pub(crate) fn is_on_kubernetes(&self) -> bool {
-        let is_named = self.namespace.is_some() || self.context.is_some() || self.kubeconfig.is_some();
+        let is_named =
+            self.namespace.is_some() || self.context.is_some() || self.kubeconfig.is_some() || self.as_user.is_some();
         self.data.is_none() && (is_named || is_kubectl_plugin())
     }
 }

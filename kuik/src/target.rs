@@ -2,9 +2,12 @@
 
 pub(crate) mod cached_images;
 mod forwarded_nodes;
+pub(crate) mod installation;
 pub(crate) mod kubectl;
 mod local_nodes;
 pub(crate) mod node_command;
+pub(crate) mod objects;
+pub(crate) mod port_forward;
 pub(crate) mod proxies;
 pub(crate) mod query;
 pub(crate) mod rule_store;

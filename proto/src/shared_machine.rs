@@ -30,14 +30,22 @@ impl SharedMachine {
         })
     }
 
+    /// Returns the problem, with which [`SharedMachine::advice`] begins.
+    pub fn problem(&self) -> String {
+        format!(
+            "machine {} runs {} cache nodes, more than the cache can lose",
+            self.machine,
+            self.pods.len()
+        )
+    }
+
     /// Returns the problem and its remedy, in one line that ends with a command. `namespace` is that of the pods.
     pub fn advice(&self, namespace: &str) -> String {
-        let (machine, n_pods) = (&self.machine, self.pods.len());
+        let problem = self.problem();
         let pod = self.pods.last().map_or("", String::as_str);
         format!(
-            "machine {machine} runs {n_pods} cache nodes, more than the cache can lose. When all are ready and another \
-             machine has room, move one there (if its volume is a local disk, delete its claim too): kubectl --namespace \
-             {namespace} delete pod {pod}"
+            "{problem}. When all are ready and another machine has room, move one there (if its volume is a local disk, \
+             delete its claim too): kubectl --namespace {namespace} delete pod {pod}"
         )
     }
 }

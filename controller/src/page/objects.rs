@@ -4,10 +4,10 @@ use async_trait::async_trait;
 use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ListMeta, Request, request};
 use kube::{Client, Resource};
-use reports::ReportError;
 use reports::cached_images::{Api, CachedImage};
 use reports::prefetches::Prefetch;
 use reports::repositories::{Repository, RepositoryApi};
+use reports::{ApiReason, ReportError};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
@@ -125,13 +125,19 @@ impl Api for ObjectApi {
 }
 
 fn failure(error: kube::Error) -> ReportError {
-    ReportError::new(match error {
-        kube::Error::Api(status) => format!("the API server refuses: {}", status.message),
-        error => format!(
-            "request to the API server failed: {}",
-            daemon::runtime::one_line(&error)
+    match error {
+        kube::Error::Api(status) => ReportError::with_reason(
+            ApiReason::of(&status.reason),
+            format!("the API server refuses: {}", status.message),
         ),
-    })
+        error => ReportError::with_reason(
+            ApiReason::Other,
+            format!(
+                "request to the API server failed: {}",
+                daemon::runtime::one_line(&error)
+            ),
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -194,12 +194,10 @@ pub fn weakness(status: &ClusterStatus) -> Option<String> {
         return Some(format!("{}: {}", backlog.work, backlog.detail));
     }
     if let Some(shared) = &status.shared_machine {
-        let advice = status.warnings.iter().find(|warning| warning.starts_with("machine "));
-        return Some(
-            advice
-                .cloned()
-                .unwrap_or_else(|| format!("cache nodes share {}", shared.machine)),
-        );
+        return Some(format!(
+            "{}: kubectl kuik status says how to move one",
+            shared.problem()
+        ));
     }
     (status.failure_tolerance.unwrap_or(0) == 0).then(|| "the cache cannot lose another cache node".to_owned())
 }

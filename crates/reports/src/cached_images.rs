@@ -9,7 +9,7 @@ use oci::ImageReference;
 use proto::object_names::{ANNOTATION_FORCE_UPDATE, object_name};
 use serde_json::{Value, json};
 
-use crate::error::ReportError;
+use crate::error::{ApiReason, ReportError};
 use crate::prefetches::Prefetch;
 pub use object::{CachedImage, Named, NotRewritten, NotRewrittenReason, UsedBy};
 
@@ -46,6 +46,7 @@ impl CachedImages {
     pub async fn find(api: &dyn Api, image: &ImageReference) -> Result<Option<CachedImage>, ReportError> {
         match api.get(&object_name(&image.canonical(), |_| false)).await {
             Ok(object) if object.is_of(image) => Ok(Some(object)),
+            Err(error) if error.reason() == Some(ApiReason::Other) => Err(error),
             _ => Ok(api.list().await?.into_iter().find(|object| object.is_of(image))),
         }
     }

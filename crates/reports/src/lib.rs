@@ -40,5 +40,5 @@ pub mod traffic;
 
 pub use answer::Answer;
 pub use cluster::{Cluster, Node, Nodes};
-pub use error::ReportError;
+pub use error::{ApiReason, ReportError};
 pub use text::Environment;

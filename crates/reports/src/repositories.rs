@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::condition::Condition;
-use crate::error::ReportError;
+use crate::error::{ApiReason, ReportError};
 use crate::tags::RuleStore;
 
 /// How long the controllers and the cache nodes may take to apply a change. It covers an election of either.
@@ -139,12 +139,10 @@ impl Repositories {
                         "the CRD of Repositories is of an earlier release, and has no rules for tags: apply the chart's CRDs",
                     ));
                 }
-                Err(error) => {
+                Err(error) if error.reason() == Some(ApiReason::Conflict) && attempt < ATTEMPTS_MAX => {
                     object = self.0.get(&name).await?;
-                    if object.metadata.resource_version == resource_version || attempt == ATTEMPTS_MAX {
-                        return Err(error);
-                    }
                 }
+                Err(error) => return Err(error),
             }
         }
         Ok(object)

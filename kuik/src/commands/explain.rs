@@ -9,7 +9,7 @@ use reports::explain::{Coverage, Explanation, PlatformFilter, explain};
 use reports::proxy_name;
 
 use crate::args::{ClusterArguments, QueryArguments};
-use crate::target::kubectl;
+use crate::target::installation::Installation;
 use crate::target::query::{self, RunningCluster};
 
 /// The codes of `--exit-code`. 1 and 2 mean the same as for all commands.
@@ -76,7 +76,7 @@ async fn ask(
 /// Returns the platform of the machines that pull through the cache.
 async fn platform_of_clients(cluster: &ClusterArguments) -> PlatformFilter {
     let architecture = if cluster.is_on_kubernetes() {
-        kubectl::Installation::architecture(cluster).await
+        Installation::architecture(cluster).await
     } else {
         None
     };

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 
 use crate::args::{self, ClusterArguments};
 use crate::output::console;
-use crate::target::cached_images::KubectlApi;
+use crate::target::kubectl::Kubectl;
 use crate::target::query::{Origin, RunningCluster};
 use crate::target::rule_store::LocalRules;
 use local_actions::LocalActions;
@@ -105,7 +105,7 @@ impl PageListener {
         let actions: Arc<dyn Actions> = match running.origin() {
             Origin::Machine(nodes) => Arc::new(LocalActions(running.clone(), LocalRules(nodes.data.clone()))),
             Origin::Kubernetes(nodes) => {
-                let api = || Arc::new(KubectlApi(nodes.arguments.clone()));
+                let api = || Arc::new(Kubectl::new(&nodes.arguments));
                 Arc::new(CachedImageActions(api(), Repositories(api())))
             }
         };

@@ -15,7 +15,7 @@ use reports::proxy_name;
 
 use crate::args::ClusterArguments;
 use crate::output::console;
-use crate::target::cached_images::KubectlApi;
+use crate::target::kubectl::Kubectl;
 use crate::target::node_command;
 use crate::target::query::{self, RunningCluster};
 
@@ -53,7 +53,7 @@ async fn change_objects(
     change: Change,
     images: Vec<ImageReference>,
 ) -> Result<Vec<ImageReference>, Failure> {
-    let listed = CachedImages::list(Arc::new(KubectlApi(cluster.clone()))).await;
+    let listed = CachedImages::list(Arc::new(Kubectl::new(cluster))).await;
     let (mut objects, mut left) = (listed.map_err(Failure::failed)?, Vec::new());
     for image in images.into_iter().map(|image| proxy_name::without_proxy(image, &[])) {
         let result = match change {

@@ -13,15 +13,16 @@ use proto::object_names::object_name;
 use proto::prefetch::{
     IMAGES_MAX, PHASE_DISABLED, PHASE_INCOMPLETE, PHASE_INVALID_SPEC, PHASE_PULLING, REASON_NO_NODES, REASON_PREFETCHED,
 };
-use reports::ReportError;
 use reports::prefetches::Prefetch;
+use reports::{ApiReason, ReportError};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::args::{Output, QueryArguments, duration};
 use crate::output::console::{self, Console};
-use crate::target::cached_images::{KubectlApi, PREFETCHES};
-use crate::target::{kubectl, query};
+use crate::target::cached_images::PREFETCHES;
+use crate::target::kubectl::Kubectl;
+use crate::target::query;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the controllers may take to write the first status. It covers the election of a new leader.
@@ -80,7 +81,7 @@ pub(crate) async fn run(arguments: PrefetchArguments) -> Result<Ended, Failure> 
             "only Kubernetes has nodes to prefetch to: use kubectl kuik prefetch, or kuik warm to fill the cache",
         ));
     }
-    let api = KubectlApi(arguments.query.cluster.clone());
+    let kubectl = Kubectl::new(&arguments.query.cluster);
     let mut object = object(&arguments.images, arguments.nodes.as_ref());
     if let Some(percent) = arguments.max_disk_percent {
         object["spec"]["maxDiskPercent"] = json!(percent);
@@ -88,15 +89,15 @@ pub(crate) async fn run(arguments: PrefetchArguments) -> Result<Ended, Failure> 
     // After Ctrl-C, the Prefetch is still deleted or named.
     let shutdown = Shutdown::new();
     shutdown.begin_on_signals().map_err(Failure::failed)?;
-    let name = &create(&api, object, arguments.once).await?;
+    let name = &create(&kubectl, object, arguments.once).await?;
     let (console, waits) = (Console::new(), arguments.wait || arguments.once);
-    let watching = watch(&api, name, waits.then_some(arguments.timeout), &console);
+    let watching = watch(&kubectl, name, waits.then_some(arguments.timeout), &console);
     let watched = shutdown.begun_token().run_until_cancelled_owned(watching).await;
     let watched = watched.unwrap_or_else(|| Err(ReportError::new("interrupted")));
     console.clear_spinner();
     match &watched {
-        _ if arguments.once => drop(delete(&api, name).await?),
-        Ok(prefetch) if is_rejected(prefetch) => drop(delete(&api, name).await?),
+        _ if arguments.once => drop(delete(&kubectl, name).await?),
+        Ok(prefetch) if is_rejected(prefetch) => drop(delete(&kubectl, name).await?),
         Err(error) if is_not_found(error) => return Err(Failure::failed(format!("Prefetch {name} was deleted"))),
         _ => console.note(&format!(
             "Prefetch {name} stays for new nodes and moved tags; to end it: kubectl delete prefetch {name}"
@@ -156,23 +157,18 @@ fn object(images: &[String], nodes: Option<&Value>) -> Value {
 
 /// Creates the Prefetch, and returns its name. A new object makes the cache check the tags, so the same command after a
 /// push waits for the pushed image.
-async fn create(api: &KubectlApi, mut object: Value, is_temporary: bool) -> Result<String, Failure> {
+async fn create(kubectl: &Kubectl, mut object: Value, is_temporary: bool) -> Result<String, Failure> {
     let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    match is_temporary {
+    if is_temporary {
         // Its deletion must not take away the Prefetch of another command.
-        true => object["metadata"] = json!({"generateName": format!("{name}-")}),
-        false if delete(api, &name).await? => {
-            eprintln!("note: Prefetch {name} is replaced, without any changes made to it")
-        }
-        false => {}
+        object["metadata"] = json!({"generateName": format!("{name}-")});
+    } else if delete(kubectl, &name).await? {
+        eprintln!("note: Prefetch {name} is replaced, without any changes made to it");
     }
-    let (mut quiet, words) = (KubectlApi(api.0.clone()), ["create", "--filename", "-"]);
-    // The deletion has prompted for a login, if one is needed.
-    quiet.0.is_quiet = !is_temporary;
-    match quiet.json::<Prefetch>(&words, &object.to_string()).await {
+    match kubectl.create::<Prefetch>(&object).await {
         Ok(created) => Ok(created.name),
         // The same command is running elsewhere.
-        Err(error) if error.to_string().contains("AlreadyExists") => Ok(name),
+        Err(error) if error.reason() == Some(ApiReason::AlreadyExists) => Ok(name),
         Err(error) => Err(Failure::failed(error)),
     }
 }
@@ -183,22 +179,25 @@ fn is_rejected(prefetch: &Prefetch) -> bool {
 }
 
 fn is_not_found(error: &ReportError) -> bool {
-    error.to_string().contains("NotFound")
+    error.reason() == Some(ApiReason::NotFound)
 }
 
 /// Returns the first status, or with a `timeout` the last one.
 async fn watch(
-    api: &KubectlApi,
+    kubectl: &Kubectl,
     name: &str,
     timeout: Option<Duration>,
     console: &Console,
 ) -> Result<Prefetch, ReportError> {
-    let mut quiet = KubectlApi(api.0.clone());
-    quiet.0.is_quiet = true;
+    let quiet = kubectl.quiet();
     let began = Instant::now();
     let (mut answered_at, mut progress_at, mut logged) = (began, began, (None, None));
     loop {
-        let prefetch = match quiet.json::<Prefetch>(&["get", PREFETCHES, name], "").await {
+        let prefetch = match quiet
+            .get::<Prefetch>(None, PREFETCHES, name)
+            .await
+            .map_err(ReportError::from)
+        {
             Ok(prefetch) => prefetch,
             Err(error) => {
                 let is_deleted = is_not_found(&error);
@@ -248,9 +247,8 @@ async fn watch(
 }
 
 /// Returns whether the Prefetch existed.
-async fn delete(api: &KubectlApi, name: &str) -> Result<bool, Failure> {
-    let deleted = kubectl::run(&api.0, &["delete", PREFETCHES, name, "--ignore-not-found"], "").await;
-    deleted.map(|output| !output.is_empty()).map_err(Failure::failed)
+async fn delete(kubectl: &Kubectl, name: &str) -> Result<bool, Failure> {
+    Ok(kubectl.delete(None, &[PREFETCHES, name]).await?)
 }
 
 #[cfg(test)]

@@ -16,10 +16,12 @@ use reports::preflight::{NodeCheck, Preflight, Verdict};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::args::{ClusterArguments, QueryArguments};
+use crate::args::QueryArguments;
 use crate::output::console::Console;
-use crate::target::proxies::{self, Node, Proxies};
-use crate::target::{kubectl, query};
+use crate::target::kubectl::Kubectl;
+use crate::target::objects::{Phase, Pod};
+use crate::target::proxies::{Node, Proxies};
+use crate::target::{port_forward, query};
 
 /// The exit code if a node fails; 1 and 2 mean the same as for all commands.
 const EXIT_NODE_FAILS: u8 = 3;
@@ -47,7 +49,7 @@ pub(crate) struct PreflightArguments {
 
 /// One preflight.
 struct Probe<'a> {
-    cluster: ClusterArguments,
+    kubectl: Kubectl,
     proxies: &'a Proxies,
     registry: Option<SourceHost>,
     id: String,
@@ -66,10 +68,7 @@ pub(crate) async fn run(PreflightArguments { nodes, registry, query }: Preflight
         ));
     }
     let probe = Probe {
-        cluster: ClusterArguments {
-            is_quiet: true,
-            ..query.cluster
-        },
+        kubectl: Kubectl::new(&query.cluster).quiet(),
         proxies: &proxies,
         registry,
         id: format!("{:016x}", fastrand::u64(..)),
@@ -151,7 +150,7 @@ impl Probe<'_> {
             namespace, admin_port, ..
         } = self.proxies;
         let no_report = |error| format!("the proxy gave no report: {}", one_line(&error));
-        let forward = kubectl::forward(&self.cluster, namespace, proxy, *admin_port)
+        let forward = port_forward::forward(&self.kubectl, namespace, proxy, *admin_port)
             .await
             .map_err(no_report)?;
         let ask = async || {
@@ -171,17 +170,15 @@ impl Probe<'_> {
             .map(SourceHost::as_str)
             .or(of_crio.map(String::as_str));
         let image = format!("{}/{repository}:0", registry.unwrap_or(PROBE_REGISTRY));
-        let object = self.pod(pod, &node.name, &image).to_string();
-        let created = kubectl::run(&self.cluster, &["create", "--filename", "-"], &object).await;
+        let created = self.kubectl.create::<Pod>(&self.pod(pod, &node.name, &image)).await;
         created.map_err(|error| one_line(&error))?;
         let (deadline, selector) = (Instant::now() + PULL_TIMEOUT, format!("metadata.name={pod}"));
         while Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            let pods = proxies::list(
-                &self.cluster,
-                &["pods", "--namespace", namespace, "--field-selector", &selector],
-            )
-            .await;
+            let pods = self
+                .kubectl
+                .list(Some(namespace), &["pods", "--field-selector", &selector])
+                .await;
             let has_tried = has_tried_pull(pods.map_err(|error| one_line(&error))?.first())?;
             let report = ask().await?;
             if has_tried || report.probes.iter().any(|probe| probe == repository) {
@@ -193,7 +190,6 @@ impl Probe<'_> {
 
     /// Returns a pod that every namespace admits, and that an uninstall deletes.
     fn pod(&self, name: &str, node: &str, image: &str) -> Value {
-        let owner = &self.proxies.daemon_set;
         json!({
             "apiVersion": "v1",
             "kind": "Pod",
@@ -201,7 +197,7 @@ impl Probe<'_> {
                 "name": name,
                 "namespace": self.proxies.namespace,
                 "labels": {LABEL: self.id, LABEL_CACHING_POLICY: "ignore"},
-                "ownerReferences": [{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": owner["name"], "uid": owner["uid"]}],
+                "ownerReferences": [self.proxies.daemon_set.owner_reference()],
             },
             "spec": {
                 "nodeName": node,
@@ -221,27 +217,19 @@ impl Probe<'_> {
     }
 
     async fn delete_pods(&self, which: &[&str]) -> Result<(), Failure> {
-        let words = [
-            "delete",
-            "pods",
-            "--ignore-not-found",
-            "--wait=false",
-            "--namespace",
-            &self.proxies.namespace,
-        ];
-        let deleted = kubectl::run(&self.cluster, &[&words, which].concat(), "").await;
-        deleted.map(drop).map_err(Failure::failed)
+        let words = [&["pods"], which].concat();
+        Ok(self.kubectl.begin_deletion(&self.proxies.namespace, &words).await?)
     }
 }
 
 /// Whether the pull of a pod has failed, as it must. The error says why there will be no pull.
-fn has_tried_pull(pod: Option<&Value>) -> Result<bool, String> {
-    let status = &pod.ok_or("the pod of the check was deleted")?["status"];
-    if status["phase"] == "Failed" {
-        let message = status["message"].as_str().unwrap_or_default();
+fn has_tried_pull(pod: Option<&Pod>) -> Result<bool, String> {
+    let pod = pod.ok_or("the pod of the check was deleted")?;
+    if pod.status.phase == Phase::Failed {
+        let message = pod.status.message.as_deref().unwrap_or_default();
         return Err(format!("the kubelet refused the pod of the check: {message}"));
     }
-    let reason = status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str();
+    let reason = pod.waiting().and_then(|waiting| waiting.reason.as_deref());
     Ok(matches!(
         reason,
         Some("ErrImagePull" | "ImagePullBackOff" | "RegistryUnavailable")

@@ -15,7 +15,7 @@ use reports::{ReportError, proxy_name};
 
 use crate::args::{ClusterArguments, QueryArguments};
 use crate::output::console;
-use crate::target::cached_images::KubectlApi;
+use crate::target::kubectl::Kubectl;
 use crate::target::query::{self, RunningCluster};
 use crate::target::rule_store;
 
@@ -137,7 +137,7 @@ async fn look_up(
     image: &ImageReference,
 ) -> Result<(Option<TagHistory>, bool), ReportError> {
     if cluster.is_on_kubernetes()
-        && let Some(object) = CachedImages::find(&KubectlApi(cluster.clone()), image).await?
+        && let Some(object) = CachedImages::find(&Kubectl::new(cluster), image).await?
     {
         return Ok((object.history(), object.is_current()));
     }

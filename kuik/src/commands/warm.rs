@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{ClusterArguments, duration};
 use crate::output::console::{self, Console};
-use crate::target::cached_images::KubectlApi;
+use crate::target::kubectl::Kubectl;
 use crate::target::query::{self, RunningCluster};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
         let waits = images.map(|image| (image.clone(), pull(&running, image)));
         return report(waits, Some(&running), arguments.timeout).await;
     }
-    let listed = CachedImages::list(Arc::new(KubectlApi(cluster.clone()))).await;
+    let listed = CachedImages::list(Arc::new(Kubectl::new(&cluster))).await;
     let (mut all, mut objects) = (listed.map_err(Failure::failed)?, Vec::new());
     for image in images.into_iter().map(|image| proxy_name::without_proxy(image, &[])) {
         let object = all.warm(&image).await.map_err(Failure::failed)?;

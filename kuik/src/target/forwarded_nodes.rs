@@ -14,7 +14,8 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
 use crate::args::ClusterArguments;
-use crate::target::kubectl::{Forward, Installation};
+use crate::target::installation::Installation;
+use crate::target::port_forward::Forward;
 
 /// How often the forwards of an open view are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

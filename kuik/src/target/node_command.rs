@@ -15,6 +15,7 @@ use crate::args::ClusterArguments;
 use crate::local::binaries::Binaries;
 use crate::local::data_dir::DataDir;
 use crate::output::console::Console;
+use crate::target::installation::Installation;
 use crate::target::kubectl;
 use crate::target::query::{self, RunningCluster};
 
@@ -90,7 +91,7 @@ pub(crate) async fn output_of(
 
 async fn command(arguments: &ClusterArguments, node: &str, command_line: &[String]) -> Result<Command, Failure> {
     if arguments.is_on_kubernetes() {
-        let installation = kubectl::Installation::find(arguments).await.map_err(Failure::failed)?;
+        let installation = Installation::find(arguments).await.map_err(Failure::failed)?;
         let mut command = installation.exec(arguments, node, "kuik-cache-node");
         command.args(command_line).args(["--config", CONFIG_IN_POD]);
         return Ok(command);

@@ -14,9 +14,9 @@ use crate::args::{ClusterArguments, Output};
 use crate::local::cluster::Cluster;
 use crate::local::data_dir::DataDir;
 use crate::output::console;
-use crate::target::cached_images::KubectlApi;
 use crate::target::forwarded_nodes::ForwardedNodes;
-use crate::target::kubectl::{self, Installation};
+use crate::target::installation::Installation;
+use crate::target::kubectl::Kubectl;
 use crate::target::local_nodes::LocalNodes;
 
 /// A running cluster, and how it was found. Clones share it.
@@ -47,7 +47,7 @@ impl RunningCluster {
         };
         // The view and its actions stay with this cluster if the user switches to another context meanwhile.
         if quiet.is_on_kubernetes() && quiet.context.is_none() {
-            quiet.context = kubectl::current_context(&quiet).await;
+            quiet.context = Kubectl::new(&quiet).current_context().await;
         }
         let running = Self::open(arguments, quiet).await?;
         if let Origin::Kubernetes(nodes) = &running.origin {
@@ -64,7 +64,10 @@ impl RunningCluster {
         let installation = Installation::find(first).await.map_err(ReportError::new)?;
         let nodes = Arc::new(ForwardedNodes::open(installation, later.clone()).await);
         Ok(Self {
-            reports: reports::Cluster::on_kubernetes(Arc::<ForwardedNodes>::clone(&nodes), Arc::new(KubectlApi(later))),
+            reports: reports::Cluster::on_kubernetes(
+                Arc::<ForwardedNodes>::clone(&nodes),
+                Arc::new(Kubectl::new(&later)),
+            ),
             origin: Origin::Kubernetes(nodes),
         })
     }

@@ -18,7 +18,7 @@ use crate::args::ClusterArguments;
 use crate::local::cluster::Cluster;
 use crate::local::control::Control;
 use crate::local::data_dir::DataDir;
-use crate::target::cached_images::KubectlApi;
+use crate::target::kubectl::Kubectl;
 
 /// Timeout of a call to one node. It covers an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns the rules of the cluster that `arguments` select.
 pub(crate) fn of(arguments: &ClusterArguments) -> Result<Arc<dyn RuleStore>, ReportError> {
     Ok(if arguments.is_on_kubernetes() {
-        Arc::new(Repositories(Arc::new(KubectlApi(arguments.clone()))))
+        Arc::new(Repositories(Arc::new(Kubectl::new(arguments))))
     } else {
         Arc::new(LocalRules(
             DataDir::find(arguments.data.clone()).map_err(ReportError::new)?,

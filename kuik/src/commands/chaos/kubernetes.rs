@@ -2,14 +2,12 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`api`] | calls `kubectl` |
 //! | [`release`] | finds kuik's objects |
 //! | [`permissions`] | names the permissions that the caller lacks |
 //! | [`journal`] | records each change before it is made, and undoes the changes |
 //! | [`probes`], [`pods`] | run the probes, and start real pods |
 //! | [`faults`] | injects the faults |
 
-mod api;
 mod faults;
 mod journal;
 mod permissions;
@@ -28,9 +26,9 @@ use super::probe::Sample;
 use super::recorder::Recorder;
 use super::site::{Injection, Site};
 use crate::args::ClusterArguments;
-use crate::target::kubectl::Installation;
+use crate::target::installation::Installation;
+use crate::target::kubectl::Kubectl;
 use crate::target::query::{Origin, RunningCluster};
-use api::Api;
 use faults::Faults;
 use journal::Journal;
 use pods::Pods;
@@ -51,7 +49,7 @@ pub(super) struct Settings {
 
 pub(super) struct KubernetesSite {
     cluster: reports::Cluster,
-    api: Api,
+    kubectl: Kubectl,
     release: Release,
     journal: Journal,
     settings: Settings,
@@ -66,8 +64,8 @@ pub(super) async fn repair_earlier_drill(
     confirm: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
     let installation = Installation::find(arguments).await.map_err(Failure::failed)?;
-    let api = Api::new(arguments);
-    let Some(journal) = Journal::find_abandoned(&api, &installation.namespace).await? else {
+    let kubectl = Kubectl::new(arguments).quiet();
+    let Some(journal) = Journal::find_abandoned(&kubectl, &installation.namespace).await? else {
         return Ok(false);
     };
     eprintln!("a drill was killed; the repair will {}", journal.describe_repair());
@@ -81,10 +79,10 @@ impl KubernetesSite {
         let (Origin::Kubernetes(nodes), Some(installation)) = (cluster.origin(), cluster.installation()) else {
             return Err(Failure::failed("the cluster is not on Kubernetes"));
         };
-        let api = Api::new(&nodes.arguments);
-        let release = Release::find(&api, &installation, settings.n_probes).await?;
+        let kubectl = Kubectl::new(&nodes.arguments).quiet();
+        let release = Release::find(&kubectl, &installation, settings.n_probes).await?;
         permissions::check(
-            &api,
+            &kubectl,
             &release,
             settings.pod_namespace.as_deref(),
             &settings.optional_steps,
@@ -92,8 +90,8 @@ impl KubernetesSite {
         .await?;
         Ok(Self {
             cluster: (**cluster).clone(),
-            journal: Journal::new(&api, &release, settings.pod_namespace.clone()),
-            api,
+            journal: Journal::new(&kubectl, &release, settings.pod_namespace.clone()),
+            kubectl,
             release,
             settings,
         })
@@ -105,7 +103,7 @@ impl KubernetesSite {
 
     fn probes(&self) -> Probes<'_> {
         Probes {
-            api: &self.api,
+            kubectl: &self.kubectl,
             release: &self.release,
             id: self.journal.id(),
         }
@@ -113,7 +111,7 @@ impl KubernetesSite {
 
     fn pods<'a>(&'a self, samples: &'a [Sample]) -> Option<Pods<'a>> {
         let namespace = self.settings.pod_namespace.as_deref()?;
-        Pods::new(&self.api, &self.release, (namespace, self.journal.id()), samples)
+        Pods::new(&self.kubectl, &self.release, (namespace, self.journal.id()), samples)
     }
 }
 
@@ -123,7 +121,7 @@ impl Site for KubernetesSite {
             instance, namespace, ..
         } = &self.release;
         let context = self
-            .api
+            .kubectl
             .arguments
             .context
             .as_ref()
@@ -196,7 +194,7 @@ impl Site for KubernetesSite {
 
     async fn inject(&self, step: Step, victims: &[String], recorder: &Recorder) -> Result<Injection, Failure> {
         let faults = Faults {
-            api: &self.api,
+            kubectl: &self.kubectl,
             release: &self.release,
             journal: &self.journal,
             cluster: &self.cluster,
@@ -206,7 +204,9 @@ impl Site for KubernetesSite {
     }
 
     async fn check_ready(&self) -> Result<(), String> {
-        self.release.check_ready(&self.api, self.release.n_cache_nodes).await
+        self.release
+            .check_ready(&self.kubectl, self.release.n_cache_nodes)
+            .await
     }
 
     async fn repair(&self) -> Result<(), Failure> {

@@ -6,15 +6,15 @@ use daemon::runtime::{Failure, one_line};
 use drill::install;
 use drill::plan::Step;
 use proto::report::NodeStatus;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::api::{Api, LABEL};
-use super::journal::{Journal, Scaling};
+use super::journal::{Journal, LABEL, Scaling};
 use super::release::{CACHE_NODES, CONTROLLERS, Release, WEBHOOK};
 use crate::commands::chaos::recorder::{POLL_INTERVAL, Recorder};
 use crate::commands::chaos::site::Injection;
-use crate::target::proxies::{is_ready, text};
+use crate::target::kubectl::Kubectl;
+use crate::target::objects::{Node, Object, Pod};
 
 /// The shortest grace period. It is too short for cache nodes to hand over their replicas, or to stop in turn.
 const KILL: &str = "--grace-period=1";
@@ -22,7 +22,7 @@ const KILL: &str = "--grace-period=1";
 const ISOLATION: Duration = Duration::from_secs(15);
 
 pub(super) struct Faults<'a> {
-    pub(super) api: &'a Api,
+    pub(super) kubectl: &'a Kubectl,
     pub(super) release: &'a Release,
     pub(super) journal: &'a Journal,
     pub(super) cluster: &'a reports::Cluster,
@@ -52,32 +52,34 @@ impl Faults<'_> {
     async fn delete_pods(&self, names: &[String], options: &[&str]) -> Result<(), Failure> {
         let namespace = &self.release.namespace;
         let selector = self.release.selector(None);
-        let list = async || self.api.list(namespace, &["pods", "--selector", &selector]).await;
+        let list = async || {
+            self.kubectl
+                .list::<Pod>(Some(namespace), &["pods", "--selector", &selector])
+                .await
+        };
         let mut old = list().await?;
-        old.retain(|pod| names.contains(&text(&pod["metadata"]["name"])));
+        old.retain(|pod| names.contains(&pod.metadata.name));
         let names = names.iter().map(String::as_str);
         let words: Vec<&str> = ["pods"]
             .into_iter()
             .chain(names)
             .chain(options.iter().copied())
             .collect();
-        self.api.delete(namespace, &words).await?;
+        self.kubectl.begin_deletion(namespace, &words).await?;
         let are_gone = async || {
             let pods = list().await.map_err(|failure| one_line(&failure))?;
             let left = old
                 .iter()
-                .find(|old| pods.iter().any(|pod| pod["metadata"]["uid"] == old["metadata"]["uid"]));
-            left.map_or(Ok(()), |pod| {
-                Err(format!("{} is stopping", text(&pod["metadata"]["name"])))
-            })
+                .find(|old| pods.iter().any(|pod| pod.metadata.uid == old.metadata.uid));
+            left.map_or(Ok(()), |pod| Err(format!("{} is stopping", pod.metadata.name)))
         };
         self.recorder.until(are_gone).await;
         Ok(())
     }
 
     async fn restart(&self, component: &str) -> Result<String, Failure> {
-        let pods = self.release.pods(self.api, component).await?;
-        let names: Vec<String> = pods.iter().map(|pod| text(&pod["metadata"]["name"])).collect();
+        let pods = self.release.pods(self.kubectl, component).await?;
+        let names: Vec<String> = pods.iter().map(|pod| pod.metadata.name.clone()).collect();
         self.delete_pods(&names, &[]).await?;
         Ok(format!("deleted {}", names.join(", ")))
     }
@@ -88,15 +90,15 @@ impl Faults<'_> {
         for node in &self.release.probe_nodes {
             let on_node = format!("--field-selector=spec.nodeName={}", node.name);
             let which = ["pods", "--selector", &selector, &on_node];
-            self.api.delete(namespace, &which).await?;
+            self.kubectl.begin_deletion(namespace, &which).await?;
             let is_replaced = async || {
                 let pods = self
-                    .api
-                    .list(namespace, &which)
+                    .kubectl
+                    .list::<Pod>(Some(namespace), &which)
                     .await
                     .map_err(|failure| one_line(&failure))?;
                 pods.iter()
-                    .any(is_ready)
+                    .any(Pod::is_ready)
                     .then_some(())
                     .ok_or_else(|| format!("no proxy is ready on {}", node.name))
             };
@@ -119,7 +121,7 @@ impl Faults<'_> {
             },
         });
         self.journal.record(|changes| changes.has_network_policy = true).await?;
-        self.api.create(&policy).await?;
+        self.kubectl.create::<Object>(&policy).await?;
         self.delete_pods(&[pod.to_owned()], &[KILL]).await?;
         self.recorder.until(async || self.status_of(pod).await).await;
         self.recorder.wait_for(format!("checking that {pod} reaches no leader"));
@@ -145,9 +147,11 @@ impl Faults<'_> {
     }
 
     async fn drain(&self, pod: &str) -> Result<Injection, Failure> {
-        let (api, namespace) = (self.api, &self.release.namespace);
-        let node = text(&api.get(namespace, "pod", pod).await?["spec"]["nodeName"]);
-        if api.get(namespace, "node", &node).await?["spec"]["unschedulable"] == true {
+        let (kubectl, namespace) = (self.kubectl, &self.release.namespace);
+        let Some(node) = kubectl.get::<Pod>(Some(namespace), "pod", pod).await?.spec.node_name else {
+            return Ok(Injection::Impossible(format!("{pod} is not on a node")));
+        };
+        if kubectl.get::<Node>(None, "node", &node).await?.spec.unschedulable {
             return Ok(Injection::Impossible(format!("{node} is cordoned already")));
         }
         self.journal
@@ -155,24 +159,25 @@ impl Faults<'_> {
             .await?;
         self.recorder.wait_for(format!("draining {node}"));
         let own_pods = format!("--pod-selector={}", self.release.selector(None));
-        api.run(
-            namespace,
-            &["drain", &node, &own_pods, "--delete-emptydir-data", "--timeout=110s"],
-        )
-        .await?;
+        kubectl
+            .run(
+                None,
+                &["drain", &node, &own_pods, "--delete-emptydir-data", "--timeout=110s"],
+            )
+            .await?;
         self.journal.end_faults().await?;
         self.recorder
-            .until(async || self.release.check_ready(api, self.release.n_cache_nodes).await)
+            .until(async || self.release.check_ready(kubectl, self.release.n_cache_nodes).await)
             .await;
         // If no other machine was free, the pod has moved next to another cache node. It must not stay there.
-        let pods = self.release.pods(api, CACHE_NODES).await?;
+        let pods = self.release.pods(kubectl, CACHE_NODES).await?;
         let machine = pods
             .iter()
-            .find(|found| found["metadata"]["name"] == pod)
-            .map(|found| &found["spec"]["nodeName"]);
+            .find(|found| found.metadata.name == pod)
+            .and_then(|found| found.spec.node_name.as_ref());
         let n_neighbours = pods
             .iter()
-            .filter(|found| Some(&found["spec"]["nodeName"]) == machine)
+            .filter(|found| found.spec.node_name.as_ref() == machine)
             .count();
         if n_neighbours > 1 && machine.is_some_and(|machine| *machine != node) {
             self.delete_pods(&[pod.to_owned()], &[]).await?;
@@ -181,32 +186,40 @@ impl Faults<'_> {
     }
 
     async fn scale(&self) -> Result<String, Failure> {
-        let (api, release) = (self.api, self.release);
+        let (kubectl, release) = (self.kubectl, self.release);
         let (namespace, name, replicas) = (&release.namespace, &release.stateful_set, release.n_cache_nodes);
         let mut new_claim = release
             .claim_prefix
             .as_ref()
             .map(|prefix| format!("{prefix}{name}-{replicas}"));
         if let Some(claim) = &new_claim
-            && !api.get(namespace, "persistentvolumeclaim", claim).await?.is_null()
+            && kubectl
+                .find::<Object>(Some(namespace), "persistentvolumeclaim", claim)
+                .await?
+                .is_some()
         {
             new_claim = None;
         }
-        let managed_fields = api.get(namespace, "statefulset", name).await?["metadata"]["managedFields"].take();
+        let managed_fields = kubectl
+            .get::<Object>(Some(namespace), "statefulset", name)
+            .await?
+            .metadata
+            .managed_fields;
         let scaling = Scaling {
             replicas,
             managed_fields,
             new_claim,
         };
         self.journal.record(|changes| changes.scaling = Some(scaling)).await?;
-        api.patch(
-            namespace,
-            ("statefulset", name),
-            &json!({"spec": {"replicas": replicas + 1}}),
-        )
-        .await?;
+        kubectl
+            .patch::<Object>(
+                Some(namespace),
+                &["statefulset", name],
+                &json!({"spec": {"replicas": replicas + 1}}),
+            )
+            .await?;
         let has_joined = async || {
-            release.check_ready(api, replicas + 1).await?;
+            release.check_ready(kubectl, replicas + 1).await?;
             let mut status = self.cluster.status().await.map_err(|error| one_line(&error))?;
             // The added cache node may have to share a machine, and the cache may then tolerate no loss.
             (status.shared_machine, status.failure_tolerance) = (None, Some(1));
@@ -219,23 +232,24 @@ impl Faults<'_> {
     }
 
     async fn replace_volume(&self, pod: &str) -> Result<String, Failure> {
-        let (api, namespace) = (self.api, &self.release.namespace);
+        let (kubectl, namespace) = (self.kubectl, &self.release.namespace);
         let claim = format!("{}{pod}", self.release.claim_prefix.as_deref().unwrap_or_default());
-        let old = api.get(namespace, "persistentvolumeclaim", &claim).await?;
+        let old: Object = kubectl.get(Some(namespace), "persistentvolumeclaim", &claim).await?;
         self.journal
             .record(|changes| changes.deleted_claim = Some((claim.clone(), pod.to_owned())))
             .await?;
-        api.delete(
-            namespace,
-            &[&format!("persistentvolumeclaim/{claim}"), &format!("pod/{pod}"), KILL],
-        )
-        .await?;
+        kubectl
+            .begin_deletion(
+                namespace,
+                &[&format!("persistentvolumeclaim/{claim}"), &format!("pod/{pod}"), KILL],
+            )
+            .await?;
         let is_replaced = async || {
-            let new = api
-                .get(namespace, "persistentvolumeclaim", &claim)
+            let new = kubectl
+                .find::<Object>(Some(namespace), "persistentvolumeclaim", &claim)
                 .await
                 .map_err(|failure| one_line(&failure))?;
-            let is_new = new != Value::Null && new["metadata"]["uid"] != old["metadata"]["uid"];
+            let is_new = new.is_some_and(|new| new.metadata.uid != old.metadata.uid);
             is_new
                 .then_some(())
                 .ok_or_else(|| format!("{claim} is not replaced yet; if {pod} is Pending, delete it"))

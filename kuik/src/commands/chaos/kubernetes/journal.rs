@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::api::{Api, LABEL};
 use super::release::Release;
 use crate::commands::chaos::site::ANOTHER_DRILL;
-use crate::target::proxies::text;
+use crate::target::kubectl::Kubectl;
+use crate::target::objects::{ConfigMap, Object, Workload};
 
+/// The label of every object that a drill creates. Its value identifies the drill.
+pub(super) const LABEL: &str = "kuik.enix.io/drill";
 const NAME: &str = "kuik-drill";
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// A journal that does not change for this long is abandoned.
@@ -24,7 +26,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(15);
 const DELETION_TIMEOUT: &str = "--timeout=60s";
 
 pub(super) struct Journal {
-    api: Api,
+    kubectl: Kubectl,
     namespace: String,
     id: String,
     changes: RefCell<Changes>,
@@ -57,7 +59,7 @@ pub(super) struct Scaling {
 }
 
 impl Journal {
-    pub(super) fn new(api: &Api, release: &Release, pod_namespace: Option<String>) -> Self {
+    pub(super) fn new(kubectl: &Kubectl, release: &Release, pod_namespace: Option<String>) -> Self {
         let changes = Changes {
             probe_namespace: release.proxy_namespace.clone(),
             pod_namespace,
@@ -65,7 +67,7 @@ impl Journal {
             ..Changes::default()
         };
         Self {
-            api: api.clone(),
+            kubectl: kubectl.clone(),
             namespace: release.namespace.clone(),
             id: format!("{:08x}", fastrand::u32(..)),
             changes: RefCell::new(changes),
@@ -77,32 +79,31 @@ impl Journal {
     ///
     /// # Errors
     /// If a drill is running.
-    pub(super) async fn find_abandoned(api: &Api, namespace: &str) -> Result<Option<Self>, Failure> {
-        let (first, deadline) = (
-            api.get(namespace, "configmap", NAME).await?,
-            Instant::now() + ABANDONED_AFTER,
-        );
-        let Some(id) = first["metadata"]["labels"][LABEL].as_str() else {
+    pub(super) async fn find_abandoned(kubectl: &Kubectl, namespace: &str) -> Result<Option<Self>, Failure> {
+        let first = read(kubectl, namespace).await?.unwrap_or_default();
+        let deadline = Instant::now() + ABANDONED_AFTER;
+        let Some(id) = first.metadata.label(LABEL) else {
             return Ok(None);
         };
         eprintln!("another drill has begun; checking whether it still runs");
         while Instant::now() < deadline {
             sleep(RENEW_INTERVAL).await;
-            match api.get(namespace, "configmap", NAME).await? {
-                Value::Null => return Ok(None),
-                now if now["data"] != first["data"] => {
+            match read(kubectl, namespace).await? {
+                None => return Ok(None),
+                Some(now) if now.data != first.data => {
                     return Err(Failure::failed(ANOTHER_DRILL));
                 }
                 _ => {}
             }
         }
-        let changes = serde_json::from_str(&text(&first["data"]["changes"])).map_err(|error| {
+        let changes = first.data.get("changes").map_or("", String::as_str);
+        let changes = serde_json::from_str(changes).map_err(|error| {
             Failure::failed(format!(
                 "the ConfigMap {namespace}/{NAME} is corrupt ({error}): delete it, and all pods with the label {LABEL}"
             ))
         })?;
         Ok(Some(Self {
-            api: api.clone(),
+            kubectl: kubectl.clone(),
             namespace: namespace.to_owned(),
             id: id.to_owned(),
             changes: RefCell::new(changes),
@@ -128,7 +129,8 @@ impl Journal {
             "data": self.data(),
         });
         self.is_begun.set(true);
-        self.api.create(&object).await.map(drop)
+        self.kubectl.create::<Object>(&object).await?;
+        Ok(())
     }
 
     /// Records a change that is about to be made.
@@ -189,7 +191,10 @@ impl Journal {
             }
             self.renewing(async { self.end_faults().await.and(self.delete_pods().await) })
                 .await?;
-            self.api.delete(&self.namespace, &["configmap", NAME]).await
+            self.kubectl
+                .begin_deletion(&self.namespace, &["configmap", NAME])
+                .await
+                .map_err(Failure::from)
         };
         repair.await.map_err(|failure| {
             let reason = one_line(&failure);
@@ -203,22 +208,25 @@ impl Journal {
     pub(super) async fn end_faults(&self) -> Result<(), Failure> {
         let (changes, namespace) = (self.changes.borrow().clone(), &self.namespace);
         if changes.has_network_policy {
-            self.api
-                .delete(namespace, &["networkpolicy", &Self::object_name(&self.id)])
+            self.kubectl
+                .begin_deletion(namespace, &["networkpolicy", &Self::object_name(&self.id)])
                 .await?;
         }
         if let Some(node) = &changes.cordoned_node
-            && !self.api.get(namespace, "node", node).await?.is_null()
+            && self.kubectl.find::<Object>(None, "node", node).await?.is_some()
         {
-            self.api.run(namespace, &["uncordon", node]).await?;
+            self.kubectl.run(None, &["uncordon", node]).await?;
         }
         if let Some(scaling) = &changes.scaling {
             self.scale_back(&changes.stateful_set, scaling).await?;
         }
         if let Some((claim, pod)) = &changes.deleted_claim {
-            let claim = self.api.get(namespace, "persistentvolumeclaim", claim).await?;
-            if !claim["metadata"]["deletionTimestamp"].is_null() {
-                self.api.delete(namespace, &["pod", pod]).await?;
+            let claim = self
+                .kubectl
+                .find::<Object>(Some(namespace), "persistentvolumeclaim", claim)
+                .await?;
+            if claim.is_some_and(|claim| claim.metadata.is_being_deleted()) {
+                self.kubectl.begin_deletion(namespace, &["pod", pod]).await?;
             }
         }
         self.record(|changes| {
@@ -230,23 +238,33 @@ impl Journal {
 
     /// Leaves the StatefulSet alone if somebody has set a third number meanwhile.
     async fn scale_back(&self, name: &str, scaling: &Scaling) -> Result<(), Failure> {
-        let (api, namespace, set) = (&self.api, &self.namespace, ("statefulset", name));
-        let replicas = api.get(namespace, set.0, name).await?["spec"]["replicas"].take();
+        let namespace = &self.namespace;
+        let Some(set) = self
+            .kubectl
+            .find::<Workload>(Some(namespace), "statefulset", name)
+            .await?
+        else {
+            return Ok(());
+        };
+        let replicas = set.spec.replicas;
         if replicas == scaling.replicas + 1 {
-            api.patch(namespace, set, &json!({"spec": {"replicas": scaling.replicas}}))
-                .await?;
-            api.patch(
-                namespace,
-                set,
-                &json!({"metadata": {"managedFields": scaling.managed_fields}}),
-            )
-            .await?;
+            for patch in [
+                json!({"spec": {"replicas": scaling.replicas}}),
+                json!({"metadata": {"managedFields": scaling.managed_fields}}),
+            ] {
+                self.kubectl
+                    .patch::<Object>(Some(namespace), &["statefulset", name], &patch)
+                    .await?;
+            }
         } else if replicas != scaling.replicas {
             return Ok(());
         }
         match &scaling.new_claim {
             // Kubernetes keeps the claim until its pod has handed over its replicas.
-            Some(claim) => api.delete(namespace, &["persistentvolumeclaim", claim]).await,
+            Some(claim) => Ok(self
+                .kubectl
+                .begin_deletion(namespace, &["persistentvolumeclaim", claim])
+                .await?),
             None => Ok(()),
         }
     }
@@ -255,33 +273,35 @@ impl Journal {
         let changes = self.changes.borrow().clone();
         let selector = format!("--selector={LABEL}={}", self.id);
         for namespace in changes.pod_namespace.iter().chain([&changes.probe_namespace]) {
-            self.api
-                .run(
-                    namespace,
-                    &["delete", "pods", &selector, "--ignore-not-found", DELETION_TIMEOUT],
-                )
+            self.kubectl
+                .delete(Some(namespace), &["pods", &selector, DELETION_TIMEOUT])
                 .await?;
         }
-        match &changes.pod_namespace {
-            Some(namespace) => {
-                self.api
-                    .delete(namespace, &["configmap", &Self::object_name(&self.id)])
-                    .await
-            }
-            None => Ok(()),
+        if let Some(namespace) = &changes.pod_namespace {
+            self.kubectl
+                .begin_deletion(namespace, &["configmap", &Self::object_name(&self.id)])
+                .await?;
         }
+        Ok(())
     }
 
     async fn is_own(&self) -> Result<bool, Failure> {
-        let found = self.api.get(&self.namespace, "configmap", NAME).await?;
-        Ok(found["metadata"]["labels"][LABEL] == self.id)
+        let found = read(&self.kubectl, &self.namespace).await?;
+        Ok(found.is_some_and(|found| found.metadata.label(LABEL) == Some(&self.id)))
     }
 
     async fn patch(&self, patch: Value) -> Result<(), Failure> {
-        self.api.patch(&self.namespace, ("configmap", NAME), &patch).await
+        self.kubectl
+            .patch::<Object>(Some(&self.namespace), &["configmap", NAME], &patch)
+            .await?;
+        Ok(())
     }
 
     fn data(&self) -> Value {
         json!({"changes": json!(*self.changes.borrow()).to_string()})
     }
+}
+
+async fn read(kubectl: &Kubectl, namespace: &str) -> Result<Option<ConfigMap>, Failure> {
+    Ok(kubectl.find(Some(namespace), "configmap", NAME).await?)
 }

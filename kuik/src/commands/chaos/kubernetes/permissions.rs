@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use daemon::runtime::Failure;
 use drill::plan::Step;
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::api::Api;
 use super::release::Release;
+use crate::target::kubectl::Kubectl;
 
 /// Number of `kubectl` processes at once.
 const CONCURRENT_MAX: usize = 4;
@@ -25,12 +25,12 @@ struct Permission<'a> {
 /// # Errors
 /// With all permissions that are missing.
 pub(super) async fn check(
-    api: &Api,
+    kubectl: &Kubectl,
     release: &Release,
     pod_namespace: Option<&str>,
     optional: &[Step],
 ) -> Result<(), Failure> {
-    let reviews = stream::iter(needed(release, pod_namespace, optional)).map(|permission| permission.review(api));
+    let reviews = stream::iter(needed(release, pod_namespace, optional)).map(|permission| permission.review(kubectl));
     let missing: Vec<Option<String>> = reviews.buffered(CONCURRENT_MAX).try_collect().await?;
     let missing: Vec<String> = missing.into_iter().flatten().collect();
     if missing.is_empty() {
@@ -83,7 +83,7 @@ fn needed<'a>(release: &'a Release, pod_namespace: Option<&'a str>, optional: &[
 
 impl Permission<'_> {
     /// Returns the permission in words if the caller lacks it.
-    async fn review(self, api: &Api) -> Result<Option<String>, Failure> {
+    async fn review(self, kubectl: &Kubectl) -> Result<Option<String>, Failure> {
         let Self {
             namespace,
             resource: name,
@@ -98,7 +98,7 @@ impl Permission<'_> {
                 "namespace": namespace, "verb": verb, "group": group, "resource": resource, "subresource": subresource,
             }},
         });
-        let is_allowed = api.create(&review).await?["status"]["allowed"] == true;
+        let is_allowed = kubectl.create::<Value>(&review).await?["status"]["allowed"] == true;
         Ok((!is_allowed).then(|| match namespace {
             "" => format!("{verb} {name} in the whole cluster"),
             _ => format!("{verb} {name} in {namespace}"),

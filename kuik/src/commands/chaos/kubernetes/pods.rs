@@ -14,12 +14,13 @@ use reports::explain::PlatformFilter;
 use serde_json::{Map, Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::api::{Api, LABEL};
-use super::journal::Journal;
+use super::journal::{Journal, LABEL};
 use super::release::Release;
 use crate::commands::chaos::probe::{Platforms, Sample};
 use crate::commands::chaos::recorder::Recorder;
-use crate::target::proxies::{Node, text};
+use crate::target::kubectl::Kubectl;
+use crate::target::objects::{Object, Phase, Pod};
+use crate::target::proxies::Node;
 
 /// Timeout for the start of a pod. After four failed pulls, the kubelet has waited for 150 seconds.
 const START_TIMEOUT: Duration = Duration::from_secs(240);
@@ -30,7 +31,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 const DIRECTORY: &str = "/.kuik";
 
 pub(super) struct Pods<'a> {
-    api: &'a Api,
+    kubectl: &'a Kubectl,
     namespace: &'a str,
     id: &'a str,
     is_mirror: bool,
@@ -41,7 +42,7 @@ pub(super) struct Pods<'a> {
 impl<'a> Pods<'a> {
     /// Returns `None` if no sample can run on a node with a probe.
     pub(super) fn new(
-        api: &'a Api,
+        kubectl: &'a Kubectl,
         release: &'a Release,
         (namespace, id): (&'a str, &'a str),
         samples: &'a [Sample],
@@ -62,7 +63,7 @@ impl<'a> Pods<'a> {
             .flat_map(|sample| release.probe_nodes.iter().map(move |node| (node, sample)));
         let choices: Vec<_> = pairs.filter(fits).collect();
         (!choices.is_empty()).then(|| Self {
-            api,
+            kubectl,
             namespace,
             id,
             is_mirror: release.is_mirror(),
@@ -84,7 +85,8 @@ impl<'a> Pods<'a> {
             "immutable": true,
             "binaryData": Machine::ALL.into_iter().map(program).collect::<Map<String, Value>>(),
         });
-        self.api.create(&object).await.map(drop)
+        self.kubectl.create::<Object>(&object).await?;
+        Ok(())
     }
 
     pub(super) async fn start_forever(&self, recorder: &Recorder) -> Infallible {
@@ -104,7 +106,7 @@ impl<'a> Pods<'a> {
             }
             start.ended = recorder.now();
             // The repair deletes a pod that is left.
-            self.api.delete(self.namespace, &["pod", &name]).await.ok();
+            self.kubectl.begin_deletion(self.namespace, &["pod", &name]).await.ok();
             recorder.note_pod(start);
             sleep(POLL_INTERVAL).await;
         }
@@ -113,40 +115,39 @@ impl<'a> Pods<'a> {
 
     async fn start(&self, name: &str, choice: (&Node, &Sample), start: &mut PodStart) -> Result<(), Failure> {
         let pod = self.pod(name, choice);
-        let created = match self.api.create(&pod).await {
+        let created: Pod = match self.kubectl.create(&pod).await {
             Ok(created) => created,
             // The drill's own connection may have failed, even after the API server had created the pod.
             Err(_) => {
                 sleep(RETRY_AFTER).await;
-                match self.api.get(self.namespace, "pod", name).await? {
-                    Value::Null => self.api.create(&pod).await?,
-                    created => created,
+                match self.kubectl.find::<Pod>(Some(self.namespace), "pod", name).await? {
+                    None => self.kubectl.create(&pod).await?,
+                    Some(created) => created,
                 }
             }
         };
-        let image = text(&created["spec"]["containers"][0]["image"]);
-        start.bypassed_cache = !self.is_mirror && rewritten::strip(&image).is_none();
+        let mut containers = created.spec.containers.iter();
+        start.bypassed_cache =
+            !self.is_mirror && containers.all(|container| rewritten::strip(&container.image).is_none());
         loop {
             sleep(POLL_INTERVAL).await;
-            let Ok(pod) = self.api.get(self.namespace, "pod", name).await else {
+            let Ok(pod) = self.kubectl.find::<Pod>(Some(self.namespace), "pod", name).await else {
                 continue;
             };
-            let mut containers = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-            let state = containers
-                .find(|container| container["name"] == "app")
-                .map_or(&Value::Null, |app| &app["state"]);
-            if state["running"].is_object() || state["terminated"]["exitCode"] == 0 {
+            let is_deleted = pod.is_none();
+            let status = pod.unwrap_or_default().status;
+            let app = status
+                .container_statuses
+                .into_iter()
+                .find(|container| container.name == "app");
+            let state = app.unwrap_or_default().state;
+            if state.running.is_some() || state.terminated.exit_code == Some(0) {
                 start.started = true;
                 return Ok(());
             }
-            let messages = [
-                &state["waiting"]["message"],
-                &state["terminated"]["message"],
-                &pod["status"]["message"],
-            ];
-            let message = messages.into_iter().find_map(Value::as_str).map(str::to_owned);
+            let message = state.waiting.message.or(state.terminated.message).or(status.message);
             start.error = message.or(start.error.take());
-            if pod.is_null() || pod["status"]["phase"] == "Failed" {
+            if is_deleted || status.phase == Phase::Failed {
                 start
                     .error
                     .get_or_insert_with(|| "it has failed, or was deleted".to_owned());

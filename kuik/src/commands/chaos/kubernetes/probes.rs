@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::{sleep, timeout};
 
-use super::api::{Api, LABEL};
-use super::release::{Release, state_of};
+use super::journal::LABEL;
+use super::release::Release;
 use crate::commands::chaos::probe::{ProbeResult, Sample};
 use crate::commands::chaos::recorder::Recorder;
-use crate::target::kubectl;
+use crate::target::kubectl::Kubectl;
+use crate::target::objects::{Phase, Pod};
 
 /// The pause before the log of a probe is requested again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(45);
 const CAUGHT_UP_AFTER: Duration = Duration::from_millis(50);
 
 pub(super) struct Probes<'a> {
-    pub(super) api: &'a Api,
+    pub(super) kubectl: &'a Kubectl,
     pub(super) release: &'a Release,
     pub(super) id: &'a str,
 }
@@ -44,8 +45,8 @@ impl Probes<'_> {
     /// Creates the pods. They end after `lifetime` if the drill is killed.
     pub(super) async fn create(&self, samples: &[Sample], lifetime: Duration) -> Result<(), Failure> {
         for (number, node) in self.release.probe_nodes.iter().enumerate() {
-            self.api
-                .create(&self.pod(number, &node.name, samples, lifetime))
+            self.kubectl
+                .create::<Pod>(&self.pod(number, &node.name, samples, lifetime))
                 .await?;
         }
         Ok(())
@@ -61,7 +62,7 @@ impl Probes<'_> {
     async fn follow_one(&self, number: usize, node: &str, recorder: &Recorder) -> Infallible {
         let (name, namespace, mut results) = (self.name(number), &self.release.proxy_namespace, Results::default());
         loop {
-            if let Ok((_kubectl, log)) = kubectl::follow_log(&self.api.arguments, namespace, &name) {
+            if let Ok((_kubectl, log)) = self.kubectl.follow_log(namespace, &name) {
                 let mut lines = BufReader::new(log).lines();
                 loop {
                     let patience = if results.unrecorded.is_empty() {
@@ -76,10 +77,10 @@ impl Probes<'_> {
                     }
                 }
             }
-            let trouble = match self.api.get(namespace, "pod", &name).await {
-                Ok(Value::Null) => "its pod was deleted".to_owned(),
-                Ok(pod) if pod["status"]["phase"] == "Running" => "its log cannot be read".to_owned(),
-                Ok(pod) => format!("its pod is {}", state_of(&pod)),
+            let trouble = match self.kubectl.find::<Pod>(Some(namespace), "pod", &name).await {
+                Ok(None) => "its pod was deleted".to_owned(),
+                Ok(Some(pod)) if pod.status.phase == Phase::Running => "its log cannot be read".to_owned(),
+                Ok(Some(pod)) => format!("its pod is {}", pod.why_not_ready()),
                 Err(failure) => one_line(&failure),
             };
             recorder.note_trouble(node, &trouble);
@@ -93,11 +94,8 @@ impl Probes<'_> {
 
     /// Returns a pod that is admitted wherever the proxies are, and that an uninstall deletes.
     fn pod(&self, number: usize, node: &str, samples: &[Sample], lifetime: Duration) -> Value {
-        let (owner, template) = (
-            &self.release.daemon_set["metadata"],
-            &self.release.daemon_set["spec"]["template"]["spec"],
-        );
-        let proxy = &template["containers"][0];
+        let template = &self.release.daemon_set.spec.template.spec;
+        let proxy = template.containers.first();
         json!({
             "apiVersion": "v1",
             "kind": "Pod",
@@ -105,7 +103,7 @@ impl Probes<'_> {
                 "name": self.name(number),
                 "namespace": self.release.proxy_namespace,
                 "labels": {LABEL: self.id, LABEL_CACHING_POLICY: "ignore"},
-                "ownerReferences": [{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": owner["name"], "uid": owner["uid"]}],
+                "ownerReferences": [self.release.daemon_set.owner_reference()],
             },
             "spec": {
                 "nodeName": node,
@@ -116,16 +114,16 @@ impl Probes<'_> {
                 "terminationGracePeriodSeconds": 1,
                 "automountServiceAccountToken": false,
                 "enableServiceLinks": false,
-                "serviceAccountName": template["serviceAccountName"],
-                "imagePullSecrets": template["imagePullSecrets"],
-                "securityContext": template["securityContext"],
+                "serviceAccountName": template.service_account_name,
+                "imagePullSecrets": template.image_pull_secrets,
+                "securityContext": template.security_context,
                 "containers": [{
                     "name": "probe",
-                    "image": proxy["image"],
+                    "image": proxy.map(|proxy| &proxy.image),
                     "imagePullPolicy": "IfNotPresent",
                     "command": ["/usr/bin/kuik", "chaos-probe"],
                     "args": [format!("--proxy=127.0.0.1:{}", self.release.proxy_port), format!("--samples={}", json!(samples))],
-                    "securityContext": proxy["securityContext"],
+                    "securityContext": proxy.map(|proxy| &proxy.security_context),
                     "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}, "limits": {"memory": "128Mi"}},
                 }],
             },

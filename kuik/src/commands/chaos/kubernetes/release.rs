@@ -6,11 +6,12 @@ use daemon::runtime::{Failure, one_line};
 use drill::install::Kubernetes;
 use proto::chart::ANNOTATION_PROXY_PORT;
 use proto::mirror::ANNOTATION_ADMIN_PORT;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::api::Api;
-use crate::target::kubectl::Installation;
-use crate::target::proxies::{self, Node, is_ready, text};
+use crate::target::installation::Installation;
+use crate::target::kubectl::{Kubectl, KubectlError};
+use crate::target::objects::{Phase, Pod, Workload};
+use crate::target::proxies::{self, Node};
 
 pub(super) const CACHE_NODES: &str = "registry";
 pub(super) const WEBHOOK: &str = "webhook";
@@ -29,7 +30,7 @@ pub(super) struct Release {
     /// The name of a cache node's volume claim, without the name of its pod; `None` without volumes.
     pub(super) claim_prefix: Option<String>,
     /// The proxies' DaemonSet.
-    pub(super) daemon_set: Value,
+    pub(super) daemon_set: Workload,
     pub(super) proxy_namespace: String,
     pub(super) proxy_port: u16,
     /// The nodes that get a probe.
@@ -40,41 +41,39 @@ pub(super) struct Release {
 }
 
 impl Release {
-    pub(super) async fn find(api: &Api, installation: &Installation, n_probes: usize) -> Result<Self, Failure> {
+    pub(super) async fn find(kubectl: &Kubectl, installation: &Installation, n_probes: usize) -> Result<Self, Failure> {
         let namespace = &installation.namespace;
         let name = installation.pods.first().and_then(|pod| pod.strip_suffix("-0"));
         let name = name.ok_or_else(|| Failure::failed("the cache nodes are scaled to 0"))?;
-        let set = api.get(namespace, "statefulset", name).await?;
-        let (status, n_wanted) = (&set["status"], set["spec"]["replicas"].as_u64());
-        if status["currentRevision"] != status["updateRevision"] && status["updatedReplicas"].as_u64() < n_wanted {
+        let set: Workload = kubectl.get(Some(namespace), "statefulset", name).await?;
+        if set.is_being_updated() {
             return Err(Failure::failed(
                 "the cache nodes are being updated: run the drill when that has ended",
             ));
         }
-        let daemon_set = proxies::daemon_set(&api.arguments, installation).await?;
-        let Ok(proxy_port) = text(&daemon_set["metadata"]["annotations"][ANNOTATION_PROXY_PORT]).parse() else {
+        let daemon_set = proxies::daemon_set(kubectl, installation).await?;
+        let Some(proxy_port) = daemon_set.metadata.port(ANNOTATION_PROXY_PORT) else {
             return Err(Failure::failed(
                 "the installed version of kuik has no probe for a drill: upgrade it first",
             ));
         };
-        let claim = set["spec"]["volumeClaimTemplates"][0]["metadata"]["name"].as_str();
+        let claim = set.spec.volume_claim_templates.first();
         let mut release = Self {
-            instance: text(&set["metadata"]["labels"][INSTANCE]),
+            instance: set.metadata.label(INSTANCE).unwrap_or_default().to_owned(),
             namespace: namespace.clone(),
             stateful_set: name.to_owned(),
-            owner: json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": name, "uid": set["metadata"]["uid"]}),
+            owner: set.owner_reference(),
             n_cache_nodes: installation.pods.len(),
-            claim_prefix: claim.map(|claim| format!("{claim}-")),
-            proxy_namespace: text(&daemon_set["metadata"]["namespace"]),
+            claim_prefix: claim.map(|claim| format!("{}-", claim.metadata.name)),
+            proxy_namespace: daemon_set.metadata.namespace.clone(),
             proxy_port,
             daemon_set,
             probe_nodes: Vec::new(),
             has_one_architecture: false,
             facts: Kubernetes::default(),
         };
-        let nodes = proxies::nodes(&api.arguments, &release.daemon_set["metadata"], None).await;
-        let nodes = nodes.map_err(Failure::failed)?;
-        release.facts = release.read_facts(api, &nodes).await?;
+        let nodes = proxies::nodes(kubectl, &release.daemon_set, None).await?;
+        release.facts = release.read_facts(kubectl, &nodes).await?;
         release.has_one_architecture = nodes.iter().all(|node| node.architecture == nodes[0].architecture);
         release.probe_nodes = spread_over_zones(nodes, n_probes);
         if release.probe_nodes.is_empty() {
@@ -84,20 +83,23 @@ impl Release {
         }
     }
 
-    async fn read_facts(&self, api: &Api, nodes: &[Node]) -> Result<Kubernetes, Failure> {
-        let deployments = api
-            .list(&self.namespace, &["deployments", "--selector", &self.selector(None)])
+    async fn read_facts(&self, kubectl: &Kubectl, nodes: &[Node]) -> Result<Kubernetes, Failure> {
+        let deployments: Vec<Workload> = kubectl
+            .list(
+                Some(&self.namespace),
+                &["deployments", "--selector", &self.selector(None)],
+            )
             .await?;
         let replicas = |component: &str| {
             let found = deployments
                 .iter()
-                .find(|found| found["metadata"]["labels"][COMPONENT] == component);
-            found.and_then(|found| found["spec"]["replicas"].as_u64()).unwrap_or(0) as usize
+                .find(|found| found.metadata.label(COMPONENT) == Some(component));
+            found.map_or(0, |found| found.spec.replicas)
         };
-        let zone_of = |pod: &Value| {
+        let zone_of = |pod: &Pod| {
             nodes
                 .iter()
-                .find(|node| pod["spec"]["nodeName"] == node.name)?
+                .find(|node| pod.spec.node_name.as_ref() == Some(&node.name))?
                 .zone
                 .clone()
         };
@@ -105,7 +107,12 @@ impl Release {
         let without_proxy = nodes.iter().filter(|node| node.proxy.is_none());
         Ok(Kubernetes {
             has_volumes: self.claim_prefix.is_some(),
-            zones: self.pods(api, CACHE_NODES).await?.iter().filter_map(zone_of).collect(),
+            zones: self
+                .pods(kubectl, CACHE_NODES)
+                .await?
+                .iter()
+                .filter_map(zone_of)
+                .collect(),
             n_zones: zones.len(),
             n_webhooks: replicas(WEBHOOK),
             n_controllers: replicas(CONTROLLERS),
@@ -115,35 +122,37 @@ impl Release {
 
     /// Whether the container runtimes use the proxies as mirrors, so that pods need not be rewritten.
     pub(super) fn is_mirror(&self) -> bool {
-        self.daemon_set["metadata"]["annotations"][ANNOTATION_ADMIN_PORT].is_string()
+        self.daemon_set.metadata.port(ANNOTATION_ADMIN_PORT).is_some()
     }
 
     /// Returns the label selector for the objects of one component, or of the three components with several replicas.
     pub(super) fn selector(&self, component: Option<&str>) -> String {
         let all = [CACHE_NODES, WEBHOOK, CONTROLLERS].join(",");
-        let name = text(&self.daemon_set["spec"]["selector"]["matchLabels"]["app.kubernetes.io/name"]);
+        let labels = &self.daemon_set.spec.selector.match_labels;
+        let name = labels.get("app.kubernetes.io/name").map_or("", String::as_str);
         let (instance, components) = (&self.instance, component.unwrap_or(&all));
         format!("app.kubernetes.io/name={name},{INSTANCE}={instance},{COMPONENT} in ({components})")
     }
 
-    pub(super) async fn pods(&self, api: &Api, component: &str) -> Result<Vec<Value>, Failure> {
-        api.list(
-            &self.namespace,
-            &["pods", "--selector", &self.selector(Some(component))],
-        )
-        .await
+    pub(super) async fn pods(&self, kubectl: &Kubectl, component: &str) -> Result<Vec<Pod>, KubectlError> {
+        kubectl
+            .list(
+                Some(&self.namespace),
+                &["pods", "--selector", &self.selector(Some(component))],
+            )
+            .await
     }
 
     /// Checks that exactly `n_cache_nodes` are ready, and the pods of the webhook and the controllers.
-    pub(super) async fn check_ready(&self, api: &Api, n_cache_nodes: usize) -> Result<(), String> {
-        let pods = api
-            .list(&self.namespace, &["pods", "--selector", &self.selector(None)])
+    pub(super) async fn check_ready(&self, kubectl: &Kubectl, n_cache_nodes: usize) -> Result<(), String> {
+        let pods = kubectl
+            .list(Some(&self.namespace), &["pods", "--selector", &self.selector(None)])
             .await;
-        let mut pods = pods.map_err(|failure| one_line(&failure))?;
+        let mut pods: Vec<Pod> = pods.map_err(|failure| one_line(&failure))?;
         // An evicted pod of a Deployment may stay for days.
-        pods.retain(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Failed" | "Succeeded")));
-        if let Some(pod) = pods.iter().find(|pod| !is_ready(pod)) {
-            return Err(format!("{} is {}", text(&pod["metadata"]["name"]), state_of(pod)));
+        pods.retain(|pod| !matches!(pod.status.phase, Phase::Failed | Phase::Succeeded));
+        if let Some(pod) = pods.iter().find(|pod| !pod.is_ready()) {
+            return Err(format!("{} is {}", pod.metadata.name, pod.why_not_ready()));
         }
         let wanted = [
             (CACHE_NODES, n_cache_nodes),
@@ -153,31 +162,13 @@ impl Release {
         for (component, n_wanted) in wanted {
             let n_ready = pods
                 .iter()
-                .filter(|pod| pod["metadata"]["labels"][COMPONENT] == component)
+                .filter(|pod| pod.metadata.label(COMPONENT) == Some(component))
                 .count();
             if n_ready != n_wanted {
                 return Err(format!("{component} has {n_ready} ready pods instead of {n_wanted}"));
             }
         }
         Ok(())
-    }
-}
-
-/// Returns why a pod is not ready, to follow "the pod is".
-pub(super) fn state_of(pod: &Value) -> String {
-    let status = &pod["status"];
-    let mut conditions = status["conditions"].as_array().into_iter().flatten();
-    let unscheduled =
-        conditions.find(|condition| condition["type"] == "PodScheduled" && condition["status"] == "False");
-    let waiting = &status["containerStatuses"][0]["state"]["waiting"];
-    let reason = unscheduled.map(|condition| &condition["message"]).into_iter();
-    let reason = reason
-        .chain([&waiting["message"], &waiting["reason"], &status["message"]])
-        .find_map(Value::as_str);
-    match reason {
-        _ if !pod["metadata"]["deletionTimestamp"].is_null() => "stopping".to_owned(),
-        Some(reason) => format!("not ready: {reason}"),
-        None => "not ready".to_owned(),
     }
 }
 

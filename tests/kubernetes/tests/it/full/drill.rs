@@ -105,9 +105,8 @@ fn drill_names_missing_permissions_and_leaves_nothing_after_ctrl_c_or_a_kill() {
     let before = fixture.must(traces(cluster));
     let kuik = |arguments: &[&str]| fixture.must(fixture.must(cluster.start_kuik(arguments)).wait_exit(READY));
 
-    let directory = tempfile::tempdir().unwrap();
-    let reader = fixture.must(kubeconfig_of_a_reader(cluster, directory.path()));
-    let (code, output) = kuik(&["chaos", "--yes", "--drain", "--kubeconfig", &reader]);
+    fixture.must(admit_readers(cluster));
+    let (code, output) = kuik(&["chaos", "--yes", "--drain", "--as=reader", "--as-group=readers"]);
     let missing = [
         "delete pods in kuik-system;",
         "create pods in default;",
@@ -214,8 +213,8 @@ fn traces(cluster: &Cluster) -> Result<BTreeSet<String>> {
     Ok(texts.iter().flat_map(|text| text.lines()).map(str::to_owned).collect())
 }
 
-/// Writes the kubeconfig of a user who may read everything and reach the pods, and returns its path.
-fn kubeconfig_of_a_reader(cluster: &Cluster, directory: &Path) -> Result<String> {
+/// Lets the group `readers` read everything and reach the pods.
+fn admit_readers(cluster: &Cluster) -> Result<()> {
     cluster.apply(&json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "reader"},
         "rules": [
@@ -226,12 +225,6 @@ fn kubeconfig_of_a_reader(cluster: &Cluster, directory: &Path) -> Result<String>
     cluster.apply(&json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "reader"},
         "roleRef": {"kind": "ClusterRole", "name": "reader"},
-        "subjects": [{"kind": "User", "name": "reader"}],
-    }))?;
-    let mut config: Value =
-        serde_json::from_str(&cluster.kubectl(&["config", "view", "--flatten", "--output=json"])?)?;
-    config["users"][0]["user"]["as"] = json!("reader");
-    let path = directory.join("kubeconfig");
-    std::fs::write(&path, config.to_string())?;
-    Ok(path.display().to_string())
+        "subjects": [{"kind": "Group", "name": "readers"}],
+    }))
 }
