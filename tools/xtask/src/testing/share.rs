@@ -12,9 +12,26 @@ const SHARE_SECONDS: u32 = 240;
 /// The time that a test without a time of its own adds to a share. Several such tests run at once.
 const SHORT_TEST_SECONDS: u32 = 10;
 
-/// The modules of the end-to-end tests that are not repeated with a store: their clusters have a store of their own or cannot
-/// have one, they start no cluster, or they only test how something is shown.
-const NEVER_WITH_A_STORE: [&str; 5] = ["object_store::", "packages::", "page::", "releases::", "source::"];
+/// The end-to-end tests whose result a store cannot change, so that they are not repeated with one.
+const NEVER_WITH_A_STORE: [&str; 12] = [
+    // Their clusters have a store of their own, or cannot have one.
+    "object_store::",
+    "packages::",
+    "releases::",
+    // They start no cluster.
+    "relay::",
+    "source::",
+    // They test how something is shown.
+    "page::",
+    "terminal::",
+    // They test requests that never reach a store.
+    "faults::bad_input::",
+    "like_direct::lookups::",
+    "mirrors::",
+    // They test the proxies.
+    "rollouts::mirror::",
+    "rollouts::peers::",
+];
 
 /// The kind of the tests in a share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,9 +81,9 @@ impl Share<'_> {
         }
     }
 
-    /// Whether CI has time for this share. It has none to build the first release.
+    /// Whether CI has time for this share. It builds one release for the upgrade on Kubernetes, but not all releases.
     fn fits_into_ci(&self, are_releases_built: bool) -> bool {
-        self.seconds <= SHARE_SECONDS && (are_releases_built || !self.needs_release())
+        self.seconds <= SHARE_SECONDS && (are_releases_built || !self.needs_release() || self.area == Area::Kubernetes)
     }
 
     fn needs_release(&self) -> bool {
@@ -89,7 +106,7 @@ impl fmt::Display for Share<'_> {
     }
 }
 
-/// Puts each test into the first share of its area that has time for it. Tests that need the first release have shares of
+/// Puts each test into the first share of its area that has time for it. Tests that need an earlier release have shares of
 /// their own, so that they keep no other test out of CI.
 pub(super) fn divide(tests: &[Test]) -> Vec<Share<'_>> {
     let mut shares: Vec<Share<'_>> = Vec::new();
@@ -176,14 +193,16 @@ mod tests {
     }
 
     #[test]
-    fn share_that_needs_a_release_takes_its_turn_only_once_that_is_built() {
+    fn only_the_upgrade_on_kubernetes_takes_its_turn_before_the_releases_are_built() {
         let mut tests = catalogue();
         tests[1].label.needs.push(Need::Releases);
+        tests[5].label.needs.push(Need::Releases);
         let shares = divide(&tests);
         assert_eq!(
-            [true, false].map(|is_built| choose(&shares, 3, is_built)),
-            [Some(5), Some(0)]
+            [0, 1, 2].map(|commit| choose(&shares, commit, false).unwrap()),
+            [2, 4, 5]
         );
+        assert_eq!(choose(&shares, 0, true), Some(0));
     }
 
     #[test]

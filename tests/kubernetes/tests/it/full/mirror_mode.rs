@@ -133,8 +133,17 @@ fn modes_switch_under_pulls_and_an_uninstall_leaves_the_files_as_they_were() {
 }
 
 #[test]
-#[ignore = "long: 330 s, needs the test cluster"]
-fn mirror_serves_by_login_shares_layers_and_survives_its_proxy() {
+#[ignore = "long: 150 s, needs the test cluster"]
+fn mirror_serves_by_login_while_the_sources_are_down() {
+    let mut fixture = Fixture::own_with_values(&["--set", "mode=mirror,peers.enabled=true", "--set", PREPEND]);
+    fixture.must(preflight(fixture.cluster()));
+    fixture.must(outage_with_two_namespaces(&fixture));
+    fixture.remove_kuik();
+}
+
+#[test]
+#[ignore = "long: 280 s, needs the test cluster"]
+fn mirror_shares_layers_and_survives_its_proxy() {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let values = [
@@ -156,7 +165,7 @@ fn mirror_serves_by_login_shares_layers_and_survives_its_proxy() {
             .cluster()
             .kubectl_kuik(&["prefetch", "--once", "--max-disk-percent=95", &prefetched]),
     );
-    fixture.must(outage_with_two_namespaces(&fixture));
+
     for signal in ["killed", "hung"] {
         fixture.must(proxy_fails_in_a_layer(&fixture, signal));
     }

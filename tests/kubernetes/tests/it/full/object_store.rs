@@ -7,7 +7,7 @@ use kubernetes_e2e::{Cluster, Fixture, Kuik, NAMESPACE, Pod, Source, wait, wait_
 use serde_json::{Value, json};
 
 use crate::full::backup::{is_complete, lose_all_volumes, wait_complete};
-use crate::full::{CACHED, READY};
+use crate::full::{CACHED, READY, RUNNING};
 
 pub(super) const VALUES: &str = "registry.persistence.s3.bucket=images,registry.persistence.s3.regionendpoint=store.default.svc:8333,\
     registry.persistence.s3.secure=false,registry.persistence.s3.accesskey=tester,registry.persistence.s3.secretkey=canary-77c1,\
@@ -18,6 +18,28 @@ pub(crate) const KEYS: [(&str, &str); 2] = [("ACCESS_KEY", "tester"), ("SECRET_K
 pub(super) const SAVED: Duration = Duration::from_secs(15);
 /// A new cache waits two minutes for the old one.
 pub(super) const CONTINUED: Duration = Duration::from_secs(360);
+
+#[test]
+#[ignore = "long: 200 s, needs the test cluster and an object store"]
+fn pod_starts_from_the_store_while_the_source_is_down() {
+    let mut fixture = Fixture::own_with_values(&["--set", VALUES]);
+    let cluster = fixture.cluster();
+    let nodes = fixture.must(cluster.nodes());
+    fixture.must(fixture.must(Store::new(&fixture)).install(&fixture));
+    // 325 MiB exceed the quota, so the first image leaves the disks.
+    let images: Vec<String> = (0..13)
+        .map(|number| fixture.must(store_image(&fixture, &nodes[0], number)))
+        .collect();
+    let explained = fixture.must(cluster.kubectl_kuik(&["explain", &images[0]]));
+    assert!(explained.contains("or by the object store"), "not evicted: {explained}");
+
+    fixture.must(fixture.infra().stop_sources());
+    let pod = Pod::new("stored", &images[0]).on(&nodes[1]);
+    fixture.must(cluster.start(&pod, RUNNING));
+    fixture.must(cluster.delete(&pod));
+    fixture.must(Store::remove(cluster));
+    fixture.remove_kuik();
+}
 
 #[test]
 #[ignore = "long: 800 s, needs the test cluster and an object store"]

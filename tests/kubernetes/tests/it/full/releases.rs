@@ -10,6 +10,7 @@ use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, pods_of, traf
 
 const FIRST_RELEASE: (&str, Installer) = ("0cdc728", Installer::Helm3);
 const SECOND_RELEASE: (&str, Installer) = ("8a36b19e", Installer::Helm4);
+const THIRD_RELEASE: (&str, Installer) = ("d649f581", Installer::Helm3);
 
 /// Settings with which an upgrade only replaces cache nodes whose pods are deleted by hand.
 const BY_HAND: [&str; 4] = [
@@ -36,6 +37,28 @@ fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
         replace_cache_nodes(cluster)
     }));
     fixture.must(tally.check());
+    fixture.remove_kuik();
+}
+
+#[test]
+#[ignore = "long: 200 s, needs the test cluster and earlier releases"]
+fn no_pull_fails_during_an_upgrade_from_the_third_release_with_the_source_down() {
+    let mut fixture = Fixture::bare_own();
+    fixture.remove_kuik();
+    let cluster = fixture.cluster();
+    let kuik = fixture.must(Kuik::install_released(
+        cluster,
+        fixture.image(),
+        THIRD_RELEASE,
+        &VOLUMES,
+    ));
+    let tally = fixture.must(traffic::during(&fixture, "third-release", || {
+        fixture.infra().stop_sources()?;
+        kuik.upgrade(cluster, &VOLUMES, READY)
+    }));
+    fixture.must(tally.check());
+    let status = fixture.must(cluster.kubectl_kuik(&["status"]));
+    assert_eq!(status.matches(env!("CARGO_PKG_VERSION")).count(), 3, "{status}");
     fixture.remove_kuik();
 }
 
