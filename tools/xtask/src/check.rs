@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 
 use crate::step::{Step, cargo, output, run};
 use crate::workspace::workspace_root;
-use crate::{chart, deny, layers, links};
+use crate::{chart, deny, layers, links, public_items};
 
 /// Returns the checks that run before the tests. They change no files.
 pub(crate) fn lint() -> Vec<Step> {
@@ -18,6 +18,10 @@ pub(crate) fn lint() -> Vec<Step> {
         Step {
             name: "layers",
             run: layers::check,
+        },
+        Step {
+            name: "public-items",
+            run: public_items::check,
         },
         Step {
             name: "links",

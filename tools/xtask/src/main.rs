@@ -1,6 +1,6 @@
 //! The project's development tasks: the checks of `lint`, the test runner, and a few tools.
 //!
-//! Only `fix` and `chart-readme` change source files.
+//! Only `fix`, `chart-readme` and `record-items` change source files.
 
 mod chart;
 mod check;
@@ -12,6 +12,7 @@ mod licence_texts;
 mod links;
 mod metadata;
 mod module_cycles;
+mod public_items;
 mod step;
 mod testing;
 mod workspace;
@@ -23,7 +24,7 @@ use testing::Group;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  lint     fmt, layers, links, deny, chart, biome, tsc, shellcheck, clippy
+  lint     fmt, layers, public-items, links, deny, chart, biome, tsc, shellcheck, clippy
   fmt | layers | ...                one part of it
   test           the tests that need only Rust and Debian's packages
   test-system    the tests that need root, Kubernetes or an object store
@@ -35,6 +36,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   image --output DIR --tag REF [--programs [ARCH=]DIR]... [--compression best|fast] [--label K=V]...
            container image of the built programs, as an OCI image layout
   chart-readme    update the tables in the chart's README from its values
+  record-items DIR    add the public items of a release's checkout to those that lint protects
   licences        print the licence texts of the dependencies
   fix      format, and apply clippy's suggestions";
 
@@ -51,6 +53,12 @@ fn main() -> ExitCode {
         ["image", rest @ ..] => return finish("image", image::run(rest).map(|()| ExitCode::SUCCESS)),
         ["chart-readme"] => step::run_all(&check::chart_readme()),
         ["licences"] => return finish("licences", print_licences()),
+        ["record-items", root] => {
+            return finish(
+                "record-items",
+                public_items::record(root.as_ref()).map(|()| ExitCode::SUCCESS),
+            );
+        }
         ["fix"] => step::run_all(&check::fix()),
         ["test", rest @ ..] => return finish("test", testing::run(Group::Quick, rest)),
         ["test-system", rest @ ..] => return finish("test-system", testing::run(Group::System, rest)),
