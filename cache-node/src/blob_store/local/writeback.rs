@@ -35,10 +35,14 @@ impl Default for Writeback {
 }
 
 impl Writeback {
+    pub(super) fn has_many_files(&self) -> bool {
+        Arc::strong_count(&self.clones) > FILES_MIN
+    }
+
     /// Notes that these bytes were appended to a file, and starts a step if one is due.
     pub(super) fn appended(&self, path: &Path, bytes: Range<u64>) {
         if bytes.start / STEP_BYTES < bytes.end / STEP_BYTES
-            && Arc::strong_count(&self.clones) > FILES_MIN
+            && self.has_many_files()
             && let Ok(permit) = Arc::clone(&self.steps).try_acquire_owned()
         {
             let path = path.to_owned();

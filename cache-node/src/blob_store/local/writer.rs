@@ -104,7 +104,11 @@ impl BlobWriter for LocalWriter {
         self.appended_bytes += batch_bytes;
         // After a timeout it is unknown whether the batch was hashed.
         self.last_batch.clone_from(&batch);
-        if batch_bytes >= PARALLEL_HASH_BYTES_MIN {
+        if self.writeback.has_many_files() {
+            // Dozens of blocking threads would outweigh Raft and cached pulls, despite their low priority. The fills' own
+            // runtime has only one thread for each core.
+            self.partial_file.hash.update_once(&batch, self.appended_bytes);
+        } else if batch_bytes >= PARALLEL_HASH_BYTES_MIN {
             self.start_hashing();
         }
         let (partial_file, end) = (Arc::clone(&self.partial_file), self.appended_bytes);
