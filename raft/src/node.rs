@@ -200,6 +200,14 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
         result.await.map_err(|_| ReplicaError::Stopped)?
     }
 
+    /// Returns `None` if consensus has stopped. Unlike `Raft::with_raft_state`, this logs no error if its caller gives up.
+    async fn read_state<T: Send + 'static>(&self, read: fn(&openraft::RaftState<TypeConfig<RT>>) -> T) -> Option<T> {
+        let (sender, value) = oneshot::channel();
+        let request = self.raft.external_request(move |state| drop(sender.send(read(state))));
+        request.await.ok()?;
+        value.await.ok()
+    }
+
     async fn wait_until_not_leader(&self) {
         while self.is_leader() {
             tokio::time::sleep(HAND_OVER_POLL).await;
@@ -276,8 +284,8 @@ impl<RT: Runtime, S: StateStore> Replica for Node<RT, S> {
     }
 
     async fn last_log(&self) -> Option<LogPosition> {
-        let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
-        last.ok().flatten().map(|last| LogPosition {
+        let last = self.read_state(|state| state.log_ids.last().copied()).await;
+        last.flatten().map(|last| LogPosition {
             term: last.leader_id.term,
             index: last.index,
         })

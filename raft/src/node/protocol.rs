@@ -71,7 +71,7 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
 #[tonic::async_trait]
 impl<RT: Runtime, S: StateStore> Protocol for Node<RT, S> {
     async fn vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
-        let own_vote = self.raft.with_raft_state(|state| *state.vote_ref()).await.ok();
+        let own_vote = self.read_state(|state| *state.vote_ref()).await;
         let rpc = network::vote_request_from_wire(request, own_vote).map_err(malformed)?;
         let response = self.raft.vote(rpc).await.map_err(raft_failed)?;
         Ok(network::vote_response_to_wire(&response))
