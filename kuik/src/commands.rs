@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn reference_page_is_current() {
-        let common = ["data", "namespace", "context", "kubeconfig"];
+        let common = ["data", "namespace", "context", "kubeconfig", "as", "as-group"];
         let text = testkit::reference::commands(Arguments::command(), &common);
         testkit::reference::assert_current("docs/reference/cli.md", &text);
     }
