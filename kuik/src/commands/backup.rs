@@ -55,6 +55,8 @@ enum BackupError {
         "the node with the backup has not started within {RESTART_TIMEOUT:?}, so the restore has expired: check with kuik status"
     )]
     NotRestarted,
+    #[error("nothing restored, because an upgrade is in progress: upgrade and start all cache nodes first")]
+    PartlyUpgraded,
 }
 
 /// Writes the state of the most up-to-date node to a file. The file appears only once it is complete.
@@ -143,7 +145,16 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;
-    confirm_end_of_rollback_window(&saved)?;
+    if saved
+        .cluster
+        .is_some_and(|state| state.feature_level < FeatureLevel::KEEPING)
+    {
+        // A node of the early 0.2.0 would replace the whole state, and forget the newer images.
+        if !arguments.force && is_partly_upgraded(&statuses(&cluster).await?) {
+            return Err(Failure::failed(BackupError::PartlyUpgraded));
+        }
+        confirm_end_of_rollback_window()?;
+    }
     // The copy has the same position in the file as the node's input.
     let sent = input
         .try_clone()
@@ -165,16 +176,19 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
     Ok(query::done())
 }
 
-/// Asks at a terminal if the restore of a cluster in this state ends its rollback window. Scripts are not asked.
-fn confirm_end_of_rollback_window(state: &Summary) -> Result<(), Failure> {
+/// Nodes before 0.3.0 report no version.
+fn is_partly_upgraded(answers: &[Answer<NodeStatus>]) -> bool {
+    let statuses = || answers.iter().filter_map(|answer| answer.result.as_ref().ok());
+    statuses().any(|status| status.version.is_some()) && statuses().any(|status| status.version.is_none())
+}
+
+/// Asks only at a terminal, so that scripts keep working.
+fn confirm_end_of_rollback_window() -> Result<(), Failure> {
     const QUESTION: &str = "A restore finalizes an upgrade from the early 0.2.0 or from 0.1.0, which can then no longer \
                             be rolled back. Restore?";
-    let is_open = state
-        .cluster
-        .as_ref()
-        .is_some_and(|cluster| cluster.feature_level < FeatureLevel::KEEPING);
+
     let is_attended = io::stdin().is_terminal() && io::stderr().is_terminal();
-    if is_open && is_attended && !console::ask(QUESTION).map_err(Failure::failed)? {
+    if is_attended && !console::ask(QUESTION).map_err(Failure::failed)? {
         return Err(Failure::failed(
             "nothing restored, because the restore was not confirmed",
         ));
@@ -196,9 +210,12 @@ async fn wait_for_epoch_after(cluster: &ClusterArguments, epoch: Option<u64>) ->
 
 /// Returns the node with the latest state, and its epoch.
 async fn latest_node(arguments: &ClusterArguments) -> Result<(Option<u64>, String), Failure> {
+    latest(&statuses(arguments).await?).ok_or_else(|| Failure::failed(BackupError::NoNode))
+}
+
+async fn statuses(arguments: &ClusterArguments) -> Result<Vec<Answer<NodeStatus>>, Failure> {
     let cluster = RunningCluster::find(arguments).await.map_err(Failure::failed)?;
-    let answers = cluster.ask("/status").await.map_err(Failure::failed)?;
-    latest(&answers).ok_or_else(|| Failure::failed(BackupError::NoNode))
+    cluster.ask("/status").await.map_err(Failure::failed)
 }
 
 /// Returns the member that has applied the most log entries of the latest epoch; the first such member if there is a

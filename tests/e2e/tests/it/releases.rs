@@ -250,7 +250,6 @@ fn restore_in_the_middle_of_an_upgrade_is_refused_and_the_rollback_still_works()
     std::fs::copy(data.join("kuik.backup"), &backup).unwrap();
 
     programs.replace_all(&current_programs().unwrap()).unwrap();
-    // A restore goes through the first of the nodes that are up to date.
     cluster.end(0).unwrap();
     cluster.wait_restarted(0).unwrap();
     cluster.wait_copies_made().unwrap();
