@@ -240,10 +240,10 @@ impl Kubectl {
             }
             let mut exit = std::pin::pin!(child.wait_with_output());
             tokio::select! {
-            biased;
-            () = self.read_messages(&mut stderr, &mut messages) => exit.await,
-            // A browser that a login has started may keep the pipe open.
-            output = &mut exit => output,
+                biased;
+                () = self.read_messages(&mut stderr, &mut messages) => exit.await,
+                // A browser that a login has started may keep the pipe open.
+                output = &mut exit => output,
             }
         };
         let output = timeout(TIMEOUT, running)

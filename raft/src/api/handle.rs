@@ -266,9 +266,9 @@ impl MetaHandle {
                 Leader::ThisNode | Leader::Unknown => self.member().node,
             };
             let result = tokio::select! {
-            biased;
-            result = attempt(leader) => result,
-            () = self.wait_until_replaced(target) => Err(ReplicaError::NotLeader(None)),
+                biased;
+                result = attempt(leader) => result,
+                () = self.wait_until_replaced(target) => Err(ReplicaError::NotLeader(None)),
             };
             match result {
                 Ok(done) => return Ok(done),
