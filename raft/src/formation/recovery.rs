@@ -95,8 +95,7 @@ pub(super) fn check(node: &Survivor<'_>, peers: &PeerStates) -> Result<WayOut, H
         }
     }
     let lost = lost(node, peers);
-    let is_dead = |voters: &BTreeSet<u64>| (voters - &lost.voters).len() * 2 <= voters.len();
-    if !node.voter_sets.iter().any(is_dead) {
+    if !lacks_majority(node, &lost) {
         return not_needed("no leader yet, but a majority of the voters has its disks and can elect one".to_owned());
     }
     let rank = |last_log: Option<LogPosition>, id: NodeId| (last_log, Reverse(id));
@@ -108,6 +107,12 @@ pub(super) fn check(node: &Survivor<'_>, peers: &PeerStates) -> Result<WayOut, H
         )),
         None => Ok(WayOut::Continue(lost)),
     }
+}
+
+/// Whether the voters that remain are too few for a quorum.
+pub(super) fn lacks_majority(node: &Survivor<'_>, lost: &Lost) -> bool {
+    let is_dead = |voters: &BTreeSet<u64>| (voters - &lost.voters).len() * 2 <= voters.len();
+    node.voter_sets.iter().any(is_dead)
 }
 
 /// Returns the nodes that do not respond, and the voters whose disks are unreachable or have been replaced.

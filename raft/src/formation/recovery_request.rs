@@ -30,6 +30,10 @@ impl ClusterWatch {
         let names = self.names();
         let survivor = self.survivor().await;
         let verdict = match (self.leader(&peers), &survivor) {
+            // A leader needs a moment to notice that it has lost its quorum.
+            (Some(_), Ok(node)) if recovery::lacks_majority(node, &recovery::lost(node, &peers)) => {
+                Verdict::Refused("most voters are missing, but a node still leads: try again".to_owned())
+            }
             (Some(leader), _) => {
                 let leader = name(&names, &leader);
                 Verdict::NotNeeded(format!("node {leader} leads the cluster with a quorum"))

@@ -157,6 +157,20 @@ async fn recover(node: &TestNode, lost: &[&str]) -> Verdict {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_that_has_just_lost_its_followers_does_not_call_a_recovery_needless() {
+    let mut nodes = cluster_on_disks(3);
+    start_all(&mut nodes).await;
+    write_layout(nodes[0].handle()).await;
+    assert_same_state(&nodes).await;
+    nodes.sort_by_cached_key(|node| !node.handle().status().borrow().is_leader());
+    for follower in &mut nodes[1..] {
+        follower.kill().await;
+    }
+    let verdict = recover(&nodes[0], &[]).await;
+    assert!(!matches!(verdict, Verdict::NotNeeded(_)), "{verdict:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_without_a_dead_machine_continues_when_a_person_says_so() {
     let mut nodes = cluster_on_disks(3);
     start_all(&mut nodes).await;
