@@ -117,24 +117,30 @@ impl Election {
     /// Releases the lease, so that another candidate can take over immediately.
     pub async fn release(&mut self) {
         let release = async {
-            let Some(mut lease) = self.api.get_opt(&self.name).await? else {
-                return Ok(());
-            };
-            let spec = lease.spec.get_or_insert_default();
-            if spec.holder_identity.as_deref() != Some(self.identity.as_str()) {
-                return Ok(());
+            match self.release_once().await {
+                // The shutdown may have interrupted a renewal, which the API server has applied since.
+                Err(kube::Error::Api(status)) if status.is_conflict() => self.release_once().await,
+                released => released,
             }
-            spec.holder_identity = None;
-            self.api
-                .replace(&self.name, &PostParams::default(), &lease)
-                .await
-                .map(drop)
         };
         match tokio::time::timeout(REQUEST_DEADLINE, release).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, lease = self.name, "lease release failed"),
             Err(_elapsed) => tracing::warn!(lease = self.name, "lease release timed out"),
         }
+    }
+
+    async fn release_once(&self) -> Result<(), kube::Error> {
+        let Some(mut lease) = self.api.get_opt(&self.name).await? else {
+            return Ok(());
+        };
+        let spec = lease.spec.get_or_insert_default();
+        if spec.holder_identity.as_deref() != Some(self.identity.as_str()) {
+            return Ok(());
+        }
+        spec.holder_identity = None;
+        self.api.replace(&self.name, &PostParams::default(), &lease).await?;
+        Ok(())
     }
 
     /// Reads the lease once, and takes or renews it if possible. Returns whether we hold it now.
@@ -235,6 +241,13 @@ fn decide(spec: &LeaseSpec, identity: &str, unchanged_for: Duration) -> Claim {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use axum::http::StatusCode;
+    use axum::routing::get;
+    use axum::{Json, Router};
+    use serde_json::json;
+
     use super::*;
 
     fn held_by(holder: Option<&str>) -> LeaseSpec {
@@ -263,6 +276,28 @@ mod tests {
                 "{holder:?} {waited}"
             );
         }
+    }
+
+    #[tokio::test]
+    async fn lease_is_released_although_a_late_renewal_has_changed_it() {
+        let writes = Arc::new(Mutex::new(Vec::new()));
+        let received = Arc::clone(&writes);
+        let replace = async move |Json(lease): Json<Lease>| {
+            let mut writes = received.lock().unwrap();
+            writes.push(lease.spec.clone());
+            let conflict = json!({"status": "Failure", "reason": "Conflict", "code": 409});
+            if writes.len() == 1 {
+                Err((StatusCode::CONFLICT, Json(conflict)))
+            } else {
+                Ok(Json(lease))
+            }
+        };
+        let read = async || Json(json!({"metadata": {"name": "lease"}, "spec": held_by(Some("me"))}));
+        let routes = Router::new().fallback(get(read).put(replace));
+        Election::new(Client::new(routes, "n"), "n", "lease", "me")
+            .release()
+            .await;
+        assert_eq!(*writes.lock().unwrap(), vec![Some(held_by(None)); 2]);
     }
 
     #[test]
