@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use daemon::runtime::{Failure, one_line};
-use daemon::shutdown::{Cause, Ended, Phase, Shutdown};
+use daemon::shutdown::{Cause, Ended, GRACE_DEFAULT, Phase, Shutdown};
 
 use crate::args::Output;
 use crate::commands::page::{self, PageError, PageListener};
@@ -38,8 +38,7 @@ use args::{NODES_DEFAULT, PageAddress, UpArguments};
 const STOP_GRACE: Duration = Duration::from_secs(60);
 /// Default number of replicas of each blob: any two nodes may fail.
 const REPLICAS_DEFAULT: u8 = 3;
-/// Children of a killed `kuik up` exit automatically once they have finished their responses.
-const ORPHANS_TIMEOUT: Duration = Duration::from_secs(10);
+
 const ORPHANS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between attempts to write the ready file after a failure.
 const READY_FILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -202,7 +201,7 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<(Prepared, Op
     }
     let before = Cluster::load(&data)?;
     if let Some(before) = &before {
-        wait_for_orphans(before).await;
+        wait_for_orphans(before, &data).await;
     }
     let previous = before.as_ref().and_then(|before| u8::try_from(before.nodes.len()).ok());
     let nodes = arguments.nodes.or(previous).unwrap_or(NODES_DEFAULT);
@@ -280,14 +279,17 @@ fn replicas(requested: Option<u8>, nodes: u8, data: &DataDir) -> Result<u8, UpEr
     Ok(replicas)
 }
 
-async fn wait_for_orphans(before: &Cluster) {
+/// Waits for the children of a killed `kuik up`, which exit once they have finished their responses.
+async fn wait_for_orphans(before: &Cluster, data: &DataDir) {
+    // A node closes its ports before it releases its data.
+    let has_locked_data = || before.nodes.iter().any(|node| data.is_node_running(&node.name()));
     let ended = async {
-        while ports::has_orphans(before) {
+        while has_locked_data() || ports::has_orphans(before) {
             tokio::time::sleep(ORPHANS_POLL_INTERVAL).await;
         }
     };
     // If they do not end, their addresses are reported as in use or replaced, as for any other process.
-    let _elapsed = tokio::time::timeout(ORPHANS_TIMEOUT, ended).await;
+    let _elapsed = tokio::time::timeout(GRACE_DEFAULT, ended).await;
 }
 
 /// Starts all processes. The proxy depends on the nodes, so it stops first.

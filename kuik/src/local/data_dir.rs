@@ -106,6 +106,12 @@ impl DataDir {
         self.root.join(name)
     }
 
+    /// Whether a process has locked the data of this cache node.
+    pub(crate) fn is_node_running(&self, name: &str) -> bool {
+        let lock = File::open(self.node_data(name).join("lock"));
+        lock.is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
     pub(crate) fn replicas_file(&self) -> PathBuf {
         self.root.join("copies")
     }

@@ -101,12 +101,16 @@ impl Decommission<'_> {
         self.wait(&running).await
     }
 
+    async fn statuses(&self) -> Vec<NodeStatus> {
+        let statuses = join_all(self.cluster.nodes.iter().map(|node| ask(node.listen.admin, "/status"))).await;
+        statuses.into_iter().flatten().collect()
+    }
+
     /// Returns the status of the nodes that respond, once they have counted their replicas.
     async fn counted(&self) -> Vec<NodeStatus> {
         let began_at = Instant::now();
         loop {
-            let statuses = join_all(self.cluster.nodes.iter().map(|node| ask(node.listen.admin, "/status"))).await;
-            let statuses: Vec<NodeStatus> = statuses.into_iter().flatten().collect();
+            let statuses = self.statuses().await;
             if statuses.iter().all(|status| !status.is_counting) || began_at.elapsed() >= CURRENT_TIMEOUT {
                 return statuses;
             }
@@ -119,18 +123,12 @@ impl Decommission<'_> {
     /// member.
     async fn wait_until_current(&self) {
         let current = async {
-            while !self.surplus_is_current().await {
+            let latest = self.statuses().await.iter().map(position).max().unwrap_or_default();
+            while !surplus_is_current(&self.statuses().await, self.n_staying, latest) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let _elapsed = tokio::time::timeout(CURRENT_TIMEOUT, current).await;
-    }
-
-    async fn surplus_is_current(&self) -> bool {
-        let running = self.surplus().iter().zip(&self.children.nodes[self.n_staying..]);
-        let running = running.filter(|(_, child)| child.pid().is_some());
-        let statuses = join_all(running.map(|(node, _)| ask::<NodeStatus>(node.listen.admin, "/status"))).await;
-        statuses.iter().flatten().all(NodeStatus::has_quorum)
     }
 
     /// Returns the names of the nodes that are decommissioned.
@@ -193,6 +191,19 @@ impl Decommission<'_> {
     }
 }
 
+/// The epoch and the index of the last log entry that a node has applied.
+type Position = (Option<u64>, u64);
+
+fn position(node: &NodeStatus) -> Position {
+    (node.epoch, node.applied_index)
+}
+
+/// Whether all `nodes` but the first `n_staying` follow a leader, and have applied its log up to `latest`.
+fn surplus_is_current(nodes: &[NodeStatus], n_staying: usize, latest: Position) -> bool {
+    let mut surplus = nodes.iter().filter(|node| node.ordinal as usize >= n_staying);
+    surplus.all(|node| node.has_quorum() && position(node) >= latest)
+}
+
 /// Checks that the replicas of all `nodes` fit on the first `n_staying`, besides the space that a node keeps free.
 fn check_free_space(nodes: &[NodeStatus], n_staying: usize) -> Result<(), DecommissionError> {
     let own_bytes = |node: &NodeStatus| {
@@ -249,6 +260,18 @@ mod tests {
     use testkit::node_status;
 
     use super::*;
+
+    #[test]
+    fn node_that_lags_is_not_stopped_before_it_knows_the_new_size() {
+        let is_current = |applied: [u64; 3]| {
+            let nodes = (0..).zip(applied).map(|(ordinal, applied_index)| NodeStatus {
+                applied_index,
+                ..node_status(ordinal)
+            });
+            surplus_is_current(&nodes.collect::<Vec<_>>(), 1, (Some(1), 9))
+        };
+        assert_eq!([[8, 9, 10], [9, 9, 8]].map(is_current), [true, false]);
+    }
 
     #[test]
     fn nodes_are_removed_once_all_others_know_that_their_votes_are_gone() {

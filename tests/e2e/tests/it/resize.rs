@@ -92,6 +92,20 @@ fn single_node_grows_to_three_and_five_without_the_source() {
 }
 
 #[test]
+fn start_waits_for_a_node_that_has_closed_its_ports_but_not_yet_its_data() {
+    let mut cluster = cluster_with_images(1);
+    cluster.stop().unwrap();
+    let lock = fs::File::open(cluster.nodes()[0].data.join("lock")).unwrap();
+    lock.lock().unwrap();
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_secs(2));
+        drop(lock);
+    });
+    cluster.restart().unwrap();
+    assert_served(&cluster);
+}
+
+#[test]
 fn cluster_grows_in_the_start_after_its_first_node_lost_its_disk() {
     let mut cluster = cluster_with_images(3);
     let id = cluster.id().to_owned();
