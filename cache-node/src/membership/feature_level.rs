@@ -62,7 +62,7 @@ impl Worker for LevelUpdates {
             return Ok(Next::Interval);
         };
         match raise(&self.metadata, level).await {
-            Ok(()) => tracing::info!(%level, "feature level raised"),
+            Ok(()) => {}
             Err(NotRaised::NotLeader) => return Ok(Next::Standby),
             Err(error) => return Err(WorkerError::Other(error.into())),
         }
@@ -114,7 +114,8 @@ pub(crate) async fn raise_without(
             next_command(level, &view::nodes(&state)?, has_left, |id| match_index(&status, id))?
         };
         match metadata.write(command).await? {
-            Outcome::NodeRegistered { .. } | Outcome::FeatureLevelSet => {}
+            Outcome::NodeRegistered { .. } => {}
+            Outcome::FeatureLevelSet => tracing::info!(%level, "feature level raised"),
             outcome => return Err(NotRaised::Refused(outcome)),
         }
     }

@@ -135,26 +135,28 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
     let BackupArguments { file, cluster } = arguments.target;
     verify(&file).map_err(Failure::failed)?;
     let input = File::open(&file).map_err(|source| Failure::failed(failed("read", &file, source)))?;
-    let (epoch, node) = latest_node(&cluster).await?;
+    let answers = statuses(&cluster).await?;
+    let (epoch, node) = latest(&answers).ok_or_else(|| Failure::failed(BackupError::NoNode))?;
     let present = unused_name(&file);
     let saved = save(&cluster, &node, &present).await;
     let saved = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
+
+    if saved
+        .cluster
+        .is_some_and(|state| state.feature_level < FeatureLevel::KEEPING)
+    {
+        let consequence = consequence(&answers, arguments.force).map_err(Failure::failed);
+        consequence.and_then(confirm).inspect_err(|_| {
+            // Nothing is replaced.
+            fs::remove_file(&present).ok();
+        })?;
+    }
     let n_records = saved.n_records;
     let text = format!(
         "{}: {n_records} records of {node}, the state before this restore\n",
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;
-    if saved
-        .cluster
-        .is_some_and(|state| state.feature_level < FeatureLevel::KEEPING)
-    {
-        // A node of the early 0.2.0 would replace the whole state, and forget the newer images.
-        if !arguments.force && is_partly_upgraded(&statuses(&cluster).await?) {
-            return Err(Failure::failed(BackupError::PartlyUpgraded));
-        }
-        confirm_end_of_rollback_window()?;
-    }
     // The copy has the same position in the file as the node's input.
     let sent = input
         .try_clone()
@@ -176,19 +178,26 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
     Ok(query::done())
 }
 
-/// Nodes before 0.3.0 report no version.
-fn is_partly_upgraded(answers: &[Answer<NodeStatus>]) -> bool {
+/// Returns what a restore does to a cluster that still has the data format of the early 0.2.0 or of 0.1.0.
+fn consequence(answers: &[Answer<NodeStatus>], force: bool) -> Result<&'static str, BackupError> {
     let statuses = || answers.iter().filter_map(|answer| answer.result.as_ref().ok());
-    statuses().any(|status| status.version.is_some()) && statuses().any(|status| status.version.is_none())
+    // Nodes before 0.3.0 report no version.
+    let is_upgraded = |status: &NodeStatus| status.version.is_some();
+    if statuses().all(is_upgraded) {
+        Ok(
+            "A restore finalizes an upgrade from the early 0.2.0 or from 0.1.0, which can then no longer be rolled back.",
+        )
+    } else if force || !statuses().any(is_upgraded) {
+        Ok("Cache nodes of the early 0.2.0 replace the whole state, and forget the images that the backup lacks.")
+    } else {
+        Err(BackupError::PartlyUpgraded)
+    }
 }
 
 /// Asks only at a terminal, so that scripts keep working.
-fn confirm_end_of_rollback_window() -> Result<(), Failure> {
-    const QUESTION: &str = "A restore finalizes an upgrade from the early 0.2.0 or from 0.1.0, which can then no longer \
-                            be rolled back. Restore?";
-
+fn confirm(consequence: &str) -> Result<(), Failure> {
     let is_attended = io::stdin().is_terminal() && io::stderr().is_terminal();
-    if is_attended && !console::ask(QUESTION).map_err(Failure::failed)? {
+    if is_attended && !console::ask(&format!("{consequence} Restore?")).map_err(Failure::failed)? {
         return Err(Failure::failed(
             "nothing restored, because the restore was not confirmed",
         ));
@@ -309,6 +318,23 @@ mod tests {
             latest(&[answer(0, Some(1), 9), restored]),
             Some((Some(2), "node-1".to_owned()))
         );
+    }
+
+    #[test]
+    fn question_says_what_the_versions_of_the_nodes_do() {
+        let told = |versions: [Option<&str>; 2]| {
+            let answers = versions.map(|version| Answer {
+                node: String::new(),
+                result: Ok(NodeStatus {
+                    version: version.map(str::to_owned),
+                    ..node_status(0)
+                }),
+            });
+            consequence(&answers, false)
+        };
+        assert!(told([Some("0.3.0"); 2]).unwrap().contains("no longer be rolled back"));
+        assert!(told([None; 2]).unwrap().contains("replace the whole state"));
+        assert!(matches!(told([Some("0.3.0"), None]), Err(BackupError::PartlyUpgraded)));
     }
 
     #[test]
