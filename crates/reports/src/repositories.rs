@@ -139,8 +139,12 @@ impl Repositories {
                         "the CRD of Repositories is of an earlier release, and has no rules for tags: apply the chart's CRDs",
                     ));
                 }
-                Err(error) if error.reason() == Some(ApiReason::Conflict) && attempt < ATTEMPTS_MAX => {
+                // An error without a reason was a conflict if the object has changed.
+                Err(error) if matches!(error.reason(), None | Some(ApiReason::Conflict)) && attempt < ATTEMPTS_MAX => {
                     object = self.0.get(&name).await?;
+                    if object.metadata.resource_version == resource_version {
+                        return Err(error);
+                    }
                 }
                 Err(error) => return Err(error),
             }
