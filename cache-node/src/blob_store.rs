@@ -91,7 +91,7 @@ pub(crate) struct BlobStat {
 }
 
 /// Space on the volume, or under the quota if that is less.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Space {
     /// Bytes that may still be written.
     pub free_bytes: u64,
@@ -99,6 +99,10 @@ pub(crate) struct Space {
     pub total_bytes: u64,
     /// The largest write refused within the last hour that still does not fit.
     pub refused_bytes: Option<u64>,
+    /// Bytes that are taken by blobs that are still being written.
+    pub unfinished_bytes: u64,
+    /// Whether the other programs on the file system are running out of space.
+    pub is_crowded: bool,
 }
 
 /// Stores blobs.

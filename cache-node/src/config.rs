@@ -58,6 +58,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Maximum size of the data directory. If `None`, only the volume limits it.
     pub quota_bytes: Option<u64>,
+    /// The share of the file system that blobs leave free for other programs.
+    pub leave_free_percent: u8,
     /// The object store behind the disks, if there is one.
     pub object_store: Option<ObjectStoreSettings>,
     /// Number of replicas of each blob.
@@ -302,6 +304,7 @@ impl RawConfig {
             ordinal,
             data_dir: self.data_dir,
             quota_bytes: self.storage.quota_bytes,
+            leave_free_percent: self.storage.leave_free_percent.unwrap_or(0),
             object_store: self.object_store,
             copies,
             copy_bytes_per_second: self
@@ -317,6 +320,7 @@ impl RawConfig {
                     .storage
                     .unused_expiry_seconds
                     .map(|seconds| Duration::from_secs(seconds.get())),
+                keeps_only_copies: self.storage.keep_only_copies.unwrap_or(true),
             },
             versions_kept: self.storage.versions_kept.unwrap_or(VERSIONS_KEPT_DEFAULT),
             scrub_interval: match self.storage.scrub_interval_seconds {

@@ -155,7 +155,7 @@ pub async fn start(
         shutdown.tasks(Phase::Flush),
     );
 
-    let usage = Usage::new(config.quota_bytes);
+    let usage = Usage::leaving_free(config.quota_bytes, config.leave_free_percent);
     disk::free_space_to_start(&config.data_dir, &usage);
     let directory = DataDir::open(&config.data_dir).map_err(StartError::DataDir)?;
     catch_up::mark_if_empty(&directory, &config.data_dir);

@@ -40,7 +40,7 @@ image:
   # -- Pull policy of the image
   pullPolicy: IfNotPresent
 
-# -- Days after which an unused image's CachedImage is deleted, or earlier while the cache nodes' disks are full; its blobs leave the disks an hour later (`registry.unusedGrace`)
+# -- Days after which an unused image's CachedImage is deleted if its registry still has the image, or earlier while the cache nodes' disks are full; its blobs leave the disks an hour later (`registry.unusedGrace`)
 cachedImagesExpiryDelay: 30
 # -- Architectures to cache ahead of time: `[auto]` (those of the cluster's Linux nodes) or a list. Other architectures are fetched on demand
 architectures: [auto]
@@ -230,6 +230,8 @@ registry:
   copyBytesPerSecond: ""
   # -- How long an image stays in the cache after its CachedImage was deleted or has expired, such as `30m`, `1h` or `7d`. If it is used until then, it stays for longer. If more than half of all images (and more than ten) are deleted together, they stay for a day while there is free space. A change of this value restarts the cache nodes, like that of `copyBytesPerSecond`
   unusedGrace: 1h
+  # -- Whether an unused image expires or is evicted only if its registry still has it. Set it to `false` if you must not keep images that their registries have deleted. A change of this value restarts the cache nodes, too
+  keepOnlyCopies: true
   # -- Number of earlier versions of a tag that stay in the cache when the tag moves. A change of this value restarts the cache nodes, too
   versionsKept: 2
   # -- Number of days, at most 365, in which each cache node reads all blobs on its disk once, to find and replace corrupt or missing ones. 0 disables it; corrupt blobs that a pull finds are replaced then, too, but not reported. A change of this value restarts the cache nodes, too. `null`: 20 days

@@ -5,6 +5,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod connections;
 pub(crate) mod heartbeat;
 mod image_watch;
+pub(crate) mod offers;
 pub(crate) mod tag_rules;
 pub(crate) mod zones;
 

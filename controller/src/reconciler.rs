@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use kube::ResourceExt;
-use proto::v1::SetZonesRequest;
+use proto::v1::{OfferImagesRequest, SetZonesRequest};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
@@ -34,7 +34,6 @@ use crate::metrics;
 use crate::plan::action::{Action, ActionKey};
 use crate::plan::{Plan, Policy, for_new_pods, plan};
 use crate::state::{Change, RuleList, State, WatchEvent};
-use crate::statefulset::free_space::FreeSpace;
 
 /// Changes come in bursts. One plan covers all changes within this time.
 const BURST: Duration = Duration::from_millis(50);
@@ -61,8 +60,8 @@ pub(crate) struct Reconciler {
     pods_to_check: BTreeSet<PodKey>,
     /// When the regular scan last advanced and the metrics of the state were updated.
     last_scan: Option<Instant>,
-    /// Whether the cache needs free space, updated with each report of its nodes. `None` if that is unknown.
-    needs_space: watch::Receiver<Option<FreeSpace>>,
+    /// The unused images, made anew at each step of the regular scan.
+    offers: watch::Sender<Option<OfferImagesRequest>>,
     /// Images with a blob that the cache nodes have lately found missing or corrupt in the object store.
     images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     bad_object_reports: BadObjectReports,
@@ -88,7 +87,6 @@ impl Reconciler {
         policy: Policy,
         executor: Executor,
         objects_max: usize,
-        needs_space: watch::Receiver<Option<FreeSpace>>,
         images_with_bad_objects: watch::Receiver<BTreeSet<String>>,
     ) -> Self {
         Self {
@@ -102,7 +100,7 @@ impl Reconciler {
             last_plan: watch::channel(None).0,
             pods_to_check: BTreeSet::new(),
             last_scan: None,
-            needs_space,
+            offers: watch::Sender::default(),
             images_with_bad_objects,
             bad_object_reports: BadObjectReports::default(),
             bootstrap: None,
@@ -130,6 +128,11 @@ impl Reconciler {
         let (zones, receiver) = watch::channel(None);
         self.zones = Some((install, zones));
         receiver
+    }
+
+    /// Returns a receiver for the unused images.
+    pub(crate) fn follow_offers(&self) -> watch::Receiver<Option<OfferImagesRequest>> {
+        self.offers.subscribe()
     }
 
     /// Returns a receiver for the rules that the Repositories have for tags.
@@ -228,9 +231,9 @@ impl Reconciler {
             if let Some((install, zones)) = &self.zones {
                 publish(zones, self.state.zones(install));
             }
+            self.offers.send_replace(self.state.offer(now));
             self.last_scan = Some(Instant::now());
         }
-        self.reclaim_space(now);
         let touched = self.state.take_touched();
         let Plan {
             actions,
@@ -247,24 +250,6 @@ impl Reconciler {
         self.schedule_pending_events(&actions);
         self.schedule.replace(actions, Instant::now());
         self.report_plan();
-    }
-
-    /// Lets unused images expire early after each report that the cache needs free space.
-    fn reclaim_space(&mut self, now: Timestamp) {
-        if !self.state.is_synced() || !self.needs_space.has_changed().unwrap_or(false) {
-            return;
-        }
-        let needs_space = match *self.needs_space.borrow_and_update() {
-            Some(FreeSpace::Needed { bytes_min }) => self.state.can_reclaim_space(bytes_min, now),
-            Some(FreeSpace::Enough) | None => false,
-        };
-        let n_images = self.state.reclaim_space(needs_space, now);
-        if n_images > 0 {
-            tracing::info!(
-                n_images,
-                "disks of the cache nodes are full, unused images expire early"
-            );
-        }
     }
 
     fn report_plan(&self) {
@@ -413,13 +398,7 @@ mod tests {
             name: "r".to_owned(),
             images: (0..1000).map(|n| format!("h.io/app:{n}")).collect(),
         };
-        let reconciler = Reconciler::new(
-            policy,
-            executor,
-            1,
-            watch::channel(None).1,
-            watch::Sender::default().subscribe(),
-        );
+        let reconciler = Reconciler::new(policy, executor, 1, watch::Sender::default().subscribe());
         let (_, done) = reconciler.start(update).await;
         assert!(matches!(done, Ok(Outcome::Repository(_))), "{done:?}");
         assert_eq!(node.refreshed().concat().len(), 1000);

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache_nodes::heartbeat::{Liveness, send_heartbeats};
-use crate::cache_nodes::{CacheNodes, bootstrap, connections, follow_images, tag_rules, zones};
+use crate::cache_nodes::{CacheNodes, bootstrap, connections, follow_images, offers, tag_rules, zones};
 use crate::config::{Certificates, Config, RulesFile};
 use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
@@ -25,7 +25,6 @@ use crate::plan::Policy;
 use crate::reconciler::Reconciler;
 use crate::reconciler::executor::Executor;
 use crate::state::Change;
-use crate::statefulset::free_space::FreeSpace;
 use crate::statefulset::{availability, lost_volumes, missing_volumes, observed, scale};
 use crate::watches;
 
@@ -86,7 +85,7 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
     let watching_images = follow_images(cache_nodes.clone(), changes_tx.clone());
     spawn(tasks, "watch-image-states", watching_images);
     let (found, images_with_bad_objects) = watch::channel(BTreeSet::new());
-    let needs_space = start_stateful_set(&config, &client, &cache_nodes, found, tasks);
+    start_stateful_set(&config, &client, &cache_nodes, found, tasks);
     let policy = Policy {
         expiry_delay: config.expiry_delay,
         ignored_namespaces: config.ignored_namespaces,
@@ -97,13 +96,7 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
         proxy_port: config.proxy_port,
     };
     let executor = Executor::new(client, cache_nodes.clone(), config.install.clone());
-    let mut reconciler = Reconciler::new(
-        policy,
-        executor,
-        config.reconciles_max,
-        needs_space,
-        images_with_bad_objects,
-    );
+    let mut reconciler = Reconciler::new(policy, executor, config.reconciles_max, images_with_bad_objects);
     reconciler.server_clock = server_clock;
     if let Some(prefetch) = config.prefetch {
         reconciler.enable_prefetching(prefetch.nodes_at_once);
@@ -120,6 +113,8 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
     spawn(tasks, "zones", zones);
     let rules = tag_rules::keep_sending(cache_nodes.clone(), reconciler.follow_tag_rules(), changes_tx.clone());
     spawn(tasks, "tag-rules", rules);
+    let offers = offers::keep_sending(cache_nodes.clone(), reconciler.follow_offers(), changes_tx.clone());
+    spawn(tasks, "offers", offers);
     let liveness = Liveness {
         last_plan: reconciler.last_plan(),
         last_pod_response,
@@ -148,15 +143,14 @@ fn follow_access_rules(config: &Config, changes: mpsc::Sender<Change>, tasks: &T
     });
 }
 
-/// Starts the tasks that manage the StatefulSet of the cache nodes. Returns a receiver for whether the cache needs free
-/// space.
+/// Starts the tasks that manage the StatefulSet of the cache nodes.
 fn start_stateful_set(
     config: &Config,
     client: &Client,
     cache_nodes: &CacheNodes,
     images_with_bad_objects: watch::Sender<BTreeSet<String>>,
     tasks: &TaskSet,
-) -> watch::Receiver<Option<FreeSpace>> {
+) {
     let (found, sets) = watch::channel(None);
     let (reported, needs_space) = watch::channel(None);
     let watching = observed::follow(client.clone(), config.install.clone(), config.watch_lasts, found);
@@ -165,7 +159,7 @@ fn start_stateful_set(
         client.clone(),
         cache_nodes.clone(),
         sets.clone(),
-        needs_space.clone(),
+        needs_space,
         images_with_bad_objects,
     );
     spawn(tasks, "availability", checking);
@@ -183,7 +177,6 @@ fn start_stateful_set(
         "volumes",
         missing_volumes::watch(client.clone(), config.install.clone()),
     );
-    needs_space
 }
 
 /// Starts the certificates, and the connections to the cache nodes that use them.

@@ -4,13 +4,13 @@ mod acknowledged;
 mod bootstrap;
 mod by_image;
 mod cached_images;
-mod early_expiry;
 mod failed_pulls;
 mod grants;
 mod image_states;
 mod interner;
 mod node_access;
 mod not_rewritten;
+mod offers;
 mod platforms;
 mod pods;
 pub(crate) mod prefetch;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use proto::access_rules::AccessRules;
-use proto::v1::{ChangeDesiredRequest, ImageChanges, PlaceRequest};
+use proto::v1::{ChangeDesiredRequest, ImageChanges, OfferImagesReply, PlaceRequest};
 
 use crate::crd::{CachedImage, Prefetch, Repository};
 use crate::kubernetes::node::NodeFacts;
@@ -37,11 +37,11 @@ use crate::kubernetes::workload::{Template, WorkloadKey, WorkloadKind};
 
 pub(crate) use acknowledged::Acknowledged;
 pub(crate) use cached_images::{CachedImages, image_of, is_deleting};
-pub(crate) use early_expiry::EarlyExpiry;
 pub(crate) use failed_pulls::{FailedPulls, THROUGH_A_READY_PROXY};
 pub(crate) use grants::{GRANT_KEPT_FOR, Grant, GrantKey, GrantList, GrantResult, Grants, SecretName};
 pub(crate) use image_states::ImageStates;
 pub(crate) use node_access::NodeAccessSync;
+pub(crate) use offers::Approvals;
 pub(crate) use platforms::Platforms;
 pub(crate) use pods::Pods;
 pub(crate) use proxy_readiness::ProxyReadiness;
@@ -72,8 +72,8 @@ pub(crate) struct State {
     pub(crate) prefetches: prefetch::Prefetches,
     /// Port of the proxies on every node.
     proxy_port: u16,
-    /// Unused images that expire now, because the cache needs free space.
-    pub(crate) early_expiry: EarlyExpiry,
+    /// The unused images that the cache lets go.
+    pub(crate) approvals: Approvals,
     /// Whether the API server's clock differs from this machine's clock.
     pub(crate) is_clock_wrong: bool,
     /// When this controller last wrote the status of each CachedImage.
@@ -100,6 +100,8 @@ pub(crate) enum Change {
     ImageStates(ImageChanges),
     /// The cache nodes have given a new answer to the rules for tags.
     SentRules(SentRules),
+    /// The cache has answered an offer of unused images.
+    Approvals(OfferImagesReply),
     /// A cache node may have missed what other nodes were told, for example after a lost connection. Everything is sent
     /// again.
     CacheStateUnknown,
@@ -124,6 +126,7 @@ impl Change {
             | Self::PrefetchPod(_)
             | Self::ImageStates(_)
             | Self::SentRules(_)
+            | Self::Approvals(_)
             | Self::CacheStateUnknown
             | Self::CacheUnreachable
             | Self::AccessRules(_) => false,
@@ -151,7 +154,7 @@ impl State {
             workloads: Workloads::default(),
             prefetches: prefetch::Prefetches::default(),
             proxy_port,
-            early_expiry: EarlyExpiry::default(),
+            approvals: Approvals::default(),
             is_clock_wrong: false,
             status_written_at: BTreeMap::new(),
             touched: Touched::default(),
@@ -190,7 +193,18 @@ impl State {
     fn apply_change(&mut self, change: Change) -> bool {
         let touched = &mut self.touched;
         match change {
-            Change::Pod(event) => return self.pods.apply(event, touched),
+            Change::Pod(event) => {
+                if let WatchEvent::Changed(key, pod) = &event
+                    && self.pods.get(key).is_none()
+                {
+                    for image in pod.images.iter().filter_map(|named| named.image.as_ref()) {
+                        self.grants
+                            .note_new_pod(&GrantKey::new(&key.namespace, image.repository()));
+                    }
+                }
+                return self.pods.apply(event, touched);
+            }
+            Change::Approvals(reply) => self.approvals.replace(reply, touched),
             Change::Node(event) => return self.platforms.apply(event),
             Change::NodeZone(event) => {
                 self.node_zones.apply(event, |_, _, _| ());

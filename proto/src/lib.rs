@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod chart;
+pub mod irreplaceable;
 pub mod mirror;
 pub mod node_http;
 pub mod node_list;
@@ -22,6 +23,9 @@ pub mod traffic;
 pub mod worker;
 
 pub use ::settings::{access_rules, cache_node as settings, cloud, freshness, tag_rules, units};
+
+/// Maximum number of images in one call of `OfferImages`.
+pub const OFFERED_IMAGES_MAX: usize = 5000;
 
 /// Version 1 of the gRPC services and their messages.
 #[cfg(feature = "grpc")]

@@ -16,6 +16,7 @@ mod tags;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::irreplaceable::Irreplaceable;
 pub use crate::object_store::BlobCount;
 use crate::object_store::ObjectStoreStatus;
 use crate::shortage::Shortage;
@@ -107,6 +108,10 @@ pub struct NodeStatus {
     /// are none, and on all nodes but the leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_removed_images: Option<u64>,
+    /// The images that stay because their registries do not confirm them. `None` if there are none, and on all nodes but
+    /// the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub irreplaceable: Option<Irreplaceable>,
     /// The object store. `None` if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object_store: Option<ObjectStoreStatus>,

@@ -40,6 +40,8 @@ const RECOVER_AFTER: Duration = Duration::from_secs(300);
 pub const NODES_SEARCHED: u32 = 9;
 /// Maximum number of voters. More voters would slow down every commit without surviving any further likely failure.
 const VOTERS_MAX: usize = 5;
+/// Number of voters if one zone would otherwise have the majority.
+pub(crate) const VOTERS_OF_UNEVEN_ZONES: usize = 3;
 
 /// One of the nodes that are to form the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

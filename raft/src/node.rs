@@ -169,11 +169,21 @@ impl<RT: Runtime, S: StateStore> Node<RT, S> {
 
     /// Returns the nodes that are decommissioned or being decommissioned. Empty if the state is unreadable.
     fn left(&self) -> BTreeSet<u64> {
-        let layout = meta::view::layout(&self.state.store().view()).unwrap_or_else(|error| {
+        self.layout().left.into_keys().map(meta::NodeId::get).collect()
+    }
+
+    /// Returns the layout, which is empty if the state is unreadable. It has no zones while an earlier version may run,
+    /// whose nodes would wait for a vote that the zones deny them.
+    fn layout(&self) -> meta::LayoutRecord {
+        let state = self.state.store().view();
+        let mut layout = meta::view::layout(&state).unwrap_or_else(|error| {
             tracing::error!(%error, "replicated state unreadable");
             meta::LayoutRecord::default()
         });
-        layout.left.into_keys().map(meta::NodeId::get).collect()
+        if !meta::view::feature_level(&state).is_ok_and(|level| level >= meta::FeatureLevel::VERSIONS) {
+            layout.zones.clear();
+        }
+        layout
     }
 
     /// Whether the other voters could elect a leader if this node ended.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meta::{ClusterId, NodeId};
 
-use crate::config::voters_for;
+use crate::config::{VOTERS_OF_UNEVEN_ZONES, voters_for};
 use crate::types::NodeInfo;
 
 /// Raft role of a node.
@@ -88,7 +88,7 @@ impl RaftStatus {
         self.role == Role::Leader
     }
 
-    /// Whether this node votes, or has caught up and no further voter is wanted.
+    /// Whether this node votes, or has caught up and the cluster has enough voters without it.
     pub fn has_final_role(&self) -> bool {
         if self.voters.contains(&self.node) {
             return true;
@@ -96,7 +96,8 @@ impl RaftStatus {
         let address = |node: &NodeId| self.members.get(node).map(|info| info.address.as_str());
         let replaces_voter = self.voters.iter().any(|voter| address(voter) == address(&self.node));
         let addresses: BTreeSet<&str> = self.members.values().map(|info| info.address.as_str()).collect();
-        !replaces_voter && self.voters.len() >= voters_for(addresses.len()) && self.behind() == 0
+        let n_enough = voters_for(addresses.len()).min(VOTERS_OF_UNEVEN_ZONES);
+        !replaces_voter && self.voters.len() >= n_enough && self.behind() == 0
     }
 
     /// Returns the number of entries that the cluster has committed and this node has not applied.

@@ -163,14 +163,16 @@ impl Admissions {
 
     fn known_access(&self, namespace: &str, repository: &Repository) -> Result<KnownAccess, ReadError> {
         let state = self.parts.metadata.local();
-        if let Some(rule) = self.parts.rules.current().rules.rule_for(repository) {
+        if self.parts.rules.cover(repository) {
             let has_grant = view::grant(&state, repository, namespace)?.is_some();
-            return Ok(match (has_grant, rule.admits(namespace)) {
-                (true, _) if self.can_decrypt_any(&state, repository)? => KnownAccess::Granted,
-                (_, true) => KnownAccess::Named,
-                (true, false) => KnownAccess::Locked,
-                (false, false) => KnownAccess::Excluded,
-            });
+            return Ok(
+                match (has_grant, self.parts.rules.current().rules.admit(namespace, repository)) {
+                    (true, _) if self.can_decrypt_any(&state, repository)? => KnownAccess::Granted,
+                    (_, true) => KnownAccess::Named,
+                    (true, false) => KnownAccess::Locked,
+                    (false, false) => KnownAccess::Excluded,
+                },
+            );
         }
         Ok(match view::visibility(&state, repository)? {
             Some(Visibility::Public { .. }) => KnownAccess::Public,

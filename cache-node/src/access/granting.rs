@@ -1,5 +1,5 @@
-//! Grants a namespace access to a private repository: checks credentials at the source, and stores the first that
-//! works, encrypted.
+//! Grants a namespace access to a private repository: checks credentials at the source, and stores those that
+//! work, encrypted.
 //!
 //! The controller gets its answer within seconds. A slower source is queried again in the background, with the timeouts
 //! of a pull. If it accepts a credential then, the grant is recorded as well, and the controller finds it at its next
@@ -120,7 +120,7 @@ impl Granting {
     }
 
     /// Requests `image` from its source, first without credentials, then with each credential in order. Records a grant
-    /// for the first credential that works. If the source is slow, the check continues after this has returned.
+    /// with the credentials that work. If the source is slow, the check continues after this has returned.
     ///
     /// # Errors
     /// [`GrantError`] if the grant cannot be recorded.

@@ -37,7 +37,7 @@ pub(super) fn has_grant(
     login: &Login,
 ) -> Result<bool, ReadError> {
     let grants = view::grants_of(state, repository, GRANTS_MAX)?;
-    let ids: BTreeSet<_> = grants.iter().map(|grant| grant.record.credential).collect();
+    let ids: BTreeSet<_> = grants.iter().flat_map(|grant| grant.record.credentials()).collect();
     for id in ids {
         if view::credential(state, id)?.is_some_and(|stored| keys.is_login(id, &stored, login)) {
             return Ok(true);

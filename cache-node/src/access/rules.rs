@@ -7,10 +7,13 @@ use std::time::Duration;
 use daemon::config_file::{self, ConfigFileError};
 use daemon::reload::{Current, Reloader, Source};
 use daemon::task::TaskSet;
-use meta::view::RESERVED_HOST;
+use meta::Visibility;
+use meta::view::{self, RESERVED_HOST};
 use oci::Repository;
 use proto::access_rules::{AccessRules, WrittenAccessRule};
+use raft::MetaHandle;
 use serde::Deserialize;
+use upstream::RegistryClient;
 
 use super::AccessConfig;
 
@@ -28,6 +31,9 @@ pub(crate) struct Rules {
     reloaded: Current<RuleSettings>,
     /// Applies if the file has been invalid ever since the node read it at its start.
     at_start: Arc<RuleSettings>,
+    metadata: MetaHandle,
+    /// Knows for which repositories the cache has credentials of its own.
+    client: RegistryClient,
 }
 
 struct RulesFile(PathBuf);
@@ -40,8 +46,16 @@ struct AccessSection {
 
 impl Rules {
     /// Reloads the rules from `file` until `tasks` stop.
-    pub(crate) fn start(file: PathBuf, access: &AccessConfig, tasks: &TaskSet) -> Self {
+    pub(crate) fn start(
+        file: PathBuf,
+        access: &AccessConfig,
+        metadata: MetaHandle,
+        client: RegistryClient,
+        tasks: &TaskSet,
+    ) -> Self {
         Self {
+            metadata,
+            client,
             reloaded: Reloader::new(RulesFile(file)).start(None, tasks),
             at_start: Arc::new(RuleSettings {
                 rules: AccessRules::new(&access.rules),
@@ -55,9 +69,18 @@ impl Rules {
         Arc::clone(self.reloaded.borrow().as_ref().unwrap_or(&self.at_start))
     }
 
-    /// Whether a rule makes `repository` private.
+    /// Whether a rule makes `repository` private. An invalid pattern counts as a rule for every repository that the cache's
+    /// own credentials could open, and that is not known to be public.
     pub(crate) fn cover(&self, repository: &Repository) -> bool {
-        repository.host.as_str() != RESERVED_HOST && self.current().rules.rule_for(repository).is_some()
+        let rules = &self.current().rules;
+        let is_public = || {
+            matches!(
+                view::visibility(&self.metadata.local(), repository),
+                Ok(Some(Visibility::Public { .. }))
+            )
+        };
+        let may_be_meant = || rules.has_gap() && self.client.has_configured_credential(repository) && !is_public();
+        repository.host.as_str() != RESERVED_HOST && (rules.rule_for(repository).is_some() || may_be_meant())
     }
 
     /// Waits until the settings have changed since this clone last waited. Cancel safe.

@@ -185,6 +185,7 @@ mod tests {
                 credential: CredentialId::new(1),
                 verified_at_ms,
                 refused_since_ms: refused.then_some(9),
+                further: Vec::new(),
             },
         }
     }

@@ -99,6 +99,11 @@ fn send(config: &Path, from: &Path, force: bool) -> Result<String, Box<dyn Error
 
 fn result(reply: RestoreReply) -> String {
     let restored = match reply.n_added {
+        Some(n_images) if !reply.grants_left_out.is_empty() => format!(
+            "these grants were left out, because this cluster may have revoked them; each returns when its pull secret \
+             works at the registry: {}\nrestored; images that were new to the cache: {n_images}",
+            reply.grants_left_out.join(", ")
+        ),
         Some(n_images) => format!("restored; images that were new to the cache: {n_images}"),
         None => "restored; a node restarts with it, and the other nodes follow within a minute".to_owned(),
     };

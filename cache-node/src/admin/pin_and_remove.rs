@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use daemon::runtime::Failure;
 use oci::ImageReference;
+use proto::irreplaceable::REMOVING_ONLY_COPY;
 use proto::v1::{ChangeImagesReply, ChangeImagesRequest};
 
 use super::leader_request::{LeaderRequestError, ask_leader};
@@ -53,9 +54,11 @@ pub(super) async fn gc(config: &Config) -> Result<String, Failure> {
         // The leader's scan takes too long to wait for its figures.
         None => "removed images".to_owned(),
     };
-    Ok(format!(
-        "the cache nodes delete the blobs of {images} within half a minute"
-    ))
+    let mut text = format!("the cache nodes delete the blobs of {images} within half a minute");
+    for image in &reply.only_copies {
+        text += &format!("\n{image} is deleted, although the cache had the only copy");
+    }
+    Ok(text)
 }
 
 pub(crate) async fn request_gc(config: &Config) -> Result<ChangeImagesReply, LeaderRequestError> {
@@ -78,9 +81,10 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
     let line = |image: &ImageReference| {
         let name = image.canonical();
         let (is_kept, is_unknown) = (reply.kept.contains(&name), reply.unknown.contains(&name));
+        let is_only_copy = !is_kept && reply.only_copies.contains(&name);
         let result = match change {
             _ if is_kept && image.digest.is_some() => {
-                "stays, since a tag has it, perhaps as an earlier version, or it is pinned: remove the tag, or unpin it"
+                "stays, since a tag has it, or it is pinned: remove the tag, or unpin it"
             }
             _ if is_kept => {
                 "stays, since it is pinned, frozen or used by the cluster: see kuik unpin and kuik unfreeze"
@@ -91,11 +95,22 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
                 "is pinned, and fetched in the background if it exists; to wait until it is cached, run kuik warm"
             }
             Change::Unpin => "is not pinned any more",
+            Change::Remove if reply.released_versions.contains(&name) && is_only_copy => {
+                return format!(
+                    "{name} is an earlier version of a tag, and is deleted without a grace period. The cache had the only copy\n"
+                );
+            }
+            Change::Remove if reply.released_versions.contains(&name) => {
+                "is an earlier version of a tag, and is deleted without a grace period"
+            }
             Change::Remove => {
                 "is removed after the grace period (an hour by default), unless this name is pulled before then; \
                  kuik gc deletes it immediately"
             }
         };
+        if is_only_copy {
+            return format!("{name} {result}. {REMOVING_ONLY_COPY}\n");
+        }
         format!("{name} {result}\n")
     };
     images.iter().map(line).collect()

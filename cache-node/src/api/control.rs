@@ -3,6 +3,7 @@
 
 mod access;
 mod desired;
+mod offers;
 mod size;
 mod tag_rules;
 pub(super) mod wire;
@@ -220,6 +221,7 @@ impl pb::control_server::Control for ControlApi {
         let parts = self.parts(&request, &[Role::Controller, Role::Webhook])?;
         let list = node_list(&parts.metadata).map_err(|error| Status::internal(one_line(&error)))?;
         let raft = parts.metadata.status().borrow().clone();
+        let warning = parts.gc_requests.irreplaceable().and_then(|images| images.warning());
         Ok(Response::new(pb::ListNodesReply {
             has_quorum: Some(raft.has_quorum),
             failure_tolerance: Some(parts.reports.failure_tolerance(&raft)),
@@ -230,6 +232,8 @@ impl pb::control_server::Control for ControlApi {
             kept_removed_images: parts.gc_requests.n_kept_longer(),
             object_store_problem: parts.reports.store_problem().unwrap_or_default(),
             images_with_bad_objects: parts.reports.images_with_bad_objects(),
+            only_copies_warning: warning.unwrap_or_default().to_owned(),
+            evicted_only_copies: parts.gc_requests.evicted_only_copies(),
             ..list.into()
         }))
     }
@@ -267,6 +271,14 @@ impl pb::control_server::Control for ControlApi {
         let parts = self.parts(&request, &[Role::Controller])?;
         let rules = tag_rules::get(&parts.metadata, request.into_inner().repository).await?;
         Ok(Response::new(rules))
+    }
+
+    async fn offer_images(
+        &self,
+        request: Request<pb::OfferImagesRequest>,
+    ) -> Result<Response<pb::OfferImagesReply>, Status> {
+        let parts = self.parts(&request, &[Role::Controller])?;
+        Ok(Response::new(offers::exchange(&parts, request.into_inner())?))
     }
 
     async fn set_size(&self, request: Request<pb::SetSizeRequest>) -> Result<Response<pb::SetSizeReply>, Status> {

@@ -106,6 +106,8 @@ struct Gauges {
     disk_free_bytes: Gauge,
     disk_total_bytes: Gauge,
     space_missing_bytes: Gauge,
+    irreplaceable_bytes: Gauge,
+    only_copies_at_risk: Gauge,
     failure_tolerance: Gauge,
     scrub_checked_percent: Gauge,
     scrub_overdue: Gauge,
@@ -132,6 +134,8 @@ impl Gauges {
             disk_free_bytes: gauge!("kube_image_keeper_node_disk_free_bytes"),
             disk_total_bytes: gauge!("kube_image_keeper_node_disk_total_bytes"),
             space_missing_bytes: gauge!("kube_image_keeper_node_room_missing_bytes"),
+            irreplaceable_bytes: gauge!("kube_image_keeper_node_irreplaceable_bytes"),
+            only_copies_at_risk: gauge!("kube_image_keeper_node_only_copies_at_risk"),
             failure_tolerance: gauge!("kube_image_keeper_node_failure_tolerance"),
             scrub_checked_percent: gauge!("kube_image_keeper_node_scrub_checked_percent"),
             scrub_overdue: gauge!("kube_image_keeper_node_scrub_overdue"),
@@ -164,6 +168,9 @@ impl Gauges {
         let shortage = status.shortage.as_ref();
         self.space_missing_bytes
             .set(shortage.map_or(0, |shortage| shortage.missing_bytes) as f64);
+        let irreplaceable = status.irreplaceable.unwrap_or_default();
+        self.irreplaceable_bytes.set(irreplaceable.bytes as f64);
+        self.only_copies_at_risk.set(u8::from(irreplaceable.at_risk));
         self.failure_tolerance
             .set(f64::from(status.failure_tolerance.unwrap_or(0)));
         let scrub = status.scrub.unwrap_or_default();
@@ -202,6 +209,7 @@ fn log_degraded(reasons: &[String], n_before: &mut usize) {
 fn register_rare_counters() {
     counter!("kube_image_keeper_node_store_read_bytes_total").increment(0);
     counter!("kube_image_keeper_node_store_uploaded_bytes_total").increment(0);
+    counter!("kube_image_keeper_node_only_copies_evicted_total").increment(0);
     for reason in [RemovalReason::Expired, RemovalReason::Removed, RemovalReason::Evicted] {
         counter!("kube_image_keeper_node_images_removed_total", "reason" => reason.name()).increment(0);
     }

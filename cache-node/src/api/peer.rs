@@ -190,6 +190,9 @@ impl Peer for PeerApi {
             missing_bytes: request.missing_bytes,
             blob_bytes: request.blob_bytes,
             spare_bytes: request.spare_bytes.unwrap_or(u64::MAX),
+            free_bytes: request.free_bytes,
+            total_bytes: request.total_bytes,
+            counts_alone: request.counts_alone,
         };
         let is_postponed = !parts.gc_requests.note_short(request.ordinal, room, request.is_idle);
         Ok(Response::new(RequestRoomReply { is_postponed }))

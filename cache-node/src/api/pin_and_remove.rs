@@ -1,12 +1,23 @@
 //! Changes which images stay in the cache, for administrators.
 
-use meta::{ChangeDesired, Command, DesiredImage, FeatureLevel, NoteUsage, ReadError, USAGE_AT_ONCE_MAX, view};
+use std::time::Duration;
+
+use meta::{
+    ChangeDesired, Command, DesiredImage, EarlierVersion, FeatureLevel, NoteUsage, Read, ReadError, ReleaseVersions,
+    USAGE_AT_ONCE_MAX, view,
+};
 use oci::ImageReference;
+use proto::report::Verdict;
 use proto::v1::{ChangeImagesReply, ChangeImagesRequest};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::ControlParts;
 use super::control::wire::{parse_references, write_for_operator};
+use crate::pull::source_checks::IMAGES_MAX;
+
+/// How long a removal waits for the registries to say whether they still have the images.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Applies the changes of a request. Only the leader does this.
 ///
@@ -73,18 +84,66 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         };
         write_for_operator(parts, Command::NoteUsage(usage)).await?;
     }
+    reply.only_copies = only_copies(parts, &remove).await.map_err(unreadable)?;
+    let versions = earlier_versions(&metadata.local(), &remove).map_err(unreadable)?;
+    for part in versions.chunks(USAGE_AT_ONCE_MAX) {
+        let versions = part.to_vec();
+        write_for_operator(parts, Command::ReleaseVersions(ReleaseVersions { versions })).await?;
+    }
     // A digest stays as long as a tag or an index refers to it.
     for image in &remove {
         let Some(digest) = &image.digest else { continue };
         let keepers = view::keepers(&metadata.local(), digest, Some(&image.repository)).map_err(unreadable)?;
         if keepers.iter().any(|keeper| !remove.contains(&keeper.image)) {
             reply.kept.push(image.to_string());
+        } else if keepers.is_empty() && versions.iter().any(|version| version.digest == *digest) {
+            reply.released_versions.push(image.to_string());
         }
     }
     if request.collect
         && let Some(collected) = parts.gc_requests.remove_now().await
     {
         (reply.n_collected, reply.collected_bytes) = (Some(collected.n_images), collected.bytes);
+        let only_copies = collected.only_copies.iter().map(ImageReference::to_string);
+        reply.only_copies.extend(only_copies);
     }
     Ok(reply)
+}
+
+/// Returns the earlier versions of tags that have the digests among `images`.
+fn earlier_versions(state: &impl Read, images: &[ImageReference]) -> Result<Vec<EarlierVersion>, ReadError> {
+    let mut versions = Vec::new();
+    if view::feature_level(state)? < FeatureLevel::VERSIONS {
+        return Ok(versions);
+    }
+    for (image, digest) in images.iter().filter_map(|image| Some((image, image.digest.as_ref()?))) {
+        for keeper in view::keepers(state, digest, Some(&image.repository))? {
+            let Some(tag) = &keeper.image.tag else { continue };
+            let record = view::tag_by_name(state, &image.repository, tag)?.unwrap_or_default();
+            if record.kept_versions().any(|version| version.digest == *digest) {
+                let (tag, digest) = (keeper.image, digest.clone());
+                versions.push(EarlierVersion { tag, digest });
+            }
+        }
+    }
+    Ok(versions)
+}
+
+/// Returns those of the cached `images` that their registries no longer provide. If the registries are slow, or the
+/// images are many, only the known only copies are returned.
+async fn only_copies(parts: &ControlParts, images: &[ImageReference]) -> Result<Vec<String>, ReadError> {
+    let (mut lost, mut unknown) = (Vec::new(), Vec::new());
+    for image in images {
+        let state = parts.metadata.local();
+        if view::only_copy(&state, image)?.is_some() {
+            lost.push(image.to_string());
+        } else if view::usage(&state, image)?.is_some() && unknown.len() < IMAGES_MAX {
+            unknown.push(image.clone());
+        }
+    }
+    let checks = timeout(CHECK_TIMEOUT, parts.source_checks.check_all(unknown)).await;
+    let checks = checks.ok().transpose()?.into_iter().flatten();
+    let gone = checks.filter(|check| check.cached && matches!(check.verdict, Verdict::Gone | Verdict::Refused));
+    lost.extend(gone.map(|check| check.image));
+    Ok(lost)
 }

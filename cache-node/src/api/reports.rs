@@ -195,6 +195,7 @@ impl Reports {
             scrub: self.parts.scrub.as_ref().map(Scrub::status),
             shortage: shortage.filter(|shortage| shortage.waiting_count > 0),
             kept_removed_images: Some(self.parts.gc_requests.n_kept_longer()).filter(|n_images| *n_images > 0),
+            irreplaceable: self.parts.gc_requests.irreplaceable(),
             object_store: self.object_store(),
             workers: self.parts.workers.status(),
         };

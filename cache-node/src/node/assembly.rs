@@ -27,6 +27,7 @@ use crate::images::completion::{self, CompletionParts};
 use crate::images::desired::filler::{Filler, FillerParts};
 use crate::images::desired::observer::{self, ObserverParts};
 use crate::images::desired::status_log::ImageStatusLog;
+use crate::images::gc::collector;
 use crate::images::gc::usage_log::{UsageLog, UsageRecorder};
 use crate::images::regular_checks::RegularChecks;
 use crate::object_store::{self, ObjectParts};
@@ -128,6 +129,8 @@ impl Domain {
             &config.access,
         );
         let (completion, manifests) = start_completion(config, base, &blobs);
+        let (peers, gc_requests) = (base.peers.clone(), base.gc_requests.clone());
+        collector::start(source_checks(base), peers, config.retention, gc_requests, &base.workers);
         let usage = UsageLog::new(config.retention.unused);
         base.workers.start(UsageRecorder {
             log: usage.clone(),
@@ -287,6 +290,7 @@ fn start_deletions(
         store: Arc::clone(store),
         own_replicas: Arc::clone(&own_replicas),
         extra_copies: Arc::clone(extra_copies),
+        unneeded_replicas: Arc::clone(unneeded_replicas),
         gc_requests: base.gc_requests.clone(),
     };
     extra::start(parts, &base.workers);

@@ -33,6 +33,17 @@ pub(super) struct BackupService {
     running: Arc<Semaphore>,
 }
 
+/// Names the backup's grants that the cluster lacks after a merge.
+fn grants_left_out(metadata: &MetaHandle, backup: &Unpacked) -> Vec<String> {
+    const NAMED_MAX: usize = 100;
+    // The merge has just read both states.
+    let missing = meta::merge::missing_grants(&backup.state(), &metadata.local()).unwrap_or_default();
+    let named = missing.iter().take(NAMED_MAX);
+    named
+        .map(|(namespace, repository)| format!("{namespace} for {repository}"))
+        .collect()
+}
+
 impl BackupService {
     pub(super) fn new(config: Config, member: Member) -> Self {
         Self {
@@ -135,6 +146,7 @@ impl Backup for BackupService {
             replaced.map_err(|status| Status::new(status.code(), format!("{}{window}", status.message())))?;
             return Ok(Response::new(RestoreReply {
                 n_added: None,
+                grants_left_out: Vec::new(),
                 has_finalized_upgrade,
             }));
         };
@@ -142,6 +154,7 @@ impl Backup for BackupService {
         match merge(metadata, &backup, Origin::Backup(objects.map(Objects::bucket))).await {
             Ok(n_added) => Ok(Response::new(RestoreReply {
                 n_added: Some(n_added),
+                grants_left_out: grants_left_out(metadata, &backup),
                 has_finalized_upgrade,
             })),
             Err(error) => Err(Status::failed_precondition(format!(

@@ -1,7 +1,7 @@
 //! Asks source registries whether they still provide images, and records of which images the cache has the only copy.
 //!
-//! A check here sends one `HEAD` request, and another request to tell a refusal from an outage. It fetches nothing and
-//! moves no tag, so it cannot change what pods get.
+//! A check here sends one `HEAD` request for the image and one for each of its cached platforms, and another request to
+//! tell a refusal from an outage. It fetches nothing and moves no tag, so it cannot change what pods get.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use daemon::task::TaskSet;
 use futures::{StreamExt, TryStreamExt, stream};
 use meta::view::completeness;
 use meta::{Command, FeatureLevel, NoteOnlyCopy, OnlyCopyReason, Read, ReadError, TagCheck, TagChecked, view};
-use oci::{Digest, ImageReference, ManifestReference};
+use oci::{Digest, ImageReference, ManifestReference, Repository};
 use proto::report::{SourceCheck, Verdict};
 use raft::MetaHandle;
 use tokio::time::timeout;
@@ -25,7 +25,9 @@ use crate::sources::Sources;
 /// Maximum number of images in one call, which then ends within the half minute that a command waits.
 pub(crate) const IMAGES_MAX: usize = 32;
 /// Number of concurrent requests. Registries count requests per second too.
-const AT_ONCE: usize = 8;
+pub(crate) const AT_ONCE: usize = 8;
+/// Maximum number of platforms of one image that are checked.
+const PLATFORMS_MAX: usize = 16;
 /// Timeout of the check of one image.
 const TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -47,7 +49,8 @@ impl SourceChecks {
         checks.buffered(AT_ONCE).try_collect().await
     }
 
-    /// Checks an image. For a frozen tag, that is the digest at which the tag is frozen.
+    /// Checks an image with its cached platforms. For a frozen tag, that is the digest at which the tag is frozen. A tag
+    /// with a cool-down also needs the digest that it serves.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
@@ -58,7 +61,8 @@ impl SourceChecks {
             Some(digest) if view::is_frozen(&state, &image)? => ManifestReference::Digest(digest.clone()),
             _ => image.manifest(),
         };
-        let answer = timeout(TIMEOUT, self.head(&image, &reference)).await;
+        let parts = Parts::of(&state, &image, served.as_ref())?;
+        let answer = timeout(TIMEOUT, self.ask(&image.repository, &reference, &parts)).await;
         let silent = || PullError::Timeout(format!("{} did not answer in {TIMEOUT:?}", image.repository.host));
         let answer = answer.unwrap_or_else(|_| Err(silent()));
         if let Some(note) = self.news(&image, answer.as_ref().err()) {
@@ -87,33 +91,69 @@ impl SourceChecks {
         })
     }
 
-    async fn head(&self, image: &ImageReference, reference: &ManifestReference) -> Result<Digest, PullError> {
-        let (repository, urgency) = (&image.repository, Urgency::Background);
-        if !self.sources.allows_head(repository, urgency) {
+    /// Returns the digest that the registry has under `reference`, if it also has the parts that pulls need.
+    async fn ask(
+        &self,
+        repository: &Repository,
+        reference: &ManifestReference,
+        parts: &Parts,
+    ) -> Result<Digest, PullError> {
+        if !self.sources.allows_head(repository, Urgency::Background) {
             let why = format!("{} limits the rate of requests", repository.host);
             return Err(PullError::RateLimited { why, after: None });
         }
-        let head = match reference {
-            ManifestReference::Tag(tag) => self.sources.head_tag(repository, tag, urgency, TIMEOUT).await,
-            ManifestReference::Digest(digest) => self.sources.head_digest(repository, digest, TIMEOUT).await,
-        };
-        if let Err(PullError::NotFound | PullError::Denied(_)) = &head {
+        let answer = self.head_all(repository, reference, parts).await;
+        if let Err(PullError::NotFound | PullError::Denied(_)) = &answer {
             self.sources.client().check_api(repository).await?;
         }
-        head.map(|head| head.digest)
+        answer
+    }
+
+    async fn head_all(
+        &self,
+        repository: &Repository,
+        reference: &ManifestReference,
+        parts: &Parts,
+    ) -> Result<Digest, PullError> {
+        let digest = match reference {
+            ManifestReference::Digest(blob) if parts.is_blob => {
+                self.sources.client().head_blob(repository, blob).await?;
+                return Ok(blob.clone());
+            }
+            ManifestReference::Digest(digest) => self.sources.head_digest(repository, digest, TIMEOUT).await?.digest,
+            ManifestReference::Tag(tag) => {
+                self.sources
+                    .head_tag(repository, tag, Urgency::Background, TIMEOUT)
+                    .await?
+                    .digest
+            }
+        };
+        let moved_from = parts
+            .served
+            .as_ref()
+            .filter(|served| reference.tag().is_some() && **served != digest);
+        if moved_from.is_none() || parts.has_cool_down {
+            for part in moved_from.into_iter().chain(&parts.platforms) {
+                self.sources.head_digest(repository, part, TIMEOUT).await?;
+            }
+        }
+        Ok(digest)
     }
 
     /// Records what the source registry has just answered to a pull, if that changes whether the cache has the only
-    /// copy. A new mark takes another request, which runs in `tasks` so that the pull does not wait for it.
+    /// copy. That takes further requests, which run in `tasks` so that the pull does not wait for them.
     pub(crate) fn note_answer(&self, image: &ImageReference, error: Option<&PullError>, tasks: &TaskSet) {
         let Some(note) = self.news(image, error) else { return };
-        let Self { sources, proposals, .. } = self.clone();
+        let checks = self.clone();
         tasks.spawn_request(async move {
-            let repository = note.image.repository.clone();
-            let check = sources.client().check_api(&repository);
-            let is_answer = async { matches!(timeout(TIMEOUT, check).await, Ok(Ok(()))) };
-            if note.reason.is_none() || is_answer.await {
-                proposals.propose(Command::NoteOnlyCopy(note));
+            if note.reason.is_none() {
+                // The registry has the tag, but may still lack its platforms. The next pull checks again after an error.
+                checks.check(note.image).await.ok();
+                return;
+            }
+            let check = checks.sources.client().check_api(&note.image.repository);
+            if matches!(timeout(TIMEOUT, check).await, Ok(Ok(()))) {
+                checks.proposals.propose(Command::NoteOnlyCopy(note));
             }
         });
     }
@@ -153,6 +193,41 @@ impl SourceChecks {
             }));
         }
         Ok(())
+    }
+}
+
+/// What a registry must have, besides the name of an image.
+#[derive(Default)]
+struct Parts {
+    served: Option<Digest>,
+    /// The manifests below the served index that are cached.
+    platforms: Vec<Digest>,
+    has_cool_down: bool,
+    /// Whether the image is a blob that no manifest names.
+    is_blob: bool,
+}
+
+impl Parts {
+    fn of(state: &impl Read, image: &ImageReference, served: Option<&Digest>) -> Result<Self, ReadError> {
+        let Some(served) = served else {
+            return Ok(Self::default());
+        };
+        let manifest = view::manifest(state, served)?;
+        let requested = |record| completeness::requested_children_in(state, &image.repository, record);
+        let mut platforms = manifest.as_ref().map(requested).transpose()?.unwrap_or_default();
+        platforms.truncate(PLATFORMS_MAX);
+        let settings = image
+            .tag
+            .as_ref()
+            .map(|tag| view::tag_settings(state, &image.repository, tag));
+        Ok(Self {
+            served: Some(served.clone()),
+            platforms,
+            has_cool_down: settings
+                .transpose()?
+                .is_some_and(|tag| tag.cool_down_s.is_some_and(|seconds| seconds > 0)),
+            is_blob: manifest.is_none() && view::is_lone_blob(state, served)?,
+        })
     }
 }
 

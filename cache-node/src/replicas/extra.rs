@@ -29,16 +29,19 @@ use crate::blob_store::{BlobStat, BlobStore, Space, StoreError};
 use crate::images::gc::collector::{EvictionRequest, GcRequests};
 use crate::peers::{Ordinal, PeerView, Peers};
 use crate::pull::blobs::Blobs;
+use crate::replicas::unneeded::UnneededReplicas;
 use crate::worker::{Next, Worker, WorkerError, Workers};
 use confirmations::ask_replica_nodes;
 pub(crate) use confirmations::confirmed_by_all_replica_nodes;
 pub(crate) use free_space::{FreeSpace, spare_bytes};
-use free_space::{bytes_for_extra_replicas, bytes_for_waiting_blob, is_short_without};
+use free_space::{bytes_for_extra_replicas, bytes_for_waiting_blob, counts_alone, is_filling, is_short_without};
 use list::{ExtraReplicaList, Position};
 pub(crate) use own_replicas::OwnReplicas;
 
 /// Pause after all replicas were tried. Other nodes may still be creating their replicas, which takes a while.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Pause between two requests for an eviction, if the node has no extra replicas.
+const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 /// Replicas per page. Another node must open each blob's file within the timeout of one request.
 const PAGE: usize = 100;
 
@@ -183,6 +186,8 @@ pub(crate) struct ExtraReplicaParts {
     pub blobs: Arc<Blobs>,
     pub own_replicas: Arc<OwnReplicas>,
     pub extra_copies: Arc<ExtraReplicas>,
+    /// The replicas that are about to be deleted anyway.
+    pub unneeded_replicas: Arc<UnneededReplicas>,
     /// Receives requests to evict images if there are no extra replicas.
     pub gc_requests: GcRequests,
 }
@@ -219,7 +224,7 @@ impl Worker for Cleaner {
     async fn step(&mut self) -> Result<Next, WorkerError> {
         let extra_copies = &self.parts.extra_copies;
         // The disk monitor reports a disk that does not respond.
-        let Ok(space) = self.parts.store.space().await else {
+        let Ok(mut space) = self.parts.store.space().await else {
             self.parts.blobs.spare_space.set(0);
             return Ok(Next::Interval);
         };
@@ -229,7 +234,15 @@ impl Worker for Cleaner {
             bytes_for_extra_replicas(space)
         };
         self.parts.blobs.spare_space.set(spare_bytes);
+        space.free_bytes += self.parts.unneeded_replicas.removed_bytes();
         let extra_bytes = extra_copies.lock().total_bytes();
+        let without_extras = Space {
+            free_bytes: space.free_bytes + extra_bytes,
+            ..space
+        };
+        self.parts
+            .gc_requests
+            .set_filling(is_filling(without_extras) && !self.is_only_a_cache());
         let missing_bytes = self.room.missing_bytes(space, extra_bytes);
         let blob_bytes = bytes_for_waiting_blob(space);
         let only_for_blob = if missing_bytes == 0 { blob_bytes } else { 0 };
@@ -255,7 +268,12 @@ impl Worker for Cleaner {
 
             extra_copies.search_if_empty();
             self.request_evictions(space, blob_bytes, missing_bytes).await;
-            return Ok(Next::After(self.after_failure()));
+            let pause = if extra_bytes > 0 {
+                self.after_failure()
+            } else {
+                REQUEST_INTERVAL
+            };
+            return Ok(Next::After(pause));
         }
         let deleted = self.delete(page, missing_bytes).await;
         self.parts.own_replicas.set_candidates(BTreeSet::new()).await;
@@ -270,17 +288,23 @@ impl Worker for Cleaner {
 impl Cleaner {
     /// Has images evicted, because no extra replica is left to delete.
     async fn request_evictions(&self, space: Space, blob_bytes: u64, missing_bytes: u64) {
+        let stored_bytes = self.parts.store.total().bytes;
         let spare_bytes = if self.is_only_a_cache() {
             0
         } else {
-            spare_bytes(space, self.parts.store.total().bytes)
+            spare_bytes(space, stored_bytes)
         };
         let room = EvictionRequest {
-            blob_bytes,
+            // The leader counts unfinished blobs among those that images still lack.
+            free_bytes: space.free_bytes + space.unfinished_bytes,
+            total_bytes: space.total_bytes,
+            blob_bytes: blob_bytes.saturating_sub(space.unfinished_bytes),
             missing_bytes,
             spare_bytes,
+            counts_alone: counts_alone(space, stored_bytes),
         };
-        let is_due = spare_bytes > 0 && self.request_room(room, self.is_idle()).await;
+        let is_idle = self.is_idle() && !space.is_crowded;
+        let is_due = spare_bytes > 0 && self.request_room(room, is_idle).await;
         let needs_removals = is_due && self.can_remove_images();
         self.parts.extra_copies.set_needs_removals(needs_removals);
     }
@@ -318,6 +342,9 @@ impl Cleaner {
             blob_bytes: room.blob_bytes,
             spare_bytes: Some(room.spare_bytes),
             is_idle,
+            free_bytes: room.free_bytes,
+            total_bytes: room.total_bytes,
+            counts_alone: room.counts_alone,
         };
         let reply = self.parts.peers.request_room(leader, request).await;
         reply.unwrap_or_else(|error| {

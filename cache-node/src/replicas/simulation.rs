@@ -149,7 +149,7 @@ impl Node {
     /// Returns how many replicas were deleted.
     async fn delete_due(&self) -> u64 {
         let mut n_deleted = 0;
-        for (key, _) in self.copies.due(view::collection(&self.state).unwrap().number) {
+        for (key, _) in self.copies.due(view::collection(&self.state).unwrap().number, false) {
             let state = || BlobStatus::of(&self.state, &key.digest);
             n_deleted += u64::from(self.copies.delete(&key, state).await.unwrap());
         }

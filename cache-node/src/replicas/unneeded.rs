@@ -37,6 +37,8 @@ const GC_RUNS_MIN: u64 = 1;
 /// A marked replica also stays for at least this long. By then, the manifest of a newly stored blob is recorded, and so
 /// is the manifest of an image that was removed just as somebody pulled it ([`crate::images::gc::usage_log`]).
 const MARKED_MIN: Duration = Duration::from_secs(20);
+/// The same time for the replica of a removed image while new blobs wait for its space.
+const MARKED_MIN_IF_SHORT: Duration = Duration::from_secs(3);
 /// A replica that was read within this time stays: a client may want another part of it.
 const READ_WITHIN: Duration = Duration::from_secs(60);
 
@@ -94,6 +96,16 @@ impl UnneededReplicas {
         }
     }
 
+    /// Returns the size of the replicas whose records were removed. Their space is free within seconds.
+    pub(crate) fn removed_bytes(&self) -> u64 {
+        let marks = self.lock();
+        marks
+            .values()
+            .filter(|mark| mark.is_removed)
+            .map(|mark| mark.size_bytes)
+            .sum()
+    }
+
     fn is_removed(&self, key: &BlobKey) -> bool {
         self.lock().get(key).is_some_and(|mark| mark.is_removed)
     }
@@ -122,13 +134,18 @@ impl UnneededReplicas {
     }
 
     /// Returns replicas that were marked long enough ago, and are not being read.
-    pub(super) fn due(&self, collection: u64) -> Vec<(BlobKey, u64)> {
+    pub(super) fn due(&self, collection: u64, is_short: bool) -> Vec<(BlobKey, u64)> {
         let (marks, now) = (self.lock(), Instant::now());
         let is_due = |mark: &Mark| {
             let is_read = mark
                 .read_at
                 .is_some_and(|at| now.duration_since(at) < scaled(READ_WITHIN));
-            let is_old = now.duration_since(mark.noted_at) >= scaled(MARKED_MIN);
+            let marked_min = if is_short && mark.is_removed {
+                MARKED_MIN_IF_SHORT
+            } else {
+                scaled(MARKED_MIN)
+            };
+            let is_old = now.duration_since(mark.noted_at) >= marked_min;
             let is_settled = mark.collection.is_some_and(|marked| marked + GC_RUNS_MIN <= collection);
             is_old && is_settled && !is_read
         };
@@ -200,11 +217,11 @@ impl Worker for UnneededDeletions {
             self.metadata.linearizable().await?;
             copies.mark(view::collection(&self.metadata.local())?.number);
         }
-        let due = copies.due(view::collection(&self.metadata.local())?.number);
-        if due.is_empty() {
+        if copies.lock().is_empty() {
             return Ok(Next::Interval);
         }
         let (node, is_short) = (self.metadata.member().node, self.is_short().await);
+        let due = copies.due(view::collection(&self.metadata.local())?.number, is_short);
         let epoch = view::cluster(&self.metadata.local())?.map_or(0, |cluster| cluster.epoch);
         let due = due
             .into_iter()
@@ -267,7 +284,7 @@ mod tests {
             key: key.clone(),
             size_bytes: 4,
         });
-        assert!(copies.has_unmarked() && copies.due(u64::MAX).is_empty());
+        assert!(copies.has_unmarked() && copies.due(u64::MAX, false).is_empty());
         copies.mark(collection);
         (copies, key)
     }
@@ -275,13 +292,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn copy_is_deleted_after_later_collections_if_it_is_still_not_needed() {
         let (copies, key) = marked(5).await;
-        assert!(copies.due(u64::MAX).is_empty(), "an image may need it in a moment");
+        assert!(
+            copies.due(u64::MAX, false).is_empty(),
+            "an image may need it in a moment"
+        );
         tokio::time::advance(MARKED_MIN).await;
-        assert!(copies.due(5 + GC_RUNS_MIN - 1).is_empty());
-        assert_eq!(copies.due(5 + GC_RUNS_MIN), [(key.clone(), 4)]);
+        assert!(copies.due(5 + GC_RUNS_MIN - 1, false).is_empty());
+        assert_eq!(copies.due(5 + GC_RUNS_MIN, false), [(key.clone(), 4)]);
         assert!(copies.delete(&key, || Ok(BlobStatus::Unknown)).await.unwrap());
         assert!(copies.store.find(&key.digest).await.unwrap().is_none());
-        assert!(copies.due(u64::MAX).is_empty());
+        assert!(copies.due(u64::MAX, false).is_empty());
     }
 
     #[test]
@@ -317,9 +337,9 @@ mod tests {
         let (copies, key) = marked(5).await;
         tokio::time::advance(MARKED_MIN).await;
         copies.note_read(&key.digest);
-        assert!(copies.due(u64::MAX).is_empty());
+        assert!(copies.due(u64::MAX, false).is_empty());
         tokio::time::advance(READ_WITHIN).await;
-        assert_eq!(copies.due(u64::MAX).len(), 1);
+        assert_eq!(copies.due(u64::MAX, false).len(), 1);
     }
 
     #[test]

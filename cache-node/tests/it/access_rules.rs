@@ -130,3 +130,28 @@ async fn new_rule_makes_a_cached_repository_private_for_good() {
 
     assert!(is_denied(&cluster.pull(&stranger, 0).await));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_pattern_lets_the_configured_credential_open_nothing() {
+    let (source, file) = (private_source().await, tempfile::NamedTempFile::new().unwrap());
+    let login = serde_json::json!({"auths": {"source.example": {"username": USER, "password": PASSWORD}}});
+    std::fs::write(&file, login.to_string()).unwrap();
+    let settings = format!("upstream.credentials_file = {:?}", file.path());
+    for pattern in ["source.example", "source.example/Team/*", "source.example/team/**/*"] {
+        let rule = RULE.replace("source.example/team/*", pattern);
+        let cluster = Cluster::with_access(1, &source, &rule, &settings).await;
+        let mut control = cluster.control(0, Role::Controller).await;
+        live(&mut control).await;
+        assert_eq!(
+            admit(&mut control, "other").await.unwrap(),
+            Admission::NoGrant,
+            "{pattern}"
+        );
+        let refused = grant_with(&mut control, "other", "wrong").await.unwrap();
+        assert_eq!(refused.outcome(), GrantOutcome::Refused, "{pattern}");
+        assert!(
+            is_denied(&cluster.pull(&cluster.client(Role::Proxy, None), 0).await),
+            "{pattern}"
+        );
+    }
+}

@@ -449,3 +449,20 @@ async fn clients_without_access_get_only_the_open_images_by_digest() {
         &request(&other_client, "source.example/team/other", by_digest()).await
     ));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_earns_a_grant_for_a_cached_image_that_its_registry_has_deleted() {
+    let source = private_source().await;
+    let cluster = Cluster::of(1, &source).await;
+    let mut controller = cluster.control(0, Role::Controller).await;
+    grant_with(&mut controller, "team", PASSWORD).await.unwrap();
+    cache(&mut controller).await;
+    source.fault(On::manifest("1"), Fault::Status(404));
+
+    for (password, outcome) in [("wrong", GrantOutcome::Refused), (PASSWORD, GrantOutcome::Granted)] {
+        let reply = grant_with(&mut controller, "weekly", password).await.unwrap();
+        assert_eq!(reply.outcome(), outcome);
+    }
+    live(&mut controller).await;
+    assert_eq!(admission(&mut controller, "weekly", "1").await, Admission::Admitted);
+}

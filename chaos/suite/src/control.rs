@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use e2e::Host;
 use proto::v1::control_client::ControlClient;
-use proto::v1::{GetTagRulesRequest, GrantRequest, RepositoryRules, SetSizeRequest, SetTagRulesRequest};
+use proto::v1::{
+    GetTagRulesRequest, GrantRequest, RepositoryRules, SetSizeRequest, SetTagRulesRequest, SetZonesRequest,
+};
 use tonic::Status;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
@@ -32,6 +34,18 @@ pub(crate) fn set_size(node: &Host, tls: &ClientTlsConfig, n_nodes: usize, chang
     };
     let called = call(node, tls, async |mut client| client.set_size(request).await.map(drop));
     called.with_context(|| format!("set the number of nodes to {n_nodes}"))
+}
+
+/// Gives the cache nodes these zones. Only the leader records them.
+///
+/// # Errors
+/// If the node does not answer.
+pub(crate) fn set_zones(node: &Host, tls: &ClientTlsConfig, zones: &[&str]) -> Result<()> {
+    let request = SetZonesRequest {
+        cache_nodes: (0..).zip(zones.iter().map(|zone| (*zone).to_owned())).collect(),
+        ..SetZonesRequest::default()
+    };
+    call(node, tls, async |mut client| client.set_zones(request).await.map(drop)).context("set the zones")
 }
 
 /// Sets the rules for the tags of these repositories, through a node.

@@ -1,5 +1,6 @@
 //! One run: starts a cluster, injects faults while clients pull, heals it, and reads back everything that it acknowledged.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use fastrand::Rng;
 use crate::acknowledged::AcknowledgedImages;
 use crate::checks::{self, Promise};
 use crate::clients::{ClientContext, N_CLIENTS};
+use crate::control;
 use crate::fault::{Kind, Scope};
 use crate::held_tags;
 use crate::history::{FailedStep, InjectedFault, Recorder};
@@ -36,6 +38,9 @@ const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Timeout for the first commit after all nodes are ready and know a leader, on a busy machine.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(30);
+
+/// The zones of a cluster of four nodes. The first three nodes get the votes at first.
+const UNEVEN_ZONES: [&str; 4] = ["a", "a", "b", "c"];
 
 /// Checks that the programs exist, and builds those of the first release if they are needed, which takes the network.
 ///
@@ -140,6 +145,7 @@ impl<'site> Run<'site> {
             let mut run = || {
                 // The first release has no rules for tags, and checks no logins.
                 if !self.options.upgrade {
+                    self.wait_votes_in_zones()?;
                     moving_tag::pull_first_version(site)?;
                     held_tags::hold(site, &self.acknowledged)?;
                     let private = PrivateImage::cache(site)?;
@@ -256,8 +262,26 @@ impl<'site> Run<'site> {
         if self.options.upgrade {
             Ok(())
         } else {
-            self.observer().wait_votes()
+            self.observer().wait_votes()?;
+            self.wait_votes_in_zones()
         }
+    }
+
+    /// Puts four nodes into uneven zones, and waits until the loss of any zone would keep the quorum.
+    fn wait_votes_in_zones(&self) -> Result<()> {
+        let nodes = &self.site.nodes;
+        if nodes.len() != UNEVEN_ZONES.len() {
+            return Ok(());
+        }
+        wait::until(CONVERGENCE_DEADLINE, "a vote in each zone", || {
+            let mut zones = BTreeSet::new();
+            for (node, zone) in nodes.iter().zip(UNEVEN_ZONES) {
+                control::set_zones(&node.host, &self.site.controller, &UNEVEN_ZONES)?;
+                let status = node.status()?;
+                zones.extend(status.node_id.filter(|id| status.voters.contains(id)).map(|_| zone));
+            }
+            Ok((zones == BTreeSet::from(UNEVEN_ZONES)).then_some(()))
+        })
     }
 
     /// Pulls all acknowledged images without the source, and from the object store alone if there is one.

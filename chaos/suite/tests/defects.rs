@@ -31,6 +31,7 @@ fn trial(defect: Defect) -> (&'static str, &'static str) {
         ),
         Defect::IgnoredCoolDown => ("--duration 60s --faults pause", "that a rule holds back"),
         Defect::EagerEviction => ("--duration 45s --faults source-stopped", lost),
+        Defect::UncheckedDeletion => unreachable!("the scenarios of an operator find it"),
         Defect::EarlyObjectDeletion => ("--duration 45s --faults source-stopped --object-store", lost),
         Defect::SkippedAccessCheck => ("--duration 60s --faults pause", "without access got a private image"),
         Defect::EagerBootstrap => ("--duration 100s --faults wiped-disk", "a second cluster formed"),
@@ -66,7 +67,10 @@ fn find(defect: Defect, name: &str) -> Result<f64, String> {
 #[ignore = "long: 450 s, needs namespaces"]
 fn suite_finds_each_defect() {
     let mut missed = Vec::new();
-    for (defect, name) in Defect::ALL {
+    for (defect, name) in Defect::ALL
+        .into_iter()
+        .filter(|(defect, _)| *defect != Defect::UncheckedDeletion)
+    {
         match find(defect, name) {
             Ok(seconds) => println!("{name}: found after {seconds:.0} s"),
             Err(output) => {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::process::{Command, ExitStatus};
 
+use clap::ValueEnum;
 use e2e::{SECOND_RELEASE, released};
 use suite::operator::{Action, Item, Part, Report, Rule, Shape, Violation};
 
@@ -44,10 +45,36 @@ fn wrong_clock_freezes_no_tag_and_blocks_no_resizing() {
 }
 
 #[test]
+#[ignore = "long: 500 s, needs namespaces"]
+fn neither_a_source_that_loses_images_nor_an_oversized_image_costs_an_image() {
+    let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
+    let (status, report) = run(&mut chaos, "3", &["--actions", "source-loses,oversized"]);
+    assert!(status.success() && report.scenarios.len() == 3);
+}
+
+#[test]
+#[ignore = "long: 400 s, needs namespaces"]
+fn scenario_finds_a_deletion_without_a_check() {
+    let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
+    chaos.env(daemon::defect::VARIABLE, "unchecked-deletion");
+    let (_, report) = run(&mut chaos, "1", &["--actions", "source-loses"]);
+    let violations = &report.scenarios[0].violations;
+    assert!(violations.iter().any(|violation| violation.rule == Rule::NotServed));
+}
+
+#[test]
 #[ignore = "long: 1200 s, needs namespaces and earlier releases"]
 fn scenarios_find_the_known_defects_of_the_second_release() {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
-    let (status, report) = run(chaos.env("KUIK_BIN_DIR", released(SECOND_RELEASE).unwrap()), "7", &[]);
+    // These actions are about a rule that the second release did not have yet.
+    let is_known = |action: &&Action| !matches!(action, Action::SourceLoses | Action::Oversized);
+    let actions: Vec<String> = Action::value_variants()
+        .iter()
+        .filter(is_known)
+        .map(Action::to_string)
+        .collect();
+    let chaos = chaos.env("KUIK_BIN_DIR", released(SECOND_RELEASE).unwrap());
+    let (status, report) = run(chaos, "7", &["--actions", &actions.join(",")]);
     assert!(!status.success());
     let violations = report.scenarios.iter().flat_map(|scenario| &scenario.violations);
     let found: BTreeSet<&str> = violations.filter_map(known_defect).collect();

@@ -132,6 +132,14 @@
       annotations:
         summary: The cache has the only copy of images that are in use
         description: "Source registries no longer have {{ $value }} images, or deny access to them ({{ $labels.reason }}). Pulls through the cache work, and direct pulls fail. kubectl kuik images --only only-copy lists them."
+    - alert: KubeImageKeeperOnlyCopiesAtRisk
+      expr: max by (namespace) (kube_image_keeper_node_only_copies_at_risk) > 0
+      for: 2m
+      labels:
+        severity: warning
+      annotations:
+        summary: The cache is filling up, and may have to evict images that only it has
+        description: "Unused images in {{ $labels.namespace }} that their registries have lost will make room for images in use. kubectl kuik images --only only-copy lists them: pin or save those that you need."
     - alert: KubeImageKeeperProxyGoesAround
       expr: sum by (namespace, cache_node) (min_over_time(kube_image_keeper_proxy_node_breaker_open[10m])) > 0
       for: 5m

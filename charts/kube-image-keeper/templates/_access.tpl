@@ -12,7 +12,7 @@
 - serviceAccount.annotations: not used: the cache nodes fetch images now. Move {{ $key }} to registry.serviceAccount.annotations, let that identity trust the service account {{ $.Release.Namespace }}/{{ include "kuik.serviceAccount" (dict "root" $ "component" "registry") }}, and add a rule with "credentials: {{ $cloud }}" to access.rules (docs/start/migrate-from-v1.md)
 {{- end -}}
 {{- end -}}
-{{- range $rules }}{{ if regexMatch "^[^/*]*[.:][^/*]*/[^/*]+$" .repositories }}
+{{- range $rules }}{{ if not (contains "*" .repositories) }}
 - access.rules: {{ .repositories }} is one repository; for the repositories below it, write {{ .repositories }}/*
 {{- end }}{{ end -}}
 {{- $hosts := dict "aws" "[.]dkr[.-]ecr[.-]" "gcp" "([.]pkg[.]dev|gcr[.]io)/" "azure" "[.]azurecr[.][a-z]+/" -}}

@@ -5,7 +5,7 @@ During an upgrade, pods of the previous version still read their old files, and 
 key after a release increments this number, and a copy of the release's files stays under the old name.
 */}}
 {{- define "kuik.configMap" -}}
-{{ include "kuik.numberedConfigMap" . }}3
+{{ include "kuik.numberedConfigMap" . }}4
 {{- end -}}
 
 {{/* The start of the name of every ConfigMap but the first release's. */}}
@@ -86,6 +86,11 @@ nodes = [
 {{- $versions := .Values.registry.versionsKept -}}
 {{- $lines = append $lines (printf "versions_kept = %d" (ternary 2 $versions (kindIs "invalid" $versions) | int)) -}}
 {{- with .Values.registry }}{{ if not (kindIs "invalid" .scrubDays) }}{{ $lines = append $lines (mul .scrubDays 86400 | printf "scrub_interval_seconds = %d") }}{{ end }}{{ end -}}
+{{- if not .IsForEarlierVersion -}}
+{{- /* An emptyDir is on the node's disk. By default, the kubelet evicts pods once less than 15 % of that is free. */ -}}
+{{- if not (include "kuik.persistent" .) }}{{ $lines = append $lines "leave_free_percent = 20" }}{{ end -}}
+{{- if eq (toString .Values.registry.keepOnlyCopies) "false" }}{{ $lines = append $lines "keep_only_copies = false" }}{{ end -}}
+{{- end -}}
 {{- join "\n" $lines -}}
 {{- end -}}
 

@@ -33,7 +33,7 @@ always set, because Helm would otherwise not reset it after a failed upgrade.
 {{- else if ne (toString $strategy.type) "OnDelete" -}}
 {{- $rolling := $strategy.rollingUpdate | default dict -}}
 {{- if not (hasKey $rolling "partition") -}}
-{{- $_ := set $rolling "partition" (ternary (int (include "kuik.replicas" .)) 0 (not (empty (include "kuik.cacheNodesStay" .)))) -}}
+{{- $_ := set $rolling "partition" (ternary (int (include "kuik.replicas" .)) 0 (not (empty (or (include "kuik.cacheNodesStay" .) (include "kuik.wouldEmptySeveral" .))))) -}}
 {{- end -}}
 {{- $_ := set $strategy "rollingUpdate" $rolling -}}
 {{- end -}}
@@ -97,6 +97,32 @@ A partition or `OnDelete` in the values takes precedence.
 {{- if and (not $first) (or $isOutdated (not $isReady)) -}}{{- $first = ternary "ready" "unready" $isReady -}}{{- end -}}
 {{- end -}}
 {{- if eq $first "ready" }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+True if several outdated cache nodes without volumes have been ready, and are not now. Kubernetes 1.37 deletes all such pods at once.
+The condition Ready of a pod that was never ready dates from its start. A partition or `OnDelete` in the values takes precedence.
+*/}}
+{{- define "kuik.wouldEmptySeveral" -}}
+{{- $strategy := .Values.registry.updateStrategy | default dict -}}
+{{- $isDecided := or (eq (toString $strategy.type) "OnDelete") (hasKey ($strategy.rollingUpdate | default dict) "partition") -}}
+{{- $existing := include "kuik.existingRegistry" . | fromJson -}}
+{{- if and $existing (not $isDecided) (not (include "kuik.persistent" .)) -}}
+{{- $revision := include "kuik.repeatedRevision" . -}}
+{{- $failed := 0 -}}
+{{- range until (int $existing.spec.replicas) -}}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $existing.metadata.name .) -}}
+{{- $started := dig "status" "startTime" "" $pod -}}
+{{- $isOutdated := or (not $revision) (ne (dig "metadata" "labels" "controller-revision-hash" "" $pod) $revision) -}}
+{{- range dig "status" "conditions" list $pod -}}
+{{- if and $isOutdated $started (eq .type "Ready") (ne .status "True") .lastTransitionTime -}}
+{{- $after := sub (toDate "2006-01-02T15:04:05Z" .lastTransitionTime | unixEpoch) (toDate "2006-01-02T15:04:05Z" $started | unixEpoch) -}}
+{{- if gt $after 2 }}{{ $failed = add1 $failed }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if gt (int $failed) 1 }}true{{ end -}}
 {{- end -}}
 {{- end -}}
 

@@ -79,7 +79,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- define "kuik.safetyWarnings" -}}
 {{- $replicas := int (include "kuik.replicas" .) -}}
 {{- if not (include "kuik.persistent" .) }}
-- registry.persistence: the cache nodes store data in emptyDirs, which are lost with their pods
+- registry.persistence: the cache nodes store data in emptyDirs, which are lost with their pods. That space is on the nodes' own disks, of which the cache leaves a fifth free
 {{- if include "kuik.hasOnlyCopies" . }}. An upgrade would empty the cache, so it leaves the pod of the only cache node as it is. To update it, upgrade with registry.replicas=3; one node is enough again when all are ready
 {{- else if include "kuik.lacksVotes" . }}. Cache nodes of version 0.1.0 have lost one before, and with it a vote, so this upgrade replaces none of them: it would cost the quorum. See "Upgrade from 0.1.0 without volumes" in CHANGELOG.md
 {{- else if eq (int .Values.registry.copies) 1 }}. There is only one copy of each blob, so every upgrade and drain loses blobs; set registry.copies to 2 or 3
@@ -88,7 +88,9 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- else if and (eq (toString .Values.registry.persistence.enabled) "true") (not .Values.registry.persistence.storageClass) (include "kuik.clusterAnswers" .) (not (include "kuik.defaultClassHasVolumes" .)) }}
 - registry.persistence: the cluster has no default StorageClass that provisions volumes, so the cache nodes may stay Pending
 {{- end -}}
-{{- if include "kuik.cacheNodesStay" . }}
+{{- if include "kuik.wouldEmptySeveral" . }}
+- registry: several cache nodes without volumes are no longer ready, and Kubernetes could delete them together, with their images. So this upgrade replaces none of them. To replace one at a time, set registry.updateStrategy.rollingUpdate.partition to {{ sub $replicas 1 }}, and lower it by one whenever the new pod runs
+{{- else if include "kuik.cacheNodesStay" . }}
 - registry: some cache nodes are not ready, and the cache would lose its quorum with one more, so this upgrade replaces none of them. Repeat the upgrade once all are ready, or set registry.updateStrategy.rollingUpdate.partition=0 to replace them anyway
 {{- end -}}
 {{- if include "kuik.onOpenShift" . }}

@@ -45,6 +45,9 @@
 {{- if not (regexMatch "^([*]|[a-z0-9*][a-z0-9._:*-]*(/[a-z0-9*][a-z0-9._*-]*)+)$" .repositories) }}
 {{- fail (printf "\n\naccess.rules: write repositories like registry.corp/* or registry.corp/team/*, in lower case and without https:// or a tag, not %q\n" .repositories) }}
 {{- end }}
+{{- if regexMatch "[*][*]/|[.][*]$" .repositories }}
+{{- fail (printf "\n\naccess.rules: %q would protect less than it seems to: * matches any characters, including /, and a dot matches only a dot. Write repositories like registry.corp/team/*\n" .repositories) }}
+{{- end }}
 {{- if and .credentials (not (regexMatch "^[^/*]*[.:][^/*]*/" .repositories)) }}
 {{- fail (printf "\n\naccess.rules: %q has credentials, so it must begin with one host, without a *; write a rule for each registry\n" .repositories) }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- /*
-The configuration for pods of commit 8a36b19e that restart while an upgrade replaces them: components refuse a file
+The configuration for pods of the early 0.2.0 that restart while an upgrade replaces them: components refuse a file
 with an unknown key. It is today's configuration without the values that were added since, so a new key must be written
 only if its value is set.
 */ -}}
@@ -7,4 +7,5 @@ only if its value is set.
 {{- $_ := unset $values.freshness "checkInterval" -}}
 {{- range $values.upstream.hosts }}{{ $_ := unset . "mirrors" }}{{ end -}}
 {{- $root := set (omit . "Values") "Values" $values -}}
+{{- $_ := set $root "IsForEarlierVersion" true -}}
 {{- include "kuik.configMaps" (dict "root" $root "name" (printf "%s-config-2" (include "kuik.fullname" .))) }}

@@ -9,14 +9,20 @@ use jiff::Timestamp;
 use super::action::Action;
 use super::{Policy, View};
 use crate::image::Image;
-use crate::kubernetes::pod::{PodFacts, Waiting};
+use crate::kubernetes::pod::{PodFacts, PodImage, Waiting};
 use crate::state::{GRANT_KEPT_FOR, Grant, GrantKey, GrantResult, ImageStates, SecretName, State, configured_grant};
 
 /// How often a grant is renewed. Secrets are not watched, so they may change without notice.
 const RENEW_AFTER: Duration = Duration::from_secs(60 * 60);
+/// Pause before a grant is renewed for a new pod in mirror mode. The pod's secret may have a new login, which the cache
+/// must know to serve the next pod in an outage.
+const RENEW_FOR_POD_AFTER: Duration = Duration::from_secs(15);
 /// Pause after the source or the cache nodes did not respond, or while a pod fails to pull: someone may just have
 /// corrected the secret.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// Pause while a pod that the cache has admitted fails to pull. The cache may have got its grant from a backup or a
+/// bucket, and the pod's node has no access until the controller knows that.
+const RETRY_ADMITTED_AFTER: Duration = Duration::from_secs(10);
 /// Pause after a refusal that affects no pod.
 const RETRY_REFUSED_AFTER: Duration = Duration::from_secs(10 * 60);
 /// How long the complete list of node access waits for grants that cannot be requested. Covers two attempts at a source
@@ -36,6 +42,8 @@ pub(crate) struct Demand {
     secrets: BTreeSet<SecretName>,
     accounts: BTreeSet<String>,
     fails: bool,
+    /// Whether a pod cannot pull an image of the repository through the cache.
+    fails_rewritten: bool,
 }
 
 /// How many pods use an image, and whether it fails.
@@ -58,7 +66,7 @@ pub(super) fn plan(view: &View<'_>) -> Vec<Action> {
     let due = view
         .demands
         .iter()
-        .filter(|(key, demand)| is_due(grants.get(key), demand, view.now));
+        .filter(|(key, demand)| is_due(grants.get(key), demand, view));
     let requests = due.map(|(key, demand)| Action::Grant {
         key: key.clone(),
         images: demand.images_to_try(&view.state.image_states),
@@ -135,14 +143,33 @@ impl Demand {
             demand.add_templates(key, state);
         }
         demand.add_configured(key, state);
+        if demand.images.is_empty() && !policy.ignored_namespaces.contains(&key.namespace) {
+            demand.add_cached(key, state);
+        }
         demand
+    }
+
+    /// A grant without pods lasts while its repository has cached images and its secret works. The registry may lose an
+    /// image that a weekly job needs, and the cache needs a login to ask for an image before its expiry.
+    fn add_cached(&mut self, key: &GrantKey, state: &State) {
+        let Some(grant) = state.grants.get(key).filter(|grant| grant.is_active()) else {
+            return;
+        };
+        let secrets = grant.tried.iter().flatten().chain(&grant.listed_secret);
+        self.secrets.extend(secrets.cloned());
+        if !self.secrets.is_empty() {
+            for (image, _) in state.images.by_image().of_repository(&key.repository) {
+                self.add_image(image, false);
+            }
+        }
     }
 
     fn add_pods(&mut self, key: &GrantKey, state: &State) {
         for (image, users) in state.pods.by_image().of_repository(&key.repository) {
             for pod in users.of_namespace(&key.namespace).filter_map(|pod| state.pods.get(pod)) {
-                self.add_image(image, fails_to_pull(pod, image));
+                self.add_image(image, failing(pod, image).next().is_some());
                 self.fails |= pod.images.iter().any(|image| image.waiting == Waiting::PullFailed);
+                self.fails_rewritten |= failing(pod, image).any(|named| named.rewritten);
                 self.add_secrets(key, &pod.secret_refs.pull_secrets);
                 if pod.secret_refs.pull_secrets.is_empty() && !pod.secret_refs.service_account.is_empty() {
                     self.add_account(&pod.secret_refs.service_account);
@@ -193,12 +220,13 @@ impl Demand {
     }
 }
 
-fn fails_to_pull(pod: &PodFacts, image: &Image) -> bool {
-    let mut named = pod.images.iter().filter(|named| named.image.as_ref() == Some(image));
-    named.any(|named| named.waiting == Waiting::PullFailed)
+/// Returns the containers of a pod that cannot pull `image`.
+fn failing<'a>(pod: &'a PodFacts, image: &'a Image) -> impl Iterator<Item = &'a PodImage> {
+    let named = pod.images.iter().filter(|named| named.image.as_ref() == Some(image));
+    named.filter(|named| named.waiting == Waiting::PullFailed)
 }
 
-fn is_due(grant: Option<&Grant>, demand: &Demand, now: Timestamp) -> bool {
+fn is_due(grant: Option<&Grant>, demand: &Demand, view: &View<'_>) -> bool {
     let Some(grant) = grant else {
         return !demand.has_no_secrets();
     };
@@ -207,6 +235,8 @@ fn is_due(grant: Option<&Grant>, demand: &Demand, now: Timestamp) -> bool {
         return true;
     }
     let wait = match grant.result {
+        GrantResult::Granted if grant.has_new_pod && !view.policy.rewrites => RENEW_FOR_POD_AFTER,
+        GrantResult::Unreachable if demand.fails_rewritten => RETRY_ADMITTED_AFTER,
         GrantResult::Unreachable => RETRY_AFTER,
         _ if demand.fails => RETRY_AFTER,
         GrantResult::Refused | GrantResult::GracePeriod => RETRY_REFUSED_AFTER,
@@ -214,10 +244,10 @@ fn is_due(grant: Option<&Grant>, demand: &Demand, now: Timestamp) -> bool {
             RENEW_AFTER
         }
     };
-    is_past(grant.at, wait, now)
+    is_past(grant.at, wait, view.now)
 }
 
-/// Returns the actions that revoke grants. A grant is revoked if no pod has used it for [`GRANT_KEPT_FOR`] and all
+/// Returns the actions that revoke grants. A grant is revoked if nothing has needed it for [`GRANT_KEPT_FOR`] and all
 /// workloads are known, or if its secrets have been refused or missing for that long.
 fn ended(view: &View<'_>) -> Vec<Action> {
     let now = view.now;

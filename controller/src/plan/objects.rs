@@ -1,5 +1,5 @@
-//! Creates objects for every image that a pod uses, adopts objects that someone else created, and deletes expired
-//! objects.
+//! Creates objects for every image that a pod uses, adopts objects that someone else created, and deletes unused
+//! objects that the cache lets go.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,17 +147,32 @@ fn forced_update(image: &Image, object: &CachedImage) -> Option<Action> {
 fn expiration(view: &View<'_>, image: &Image, object: &CachedImage) -> Option<Action> {
     let expiry = Expiry::of(view, image, object)?;
     let since = expiry.unused_since?;
-    let text = match expiry.at {
-        Some(at) if at <= view.now => format!("{image} was unused and expired at {at}"),
-        _ if view.state.early_expiry.includes(object, view.now) => {
-            format!("{image} has been unused since {since} and expired early, because the cache nodes' disks are full")
+    let approvals = &view.state.approvals;
+    let is_only_copy = object
+        .status
+        .as_ref()
+        .is_some_and(|status| status.only_copy().is_some());
+    let is_evicted = approvals.evicts(image, since, view.now);
+    let notice = match expiry.at {
+        _ if is_evicted && is_only_copy => Notice::warning(
+            "OnlyCopyEvicted",
+            format!(
+                "{image} has been unused since {since}, and makes room for an image in use. The cache had the only copy"
+            ),
+        ),
+        Some(at) if at <= view.now && approvals.may_expire(image) => {
+            Notice::normal("Expired", format!("{image} was unused and expired at {at}"))
         }
+        _ if is_evicted => Notice::normal(
+            "Expired",
+            format!("{image} has been unused since {since} and expired early, because the cache nodes' disks are full"),
+        ),
         _ => return None,
     };
     Some(Action::DeleteImage {
         name: object.name_any(),
         uid: object.meta().uid.clone().unwrap_or_default(),
         version: object.resource_version().unwrap_or_default(),
-        notice: Notice::normal("Expired", text),
+        notice,
     })
 }

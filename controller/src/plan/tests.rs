@@ -127,6 +127,11 @@ impl Cluster {
         change(&mut object);
         self.0
             .apply(Change::Image(WatchEvent::Changed(name.to_owned(), object)));
+        // The cache lets every image expire.
+        let images = self.0.images.by_image().iter();
+        let (expire, evict) = (images.map(|(image, _)| image.to_string()).collect(), Vec::new());
+        self.0
+            .apply(Change::Approvals(proto::v1::OfferImagesReply { expire, evict }));
         self
     }
 

@@ -45,7 +45,7 @@ pub(crate) enum Outcome {
     Granted {
         key: GrantKey,
         result: GrantResult,
-        /// All secrets that pods name, also those for other registries.
+        /// All secrets of the pods and their service accounts, also those for other registries.
         tried: BTreeSet<SecretName>,
         /// Event for users, which is only written if the result has changed.
         notice: Option<Notice>,

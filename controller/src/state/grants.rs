@@ -82,8 +82,12 @@ pub(crate) struct Grant {
     pub(crate) worked_at: Timestamp,
     /// When a pod that uses it was last seen.
     pub(crate) used_at: Timestamp,
-    /// Secrets that were named at the time of the request. `None` if an earlier leader requested it.
+    /// Secrets that were offered at the time of the request. `None` if an earlier leader requested it.
     pub(crate) tried: Option<BTreeSet<SecretName>>,
+    /// The secret with which an earlier leader requested it.
+    pub(crate) listed_secret: Option<SecretName>,
+    /// Whether a pod that uses it was created since the request.
+    pub(crate) has_new_pod: bool,
 }
 
 impl Grant {
@@ -167,6 +171,8 @@ impl Grants {
             worked_at,
             used_at: now,
             tried: Some(tried),
+            listed_secret: None,
+            has_new_pod: false,
         };
         self.all.insert(key, grant);
     }
@@ -232,6 +238,12 @@ impl Grants {
         self.listing = Listing::Complete;
     }
 
+    pub(super) fn note_new_pod(&mut self, key: &GrantKey) {
+        if let Some(grant) = self.all.get_mut(key) {
+            grant.has_new_pod = true;
+        }
+    }
+
     pub(crate) fn forget(&mut self, key: &GrantKey) {
         self.all.remove(key);
     }
@@ -274,6 +286,12 @@ fn adopted(info: GrantInfo, now: Timestamp) -> (GrantKey, Grant) {
         worked_at: refused_since.unwrap_or(used_at),
         used_at,
         tried: None,
+        // The origin may be in another namespace with the same login. The secret usually has the same name there.
+        listed_secret: info
+            .origin
+            .split_once('/')
+            .map(|(_, name)| SecretName::new(&key.namespace, name)),
+        has_new_pod: false,
     };
     (key, grant)
 }

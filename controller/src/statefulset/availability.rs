@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::conditions::PodConditions;
 use super::corrupt_disks::CorruptDisks;
-use super::free_space::{FreeSpace, Fullness};
+use super::free_space::Fullness;
 use super::object_store::StoreReports;
 use super::observed::CacheNodeSet;
 use super::problem::{Problem, Report};
@@ -68,6 +68,9 @@ pub(super) struct Health {
     scrubs: BTreeMap<u32, ScrubProgress>,
     /// Number of removed images that stay on the disks for a day.
     n_kept_removed: u64,
+    /// The leader's warning that it may evict only copies, which may be empty, and the only copies that it has evicted.
+    only_copies_warning: String,
+    evicted_only_copies: BTreeSet<String>,
     /// Each responding node's problem with the object store; empty if it has none.
     store_problems: Vec<String>,
     /// Images with a blob that is missing or corrupt in the object store.
@@ -89,7 +92,11 @@ impl CacheNodes {
         let scrubs = scrubs.collect();
         let replies: Vec<_> = replies.into_iter().map(|(_, reply)| reply).collect();
         let shortages = replies.iter().filter_map(|reply| reply.as_ref()?.shortage.clone());
+        let warning = replies.iter().flatten().map(|reply| &reply.only_copies_warning).max();
+        let evicted = replies.iter().flatten().flat_map(|reply| &reply.evicted_only_copies);
         Health {
+            only_copies_warning: warning.cloned().unwrap_or_default(),
+            evicted_only_copies: evicted.cloned().collect(),
             shortage: shortages
                 .max_by_key(|shortage| (shortage.waiting_count, shortage.missing_bytes))
                 .map(Into::into),
@@ -179,7 +186,7 @@ pub(crate) async fn watch(
     client: Client,
     cache_nodes: CacheNodes,
     sets: watch::Receiver<Option<CacheNodeSet>>,
-    space: watch::Receiver<Option<FreeSpace>>,
+    space: watch::Receiver<Option<bool>>,
     images_with_bad_objects: watch::Sender<BTreeSet<String>>,
 ) -> Infallible {
     let mut conditions = PodConditions::new(client.clone());
@@ -196,12 +203,13 @@ pub(crate) async fn watch(
         };
         let pods = conditions.pods(&set).await;
         let health = cache_nodes.health().await;
-        let (needs_space, now) = (space.borrow().map(FreeSpace::is_needed), Instant::now());
+        let (needs_space, now) = (*space.borrow(), Instant::now());
         let mut due = problems.observe(health.availability, size.replicas, now);
         due.extend(copies.observe(health.missing_copies, now));
         due.extend(corrupt_disks.observe(&health.bad_copies, now));
         due.extend(fullness.observe(needs_space, health.shortage.as_ref(), now));
         due.extend(fullness.observe_kept(health.n_kept_removed, now));
+        due.extend(fullness.observe_only_copies(&health.only_copies_warning, health.evicted_only_copies, now));
         due.extend(scrubs.observe(&health.scrubs));
         due.extend(store.observe(&health.store_problems, now));
         let is_full = fullness.is_full(needs_space);

@@ -1,8 +1,9 @@
 //! Whether the cache has free space for new images, as its nodes report it. Pure.
 //!
-//! While space is short, unused images expire early. If that does not help, users must be told that no new images are
+//! While space is short, the cache evicts unused images. If that does not help, users must be told that no new images are
 //! cached.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proto::shortage::Shortage;
@@ -16,35 +17,15 @@ use crate::kubernetes::events::Notice;
 /// no sooner than ten minutes after their last use.
 const FULL_AFTER: Duration = Duration::from_secs(15 * 60);
 
-/// Whether images have to be evicted to free space for new images.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FreeSpace {
-    Enough,
-    Needed {
-        /// Minimum number of bytes to free. If the space is needed only for one large blob, freeing less does not help.
-        bytes_min: u64,
-    },
-}
-
-impl FreeSpace {
-    pub(super) fn is_needed(self) -> bool {
-        self != Self::Enough
-    }
-}
-
-/// Returns whether images have to be evicted to free space, given the replies of the nodes and the wanted number of
-/// cache nodes. `None` if no node reports whether it needs space, as before an upgrade.
-///
-/// An image is evicted from all nodes, so a majority of the nodes must need space.
-pub(super) fn of(replies: &[SetSizeReply], replicas: u32) -> Option<FreeSpace> {
-    let short = replies.iter().filter(|reply| reply.needs_room());
-    let mut bytes: Vec<u64> = short.map(|reply| reply.blob_bytes).collect();
-    bytes.sort_unstable();
+/// Returns whether most cache nodes need free space, given their replies and their wanted number. `None` if no node
+/// reports whether it needs space, as before an upgrade.
+pub(super) fn is_needed(replies: &[SetSizeReply], replicas: u32) -> Option<bool> {
+    let n_short = replies.iter().filter(|reply| reply.needs_room()).count();
     let n_nodes = replies.len().max(usize::try_from(replicas).unwrap_or(usize::MAX));
-    let space = bytes
-        .get(n_nodes / 2)
-        .map_or(FreeSpace::Enough, |bytes| FreeSpace::Needed { bytes_min: *bytes });
-    replies.iter().any(|reply| reply.needs_room.is_some()).then_some(space)
+    replies
+        .iter()
+        .any(|reply| reply.needs_room.is_some())
+        .then_some(n_short * 2 > n_nodes)
 }
 
 /// Decides when to report that the cache is full.
@@ -52,6 +33,9 @@ pub(super) struct Fullness {
     full: Problem,
     /// Most images were removed at the same time, so they stay on the disks for a day.
     kept: Problem,
+    only_copies: Problem,
+    /// The evicted only copies of the last report.
+    evicted: BTreeSet<String>,
 }
 
 impl Fullness {
@@ -59,6 +43,8 @@ impl Fullness {
         Self {
             full: Problem::new(FULL_AFTER),
             kept: Problem::new(Duration::ZERO),
+            only_copies: Problem::new(Duration::ZERO),
+            evicted: BTreeSet::new(),
         }
     }
 
@@ -88,6 +74,26 @@ impl Fullness {
              day. Create their CachedImages again to keep them, or run kubectl kuik gc to reclaim their space now"
         );
         Some(Notice::warning("RemovalDelayed", text))
+    }
+
+    /// Returns the events for the leader's `warning` about only copies, and for the only copies that it has `evicted` lately.
+    pub(super) fn observe_only_copies(
+        &mut self,
+        warning: &str,
+        evicted: BTreeSet<String>,
+        now: Instant,
+    ) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        if let Some(Report::Exists) = self.only_copies.observe(Some(!warning.is_empty()), now) {
+            notices.push(Notice::warning("OnlyCopiesAtRisk", warning.to_owned()));
+        }
+        for image in evicted.difference(&self.evicted) {
+            let text =
+                format!("{image} was unused, and has made room for an image in use. The cache had the only copy");
+            notices.push(Notice::warning("OnlyCopyEvicted", text));
+        }
+        self.evicted = evicted;
+        notices
     }
 
     /// Returns whether the cache is full. `None` if that is unknown, or if the cache may still reclaim enough space.
@@ -146,21 +152,25 @@ mod tests {
             (vec![short, short, has_space, has_space, has_space], 3, Some(false)),
         ];
         for (replies, replicas, expected) in table {
-            assert_eq!(
-                of(&replies, replicas).map(FreeSpace::is_needed),
-                expected,
-                "{replies:?}"
-            );
+            assert_eq!(is_needed(&replies, replicas), expected, "{replies:?}");
         }
     }
 
     #[test]
-    fn space_for_a_blob_must_be_enough_for_most_nodes() {
-        let replies = [700, 0, 500].map(|blob_bytes| SetSizeReply {
-            blob_bytes,
-            ..reply(true)
-        });
-        assert_eq!(of(&replies, 3), Some(FreeSpace::Needed { bytes_min: 500 }));
+    fn only_copies_get_a_warning_and_then_one_event_each() {
+        let (mut fullness, now) = (Fullness::new(), Instant::now());
+        let mut observe = |warning: &str, evicted: &[&str]| -> Vec<String> {
+            let evicted = evicted.iter().map(|image| (*image).to_owned()).collect();
+            let notices = fullness.observe_only_copies(warning, evicted, now);
+            notices
+                .iter()
+                .map(|one| format!("{} {}", one.reason, &one.text[..1]))
+                .collect()
+        };
+        assert_eq!(observe("", &[]), [""; 0]);
+        assert_eq!(observe("w", &[]), ["OnlyCopiesAtRisk w"]);
+        assert_eq!(observe("w", &["a"]), ["OnlyCopyEvicted a"]);
+        assert_eq!(observe("w", &["a", "b"]), ["OnlyCopyEvicted b"]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use proto::v1::{LostVolumes, SetSizeRequest};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::free_space::{self, FreeSpace};
+use super::free_space;
 use super::observed::CacheNodeSet;
 use crate::cache_nodes::CacheNodes;
 
@@ -68,7 +68,7 @@ pub(crate) async fn keep_sending(
     cache_nodes: CacheNodes,
     mut sets: watch::Receiver<Option<CacheNodeSet>>,
     lost_volumes: watch::Receiver<Option<LostVolumes>>,
-    needs_space: watch::Sender<Option<FreeSpace>>,
+    needs_space: watch::Sender<Option<bool>>,
 ) {
     loop {
         let size = sets.borrow_and_update().as_ref().and_then(|set| set.size);
@@ -94,14 +94,14 @@ async fn send_repeatedly(
     cache_nodes: &CacheNodes,
     size: Size,
     lost_volumes: &watch::Receiver<Option<LostVolumes>>,
-    needs_space: &watch::Sender<Option<FreeSpace>>,
+    needs_space: &watch::Sender<Option<bool>>,
 ) -> Infallible {
     let (mut is_accepted, mut refused_since) = (false, None);
     loop {
         let request = size.request(lost_volumes.borrow().clone());
         let sent = cache_nodes.set_size(&request).await;
         let replies = sent.as_deref().unwrap_or_default();
-        needs_space.send_replace(free_space::of(replies, size.replicas));
+        needs_space.send_replace(free_space::is_needed(replies, size.replicas));
         if sent.is_ok() && !is_accepted {
             tracing::info!(replicas = size.replicas, "cache nodes accepted the cluster size");
         }
@@ -203,7 +203,7 @@ mod tests {
     /// Like `while_sending`, for a scenario that also observes whether the cache needs free space.
     async fn while_watching_space(
         nodes: &[&FakeCacheNode],
-        scenario: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<FreeSpace>>),
+        scenario: impl AsyncFnOnce(watch::Sender<Option<CacheNodeSet>>, watch::Receiver<Option<bool>>),
     ) {
         let (sets, receiver) = watch::channel(None);
         let (needs_space, space) = watch::channel(None);
@@ -287,11 +287,7 @@ mod tests {
                 one.set_needs_room(first);
                 another.set_needs_room(second);
                 sleep(RESEND_INTERVAL * 2).await;
-                assert_eq!(
-                    space.borrow().map(FreeSpace::is_needed),
-                    expected,
-                    "{first:?}, {second:?}"
-                );
+                assert_eq!(*space.borrow(), expected, "{first:?}, {second:?}");
             }
             sets.send_replace(set(None));
             sleep(RESEND_INTERVAL).await;

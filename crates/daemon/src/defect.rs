@@ -28,6 +28,8 @@ pub enum Defect {
     IgnoredCoolDown,
     /// The leader evicts images that are in use, as if all disks were full.
     EagerEviction,
+    /// The leader expires and evicts images without asking their registries.
+    UncheckedDeletion,
     /// The leader deletes objects while their blobs are still needed.
     EarlyObjectDeletion,
     /// A node serves private images without checking who asks.
@@ -40,7 +42,7 @@ pub enum Defect {
 
 impl Defect {
     /// All defects, with their names.
-    pub const ALL: [(Self, &str); 13] = [
+    pub const ALL: [(Self, &str); 14] = [
         (Self::UnsyncedLog, "unsynced-log"),
         (Self::UnsyncedBlob, "unsynced-blob"),
         (Self::SkippedDigest, "skipped-digest"),
@@ -50,6 +52,7 @@ impl Defect {
         (Self::UnmarkedStaleTag, "unmarked-stale-tag"),
         (Self::IgnoredCoolDown, "ignored-cool-down"),
         (Self::EagerEviction, "eager-eviction"),
+        (Self::UncheckedDeletion, "unchecked-deletion"),
         (Self::EarlyObjectDeletion, "early-object-deletion"),
         (Self::SkippedAccessCheck, "skipped-access-check"),
         (Self::EagerBootstrap, "eager-bootstrap"),

@@ -30,7 +30,7 @@ use crate::outcome::{Outcome, Rejected};
 use crate::read::{Read, ReadError};
 use crate::record::LinkKind;
 
-pub use collection::simulate_removal;
+pub use collection::{simulate_eviction, simulate_removal};
 pub(crate) use completion::NESTING_MAX;
 pub use completion::{CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX};
 pub use requests::REQUESTS_REMEMBERED_MAX;
@@ -123,6 +123,7 @@ fn decide<R: Read>(tx: &mut Transaction<R>, command: &Command) -> Result<Outcome
         Command::NoteSaves(command) => merge::note_saves(tx, command),
         Command::SetTagRules(command) => tag_rules::set(tx, command),
         Command::NoteOnlyCopy(command) => only_copies::note(tx, command),
+        Command::ReleaseVersions(command) => collection::release_versions(tx, command),
         Command::Newer(newer) => Err(too_old(newer.feature_level)),
     }
 }

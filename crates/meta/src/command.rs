@@ -19,12 +19,15 @@ use crate::codec::{self, DecodeError};
 use crate::feature_level::FeatureLevel;
 
 pub use access::{
-    ACCESS_AT_ONCE_MAX, KNOWN_HOSTS_MAX, KnowHosts, MarkGrants, NodeAccess, PLACED_REPOSITORIES_MAX, PutGrant,
-    RepositoryItem, ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetNodeAccess, SetVisibility,
+    ACCESS_AT_ONCE_MAX, FURTHER_LOGINS_MAX, FurtherLogin, KNOWN_HOSTS_MAX, KnowHosts, MarkGrants, NodeAccess,
+    PLACED_REPOSITORIES_MAX, PutGrant, RepositoryItem, ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetNodeAccess,
+    SetVisibility,
 };
 pub use blobs::{AbandonGens, CommitBlob, MarkLost};
 pub use cluster::{InitCluster, SetFeatureLevel};
-pub use collection::{CollectGarbage, NoteOnlyCopy, NoteUsage, USAGE_AT_ONCE_MAX, UnusedImage};
+pub use collection::{
+    CollectGarbage, EarlierVersion, NoteOnlyCopy, NoteUsage, ReleaseVersions, USAGE_AT_ONCE_MAX, UnusedImage,
+};
 pub use desired::{ChangeDesired, DESIRED_AT_ONCE_MAX, DESIRED_MAX, DesiredImage, NoteDesired, PLATFORMS_MAX};
 pub use lookups::{LOOKUPS_MAX, PutLookup};
 pub use manifests::{Candidate, CompleteManifest, Link, ManifestContent, PutManifest, references_max};
@@ -164,6 +167,9 @@ pub enum Command {
     /// Records the zones of cache nodes.
     #[n(39)]
     SetZones(#[n(0)] SetZones),
+    /// Stops keeping earlier versions of tags.
+    #[n(40)]
+    ReleaseVersions(#[n(0)] ReleaseVersions),
     /// A command that this version is too old to decode. This variant is never encoded: the command's original bytes
     /// are written instead.
     #[n(65535)]
@@ -186,6 +192,9 @@ impl Command {
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             Self::Newer(newer) => newer.feature_level,
+            Self::ReleaseVersions(_) => FeatureLevel::VERSIONS,
+            Self::PutGrant(grant) if !grant.further.is_empty() => FeatureLevel::VERSIONS,
+            Self::Merge(merge) if merge.has_further_logins() => FeatureLevel::VERSIONS,
             Self::ChangeDesired(change) if change.keep_dropped => FeatureLevel::COLLECTION,
             Self::ChangeDesired(_)
             | Self::NoteDesired(_)
@@ -228,6 +237,7 @@ impl Command {
                 | Self::NoteSaves(_)
                 | Self::SetTagRules(_)
                 | Self::NoteOnlyCopy(_)
+                | Self::ReleaseVersions(_)
         )
     }
 
@@ -265,6 +275,7 @@ impl Command {
             Self::KnowHosts(_) => "know_hosts",
             Self::SetSize(_) => "set_size",
             Self::SetZones(_) => "set_zones",
+            Self::ReleaseVersions(_) => "release_versions",
             Self::RemoveNodes(_) => "remove_nodes",
             Self::NoteUsage(_) => "note_usage",
             Self::CollectGarbage(_) => "collect_garbage",

@@ -39,8 +39,11 @@ impl FeatureLevel {
     pub const TAG_RULES: Self = Self(11);
     /// The layout has the zones of the cache nodes, and the replicas of a blob are spread over them.
     pub const ZONES: Self = Self(12);
+    /// An earlier version of a tag can be released on its own, a grant can have several logins, and the zones decide
+    /// which nodes vote.
+    pub const VERSIONS: Self = Self(13);
     /// The highest level that this version supports.
-    pub const SUPPORTED: Self = Self::ZONES;
+    pub const SUPPORTED: Self = Self::VERSIONS;
 
     /// Returns the level with that number.
     pub const fn new(level: u32) -> Self {

@@ -34,7 +34,8 @@ mod state_hash;
 pub mod view;
 
 pub use apply::{
-    CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX, REQUESTS_REMEMBERED_MAX, apply, simulate_removal,
+    CHILDREN_COMPLETED_AT_ONCE_MAX, MISSING_BLOBS_LISTED_MAX, REQUESTS_REMEMBERED_MAX, apply, simulate_eviction,
+    simulate_removal,
 };
 pub use change::Change;
 pub use codec::DecodeError;
@@ -49,8 +50,8 @@ pub use command::{
     TagCheck, TagChecked, USAGE_AT_ONCE_MAX, UnusedImage, references_max,
 };
 pub use command::{
-    FRESHNESS_BYTES_MAX, Merge, MergeStep, MergedLink, MergedObject, NoteOnlyCopy, NoteSaves, SAVES_MAX, SetTagRules,
-    TAG_RULES_MAX,
+    EarlierVersion, FRESHNESS_BYTES_MAX, FURTHER_LOGINS_MAX, FurtherLogin, Merge, MergeStep, MergedLink, MergedObject,
+    NoteOnlyCopy, NoteSaves, ReleaseVersions, SAVES_MAX, SetTagRules, TAG_RULES_MAX,
 };
 pub use deprecated::*;
 pub use envelope::Envelope;

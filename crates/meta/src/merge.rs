@@ -8,7 +8,8 @@ use oci::{Digest, ImageReference, Repository};
 use crate::apply::NESTING_MAX;
 use crate::codec;
 use crate::command::{
-    CompleteManifest, ManifestContent, Merge, MergeStep, MergedLink, MergedObject, PutGrant, PutLookup, SetTagRules,
+    CompleteManifest, FurtherLogin, ManifestContent, Merge, MergeStep, MergedLink, MergedObject, PutGrant, PutLookup,
+    SetTagRules,
 };
 use crate::family::Family;
 use crate::feature_level::FeatureLevel;
@@ -50,19 +51,18 @@ pub struct Plan {
     /// The remaining passes in reverse order: the last element is the current pass.
     passes: Vec<Pass>,
     after: Option<Vec<u8>>,
+    /// The repository of the last merged grant. That grant has made the repository private.
+    granted: Option<Repository>,
 }
 
 impl Plan {
-    /// Begins a merge into the state `ours`. Grants are merged only if `ours` has never had a grant, and so cannot have
-    /// revoked any. Tag rules are merged only if no controller sets them.
+    /// Begins a merge into the state `ours`. The grants of a repository are merged only if `ours` does not know its
+    /// visibility yet, and so cannot have revoked any. Tag rules are merged only if no controller sets them.
     ///
     /// # Errors
     /// [`ReadError`].
     pub fn new(ours: &impl Read) -> Result<Self, ReadError> {
-        let mut passes = vec![Pass::Proofs, Pass::Visibilities, Pass::Hosts];
-        if !links::requires_proofs(ours)? {
-            passes.insert(0, Pass::Grants);
-        }
+        let mut passes = vec![Pass::Grants, Pass::Proofs, Pass::Visibilities, Pass::Hosts];
         passes.extend([Pass::Manifests, Pass::Blobs, Pass::Objects]);
         passes.extend((0..=NESTING_MAX).map(Pass::Completed));
         passes.extend([Pass::Tags, Pass::DigestImages, Pass::Lookups, Pass::Pins]);
@@ -70,7 +70,11 @@ impl Plan {
             passes.push(Pass::TagRules);
         }
         passes.reverse();
-        Ok(Self { passes, after: None })
+        Ok(Self {
+            passes,
+            after: None,
+            granted: None,
+        })
     }
 
     /// Returns the next command, which may have no steps; `None` after the last one. `ours` must include the effects of
@@ -88,7 +92,9 @@ impl Plan {
         }
         let (mut steps, mut size_bytes) = (Vec::new(), 0);
         for entry in page {
-            if let Some(step) = pass.step(&entry, theirs, ours)? {
+            if let Some(step) = pass.step(&entry, theirs, ours)?
+                && self.admits(&step, ours)?
+            {
                 size_bytes += codec::to_vec(&step).len();
                 steps.push(step);
             }
@@ -99,6 +105,34 @@ impl Plan {
         }
         Ok(Some(Merge { steps }))
     }
+
+    /// Whether to take a step: not for a grant that `ours` may have revoked.
+    fn admits(&mut self, step: &MergeStep, ours: &impl Read) -> Result<bool, ReadError> {
+        let MergeStep::Grant(PutGrant { repository, .. }) = step else {
+            return Ok(true);
+        };
+        if view::visibility(ours, repository)?.is_none() {
+            self.granted = Some(repository.clone());
+        }
+        Ok(self.granted.as_ref() == Some(repository))
+    }
+}
+
+/// Returns the namespaces and repositories of the working grants that `theirs` has and `ours` lacks.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn missing_grants(theirs: &impl Read, ours: &impl Read) -> Result<Vec<(String, Repository)>, ReadError> {
+    let mut missing = Vec::new();
+    for_each_entry(theirs, Family::Grants, |key, value| {
+        let (repository, namespace) = split_grant_key(key)?;
+        let works = GrantRecord::from_value(value)?.refused_since_ms.is_none();
+        if works && view::grant(ours, &repository, &namespace)?.is_none() {
+            missing.push((namespace, repository));
+        }
+        Ok::<_, ReadError>(())
+    })?;
+    Ok(missing)
 }
 
 impl Pass {
@@ -124,7 +158,7 @@ impl Pass {
         let family = self.family();
         Ok(match self {
             Self::Proofs => links::requires_proofs(theirs)?.then_some(MergeStep::RequireProofs),
-            Self::Grants => grant(split_grant_key(key)?, &GrantRecord::from_value(value)?, theirs)?,
+            Self::Grants => grant(split_grant_key(key)?, &GrantRecord::from_value(value)?, theirs, ours)?,
             Self::Visibilities => Some(MergeStep::Visibility(
                 text_of_key(family, key)?,
                 Visibility::from_value(value)?,
@@ -178,7 +212,19 @@ fn grant(
     (repository, namespace): (Repository, String),
     record: &GrantRecord,
     theirs: &impl Read,
+    ours: &impl Read,
 ) -> Result<Option<MergeStep>, ReadError> {
+    let mut further = Vec::new();
+    if view::feature_level(ours)? >= FeatureLevel::VERSIONS {
+        for &credential in &record.further {
+            further.extend(view::credential(theirs, credential)?.map(|stored| FurtherLogin {
+                credential,
+                sealed: stored.sealed,
+                key_id: stored.key_id,
+                origin: stored.origin,
+            }));
+        }
+    }
     let accepted = view::credential(theirs, record.credential)?.filter(|_| record.refused_since_ms.is_none());
     Ok(accepted.map(|credential| {
         MergeStep::Grant(PutGrant {
@@ -188,6 +234,7 @@ fn grant(
             sealed: credential.sealed,
             key_id: credential.key_id,
             origin: credential.origin,
+            further,
         })
     }))
 }

@@ -33,7 +33,7 @@ pub use tag_rules::{is_frozen, repositories_with_rules, served_digest, tag_by_na
 pub use usage::{
     DigestImageCursor, DigestImages, Keeper, collection, has_controller, images_of_blob, is_attached, is_blob_named,
     is_image, is_lone_blob, keepers, keepers_of_blob, last_collection, last_removal, list_digest_images, must_stay,
-    only_copy, removals, repositories_of_blob, uptime_s, usage,
+    only_copies, only_copy, removals, repositories_of_blob, uptime_s, usage,
 };
 pub(crate) use usage::{can_be_image, uses_in};
 

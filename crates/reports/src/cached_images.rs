@@ -115,6 +115,9 @@ impl CachedImages {
         }
         let removed = "is removed after the grace period (an hour by default), unless this name is pulled before then; \
                        kubectl kuik gc deletes it immediately";
+        if objects.iter().any(|object| object.only_copy().is_some()) {
+            return Ok(Some(format!("{removed}. {}", proto::irreplaceable::REMOVING_ONLY_COPY)));
+        }
         Ok((!objects.is_empty()).then(|| removed.to_owned()))
     }
 

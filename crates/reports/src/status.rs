@@ -286,7 +286,8 @@ fn current(failure: &SourceTrouble, answered: &[&SourceAnswer]) -> Option<Source
 
 fn warnings(statuses: &[&NodeStatus]) -> Vec<String> {
     let all: BTreeSet<&String> = statuses.iter().flat_map(|status| &status.warnings).collect();
-    all.into_iter().cloned().collect()
+    let only_copies = statuses.iter().find_map(|status| status.irreplaceable?.warning());
+    all.into_iter().cloned().chain(only_copies.map(str::to_owned)).collect()
 }
 
 fn member(answer: Answer<NodeStatus>, last_log_index: u64) -> MemberStatus {

@@ -31,6 +31,8 @@ pub struct WrittenAccessRule {
 pub struct AccessRules {
     rules: Vec<AccessRule>,
     problems: Vec<String>,
+    /// Whether it is unknown which repositories a rule was meant for.
+    has_gap: bool,
 }
 
 /// The access to the repositories that match a pattern.
@@ -52,7 +54,7 @@ impl AccessRules {
             let Some(repositories) = rule.pattern() else {
                 problems.push(format!(
                     "access rule {number} and the rules after it admit no namespace: write its repositories like \
-                     registry.corp/team/*, in lower case and without a tag"
+                     registry.corp/team/*, in lower case and without a tag, **/ or a final .*"
                 ));
                 is_order_known = false;
                 continue;
@@ -70,7 +72,17 @@ impl AccessRules {
         if written.len() > RULES_MAX {
             problems.push(format!("only the first {RULES_MAX} access rules are used"));
         }
-        Self { rules, problems }
+        let has_gap = !is_order_known || written.len() > RULES_MAX;
+        Self {
+            rules,
+            problems,
+            has_gap,
+        }
+    }
+
+    /// Whether a rule is left out, so that any repository may have been meant to be private.
+    pub fn has_gap(&self) -> bool {
+        self.has_gap
     }
 
     /// Whether there is no rule.
@@ -122,6 +134,9 @@ impl AccessRules {
             };
             return (!rule.admits(namespace)).then_some(advice);
         }
+        if self.has_gap {
+            return Some("correct access.rules, which has an invalid pattern".to_owned());
+        }
         let (cloud, host) = (Cloud::of(&repository.host)?, without_https_port(&repository.host));
         // All of Google's customers share its hosts. The first part of a name is the project.
         let pattern = match (cloud, repository.name.as_str().split_once('/')) {
@@ -155,7 +170,12 @@ impl WrittenAccessRule {
         let text = self.repositories.as_str();
         let has_no_tag = text == "*" || text.split_once('/').is_some_and(|(_, path)| !path.contains(':'));
         let is_plain = !text.contains(|c: char| c.is_ascii_uppercase() || c.is_whitespace());
-        text.parse().ok().filter(|_| has_no_tag && is_plain)
+        // These are valid globs, but their authors have a shell or a regular expression in mind, and mean more.
+        let is_misleading = text.contains("**/") || text.contains("/.*") || text.ends_with(".*");
+        let names_repository = !text.ends_with('/');
+        text.parse()
+            .ok()
+            .filter(|_| has_no_tag && is_plain && names_repository && !is_misleading)
     }
 
     fn check(&self) -> Result<Checked, &'static str> {

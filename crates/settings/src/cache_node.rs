@@ -40,6 +40,9 @@ pub struct StorageSettings {
     /// Maximum size of the data directory, at least 192 MiB. Chart: `registry.persistence.quota`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "quota")]
     pub quota_bytes: Option<u64>,
+    /// Share of the file system that blobs leave to other programs, at most 90. Default: `0`. Chart: fixed (20 in an emptyDir).
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "free_percent")]
+    pub leave_free_percent: Option<u8>,
     /// Rate of making missing replicas, at least 1000000. Small caches and awaited blobs go faster.
     /// Default: `50000000`. Chart: `registry.copyBytesPerSecond`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "copy_rate")]
@@ -50,6 +53,10 @@ pub struct StorageSettings {
     /// Expiry of images that are not used, pinned or desired. Chart: fixed (30 days).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unused_expiry_seconds: Option<NonZeroU64>,
+    /// Whether an image expires or is evicted only if its registry still has it. Default: `true`.
+    /// Chart: `registry.keepOnlyCopies`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_only_copies: Option<bool>,
     /// Earlier versions kept per tag. Default: `2`. Chart: `registry.versionsKept`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub versions_kept: Option<u32>,
@@ -57,6 +64,16 @@ pub struct StorageSettings {
     /// Chart: `registry.scrubDays`.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "scrub_interval")]
     pub scrub_interval_seconds: Option<u64>,
+}
+
+fn free_percent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u8>, D::Error> {
+    match Option::<u8>::deserialize(deserializer)? {
+        Some(percent @ 91..) => Err(D::Error::invalid_value(
+            Unexpected::Unsigned(percent.into()),
+            &"at most 90",
+        )),
+        percent => Ok(percent),
+    }
 }
 
 fn quota<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {

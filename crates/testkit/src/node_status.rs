@@ -43,6 +43,7 @@ pub fn node_status(ordinal: u32) -> NodeStatus {
         scrub: None,
         shortage: None,
         kept_removed_images: None,
+        irreplaceable: None,
         object_store: None,
         workers: Vec::new(),
     }

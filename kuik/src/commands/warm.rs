@@ -16,6 +16,7 @@ use indicatif::MultiProgress;
 use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::report::NodeStatus;
+use proto::units::size;
 use reports::cached_images::{CachedImage, CachedImages};
 use reports::client::{self, RequestError};
 use reports::explain::{PlatformFilter, explain_replicas};
@@ -121,20 +122,64 @@ async fn report(
         {
             bars.suspend(|| eprintln!("note: its registry did not confirm {name}, so the tag may have moved"));
         }
-        (name, result.unwrap_or(Err(WarmError::Timeout)))
+        (image, result.unwrap_or(Err(WarmError::Timeout)))
     });
     let mut results = results.buffer_unordered(CONCURRENT_MAX);
+    let mut cached = Vec::new();
     while let Some((image, result)) = results.next().await {
+        let name = image.canonical();
         n_failed += usize::from(result.is_err());
+        cached.extend(result.is_ok().then_some(image));
         let line = match result {
-            Ok(()) => format!("{image} is cached\n"),
-            Err(error) => format!("{image} is not cached: {}\n", one_line(&error)),
+            Ok(()) => format!("{name} is cached\n"),
+            Err(error) => format!("{name} is not cached: {}\n", one_line(&error)),
         };
         bars.suspend(|| console::print(&line)).map_err(Failure::failed)?;
+    }
+    // An image may have made room for a later one.
+    for image in cached.iter().filter(|_| n_images > 1) {
+        if was_evicted(cluster, image).await {
+            n_failed += 1;
+            let line = format!(
+                "{} was evicted again: these images do not fit together\n",
+                image.canonical()
+            );
+            console::print(&line).map_err(Failure::failed)?;
+        }
     }
     match n_failed {
         0 => Ok(query::done()),
         _ => Err(Failure::failed(format!("{n_failed} of {n_images} images not cached"))),
+    }
+}
+
+async fn was_evicted(cluster: Option<&RunningCluster>, image: &ImageReference) -> bool {
+    let Some(cluster) = cluster else { return false };
+    let explained = explain_replicas(cluster, image, &PlatformFilter::Pulled).await;
+    explained.is_ok_and(|explained| !explained.cached && explained.removal.is_some())
+}
+
+/// Returns an error if an image is larger than all the space of the cache, so that waiting is of no use.
+async fn check_size(cluster: &RunningCluster, image: &ImageReference) -> Result<(), WarmError> {
+    let answers = cluster.ask::<NodeStatus>("/status").await?;
+    let statuses: Vec<&NodeStatus> = answers.iter().flat_map(|answer| &answer.result).collect();
+    if statuses.len() < answers.len() || statuses.iter().any(|node| node.object_store.is_some()) {
+        return Ok(());
+    }
+    let n_replicas = statuses
+        .iter()
+        .filter_map(|node| node.copies_per_blob)
+        .min()
+        .unwrap_or(1);
+    let n_replicas = u64::from(n_replicas).clamp(1, statuses.len().max(1) as u64);
+    let capacity = statuses.iter().map(|node| node.disk.total_bytes).sum::<u64>() / n_replicas;
+    match progress(Some(cluster), image).await {
+        Some((_, bytes)) if capacity > 0 && bytes > capacity => Err(WarmError::Failed(format!(
+            "it has {}, and the whole cache only {}; pulls still work",
+            size(bytes),
+            size(capacity)
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -237,6 +282,7 @@ pub(crate) async fn wait_for_blobs(
         for manifest in needed().filter(|manifest| manifest.held_by.is_empty()) {
             request_manifest(cluster, image, &manifest.digest).await?;
         }
+        check_size(cluster, exact).await?;
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -37,6 +37,7 @@ export async function nodes(_parameters, pendingStatus) {
   ];
   const shortages = status.nodes.flatMap((node) => node.status?.shortage ?? []);
   const missingBytes = Math.max(0, ...shortages.map((shortage) => shortage.missing_bytes));
+  const irreplaceable = status.nodes.find((node) => node.status?.irreplaceable)?.status?.irreplaceable;
   const content = [
     heading("Nodes", `${count(status.nodes.length, "cache node")}; ${tolerance(status)}`),
     ...status.warnings.map((warning) => callout("warn", warning)),
@@ -45,6 +46,12 @@ export async function nodes(_parameters, pendingStatus) {
         "bad",
         h("strong", null, "The images in use do not fit."),
         ` About ${size(missingBytes)} are missing on a disk.`,
+      ),
+    irreplaceable &&
+      callout(
+        "plain",
+        h("strong", null, `${count(irreplaceable.count, "image")} (${size(irreplaceable.bytes)}) cannot be fetched again.`),
+        " The cache keeps an image if its registry has lost it, refuses it or does not answer.",
       ),
     backlog && backlog.left > 0 && callout("plain", h("strong", null, sentence(backlog.work)), ` ${backlog.detail}`),
     h("div.card.flush", null, table("Cache nodes", columns, status.nodes.map(row))),

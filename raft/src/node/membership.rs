@@ -105,7 +105,8 @@ async fn add_learner<RT: Runtime, S: StateStore>(
 async fn transfer_vote<RT: Runtime, S: StateStore>(node: &Node<RT, S>, to: u64) -> Result<(), ReplicaError> {
     let metrics = node.metrics();
     // It does not matter here how long a member has been silent.
-    let members = members(&metrics, &node.left(), node.contact_max, &KnownSince::new());
+    let layout = node.layout();
+    let members = members(&metrics, &layout, node.contact_max, &KnownSince::new());
     match members.and_then(|members| voters::after_transfer(&members, to)) {
         Some(voters) => change(node, &metrics, ChangeMembers::ReplaceAllVoters(voters)).await,
         None => Err(ReplicaError::Failed(format!(
@@ -131,7 +132,8 @@ async fn step<RT: Runtime, S: StateStore>(node: &Node<RT, S>, leadership: &mut L
     for id in ids {
         known.entry(id).or_insert_with(Instant::now);
     }
-    let members = members(&metrics, &node.left(), node.contact_max, known);
+    let layout = node.layout();
+    let members = members(&metrics, &layout, node.contact_max, known);
     match members.and_then(|members| voters::next_change(&members)) {
         Some(Change::SetVoters(voters)) => make(node, &metrics, ChangeMembers::ReplaceAllVoters(voters)).await,
         Some(Change::Remove(nodes)) => {
@@ -158,11 +160,11 @@ async fn make<RT: Runtime, S: StateStore>(
     }
 }
 
-/// Returns what the leader knows about each member; `None` if it has no log or does not replicate yet. The replicated state
-/// says which nodes have `left` the cluster.
+/// Returns what the leader knows about each member; `None` if it has no log or does not replicate yet. The `layout`
+/// says which nodes have left the cluster, and has their zones.
 fn members<'a, RT: Runtime>(
     metrics: &'a RaftMetrics<TypeConfig<RT>>,
-    left: &BTreeSet<u64>,
+    layout: &'a meta::LayoutRecord,
     contact_max: Duration,
     known: &KnownSince,
 ) -> Option<Vec<Member<'a>>> {
@@ -180,13 +182,15 @@ fn members<'a, RT: Runtime>(
             response.map_or(known_for, |at| at.elapsed().min(known_for))
         };
         let matched = replication.get(id).and_then(Option::as_ref);
+        let slot = layout.slots.iter().find(|(_, node)| node.get() == *id);
+        let zone = slot.and_then(|(ordinal, _)| layout.zones.get(ordinal));
         Member {
             id: *id,
             address: &info.address,
-            zone: &info.zone,
+            zone: zone.unwrap_or(&info.zone),
             votes: voters.contains(id),
             leads: is_leader,
-            leaves: left.contains(id),
+            leaves: layout.left.contains_key(&meta::NodeId::new(*id)),
             responds: is_leader || response.is_some_and(|at| at.elapsed() <= contact_max),
             silent_for,
             caught_up: is_leader || matched.is_some_and(|matched| matched.index + CAUGHT_UP_ENTRIES >= last),

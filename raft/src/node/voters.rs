@@ -2,12 +2,13 @@
 //!
 //! A member's address identifies its position in the cluster. If a disk is lost, its node returns at the same address
 //! with a new id and takes over the vote. An unresponsive node never reduces the number of voters, because it may be
-//! restarting. The number only drops when nodes are decommissioned, or when it is even and no learner can make it odd.
+//! restarting. The number only drops when nodes are decommissioned, when it is even and no learner can make it odd, or when
+//! one of three zones would have the majority of five votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::config::voters_for;
+use crate::config::{VOTERS_OF_UNEVEN_ZONES, voters_for};
 
 /// After this time without a response, a voter loses its vote to a learner at another address, if there is one.
 pub(super) const SILENT_TOO_LONG: Duration = Duration::from_secs(600);
@@ -137,10 +138,9 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
 
     voters.retain(|_, voter| !voter.leaves);
 
-    let staying = members.iter().filter(|member| !member.leaves);
-    let addresses: BTreeSet<&str> = staying.map(|member| member.address).collect();
+    let n_wanted = n_voters_wanted(members);
     // An even number of voters tolerates no more failures than the odd number below it.
-    let possible = voters_for(addresses.len().min(voters.len() + candidates.len()));
+    let possible = n_wanted.min(voters_for(voters.len() + candidates.len()));
     while voters.len() < possible {
         let Some(candidate) = take_best(&mut candidates, &voters) else {
             break;
@@ -149,17 +149,64 @@ fn wanted_voters(members: &[Member<'_>]) -> BTreeSet<u64> {
     }
     // There can be too many voters after a decommission, or after the decommission of the previous leader was
     // cancelled.
-    while voters.len() > voters_for(addresses.len()) {
-        let least_useful = voters
-            .values()
-            .filter(|voter| !voter.leads)
-            .max_by_key(|voter| (voter.silent_for, voter.id));
-        let Some(id) = least_useful.map(|voter| voter.id) else {
+    while voters.len() > n_wanted {
+        let Some(voter) = least_useful(&voters) else {
             break;
         };
-        voters.remove(&id);
+        voters.remove(&voter.id);
     }
+    spread_over_zones(&mut voters, &mut candidates);
     voters.into_keys().collect()
+}
+
+/// Returns how many nodes should vote. If one zone has three of five nodes, only three nodes vote, so that the quorum
+/// survives the loss of that zone.
+fn n_voters_wanted(members: &[Member<'_>]) -> usize {
+    // A node that replaces another one at its address has the higher id, and the zone.
+    let staying = members.iter().filter(|member| !member.leaves);
+    let zones: BTreeMap<&str, &str> = staying.map(|member| (member.address, member.zone)).collect();
+    let n_voters = voters_for(zones.len());
+    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+    for (address, zone) in zones {
+        *sizes.entry(if zone.is_empty() { address } else { zone }).or_default() += 1;
+    }
+    let n_without_majority: usize = sizes.values().map(|size| (*size).min(n_voters / 2)).sum();
+    if sizes.len() >= VOTERS_OF_UNEVEN_ZONES && n_without_majority < n_voters {
+        VOTERS_OF_UNEVEN_ZONES
+    } else {
+        n_voters
+    }
+}
+
+/// Moves votes to the candidates of zones that have at least two votes fewer.
+fn spread_over_zones<'a>(voters: &mut BTreeMap<u64, &'a Member<'a>>, candidates: &mut Vec<&'a Member<'a>>) {
+    candidates.retain(|candidate| !candidate.zone.is_empty());
+    while let Some(candidate) = take_best(candidates, voters) {
+        let crowded = voters.values().filter(|voter| !voter.leads);
+        let crowded = crowded.max_by_key(|voter| (n_in_zone(voters, voter.zone), voter.silent_for, voter.id));
+        match crowded {
+            Some(&voter) if n_in_zone(voters, voter.zone) > n_in_zone(voters, candidate.zone) + 1 => {
+                voters.remove(&voter.id);
+                voters.insert(candidate.id, candidate);
+            }
+            _ => return,
+        }
+    }
+}
+
+/// Returns the voter that gives up its vote first: a silent one, then one of the zone with the most voters.
+fn least_useful<'a>(voters: &BTreeMap<u64, &'a Member<'a>>) -> Option<&'a Member<'a>> {
+    let followers = voters.values().copied().filter(|voter| !voter.leads);
+    followers.max_by_key(|voter| {
+        let silent_for = (!voter.responds).then_some(voter.silent_for);
+        (silent_for, n_in_zone(voters, voter.zone), voter.silent_for, voter.id)
+    })
+}
+
+/// Returns the number of voters in a zone. A node without a zone shares it with no other node.
+fn n_in_zone(voters: &BTreeMap<u64, &Member<'_>>, zone: &str) -> usize {
+    let is_in_zone = |voter: &&&Member<'_>| !zone.is_empty() && voter.zone == zone;
+    voters.values().filter(is_in_zone).count()
 }
 
 /// Removes and returns the best candidate to add to `voters`: from the zone with the fewest voters, then with the
@@ -168,10 +215,9 @@ fn take_best<'a>(
     candidates: &mut Vec<&'a Member<'a>>,
     voters: &BTreeMap<u64, &'a Member<'a>>,
 ) -> Option<&'a Member<'a>> {
-    let in_zone = |zone: &str| voters.values().filter(|voter| voter.zone == zone).count();
     let best = *candidates
         .iter()
-        .min_by_key(|candidate| (in_zone(candidate.zone), candidate.id))?;
+        .min_by_key(|candidate| (n_in_zone(voters, candidate.zone), candidate.id))?;
     candidates.retain(|candidate| candidate.address != best.address);
     Some(best)
 }

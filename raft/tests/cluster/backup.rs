@@ -91,6 +91,7 @@ async fn restore_keeps_the_present_size_and_brings_back_no_revoked_grant() {
         sealed: vec![1],
         key_id: "key".to_owned(),
         origin: String::new(),
+        further: Vec::new(),
     };
     let revoke = RevokeGrants {
         namespace: "team".to_owned(),

@@ -1,10 +1,10 @@
-//! Checks logins at a source, one after the other, and records a grant for the first that works.
+//! Checks logins at a source, one after the other, and records a grant with those that work.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use meta::{Command, PutGrant, SetVisibility, Visibility, view};
+use meta::{Command, FURTHER_LOGINS_MAX, FeatureLevel, FurtherLogin, PutGrant, SetVisibility, Visibility, view};
 use oci::{ImageReference, Repository};
 use raft::MetaHandle;
 use tokio::time::timeout;
@@ -77,13 +77,18 @@ impl LoginChecks {
         if self.keys.active().is_none() {
             return Ok(Ok(GrantOutcome::NoKey));
         }
-        for credential in credentials.iter().take(CREDENTIALS_MAX) {
+        for (at, credential) in credentials.iter().take(CREDENTIALS_MAX).enumerate() {
             if no_answers.len() >= NO_ANSWERS_MAX {
                 break;
             }
-            let identity = Identity::As(Arc::new(credential.login.credential()));
-            match self.check(identity, image).await {
-                LoginResult::Accepted => return self.record(namespace, &image.repository, credential).await.map(Ok),
+            match self.check_login(credential, image).await {
+                LoginResult::Accepted => {
+                    let further = self.further_logins(credential, &credentials[at + 1..], image).await?;
+                    return self
+                        .record(namespace, &image.repository, credential, further)
+                        .await
+                        .map(Ok);
+                }
                 LoginResult::Refused(reason) => last_reason = reason,
                 // Some registries return "not found" instead of a refusal. A deleted image must not end an existing
                 // grant.
@@ -101,10 +106,79 @@ impl LoginChecks {
         })
     }
 
+    /// Returns the other logins that the source accepts. A container runtime that uses the cache as a mirror may send any
+    /// login of its namespace.
+    async fn further_logins(
+        &self,
+        first: &OfferedCredential,
+        others: &[OfferedCredential],
+        image: &ImageReference,
+    ) -> Result<Vec<FurtherLogin>, GrantError> {
+        let mut further = Vec::new();
+        if view::feature_level(&self.metadata.local())? < FeatureLevel::VERSIONS {
+            return Ok(further);
+        }
+        let mut checked = vec![&first.login];
+        for credential in others {
+            if checked.contains(&&credential.login) || checked.len() > FURTHER_LOGINS_MAX {
+                continue;
+            }
+            checked.push(&credential.login);
+            match self.check_login(credential, image).await {
+                LoginResult::Accepted => {
+                    further.extend(self.keys.encrypt(&credential.login).map(|encrypted| FurtherLogin {
+                        credential: encrypted.id,
+                        sealed: encrypted.bytes,
+                        key_id: encrypted.key_id,
+                        origin: credential.origin.clone(),
+                    }))
+                }
+                LoginResult::Refused(_) | LoginResult::NotFound(_) => {}
+                LoginResult::NoAnswer(_) => break,
+            }
+        }
+        Ok(further)
+    }
+
+    /// Checks a login with an image. If the source has deleted an image that the cache still has, the list of tags shows
+    /// whether the login may read the repository, provided that the list needs a login.
+    async fn check_login(&self, credential: &OfferedCredential, image: &ImageReference) -> LoginResult {
+        let identity = || Identity::As(Arc::new(credential.login.credential()));
+        let result = self.check(identity(), image).await;
+        let is_cached = || view::usage(&self.metadata.local(), &image.normalized()).is_ok_and(|usage| usage.is_some());
+        if matches!(result, LoginResult::NotFound(_))
+            && is_cached()
+            && matches!(
+                self.check_tags(identity(), &image.repository).await,
+                LoginResult::Accepted
+            )
+            && matches!(
+                self.check_tags(Identity::Anonymous, &image.repository).await,
+                LoginResult::Refused(_)
+            )
+        {
+            return LoginResult::Accepted;
+        }
+        result
+    }
+
     async fn check(&self, identity: Identity, image: &ImageReference) -> LoginResult {
+        let (client, reference) = (self.client.with_identity(identity), image.manifest());
+        self.result_of(&image.repository, client.head_manifest(&image.repository, &reference))
+            .await
+    }
+
+    async fn check_tags(&self, identity: Identity, repository: &Repository) -> LoginResult {
         let client = self.client.with_identity(identity);
-        let reference = image.manifest();
-        let request = client.head_manifest(&image.repository, &reference);
+        self.result_of(repository, client.list_tags(repository, Some(1), None))
+            .await
+    }
+
+    async fn result_of<T>(
+        &self,
+        repository: &Repository,
+        request: impl Future<Output = Result<T, UpstreamError>>,
+    ) -> LoginResult {
         let no_answer = |reason, is_slow| LoginResult::NoAnswer(NoAnswer { reason, is_slow });
         match timeout(self.timeout, request).await {
             Ok(Ok(_)) => LoginResult::Accepted,
@@ -112,7 +186,7 @@ impl LoginChecks {
             Ok(Err(error @ UpstreamError::NotFound { .. })) => LoginResult::NotFound(one_line(&error)),
             Ok(Err(error)) => no_answer(one_line(&error), may_respond_later(&error)),
             Err(_) => {
-                let host = &image.repository.host;
+                let host = &repository.host;
                 no_answer(format!("request to {host} timed out after {:?}", self.timeout), true)
             }
         }
@@ -134,6 +208,7 @@ impl LoginChecks {
         namespace: &str,
         repository: &Repository,
         credential: &OfferedCredential,
+        further: Vec<FurtherLogin>,
     ) -> Result<GrantOutcome, GrantError> {
         let Some(encrypted) = self.keys.encrypt(&credential.login) else {
             return Ok(GrantOutcome::NoKey);
@@ -145,6 +220,7 @@ impl LoginChecks {
             sealed: encrypted.bytes,
             key_id: encrypted.key_id,
             origin: credential.origin.clone(),
+            further,
         };
         write(&self.metadata, Command::PutGrant(grant)).await?;
         tracing::info!(namespace, %repository, origin = credential.origin, "grant recorded");

@@ -93,6 +93,12 @@ impl Reports {
 
 /// Describes a disk that had too little space for a blob, or a quota that is used up.
 fn lack_of_space(space: Space) -> Option<String> {
+    if space.is_crowded {
+        return Some(
+            "disk full: other programs need the disk, so new blobs are not stored and unused images are evicted"
+                .to_owned(),
+        );
+    }
     if space.free_bytes == 0 {
         return Fullness::Low.reason().map(str::to_owned);
     }
@@ -114,6 +120,7 @@ mod tests {
                 free_bytes,
                 total_bytes: 200,
                 refused_bytes,
+                ..Space::default()
             };
             (lack_of_space(space).unwrap_or_default(), lack_of_space_for_blob(space))
         };

@@ -72,7 +72,7 @@ mod tests {
         let space = Space {
             free_bytes,
             total_bytes: 1000,
-            refused_bytes: None,
+            ..Space::default()
         };
         compute(images.iter(), space, copy_bytes).map(|shortage| shortage.to_string())
     }

@@ -16,6 +16,26 @@ pub(crate) struct Volume {
     pub total_bytes: u64,
 }
 
+/// The share of a file system that blobs leave to other programs, such as the pods of a Kubernetes node. The log and the
+/// state may still use it, so that a crowded machine does not cost the quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Margin {
+    /// Free space beyond that share.
+    pub beyond_bytes: u64,
+    /// Whether the other programs have taken a fifth of their share, so that the cache gives space back.
+    pub is_used: bool,
+}
+
+impl Margin {
+    pub(crate) fn of(volume: Volume, percent: u8) -> Self {
+        let share_bytes = volume.total_bytes / 100 * u64::from(percent);
+        Self {
+            beyond_bytes: volume.free_bytes.saturating_sub(share_bytes),
+            is_used: volume.free_bytes < share_bytes / 5 * 4,
+        }
+    }
+}
+
 /// Free bytes below which a node stops doing something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Thresholds {
@@ -28,7 +48,7 @@ pub(crate) struct Thresholds {
     /// Size of the ballast file: equal to `exhausted_bytes`, so that removing it frees space for those writes once
     /// more.
     pub ballast_bytes: u64,
-    /// Size of the largest blob for which images are evicted: half of the space for blobs.
+    /// Size of the largest blob for which images are evicted: all the space for blobs.
     pub evicting_blob_bytes_max: u64,
 }
 
@@ -81,7 +101,7 @@ impl Thresholds {
             critical_bytes: low_bytes / 2,
             exhausted_bytes: low_bytes / 8,
             ballast_bytes: low_bytes / 8,
-            evicting_blob_bytes_max: (total_bytes - low_bytes) / 2,
+            evicting_blob_bytes_max: total_bytes - low_bytes,
         }
     }
 }
@@ -200,6 +220,14 @@ mod tests {
             assert_eq!(Ample.next(volume), fullness, "{free} free, {used} used");
         }
         assert_eq!(with(GIB, MIB).within(quota, 0), with(GIB, MIB));
+    }
+
+    #[test]
+    fn space_is_given_back_before_the_kubelet_evicts_pods_at_15_percent() {
+        for (free, beyond, is_used) in [(30, 10, false), (20, 0, false), (16, 0, false), (15, 0, true)] {
+            let margin = Margin::of(with(100 * GIB, free * GIB), 20);
+            assert_eq!((margin.beyond_bytes, margin.is_used), (beyond * GIB, is_used), "{free}");
+        }
     }
 
     #[test]

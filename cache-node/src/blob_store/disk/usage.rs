@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::fullness::Volume;
+use super::fullness::{Margin, Volume};
 
 /// Subdirectory of a data directory for blobs. It has thousands of files, so it is not measured every second.
 pub(crate) const STORE_DIRECTORY: &str = "store";
@@ -30,16 +30,24 @@ pub(crate) struct Usage {
 #[derive(Debug, Default)]
 struct Counts {
     quota_bytes: Option<u64>,
+    leave_free_percent: u8,
     blob_bytes: AtomicU64,
     other_bytes: AtomicU64,
 }
 
 impl Usage {
     /// Starts at zero. Without a quota only the volume limits the usage.
+    #[cfg(test)]
     pub(crate) fn new(quota_bytes: Option<u64>) -> Self {
+        Self::leaving_free(quota_bytes, 0)
+    }
+
+    /// Starts at zero. Blobs stay within the quota, and leave a share of the file system free.
+    pub(crate) fn leaving_free(quota_bytes: Option<u64>, leave_free_percent: u8) -> Self {
         Self {
             counts: Arc::new(Counts {
                 quota_bytes,
+                leave_free_percent,
                 ..Counts::default()
             }),
         }
@@ -61,6 +69,16 @@ impl Usage {
         let [blobs, other] =
             [&self.counts.blob_bytes, &self.counts.other_bytes].map(|count| count.load(Ordering::Relaxed));
         Ok(volume.within(quota_bytes, blobs.saturating_add(other)))
+    }
+
+    /// Measures the share of the file system that belongs to other programs; `None` if they have none. Blocks.
+    ///
+    /// # Errors
+    /// As [`Volume::measure`].
+    pub(crate) fn measure_margin(&self, path: &Path) -> io::Result<Option<Margin>> {
+        let percent = self.counts.leave_free_percent;
+        let volume = (percent > 0).then(|| Volume::measure(path)).transpose()?;
+        Ok(volume.map(|volume| Margin::of(volume, percent)))
     }
 
     /// Measures the files in `data_dir` other than blobs, if there is a quota. Blocks.

@@ -19,6 +19,8 @@ pub(super) struct Budget {
     used_bytes: AtomicU64,
     /// The part of `used_bytes` that is reserved and not written yet. The volume reports it as free.
     unwritten_bytes: AtomicU64,
+    /// The part of `used_bytes` that belongs to unfinished blobs.
+    unfinished_bytes: AtomicU64,
     /// Disk usage of the complete data directory.
     usage: Usage,
     refusals: Refusals,
@@ -39,6 +41,7 @@ impl Budget {
             reserve_bytes: options.reserve_bytes,
             used_bytes: AtomicU64::new(used_bytes),
             unwritten_bytes: AtomicU64::new(0),
+            unfinished_bytes: AtomicU64::new(0),
             usage: options.usage.clone(),
             refusals: Refusals::default(),
         }
@@ -80,16 +83,18 @@ impl Budget {
     }
 
     fn volume(&self, root: &Path, unwritten: u64) -> Result<Space, StoreError> {
-        let volume = self
-            .usage
-            .measure(root)
-            .map_err(|error| StoreError::new("measure", root, error))?;
+        let failed = |error| StoreError::new("measure", root, error);
+        let volume = self.usage.measure(root).map_err(failed)?;
+        let margin = self.usage.measure_margin(root).map_err(failed)?;
         let low = || Thresholds::of(volume.total_bytes).low_bytes;
-        let reserve = self.reserve_bytes.unwrap_or_else(low);
+        let free_bytes = volume.free_bytes.saturating_sub(self.reserve_bytes.unwrap_or_else(low));
+        let free_bytes = margin.map_or(free_bytes, |margin| margin.beyond_bytes.min(free_bytes));
         Ok(Space {
-            free_bytes: volume.free_bytes.saturating_sub(reserve).saturating_sub(unwritten),
+            free_bytes: free_bytes.saturating_sub(unwritten),
             total_bytes: volume.total_bytes,
             refused_bytes: None,
+            unfinished_bytes: self.unfinished_bytes.load(Ordering::Relaxed),
+            is_crowded: margin.is_some_and(|margin| margin.is_used),
         })
     }
 }
@@ -112,6 +117,7 @@ impl Reservation {
         let more = bytes.saturating_sub(self.bytes);
         let before = self.budget.used_bytes.fetch_add(more, Ordering::Relaxed);
         self.budget.unwritten_bytes.fetch_add(more, Ordering::Relaxed);
+        self.budget.unfinished_bytes.fetch_add(more, Ordering::Relaxed);
         self.bytes += more;
         if let Some(quota) = self.budget.quota_bytes
             && before.saturating_add(more) > quota
@@ -141,6 +147,7 @@ impl Reservation {
         self.budget.usage.committed();
         self.budget.refusals.note_stored(bytes, Instant::now());
         self.shrink_by(self.unwritten());
+        self.budget.unfinished_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         (self.bytes, self.written) = (0, 0);
     }
 
@@ -151,6 +158,7 @@ impl Reservation {
     /// Releases bytes that were not written.
     fn shrink_by(&mut self, bytes: u64) {
         self.bytes -= bytes;
+        self.budget.unfinished_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.budget.unwritten_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.budget.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
@@ -160,6 +168,7 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.shrink_by(self.unwritten());
         self.budget.used_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.unfinished_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         self.budget.usage.dropped(self.written);
     }
 }

@@ -1,231 +1,349 @@
-//! Decides how many of the least recently used images to evict. Only reads the state.
+//! Decides which images to evict: no more than helps. Only reads the state.
+//!
+//! Space is reclaimed for each waiting image that then fits, and to bring the disks back to their reserve. All sizes are
+//! those of the replicas on the nodes that need space.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use meta::{ManifestReferences, Overlay, Read, ReadError, TagRecord, UnusedImage, simulate_removal, view};
+use meta::{Overlay, Read, ReadError, simulate_eviction};
 use oci::{Digest, ImageReference};
-use tokio::task::yield_now;
 
-use super::expiry::{Found, OLDEST_MAX};
+use super::candidates::{CANDIDATES_MAX, Candidate, Lineup, Rank};
+use super::contents::{Blobs, blobs_of, by_digest, digests_of, never_stored};
+use crate::blob_store::disk::Thresholds;
+use crate::peers::Ordinal;
 
 /// The free space that a node asks for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct EvictionRequest {
+    /// Space that blobs may still take, and the size of the volume. Both are 0 for a node before version 0.3.0.
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
     /// Space that is missing for a refused blob. Reclaiming only a part of it does not help.
     pub(crate) blob_bytes: u64,
     /// Space that is missing until the node has enough free space.
     pub(crate) missing_bytes: u64,
-    /// Maximum space to reclaim, however much is missing.
+    /// Maximum space to reclaim, unless an image waits for it.
     pub(crate) spare_bytes: u64,
+    /// Whether images are evicted even if most other nodes have space.
+    pub(crate) counts_alone: bool,
 }
 
-/// Returns the images to remove: the images that are `due` anyway, and as many of the `oldest` as it takes to reclaim
-/// the requested space. Layers that other images still need or that were never stored do not count.
-pub(super) async fn choose(
-    state: impl Read,
-    request: EvictionRequest,
-    Found {
-        due, oldest, newest, ..
-    }: Found,
-) -> Result<Vec<UnusedImage>, ReadError> {
-    let missing_bytes = request.missing_bytes.min(request.spare_bytes);
-    let mut waiting = waiting_bytes(&state, &newest, request.spare_bytes)?;
-    let wanted = |waiting: &BTreeMap<_, u64>| waiting.values().sum::<u64>().clamp(missing_bytes, request.spare_bytes);
-    let blob_bytes = Some(request.blob_bytes)
-        .filter(|bytes| *bytes <= request.spare_bytes)
-        .unwrap_or(0);
-    let (n_due, has_more) = (due.len(), due.len() + oldest.len() >= OLDEST_MAX);
-    let mut images = [due, oldest].concat();
-    let freed = freed_bytes(state, &images, wanted(&waiting).max(blob_bytes)).await?;
-    let n_for = |bytes: u64| {
-        freed
-            .iter()
-            .position(|freed| *freed >= bytes)
-            .or(has_more.then_some(images.len()))
-    };
-    // If the images in use leave too little to reclaim, still keep the most recently used images, and the images whose
-    // eviction would reclaim nothing more.
-    let n_that_help = || {
-        let n_old = images
-            .iter()
-            .take_while(|image| !newest.contains(&image.reference))
-            .count();
-        n_for(*freed.get(n_old)?)
-    };
-    // An image that is itself evicted no longer needs free space.
-    let n_for_waiting = freed.iter().enumerate().position(|(n_gone, freed)| {
-        if let Some(last) = n_gone.checked_sub(1) {
-            waiting.remove(&images[last].reference);
-        }
-        *freed >= wanted(&waiting)
-    });
-    let n_for_waiting = n_for_waiting.or(has_more.then_some(images.len()));
-    let for_disk = n_for_waiting.or(n_for(missing_bytes)).or_else(n_that_help);
-    images.truncate(for_disk.max(n_for(blob_bytes)).unwrap_or(0).max(n_due));
-    Ok(images)
-}
-
-/// Returns the space that removing the first 0, 1, 2 and more images reclaims. Stops once that reaches `enough_bytes`.
-pub(super) async fn freed_bytes(
-    state: impl Read,
-    images: &[UnusedImage],
-    enough_bytes: u64,
-) -> Result<Vec<u64>, ReadError> {
-    let (mut state, mut freed, mut total_bytes) = (Overlay::new(state), vec![0], 0);
-    for image in images {
-        if total_bytes >= enough_bytes {
-            break;
-        }
-        total_bytes += simulate_removal(&mut state, image)?;
-        freed.push(total_bytes);
-        yield_now().await;
+impl EvictionRequest {
+    /// Returns the free space that the node wants to have.
+    fn reserve_bytes(&self) -> u64 {
+        Thresholds::of(self.total_bytes).low_bytes.max(self.missing_bytes)
     }
-    Ok(freed)
-}
 
-/// Returns the size of the blobs that are not stored yet, for each image that space is reclaimed for. A shared blob
-/// counts for the first of its images.
-///
-/// The images may never be fetched. So an image counts only if it needs at most half of `spare_bytes`, and all images
-/// together count for at most three quarters.
-fn waiting_bytes(
-    state: &impl Read,
-    images: &[ImageReference],
-    spare_bytes: u64,
-) -> Result<BTreeMap<ImageReference, u64>, ReadError> {
-    let (mut counted, mut waiting, mut left_bytes) = (BTreeSet::new(), BTreeMap::new(), spare_bytes / 4 * 3);
-    for image in images {
-        let mut absent = absent_blobs(state, image)?;
-        absent.retain(|digest, _| !counted.contains(digest));
-        let bytes = absent.values().copied().fold(0, u64::saturating_add);
-        if bytes <= left_bytes.min(spare_bytes / 2) {
-            left_bytes -= bytes;
-            waiting.insert(image.clone(), bytes);
-            counted.extend(absent.into_keys());
-        }
+    /// Returns the size of the refused blob. Without an image that waits for it, it may take half of the space for blobs.
+    fn refused_bytes(&self) -> Option<u64> {
+        let bytes = self.blob_bytes.saturating_add(self.free_bytes);
+        let is_small = self.total_bytes == 0 || bytes <= self.total_bytes.saturating_sub(self.reserve_bytes()) / 2;
+        (self.blob_bytes > 0 && is_small).then_some(bytes)
     }
-    Ok(waiting)
 }
 
-/// Returns the blobs that an image needs and that are not stored, with their sizes.
-fn absent_blobs(state: &impl Read, image: &ImageReference) -> Result<BTreeMap<Digest, u64>, ReadError> {
-    let tag = match (&image.tag, view::repository_id(state, &image.repository)?) {
-        (Some(tag), Some(repository)) => view::tag(state, repository, tag)?,
-        _ => None,
-    };
-    let newest = tag.and_then(|TagRecord { candidate, serving, .. }| candidate.or(serving));
-    let mut manifests: Vec<Digest> = newest.into_iter().chain(image.digest.clone()).collect();
-    let (mut seen, mut absent) = (BTreeSet::new(), BTreeMap::new());
-    while let Some(digest) = manifests.pop() {
-        let Some(manifest) = view::manifest(state, &digest)?.filter(|_| seen.insert(digest)) else {
-            continue;
+/// The images to evict.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) victims: Vec<Candidate>,
+    /// The waiting images that get the space. Their registries must have them.
+    pub(super) awaited: Vec<ImageReference>,
+}
+
+/// The facts from which a [`Plan`] follows.
+pub(super) struct Planner<'a, R> {
+    pub(super) state: &'a R,
+    /// The nodes that need space.
+    pub(super) requests: &'a [(Ordinal, EvictionRequest)],
+    /// Returns the nodes that store a blob.
+    pub(super) replica_nodes: &'a dyn Fn(&Digest) -> Vec<Ordinal>,
+    pub(super) lineup: &'a Lineup,
+    /// Waiting images that their registries do not deliver now.
+    pub(super) unavailable: &'a BTreeSet<ImageReference>,
+}
+
+/// A number of bytes for each of the requests.
+type Sizes = Vec<u64>;
+
+/// An image in use.
+struct InUse {
+    image: ImageReference,
+    /// The name under which its registry must have what the image lacks.
+    subject: ImageReference,
+    /// The uptime of its last pull. A desired image counts as pulled last.
+    used_at_s: u64,
+    blobs: Blobs,
+    absent: Blobs,
+}
+
+/// A candidate, with what its eviction frees once the earlier candidates are gone.
+struct Step<'a> {
+    candidate: &'a Candidate,
+    freed: Blobs,
+    /// What this step and all earlier steps free.
+    reach: Sizes,
+}
+
+/// The waiting images, sorted by whether they get space.
+struct Admission<'a> {
+    admitted: Vec<&'a InUse>,
+    rejected: Vec<&'a InUse>,
+    /// The blobs that the admitted images lack.
+    absent: Blobs,
+    /// The number of steps that evict no admitted image, and no image that was pulled later.
+    n_steps: usize,
+}
+
+impl<R: Read> Planner<'_, R> {
+    /// Chooses the images to evict.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub(super) fn plan(&self) -> Result<Plan, ReadError> {
+        let in_use = self.in_use()?;
+        let steps = self.simulate(&self.lineup.replaceable)?;
+        let admission = self.admit(&in_use, &steps);
+        let deficit = self.deficit(&admission.absent);
+        if deficit.iter().all(|bytes| *bytes == 0)
+            && let Some(plan) = self.with_only_copies(&admission, &steps)?
+        {
+            return Ok(plan);
+        }
+        let steps = &steps[..admission.n_steps];
+        let headroom = self.headroom(&in_use, &admission, steps);
+        let needed: Sizes = deficit
+            .iter()
+            .zip(headroom)
+            .map(|(one, other)| other.max(*one))
+            .collect();
+        Ok(Plan {
+            victims: self.fewest(steps, &needed)?,
+            awaited: admission.admitted.iter().map(|one| one.subject.clone()).collect(),
+        })
+    }
+
+    /// Returns the images in use, in the order in which they get space.
+    fn in_use(&self) -> Result<Vec<InUse>, ReadError> {
+        let Lineup { desired, recent, .. } = self.lineup;
+        let recent = recent.iter().filter(|(_, image)| !desired.contains(image));
+        let all = desired.iter().map(|image| (u64::MAX, image));
+        let in_use = |(used_at_s, image): (u64, &ImageReference)| {
+            let mut digests = digests_of(self.state, image)?;
+            let subject = match &digests[..] {
+                [_, newer] => by_digest(image, newer),
+                _ => image.clone(),
+            };
+            let blobs = blobs_of(self.state, digests.pop().into_iter().collect())?;
+            Ok(InUse {
+                image: image.clone(),
+                subject,
+                used_at_s,
+                absent: never_stored(self.state, &blobs)?,
+                blobs,
+            })
         };
-        let ManifestReferences { blobs, children, .. } = manifest.references;
-        manifests.extend(children.into_iter().map(|child| child.digest));
-        for blob in blobs.into_iter().filter(|blob| blob.required) {
-            // Skip lost blobs, such as the blobs of a restored backup: they may never arrive.
-            if view::blob(state, &blob.digest)?.is_none() {
-                absent.insert(blob.digest, blob.size);
+        all.chain(recent.map(|(at_s, image)| (*at_s, image)))
+            .map(in_use)
+            .collect()
+    }
+
+    fn simulate<'c>(&self, line: impl IntoIterator<Item = &'c Candidate>) -> Result<Vec<Step<'c>>, ReadError> {
+        let (mut state, mut steps) = (Overlay::new(self.state), Vec::new());
+        for candidate in line {
+            let freed = simulate_eviction(&mut state, &candidate.image, candidate.version.as_ref())?;
+            let freed: Blobs = freed.into_iter().collect();
+            let before = self.reach(&steps);
+            let reach = before
+                .iter()
+                .zip(self.sizes(&freed))
+                .map(|(sum, more)| sum + more)
+                .collect();
+            steps.push(Step {
+                candidate,
+                freed,
+                reach,
+            });
+        }
+        Ok(steps)
+    }
+
+    /// Admits each waiting image that fits once images that were used before it are gone.
+    fn admit<'w>(&self, in_use: &'w [InUse], steps: &[Step<'_>]) -> Admission<'w> {
+        let mut admission = Admission {
+            admitted: Vec::new(),
+            rejected: Vec::new(),
+            absent: Blobs::new(),
+            n_steps: steps.len(),
+        };
+        for waiting in in_use.iter().filter(|image| !image.absent.is_empty()) {
+            let n_steps = admission.n_steps.min(n_steps_before(waiting, steps));
+            let mut absent = admission.absent.clone();
+            absent.extend(waiting.absent.clone());
+            // The candidates beyond the limit have not been simulated.
+            let reach = if n_steps == CANDIDATES_MAX {
+                self.requests.iter().map(|(_, node)| node.spare_bytes).collect()
+            } else {
+                self.reach(&steps[..n_steps])
+            };
+            if covers(&reach, &self.deficit(&absent)) && !self.unavailable.contains(&waiting.subject) {
+                admission.admitted.push(waiting);
+                (admission.absent, admission.n_steps) = (absent, n_steps);
+            } else {
+                admission.rejected.push(waiting);
             }
         }
+        admission
     }
-    Ok(absent)
+
+    /// The exception to the rule: only copies make room for the first rejected image that then fits.
+    fn with_only_copies(&self, admission: &Admission<'_>, steps: &[Step<'_>]) -> Result<Option<Plan>, ReadError> {
+        let only_copies = &self.lineup.only_copies;
+        if only_copies.is_empty() || admission.rejected.is_empty() || steps.len() == CANDIDATES_MAX {
+            return Ok(None);
+        }
+        let line = |n_steps: usize| steps[..n_steps].iter().map(|step| step.candidate).chain(only_copies);
+        let deficit = |waiting: &InUse| {
+            let mut absent = admission.absent.clone();
+            absent.extend(waiting.absent.clone());
+            self.deficit(&absent)
+        };
+        let most = self.reach(&self.simulate(line(admission.n_steps))?);
+        let may_fit = |one: &&&InUse| !self.unavailable.contains(&one.subject) && covers(&most, &deficit(one));
+        let Some(waiting) = admission.rejected.iter().find(may_fit) else {
+            return Ok(None);
+        };
+        let steps = self.simulate(line(admission.n_steps.min(n_steps_before(waiting, steps))))?;
+        if !covers(&self.reach(&steps), &deficit(waiting)) {
+            return Ok(None);
+        }
+        Ok(Some(Plan {
+            victims: self.fewest(&steps, &deficit(waiting))?,
+            awaited: vec![waiting.subject.clone()],
+        }))
+    }
+
+    /// Returns the space to reclaim beyond the needs of the waiting images: for the reserve if that ends the shortage,
+    /// and for a refused replica. Images in use go for that only while a node refuses blobs.
+    fn headroom(&self, in_use: &[InUse], admission: &Admission<'_>, steps: &[Step<'_>]) -> Sizes {
+        let waiting = admission.admitted.iter().chain(&admission.rejected);
+        let largest_awaited = waiting.flat_map(|image| image.absent.values()).max().copied();
+        let other_blob = |node: &EvictionRequest| node.refused_bytes().filter(|bytes| Some(*bytes) > largest_awaited);
+        let mut nodes = self.requests.iter().map(|(_, node)| node);
+        let is_refusing = nodes.any(|node| node.free_bytes == 0 || other_blob(node).is_some());
+        let protected = self.most_recent(in_use, admission);
+        let stays = |step: &Step<'_>| {
+            let Candidate { rank, age, image, .. } = step.candidate;
+            let is_in_use = *rank == Rank::Served && *age >= self.lineup.in_use_since_s;
+            is_in_use && (!is_refusing || protected.contains(&image.reference))
+        };
+        let reach = self.reach(&steps[..steps.iter().position(stays).unwrap_or(steps.len())]);
+        // No image goes for the layers of an image that cannot become complete.
+        let stored = |image: &&InUse| {
+            let blobs = image.blobs.iter().filter(|(blob, _)| !image.absent.contains_key(blob));
+            blobs.map(|(blob, size)| (blob.clone(), *size)).collect::<Vec<_>>()
+        };
+        let wasted = self.sizes(&admission.rejected.iter().flat_map(stored).collect());
+        let absent = self.sizes(&admission.absent);
+        let has_more = steps.len() == CANDIDATES_MAX;
+        let of_node = |(at, (_, node)): (usize, &(Ordinal, EvictionRequest))| {
+            let wanted = node.reserve_bytes().saturating_add(absent[at]);
+            let wanted = wanted.saturating_sub(node.free_bytes.saturating_add(wasted[at]));
+            let for_reserve = Some(wanted.min(node.spare_bytes))
+                .filter(|bytes| has_more || reach[at] + node.reserve_bytes() / 2 >= *bytes);
+            let for_blob = other_blob(node).map(|_| node.blob_bytes);
+            let for_blob = for_blob.filter(|bytes| *bytes <= node.spare_bytes && (has_more || *bytes <= reach[at]));
+            for_reserve.max(for_blob).unwrap_or(0).min(reach[at])
+        };
+        self.requests.iter().enumerate().map(of_node).collect()
+    }
+
+    /// Returns the images that were pulled last, until they take half of a disk. Only a waiting image displaces them.
+    fn most_recent<'w>(&self, in_use: &'w [InUse], admission: &Admission<'_>) -> BTreeSet<&'w ImageReference> {
+        let halves: Sizes = self.requests.iter().map(|(_, node)| node.spare_bytes / 2).collect();
+        let is_rejected = |image: &InUse| admission.rejected.iter().any(|one| one.image == image.image);
+        let (mut images, mut blobs) = (BTreeSet::new(), Blobs::new());
+        for image in in_use.iter().filter(|image| !is_rejected(image)) {
+            images.insert(&image.image);
+            blobs.extend(image.blobs.clone());
+            if covers(&self.sizes(&blobs), &halves) {
+                break;
+            }
+        }
+        images
+    }
+
+    /// Returns the first candidates that free `needed`, without those that the later ones make unnecessary.
+    fn fewest(&self, steps: &[Step<'_>], needed: &[u64]) -> Result<Vec<Candidate>, ReadError> {
+        let all = self.reach(steps);
+        let needed: Sizes = needed.iter().zip(all).map(|(bytes, all)| all.min(*bytes)).collect();
+        let n_steps = (0..=steps.len()).find(|n_steps| covers(&self.reach(&steps[..*n_steps]), &needed));
+        let steps = &steps[..n_steps.unwrap_or(0)];
+        let mut freed: Blobs = steps.iter().flat_map(|step| step.freed.clone()).collect();
+        let (mut total, mut victims) = (self.reach(steps), Vec::new());
+        for Step { candidate, .. } in steps.iter().rev() {
+            let digests = match &candidate.version {
+                Some(version) => vec![version.clone()],
+                None => digests_of(self.state, &candidate.image.reference)?,
+            };
+            let mut own = blobs_of(self.state, digests)?;
+            own.retain(|blob, _| freed.contains_key(blob));
+            let without = total.iter().zip(self.sizes(&own));
+            let without: Sizes = without.map(|(total, own)| total.saturating_sub(own)).collect();
+            if covers(&without, &needed) {
+                freed.retain(|blob, _| !own.contains_key(blob));
+                total = without;
+            } else {
+                victims.push((*candidate).clone());
+            }
+        }
+        victims.reverse();
+        Ok(victims)
+    }
+
+    /// Returns the space that each node lacks for these blobs.
+    fn deficit(&self, absent: &Blobs) -> Sizes {
+        let sizes = self.sizes(absent).into_iter().zip(self.requests);
+        sizes
+            .map(|(bytes, (_, node))| bytes.saturating_sub(node.free_bytes))
+            .collect()
+    }
+
+    fn reach(&self, steps: &[Step<'_>]) -> Sizes {
+        steps
+            .last()
+            .map_or_else(|| vec![0; self.requests.len()], |step| step.reach.clone())
+    }
+
+    fn sizes(&self, blobs: &Blobs) -> Sizes {
+        let mut sizes = vec![0_u64; self.requests.len()];
+        for (blob, size_bytes) in blobs {
+            let replica_nodes = (self.replica_nodes)(blob);
+            for (size, (node, _)) in sizes.iter_mut().zip(self.requests) {
+                if replica_nodes.contains(node) {
+                    *size = size.saturating_add(*size_bytes);
+                }
+            }
+        }
+        sizes
+    }
+}
+
+/// Returns the number of steps that take neither `waiting` nor an image that was pulled after it.
+fn n_steps_before(waiting: &InUse, steps: &[Step<'_>]) -> usize {
+    let is_too_new = |Step { candidate, .. }: &Step<'_>| {
+        candidate.rank == Rank::Served
+            && (candidate.age > waiting.used_at_s || candidate.image.reference == waiting.image)
+    };
+    steps.iter().position(is_too_new).unwrap_or(steps.len())
+}
+
+fn covers(available: &[u64], needed: &[u64]) -> bool {
+    available
+        .iter()
+        .zip(needed)
+        .all(|(available, needed)| available >= needed)
 }
 
 #[cfg(test)]
-mod tests {
-    use meta::{Command, CommitBlob, Gen, NodeId};
-
-    use super::super::fixture::{State, manifest, put_image, reference};
-    use super::*;
-
-    /// Ten images of 10 bytes on a common layer of 1000. The own layers of 0, 8 and 9 are not stored.
-    fn state() -> State {
-        let (mut state, base) = (State::new(), [0; 1000]);
-        for number in 0..10_u8 {
-            let own = [number; 10];
-            state.apply(put_image(number.into(), manifest([&base, &own])));
-            let stored: &[u8] = if (1..8).contains(&number) { &own } else { &base };
-            state.apply(Command::CommitBlob(CommitBlob {
-                digest: Digest::sha256(stored),
-                size: stored.len() as u64,
-                generation: Gen {
-                    epoch: 1,
-                    node: NodeId::new(1),
-                    boot_count: 1,
-                    counter: number.into(),
-                },
-                repository: reference(0).repository,
-                collection: view::last_collection(&state.records).unwrap(),
-            }));
-        }
-        state
-    }
-
-    async fn n_removed(missing_bytes: u64, spare_bytes: u64, n_due: usize, newest: &[usize]) -> usize {
-        let request = EvictionRequest {
-            blob_bytes: 0,
-            missing_bytes,
-            spare_bytes,
-        };
-        n_removed_for(request, n_due, newest).await
-    }
-
-    /// Image 9 is pinned, and so the common layer stays.
-    async fn n_removed_for(request: EvictionRequest, n_due: usize, newest: &[usize]) -> usize {
-        let state = state();
-        let found = Found {
-            due: (0..n_due).filter_map(|number| state.unused(number)).collect(),
-            oldest: (n_due..9).filter_map(|number| state.unused(number)).collect(),
-            newest: newest.iter().copied().map(reference).collect(),
-            ..Found::default()
-        };
-        choose(&state.records, request, found).await.unwrap().len()
-    }
-
-    #[tokio::test]
-    async fn shared_and_absent_layers_make_no_space() {
-        assert_eq!(n_removed(30, 1000, 0, &[]).await, 4);
-    }
-
-    #[tokio::test]
-    async fn images_that_are_due_count_and_all_go() {
-        assert_eq!(n_removed(30, 1000, 2, &[]).await, 4);
-        assert_eq!(n_removed(30, 1000, 6, &[]).await, 6);
-    }
-
-    #[tokio::test]
-    async fn space_is_made_for_new_images_that_wait_within_a_limit() {
-        assert_eq!(n_removed(1, 28, 0, &[9, 8, 7]).await, 3);
-        assert_eq!(n_removed(1, 27, 0, &[9, 8, 7]).await, 2);
-        assert_eq!(n_removed(0, 19, 0, &[9]).await, 0);
-    }
-
-    #[tokio::test]
-    async fn no_space_is_made_for_an_image_that_goes_itself() {
-        assert_eq!(n_removed(10, 1000, 0, &[9, 8, 0]).await, 3);
-    }
-
-    #[tokio::test]
-    async fn no_more_is_freed_than_the_node_can_spare() {
-        assert_eq!(n_removed(5000, 20, 0, &[]).await, 3);
-    }
-
-    #[tokio::test]
-    async fn images_go_for_a_large_blob_only_if_it_fits_then() {
-        for (blob_bytes, expected) in [(70, 8), (71, 0)] {
-            let request = EvictionRequest {
-                blob_bytes,
-                missing_bytes: 0,
-                spare_bytes: 1000,
-            };
-            assert_eq!(n_removed_for(request, 0, &[]).await, expected, "{blob_bytes}");
-        }
-    }
-
-    #[tokio::test]
-    async fn new_images_and_those_that_free_nothing_stay_if_there_is_never_enough_space() {
-        assert_eq!(n_removed(500, 1000, 0, &[]).await, 8);
-        assert_eq!(n_removed(500, 1000, 0, &[8, 7, 6]).await, 6);
-    }
-}
+mod tests;

@@ -1,10 +1,11 @@
-//! Decides which images are removed. Pure.
+//! Decides which images are removed or expire. Pure.
 //!
 //! An image with a CachedImage stays until the controller lets that object expire, in its `plan/expiry.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use daemon::policy_timer::scaled;
 use meta::{RemovalReason, UnusedImage, Usage};
 use oci::ImageReference;
 
@@ -14,18 +15,13 @@ pub(super) const FOUND_MAX: usize = 5000;
 /// CachedImages by mistake.
 const GRACE_OF_MOST: Duration = Duration::from_secs(24 * 3600);
 /// Images with the one-day grace period are counted again after this time, so that they stop being reported soon after
-/// they are desired again.
-const RECOUNT_AFTER_S: u64 = 60;
+/// they are desired again. Expired images that their registries have not confirmed are also looked at again.
+const RECOUNT_AFTER: Duration = Duration::from_secs(60);
 /// Nodes take this long to delete the blobs of an image. The image is deleted that much earlier, so that its space is
 /// free when the grace period ends.
 const DELETION: Duration = Duration::from_secs(30);
 /// Up to this many images never get the one-day grace period, as they can be fetched again quickly.
 const FEW: usize = 10;
-/// Maximum number of images to evict at a time.
-pub(super) const OLDEST_MAX: usize = 1000;
-/// Maximum number of images to reclaim space for at a time. Only images that were used within [`NEW_WITHIN`] count.
-const NEWEST_MAX: usize = 100;
-const NEW_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 /// How long images are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +30,8 @@ pub struct Retention {
     pub removed: Duration,
     /// How long an image that nobody uses or desires is kept; `None` keeps it as long as there is free space.
     pub unused: Option<Duration>,
+    /// Whether an image expires or is evicted only if its registry still has it.
+    pub keeps_only_copies: bool,
 }
 
 /// A scan for images to remove.
@@ -49,26 +47,19 @@ pub(super) struct Selection {
     n_removed: BTreeMap<u64, usize>,
     removed: Vec<UnusedImage>,
     expired: Vec<UnusedImage>,
-    /// The candidates for eviction: removed images first, even during their grace period, then the least recently used,
-    /// and only copies last.
-    oldest: BTreeMap<Position, Usage>,
-    /// The most recently used images, ordered by their last use.
-    newest: BTreeSet<(u64, ImageReference)>,
     /// The earliest last use of an image that can expire.
     first_used_at_s: u64,
-    needs_room: bool,
+    /// Whether an image has expired that its registry has yet to confirm.
+    has_unconfirmed: bool,
 }
 
-/// The sort key for eviction: the image's worth, which is `None` if it was removed, its last use, and its reference.
-type Position = (Option<Worth>, u64, ImageReference);
-
-/// What an image is worth apart from its usage, the least first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Worth {
+/// Whether an image may go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
     /// It can be fetched again, as far as is known.
     Replaceable,
-    /// Its source registry no longer provides it.
-    OnlyCopy,
+    /// Its registry has lost it, refuses it or does not answer. It goes only if somebody has removed it.
+    Unconfirmed,
     /// It stays regardless of its usage.
     Kept,
 }
@@ -77,12 +68,10 @@ pub(super) enum Worth {
 #[derive(Debug, Default)]
 pub(super) struct Found {
     pub(super) n_images: usize,
-    /// Images to delete now.
-    pub(super) due: Vec<UnusedImage>,
-    /// Further images that can be evicted, in the order of eviction.
-    pub(super) oldest: Vec<UnusedImage>,
-    /// Images that may be waiting for free space, the most recently used first.
-    pub(super) newest: Vec<ImageReference>,
+    /// Removed images whose grace period is over.
+    pub(super) removed: Vec<UnusedImage>,
+    /// Images that expire if their registries still have them.
+    pub(super) expired: Vec<UnusedImage>,
     /// The uptime before which another scan would find nothing that is due, whatever happens until then.
     pub(super) next_at_s: u64,
     /// Number of removed images that have the one-day grace period, because they are or were the majority.
@@ -92,8 +81,8 @@ pub(super) struct Found {
 }
 
 impl Selection {
-    /// Begins a scan at this uptime. With `needs_room`, the scan also finds the least recently used images.
-    pub(super) fn new(retention: Retention, now_s: u64, delayed_through_s: Option<u64>, needs_room: bool) -> Self {
+    /// Begins a scan at this uptime.
+    pub(super) fn new(retention: Retention, now_s: u64, delayed_through_s: Option<u64>) -> Self {
         Self {
             retention,
             now_s,
@@ -102,35 +91,21 @@ impl Selection {
             n_removed: BTreeMap::new(),
             removed: Vec::new(),
             expired: Vec::new(),
-            oldest: BTreeMap::new(),
-            newest: BTreeSet::new(),
             first_used_at_s: now_s,
-            needs_room,
+            has_unconfirmed: false,
         }
     }
 
-    /// Whether an image with this usage may expire or be evicted although nobody has removed it. Only then do other
-    /// reasons to keep it matter.
-    pub(super) fn may_go_unasked(&self, usage: Usage) -> bool {
-        usage.released_at_s.is_none() && (self.needs_room || self.has_expired(usage))
-    }
-
-    fn has_expired(&self, usage: Usage) -> bool {
+    /// Whether an image with this usage has been unused for too long.
+    pub(super) fn has_expired(&self, usage: Usage) -> bool {
         let unused_for = self.seconds_since(usage.used_at_s);
         self.retention.unused.is_some_and(|unused| unused_for >= unused)
     }
 
     /// Examines the next image.
-    pub(super) fn add(&mut self, reference: &ImageReference, usage: Usage, worth: Worth) {
+    pub(super) fn add(&mut self, reference: &ImageReference, usage: Usage, standing: Standing) {
         self.n_images += 1;
-        let unused_for = self.seconds_since(usage.used_at_s);
-        if self.needs_room && unused_for < NEW_WITHIN && usage.released_at_s.is_none() {
-            self.newest.insert((usage.used_at_s, reference.clone()));
-            if self.newest.len() > NEWEST_MAX {
-                self.newest.pop_first();
-            }
-        }
-        if worth == Worth::Kept {
+        if standing == Standing::Kept {
             return;
         }
         let image = |reason| UnusedImage {
@@ -143,24 +118,13 @@ impl Selection {
             if self.removed.len() < FOUND_MAX && self.goes_at_s(at_s) <= self.now_s {
                 self.removed.push(image(RemovalReason::Removed));
             }
-        } else if self.has_expired(usage) {
-            if self.expired.len() < FOUND_MAX {
+        } else if !self.has_expired(usage) {
+            self.first_used_at_s = self.first_used_at_s.min(usage.used_at_s);
+        } else {
+            self.has_unconfirmed = true;
+            if standing == Standing::Replaceable && self.expired.len() < FOUND_MAX {
                 self.expired.push(image(RemovalReason::Expired));
             }
-            return;
-        } else {
-            self.first_used_at_s = self.first_used_at_s.min(usage.used_at_s);
-        }
-        if self.needs_room {
-            let position = (
-                usage.released_at_s.is_none().then_some(worth),
-                usage.used_at_s,
-                reference.clone(),
-            );
-            self.oldest.insert(position, usage);
-        }
-        if self.oldest.len() > OLDEST_MAX {
-            self.oldest.pop_last();
         }
     }
 
@@ -194,30 +158,21 @@ impl Selection {
                 .released_at_s
                 .is_some_and(|at_s| self.goes_at_s(at_s) <= self.now_s)
         };
-        let oldest = self.oldest.iter().map(|((_, _, reference), usage)| UnusedImage {
-            reference: reference.clone(),
-            usage: *usage,
-            reason: Some(
-                usage
-                    .released_at_s
-                    .map_or(RemovalReason::Evicted, |_| RemovalReason::Removed),
-            ),
-        });
         let due = self.removed.iter().filter(|image| is_due(image.usage));
         let is_kept_longer = |at_s| self.grace(at_s) > self.retention.removed && self.goes_at_s(at_s) > self.now_s;
         let kept_longer = self.n_removed.iter().filter(|(at_s, _)| is_kept_longer(**at_s));
         let n_kept_longer = kept_longer.map(|(_, n_images)| n_images).sum();
         Found {
             n_images: self.n_images,
-            due: due.chain(&self.expired).cloned().collect(),
-            oldest: oldest.filter(|image| !is_due(image.usage)).collect(),
-            newest: self.newest.iter().rev().map(|(_, image)| image.clone()).collect(),
-            next_at_s: match n_kept_longer {
-                0 => self.next_at_s(),
-                _ => self.next_at_s().min(self.now_s + RECOUNT_AFTER_S),
+            removed: due.cloned().collect(),
+            next_at_s: if n_kept_longer > 0 || self.has_unconfirmed {
+                self.next_at_s().min(self.now_s + scaled(RECOUNT_AFTER).as_secs())
+            } else {
+                self.next_at_s()
             },
             n_kept_longer,
             delayed_through_s: self.delayed_through_s,
+            expired: self.expired,
         }
     }
 
@@ -247,6 +202,7 @@ mod tests {
     const RETENTION: Retention = Retention {
         removed: Duration::from_secs(3600),
         unused: Some(Duration::from_secs(30 * 24 * 3600)),
+        keeps_only_copies: true,
     };
     const NOW_S: u64 = 100 * 24 * 3600;
 
@@ -268,10 +224,14 @@ mod tests {
     }
 
     fn found_after(delayed_through_s: Option<u64>, retention: Retention, images: &[(Usage, bool)]) -> Found {
-        let mut selection = Selection::new(retention, NOW_S, delayed_through_s, true);
+        let mut selection = Selection::new(retention, NOW_S, delayed_through_s);
         for (number, (usage, is_desired)) in images.iter().enumerate() {
-            let worth = if *is_desired { Worth::Kept } else { Worth::Replaceable };
-            selection.add(&image(number), *usage, worth);
+            let standing = if *is_desired {
+                Standing::Kept
+            } else {
+                Standing::Replaceable
+            };
+            selection.add(&image(number), *usage, standing);
         }
         selection.end()
     }
@@ -283,7 +243,8 @@ mod tests {
 
     /// Scans images with these usages, and returns the numbers of the images that are due.
     fn due(retention: Retention, images: &[(Usage, bool)]) -> Vec<usize> {
-        numbers(&found(retention, images).due)
+        let Found { removed, expired, .. } = found(retention, images);
+        numbers(&[removed, expired].concat())
     }
 
     #[test]
@@ -325,38 +286,13 @@ mod tests {
     }
 
     #[test]
-    fn removed_images_make_space_first_and_then_the_least_recently_used() {
-        let images = [
-            (usage(7200, Some(3600)), false),
-            (usage(90, None), false),
-            (usage(100, None), true),
-            (usage(95, None), false),
-            (usage(70, Some(60)), false),
-        ];
-        let Found {
-            due, oldest, newest, ..
-        } = found(RETENTION, &images);
-        assert_eq!((numbers(&due), numbers(&oldest)), (vec![0], vec![4, 3, 1]));
-        let reasons: Vec<_> = due
-            .iter()
-            .chain(&oldest)
-            .filter_map(|image| image.reason)
-            .map(RemovalReason::name)
-            .collect();
-        assert_eq!(reasons, ["removed", "removed", "evicted", "evicted"]);
-        assert_eq!(newest, [1, 3, 2].map(image));
-        let many: Vec<_> = (0..1100).map(|seconds| (usage(seconds, None), false)).collect();
-        let expected: Vec<usize> = (1100 - OLDEST_MAX..1100).rev().collect();
-        assert_eq!(numbers(&found(RETENTION, &many).oldest), expected);
-    }
-
-    #[test]
-    fn only_copies_are_evicted_last_unless_somebody_has_removed_them() {
-        let mut selection = Selection::new(RETENTION, NOW_S, None, true);
-        selection.add(&image(0), usage(9000, None), Worth::OnlyCopy);
-        selection.add(&image(1), usage(1000, None), Worth::Replaceable);
-        selection.add(&image(2), usage(10, Some(10)), Worth::OnlyCopy);
-        assert_eq!(numbers(&selection.end().oldest), [2, 1, 0]);
+    fn unconfirmed_image_does_not_expire_but_can_be_removed() {
+        let (mut selection, months) = (Selection::new(RETENTION, NOW_S, None), 90 * 24 * 3600);
+        selection.add(&image(0), usage(months, None), Standing::Unconfirmed);
+        selection.add(&image(1), usage(months, Some(7200)), Standing::Unconfirmed);
+        let found = selection.end();
+        assert_eq!((numbers(&found.expired), numbers(&found.removed)), (vec![], vec![1]));
+        assert_eq!(found.next_at_s, NOW_S + 60, "its registry may be back by then");
     }
 
     #[test]
@@ -381,12 +317,12 @@ mod tests {
         images[0] = (usage(3600, Some(3600)), false);
         images.extend([(usage(0, None), false); 5]);
         let later = found_after(promised, RETENTION, &images);
-        assert_eq!((numbers(&later.due), later.n_kept_longer), (vec![0], 12));
+        assert_eq!((numbers(&later.removed), later.n_kept_longer), (vec![0], 12));
         let now = Retention {
             removed: Duration::ZERO,
             ..RETENTION
         };
-        assert_eq!(found_after(promised, now, &images).due.len(), 13, "kuik gc ends it");
+        assert_eq!(found_after(promised, now, &images).removed.len(), 13, "kuik gc ends it");
     }
 
     #[test]

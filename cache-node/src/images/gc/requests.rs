@@ -1,20 +1,31 @@
-//! The requests of operators and of other nodes to the leader's collector.
+//! The requests of operators, controllers and other nodes to the leader's collector, and what the collector reports.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use meta::RemovalReason;
+use oci::ImageReference;
+use proto::irreplaceable::Irreplaceable;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+use super::candidates::CANDIDATES_MAX;
 use super::eviction::EvictionRequest;
+use super::offers::{Offer, Offers};
 use crate::peers::Ordinal;
 
 /// How long `kuik gc` waits for its result.
 const COLLECTED_WITHIN: Duration = Duration::from_secs(10);
-/// A node that has not asked for free space for this long has enough. Nodes ask every ten seconds.
+/// A node that has not asked for free space for this long has enough. Nodes ask at least every eleven seconds.
 const SHORT_WITHIN: Duration = Duration::from_secs(15);
+/// Requests are ignored for this long after an eviction, until the nodes count the evicted replicas as free space. Nodes
+/// before version 0.3.0 do that only once they have deleted the replicas.
+const NOTICED_WITHIN: Duration = Duration::from_secs(4);
+const DELETED_WITHIN: Duration = Duration::from_secs(35);
+/// How long an evicted only copy is reported. The controllers ask every ten seconds.
+const REPORTED_FOR: Duration = Duration::from_mins(2);
 
 /// The pending requests to the collector.
 #[derive(Default)]
@@ -27,6 +38,7 @@ struct Requested {
     is_space_requested: bool,
     /// When a node with a nearly full disk last reported that new blobs are arriving.
     new_blobs_at: Option<Instant>,
+    evicted_at: Option<Instant>,
 }
 
 impl Requested {
@@ -37,11 +49,13 @@ impl Requested {
 }
 
 /// The images that were deleted without their grace period.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Collected {
     pub(crate) n_images: u64,
     /// Size of the blobs that only these images needed.
     pub(crate) bytes: u64,
+    /// Those of the images that their registries no longer provide.
+    pub(crate) only_copies: Vec<ImageReference>,
 }
 
 /// Passes requests for free space to the collector, and reports why images are kept. Only the leader's collector acts
@@ -49,9 +63,13 @@ pub(crate) struct Collected {
 #[derive(Clone, Default)]
 pub(crate) struct GcRequests {
     requested: Arc<Mutex<Requested>>,
+    offers: Arc<Mutex<Offers>>,
+    evicted_only_copies: Arc<Mutex<VecDeque<(ImageReference, Instant)>>>,
+    is_filling: Arc<AtomicBool>,
     pub(super) changed: Arc<Notify>,
     pub(super) n_kept_longer: Arc<AtomicU64>,
     pub(super) collected: watch::Sender<Collected>,
+    pub(super) irreplaceable: watch::Sender<Option<Irreplaceable>>,
 }
 
 impl GcRequests {
@@ -60,19 +78,36 @@ impl GcRequests {
         let mut collected = self.collected.subscribe();
         self.change(|requested| requested.remove_now = true);
         timeout(COLLECTED_WITHIN, collected.changed()).await.ok()?.ok()?;
-        Some(*collected.borrow())
+        Some(collected.borrow().clone())
     }
 
     /// Notes that the disk of a node is nearly full. Returns whether new blobs need free space on any such node.
     pub(crate) fn note_short(&self, ordinal: Ordinal, room: EvictionRequest, is_idle: bool) -> bool {
         self.change(|requested| {
-            requested.short.insert(ordinal, (room, Instant::now()));
             if !is_idle {
                 requested.new_blobs_at = Some(Instant::now());
             }
-            requested.is_space_requested = requested.has_new_blobs();
-            requested.is_space_requested
+            let pause = if room.total_bytes > 0 {
+                NOTICED_WITHIN
+            } else {
+                DELETED_WITHIN
+            };
+            if requested.evicted_at.is_none_or(|at| at.elapsed() >= pause) {
+                requested.short.insert(ordinal, (room, Instant::now()));
+                requested.is_space_requested = requested.has_new_blobs();
+            }
+            requested.has_new_blobs()
         })
+    }
+
+    /// Notes whether this node's disk is so full that images will soon be evicted.
+    pub(crate) fn set_filling(&self, is_filling: bool) {
+        self.is_filling.store(is_filling, Ordering::Relaxed);
+    }
+
+    /// Replaces the unused images that the controllers offer, and returns those whose CachedImages may be deleted.
+    pub(crate) fn offer(&self, offered: HashMap<ImageReference, Offer>) -> Vec<(ImageReference, RemovalReason)> {
+        self.offers().replace(offered, Instant::now())
     }
 
     /// Returns the number of removed images that have the one-day grace period, as of the last scan.
@@ -80,65 +115,117 @@ impl GcRequests {
         self.n_kept_longer.load(Ordering::Relaxed)
     }
 
+    /// Returns the images that stay because their registries do not confirm them. `None` if there are none.
+    pub(crate) fn irreplaceable(&self) -> Option<Irreplaceable> {
+        *self.irreplaceable.borrow()
+    }
+
+    /// Returns the only copies that this node has lately evicted.
+    pub(crate) fn evicted_only_copies(&self) -> Vec<String> {
+        let mut evicted = lock(&self.evicted_only_copies);
+        evicted.retain(|(_, at)| at.elapsed() < REPORTED_FOR);
+        evicted.iter().map(|(image, _)| image.to_string()).collect()
+    }
+
+    pub(super) fn note_evicted_only_copy(&self, image: ImageReference) {
+        let mut evicted = lock(&self.evicted_only_copies);
+        evicted.push_front((image, Instant::now()));
+        evicted.truncate(CANDIDATES_MAX);
+    }
+
+    /// Notes an eviction, which outdates the requests for free space.
+    pub(super) fn note_eviction(&self) {
+        let mut requested = lock(&self.requested);
+        requested.short.clear();
+        requested.evicted_at = Some(Instant::now());
+    }
+
+    /// Whether images are being evicted, or soon will be.
+    pub(super) fn is_filling(&self) -> bool {
+        self.is_filling.load(Ordering::Relaxed) || lock(&self.requested).has_new_blobs()
+    }
+
+    pub(super) fn offers(&self) -> MutexGuard<'_, Offers> {
+        lock(&self.offers)
+    }
+
     fn change<T>(&self, change: impl FnOnce(&mut Requested) -> T) -> T {
-        let result = change(&mut self.requested.lock().unwrap_or_else(PoisonError::into_inner));
+        let result = change(&mut lock(&self.requested));
         self.changed.notify_one();
         result
     }
 
-    /// Returns whether to delete removed images now, and how much space to reclaim by eviction.
+    /// Returns whether to delete removed images now, and the nodes for which images are to be evicted.
     ///
-    /// An evicted image is removed from all nodes, so a majority of the `n_nodes` must need free space. If only one
-    /// disk is full, perhaps with the files of other processes, the other nodes keep the images.
-    pub(super) fn take(&self, n_nodes: usize) -> (bool, Option<EvictionRequest>) {
-        let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+    /// An evicted image is removed from all nodes. So a node whose disk is full of the files of other processes counts
+    /// only if a majority of the `n_nodes` needs free space.
+    pub(super) fn take(&self, n_nodes: usize) -> (bool, Vec<(Ordinal, EvictionRequest)>) {
+        let mut requested = lock(&self.requested);
         requested.short.retain(|_, (_, at)| at.elapsed() < SHORT_WITHIN);
         let is_requested = std::mem::take(&mut requested.is_space_requested);
-        let largest = requested.short.values().map(|(room, _)| *room).max();
-        let room = largest.filter(|_| is_requested && requested.short.len() * 2 > n_nodes);
-        (std::mem::take(&mut requested.remove_now), room)
+        let is_majority = requested.short.len() * 2 > n_nodes;
+        let short = requested.short.iter().map(|(node, (room, _))| (*node, *room));
+        let short = short.filter(|(_, room)| is_requested && (is_majority || room.counts_alone));
+        let short = short.collect();
+        (std::mem::take(&mut requested.remove_now), short)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn room(missing_bytes: u64) -> EvictionRequest {
+    fn room(counts_alone: bool) -> EvictionRequest {
         EvictionRequest {
-            blob_bytes: 0,
-            missing_bytes,
-            spare_bytes: 100,
+            total_bytes: 1000,
+            counts_alone,
+            ..EvictionRequest::default()
         }
+    }
+
+    fn nodes(requests: &GcRequests, n_nodes: usize) -> Vec<Ordinal> {
+        requests.take(n_nodes).1.into_iter().map(|(node, _)| node).collect()
     }
 
     #[tokio::test(start_paused = true)]
     async fn images_make_space_only_while_new_blobs_arrive_at_a_full_disk() {
         let requests = GcRequests::default();
-        assert!(!requests.note_short(0, room(7), true) && !requests.note_short(1, room(7), true));
-        assert_eq!(requests.take(3), (false, None));
-        assert!(requests.note_short(2, room(5), false) && requests.note_short(0, room(7), true));
-        assert_eq!(requests.take(3), (false, Some(room(7))));
+        assert!(!requests.note_short(0, room(true), true) && !requests.note_short(1, room(true), true));
+        assert_eq!(nodes(&requests, 3), [0; 0]);
+        assert!(requests.note_short(2, room(true), false) && requests.note_short(0, room(true), true));
+        assert_eq!(nodes(&requests, 3), [0, 1, 2]);
         tokio::time::advance(SHORT_WITHIN).await;
-        assert!(!requests.note_short(2, room(5), true));
+        assert!(!requests.note_short(2, room(true), true));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn images_make_space_once_per_request_and_only_if_most_disks_are_full() {
+    async fn disk_with_other_files_counts_only_in_a_majority() {
         let requests = GcRequests::default();
-        requests.note_short(0, room(7), false);
-        assert_eq!(requests.take(3), (false, None), "one of three");
-        requests.note_short(2, room(5), false);
-        assert_eq!(requests.take(3), (false, Some(room(7))));
-        assert_eq!(requests.take(3), (false, None), "no new request");
-        tokio::time::advance(SHORT_WITHIN).await;
-        requests.note_short(1, room(3), false);
-        assert_eq!(requests.take(3), (false, None), "the others have room again");
-        assert_eq!(requests.take(1), (false, None));
-        requests.note_short(1, room(3), false);
-        assert_eq!(requests.take(1), (false, Some(room(3))));
+        requests.note_short(0, room(false), false);
+        assert_eq!(nodes(&requests, 4), [0; 0]);
+        requests.note_short(1, room(true), false);
+        assert_eq!(nodes(&requests, 4), [1]);
+        assert_eq!(nodes(&requests, 4), [0; 0], "no new request");
+        requests.note_short(2, room(false), false);
+        assert_eq!(nodes(&requests, 4), [0, 1, 2]);
         assert!(requests.remove_now().await.is_none(), "no collector runs");
-        assert_eq!(requests.take(1), (true, None));
-        assert_eq!(requests.take(1), (false, None));
+        assert!(requests.take(1).0 && !requests.take(1).0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_that_may_predate_an_eviction_causes_no_second_one() {
+        let requests = GcRequests::default();
+        requests.note_short(0, room(true), false);
+        requests.note_eviction();
+        requests.note_short(1, room(true), false);
+        assert_eq!(nodes(&requests, 1), [0; 0]);
+        tokio::time::advance(NOTICED_WITHIN).await;
+        requests.note_short(2, room(true), false);
+        requests.note_short(3, EvictionRequest::default(), false);
+        assert_eq!(nodes(&requests, 1), [2]);
     }
 }

@@ -19,7 +19,7 @@ use crate::access::rules::Rules;
 use crate::access::source_credentials::SourceCredentials;
 use crate::access::stored_credentials::StoredCredentials;
 use crate::config::Config;
-use crate::images::gc::collector::{self, GcRequests};
+use crate::images::gc::collector::GcRequests;
 use crate::membership::decommission::Decommission;
 use crate::membership::feature_level;
 use crate::membership::layout::LayoutUpdates;
@@ -81,8 +81,6 @@ impl Base {
             peers: peers.clone(),
         });
         feature_level::start(metadata.clone(), config.data_dir.clone(), workers);
-        let gc_requests = GcRequests::default();
-        collector::start(metadata.clone(), config.retention, gc_requests.clone(), workers);
         let keys = Arc::new(KeyRing::start(config.access.keys_dir.clone(), &tasks));
         access::start_key_rotation(metadata.clone(), Arc::clone(&keys), workers);
         let proposals = Proposals::start(metadata.clone(), &tasks);
@@ -90,7 +88,13 @@ impl Base {
         let client = RegistryClient::of(config.upstream.clone());
         let hosts = Arc::new(HostsWithPort::new(metadata.clone(), proposals.clone(), client.clone()));
         client.start_reload(config.file.clone(), &tasks);
-        let rules = Rules::start(config.file.clone(), &config.access, &tasks);
+        let rules = Rules::start(
+            config.file.clone(),
+            &config.access,
+            metadata.clone(),
+            client.clone(),
+            &tasks,
+        );
         access::privacy::start(metadata.clone(), rules.clone(), workers);
         let tokens = cloud_tokens::start(rules.clone(), &config.upstream, client.clone(), workers);
         let client = client.with_granted(Arc::new(SourceCredentials {
@@ -117,7 +121,7 @@ impl Base {
             sources,
             proposals,
             hosts,
-            gc_requests,
+            gc_requests: GcRequests::default(),
             workers: workers.clone(),
             tasks,
         })

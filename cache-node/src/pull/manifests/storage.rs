@@ -19,7 +19,7 @@ use oci::{Digest, ManifestError, MediaType, RawManifest};
 
 /// Signed manifests are stored only above this feature level. Nodes of the first release misread them up to level 3. No
 /// client has pulled a stored signed manifest yet, so storing them is deferred to a later level.
-const SIGNED_STREAMED_UNTIL: FeatureLevel = FeatureLevel::ZONES;
+const SIGNED_STREAMED_UNTIL: FeatureLevel = FeatureLevel::VERSIONS;
 
 /// A manifest, split into what the state stores and what is stored in blobs.
 pub(super) struct StoredParts {

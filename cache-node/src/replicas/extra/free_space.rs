@@ -60,6 +60,17 @@ pub(crate) fn spare_bytes(space: Space, blob_bytes: u64) -> u64 {
     blob_bytes.saturating_sub(space.total_bytes / KEPT_SHARE)
 }
 
+/// Whether images will soon be evicted: blobs may take less than a fifth of the volume.
+pub(super) fn is_filling(space: Space) -> bool {
+    space.free_bytes < space.total_bytes / 5
+}
+
+/// Whether the node may have images evicted although the other nodes have space. That is so if its own blobs take half of
+/// its volume, as when it is alone in its zone, and if the other programs on its machine need the space.
+pub(super) fn counts_alone(space: Space, blob_bytes: u64) -> bool {
+    space.is_crowded || blob_bytes >= space.total_bytes / 2
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -72,6 +83,7 @@ mod tests {
             free_bytes: free_mib * MIB,
             total_bytes: 1000 * MIB,
             refused_bytes: refused_mib.map(|mib| mib * MIB),
+            ..Space::default()
         }
     }
 
@@ -94,13 +106,13 @@ mod tests {
     }
 
     #[test]
-    fn images_make_space_for_a_refused_blob_that_takes_up_to_half_of_the_disk() {
+    fn images_make_space_for_a_refused_blob_that_fits_on_the_disk() {
         let table = [
             (None, 0),
             (Some(200), 0),
             (Some(201), 1),
-            (Some(450), 250),
-            (Some(451), 0),
+            (Some(900), 700),
+            (Some(901), 0),
         ];
         for (refused_mib, expected) in table {
             assert_eq!(

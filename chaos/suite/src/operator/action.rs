@@ -55,6 +55,10 @@ pub enum Action {
     ManyLayers,
     /// Gives a cluster without a store one, and moves the blobs there.
     AddStore,
+    /// Lets the source delete images, and then lets images expire or fills the cache.
+    SourceLoses,
+    /// Pulls an image that is larger than the smallest quota.
+    Oversized,
 }
 
 impl Action {

@@ -28,6 +28,8 @@ pub enum Shape {
     Index,
     /// An artifact with more than a thousand tiny layers.
     ManyLayers,
+    /// Layers that fit in the smallest quota one by one, but not together.
+    Oversized,
 }
 
 /// Something that a client pulls, and expects to get again while the source is down.
@@ -62,6 +64,7 @@ impl Image {
             Shape::Large => "large",
             Shape::Index => "index",
             Shape::ManyLayers => "files",
+            Shape::Oversized => "oversized",
         };
         format!("{shape}-{}", self.number)
     }

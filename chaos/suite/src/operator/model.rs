@@ -1,7 +1,7 @@
 //! The reference model: which items the cache must serve without their source. Pure.
 //!
 //! kuik gives up the last copy or the record of an image only because it expired, was removed by name, or had to make room
-//! for a newly pulled image. Apart from these, an item leaves the model only if the scenario destroys every place that is
+//! for a newly pulled image. An image that its source has lost neither expires nor makes room, since others can. Apart from these, an item leaves the model only if the scenario destroys every place that is
 //! known to have it. Moves of blobs, restores, take-overs, quotas, sizes and clocks have no method here, because they must
 //! change nothing. In case of doubt the model demands less.
 
@@ -26,6 +26,10 @@ pub(super) struct Model {
     /// The items of the last removal.
     removed: Vec<Entry>,
     pinned: BTreeSet<Image>,
+    /// The images that the source has deleted.
+    lost: BTreeSet<Image>,
+    /// Whether the layers of an oversized image may take all free space.
+    has_oversized: bool,
     /// All large images so far. Their space may be in use although they are no longer owed.
     large: BTreeSet<Image>,
 }
@@ -59,6 +63,9 @@ impl Model {
     /// A client has pulled an item while the source was up.
     pub(super) fn pulled(&mut self, item: Item, room: Room) {
         self.asked_for(item.image, room);
+        if item.image.shape == Shape::Oversized {
+            return;
+        }
         // A full disk streams new blobs if it cannot evict others to the store.
         if self.is_crowded(room) && room.home == Home::Store && !room.is_store_usable {
             return;
@@ -82,6 +89,12 @@ impl Model {
             let newest: Vec<Item> = newest.map(|entry| entry.item).collect();
             self.keep_pinned_and(&newest);
         }
+        // Nothing is evicted for the oversized image itself.
+        self.has_oversized |= image.shape == Shape::Oversized;
+    }
+
+    pub(super) fn lost_by_source(&mut self, image: Image) {
+        self.lost.insert(image);
     }
 
     pub(super) fn pinned(&mut self, images: &[Image]) {
@@ -159,7 +172,7 @@ impl Model {
     }
 
     fn is_crowded(&self, room: Room) -> bool {
-        room.is_tight && self.large.len() > N_FITTING
+        room.is_tight && (self.large.len() > N_FITTING || self.has_oversized)
     }
 
     fn is_pinned(&self, item: Item) -> bool {
@@ -167,7 +180,8 @@ impl Model {
     }
 
     fn keep_pinned_and(&mut self, others: &[Item]) {
-        let stays = |entry: &Entry| self.is_pinned(entry.item) || others.contains(&entry.item);
+        let is_lost = |entry: &Entry| self.lost.contains(&entry.item.image);
+        let stays = |entry: &Entry| self.is_pinned(entry.item) || is_lost(entry) || others.contains(&entry.item);
         self.owed = self.owed.iter().copied().filter(stays).collect();
     }
 }

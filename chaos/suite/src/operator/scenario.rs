@@ -112,6 +112,14 @@ impl<'stage> Scenario<'stage> {
             Step::Pull(items) => self.pull(items)?,
             Step::Warm(image) => self.warm(*image)?,
             Step::MoveTag(image) => self.source.publish(*image),
+            Step::Lose(image) => {
+                self.source.lose(*image);
+                self.model.lost_by_source(*image);
+            }
+            Step::Expire(seconds) => {
+                sleep(Duration::from_secs(*seconds));
+                self.model.expired();
+            }
             Step::Pin(images) => self.pin(images)?,
             Step::Unpin(image) => {
                 self.model.unpinned(*image);

@@ -17,6 +17,7 @@ use super::step::Condition;
 const SOURCE_PORT: u16 = 5000;
 const SMALL_BYTES: usize = 50_000;
 const LARGE_BYTES: usize = 16_000_000;
+const N_OVERSIZED_LAYERS: u64 = 13;
 const N_MANY_LAYERS: u64 = 1100;
 const TINY_BYTES: usize = 64;
 const AMD64: &str = "linux/amd64";
@@ -113,6 +114,11 @@ impl<'host> Source<'host> {
         });
     }
 
+    /// Deletes the repository of an image.
+    pub(super) fn lose(&self, image: Image) {
+        self.registry.remove(&image.repository());
+    }
+
     /// Returns how an item is pulled, and publishes its image if that has not happened yet.
     pub(super) fn target(&mut self, item: Item) -> Target {
         if !self.versions.contains_key(&item.image) {
@@ -170,6 +176,7 @@ fn with_layers(image: ImageBuilder, shape: Shape, seed: u64) -> ImageBuilder {
             let second = image.random_layer(SMALL_BYTES, seed).platform(ARM64);
             second.random_layer(SMALL_BYTES, seed + 1)
         }
+        Shape::Oversized => (0..N_OVERSIZED_LAYERS).fold(image, |image, n| image.random_layer(LARGE_BYTES, seed + n)),
         Shape::ManyLayers => (0..N_MANY_LAYERS).fold(image, |image, n| image.random_layer(TINY_BYTES, seed + n)),
     }
 }

@@ -32,6 +32,10 @@ pub(super) enum Step {
     Warm(Image),
     /// Publishes the next version of an image.
     MoveTag(Image),
+    /// The source deletes an image.
+    Lose(Image),
+    /// Pulls nothing for so many seconds, while the source is up and images expire.
+    Expire(u64),
     Pin(Vec<Image>),
     Unpin(Image),
     Remove(Vec<Image>),

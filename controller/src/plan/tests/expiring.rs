@@ -1,6 +1,33 @@
 use proptest::prelude::*;
 
+use proto::v1::OfferImagesReply;
+
 use super::*;
+use crate::kubernetes::events::Notice;
+
+impl Cluster {
+    /// Answers an offer as the cache does.
+    fn approve(&mut self, expire: &[&str], evict: &[&str]) {
+        let full = |names: &[&str]| {
+            names
+                .iter()
+                .map(|name| format!("docker.io/library/{name}:latest"))
+                .collect()
+        };
+        let (expire, evict) = (full(expire), full(evict));
+        self.0.apply(Change::Approvals(OfferImagesReply { expire, evict }));
+    }
+
+    fn deletion_notices(&mut self) -> Vec<Notice> {
+        let touched = self.0.take_touched();
+        let actions = plan(&self.0, &policy(), touched, now()).actions.into_iter();
+        let notices = actions.filter_map(|action| match action {
+            Action::DeleteImage { notice, .. } => Some(notice),
+            _ => None,
+        });
+        notices.collect()
+    }
+}
 
 #[test]
 fn images_expire_after_being_unused_for_the_delay() {
@@ -63,8 +90,8 @@ fn a_retained_image_never_expires() {
         unused_for(99)(object);
         object.spec.retain = Some(true);
     });
-    assert!(cluster.deleted().is_empty());
     assert_eq!(cluster.status("i").unwrap().0.expires_at, None);
+    assert!(cluster.deleted().is_empty());
 }
 
 #[test]
@@ -85,8 +112,8 @@ fn images_no_longer_retained_are_kept_for_the_full_delay() {
     };
     let (written, _) = Cluster::new().image_with("i", "nginx", retained).status("i").unwrap();
     let cluster = Cluster::new().image_with("i", "nginx", |object| object.status = Some(written));
-    assert!(cluster.deleted().is_empty());
     let (status, _) = cluster.status("i").unwrap();
+    assert!(cluster.deleted().is_empty());
     assert_eq!(status.expires_at, Some(Time(now() + (30 * 24).hours())));
 }
 
@@ -98,8 +125,8 @@ fn a_used_image_never_expires_whatever_date_its_object_holds() {
         object.spec.expires_at = Some(Time(now() - 48.hours()));
     };
     let used = Cluster::new().image_with("i", "nginx", past).pod("p", "nginx");
-    assert!(used.deleted().is_empty());
     let (status, _) = used.status("i").unwrap();
+    assert!(used.deleted().is_empty());
     assert_eq!((status.expires_at, status.unused_since), (None, None));
     let retained = Cluster::new().image_with("i", "nginx", |object| {
         past(object);
@@ -144,109 +171,53 @@ fn unused_for_hours(n_images: i64) -> Cluster {
 }
 
 #[test]
-fn images_unused_for_the_longest_time_expire_early_until_the_cache_has_space() {
-    let mut cluster = unused_for_hours(100);
-    let deleted_after = |cluster: &mut Cluster, needs_space, seconds: i64| {
-        cluster.0.reclaim_space(needs_space, now() + seconds.seconds());
-        let mut deleted = cluster.deleted();
-        deleted.sort();
-        deleted
-    };
-    let oldest = |n: i64| -> Vec<String> { (101 - n..=100).map(|hours| format!("unused-{hours:03}")).collect() };
-    assert_eq!(deleted_after(&mut cluster, false, 0), [""; 0]);
-    assert_eq!(deleted_after(&mut cluster, true, 0), oldest(16));
-    assert_eq!(
-        deleted_after(&mut cluster, true, 10),
-        oldest(16),
-        "the nodes may have room soon"
-    );
-    assert_eq!(deleted_after(&mut cluster, true, 90), oldest(32));
-    assert_eq!(deleted_after(&mut cluster, false, 100), [""; 0]);
+fn expired_image_stays_until_the_cache_has_asked_its_registry() {
+    let cluster = Cluster::new().image_with("i", "nginx", unused_for(31));
+    let status = cluster.status("i").unwrap().0;
+    let mut cluster = cluster.image_with("i", "nginx", |object| object.status = Some(status));
+    assert!(cluster.0.offer(now()).unwrap().images[0].expired);
+    cluster.approve(&[], &[]);
+    assert!(cluster.deletion_notices().is_empty());
+    cluster.approve(&["nginx"], &[]);
+    assert_eq!(cluster.deletion_notices()[0].reason, "Expired");
+    cluster.approve(&[], &[]);
+    assert!(cluster.deleted().is_empty(), "the approval has lapsed");
 }
 
 #[test]
-fn no_image_expires_early_for_a_blob_that_would_not_fit_anyway() {
-    let stored = |hours| ImageState {
-        reference: format!("docker.io/library/app-{hours}:latest"),
-        size_bytes: 100,
-        ..image_state(ImagePhase::Ready)
-    };
-    let mut cluster = (1..=3).map(stored).fold(unused_for_hours(3), Cluster::with_state);
-    assert!(cluster.0.can_reclaim_space(300, now()) && !cluster.0.can_reclaim_space(301, now()));
-    cluster.0.reclaim_space(true, now());
-    assert!(
-        cluster.0.can_reclaim_space(301, now()),
-        "the first ones still take their space"
-    );
-}
-
-#[test]
-fn few_unused_images_expire_early_one_by_one() {
-    let mut cluster = unused_for_hours(4);
-    let mut n_deleted = Vec::new();
-    for minutes in 0..5_i64 {
-        cluster.0.reclaim_space(true, now() + (2 * minutes).minutes());
-        n_deleted.push(cluster.deleted().len());
-    }
-    assert_eq!(n_deleted, [1, 2, 3, 4, 4]);
-}
-
-#[test]
-fn only_copies_expire_early_after_all_other_images() {
+fn oldest_images_are_offered_first_and_only_copies_last() {
     let gone = ImageState {
         only_copy_reason: "GoneAtSource".to_owned(),
         ..image_state(ImagePhase::Ready)
     };
-    let cluster = unused_for_hours(1)
+    let cluster = unused_for_hours(2)
         .image_with("gone", "nginx", unused_for(20))
         .with_state(gone);
     let status = cluster.status("gone").unwrap().0;
     let mut cluster = cluster.image_with("gone", "nginx", |object| object.status = Some(status));
-    cluster.0.reclaim_space(true, now());
-    assert_eq!(cluster.deleted(), ["unused-001"]);
-    cluster.0.reclaim_space(true, now() + 2.minutes());
-    assert_eq!(cluster.deleted().len(), 2);
-}
+    let offered = cluster.0.offer(now()).unwrap().images;
+    let hours: Vec<u64> = offered.iter().map(|image| image.unused_seconds / 3600).collect();
+    assert_eq!(hours, [2, 1, 20 * 24]);
 
-#[test]
-fn images_with_the_same_date_expire_early_in_turn() {
-    let mut cluster = (0..100).fold(Cluster::new(), |cluster, n| {
-        cluster.image_with(&format!("i{n}"), &format!("app:{n}"), unused_for(1))
-    });
-    assert_eq!(cluster.0.reclaim_space(true, now()), 16);
-    assert_eq!(cluster.deleted().len(), 16);
-}
-
-#[test]
-fn next_plan_deletes_images_that_expire_early_and_says_why() {
-    let mut cluster = unused_for_hours(1);
     cluster.0.take_touched();
-    cluster.0.reclaim_space(true, now());
-    let touched = cluster.0.take_touched();
-    let actions = plan(&cluster.0, &policy(), touched, now()).actions;
-    let notice = actions.into_iter().find_map(|action| match action {
-        Action::DeleteImage { notice, .. } => Some(notice),
-        _ => None,
-    });
-    let notice = notice.unwrap();
-    assert_eq!(notice.reason, "Expired");
-    assert!(notice.text.contains("disks are full"), "{}", notice.text);
+    cluster.approve(&[], &["app-2", "nginx"]);
+    let notices = cluster.deletion_notices();
+    let reasons: Vec<&str> = notices.iter().map(|notice| notice.reason).collect();
+    assert_eq!(reasons, ["Expired", "OnlyCopyEvicted"]);
+    assert!(notices[0].text.contains("disks are full"), "{}", notices[0].text);
 }
 
 #[test]
-fn only_images_unused_for_ten_minutes_expire_early() {
+fn only_images_unused_for_ten_minutes_are_evicted() {
     let minutes = |minutes: i64| {
         let mut cluster = Cluster::new().image_with("i", "nginx", |object| {
             let since = Some(Time(now() - minutes.minutes()));
             object.status.get_or_insert_default().unused_since = since;
         });
-        cluster.0.reclaim_space(true, now());
-        cluster.deleted().len()
+        cluster.approve(&[], &["nginx"]);
+        (cluster.0.offer(now()).unwrap().images.len(), cluster.deleted().len())
     };
-    assert_eq!((minutes(9), minutes(10)), (0, 1));
-    let mut unwritten = Cluster::new().image("i", "nginx");
-    unwritten.0.reclaim_space(true, now());
-    assert!(unwritten.deleted().is_empty(), "it has just become unused");
+    assert_eq!((minutes(9), minutes(10)), ((0, 0), (1, 1)));
 }
 
 proptest! {
@@ -266,7 +237,7 @@ proptest! {
             object.spec.expires_at = spec_hours.map(|hours| Time(now() + hours.hours()));
         });
         let mut cluster = if used { cluster.pod("p", "nginx") } else { cluster };
-        cluster.0.reclaim_space(needs_space, now());
+        cluster.approve(&["nginx"], if needs_space { &["nginx"] } else { &[] });
         if used || retain == Some(true) || !synced {
             prop_assert!(cluster.deleted().is_empty());
         }

@@ -174,6 +174,65 @@ fn grants_unused_for_a_day_are_revoked() {
     assert!(!revoked(&cluster, 24));
 }
 
+#[test]
+fn grant_without_pods_lasts_while_its_images_are_cached_and_its_secret_works() {
+    let mut cluster = Cluster::new().image("weekly", "quay.io/team/app:1");
+    let at = |cluster: &Cluster, hours: i64| plan_all(&cluster.0, &policy(), now() + hours.hours()).actions;
+    cluster
+        .0
+        .grants
+        .record(key(), GrantResult::Granted, secrets(&["one"]), now());
+    let actions = at(&cluster, 48);
+    assert!(!actions.contains(&Action::Revoke { key: key() }));
+    let is_renewal = |action: &Action| matches!(action, Action::Grant { secrets, .. } if secrets[0].name == "one");
+    assert!(actions.iter().any(is_renewal));
+    cluster
+        .0
+        .grants
+        .record(key(), GrantResult::NoSecret, secrets(&["one"]), now() + 1.hour());
+    assert!(
+        at(&cluster, 24).contains(&Action::Revoke { key: key() }),
+        "the namespace is gone"
+    );
+}
+
+#[test]
+fn new_pod_renews_its_grant_in_mirror_mode() {
+    let mut cluster = pod_with_secret(Cluster::new(), "first", Some("one"));
+    cluster
+        .0
+        .grants
+        .record(key(), GrantResult::Granted, secrets(&["one"]), now());
+    let renews = |cluster: &Cluster, rewrites| {
+        let actions = plan_all(&cluster.0, &Policy { rewrites, ..policy() }, now() + 1.minute()).actions;
+        actions.iter().any(|action| matches!(action, Action::Grant { .. }))
+    };
+    assert!(!renews(&cluster, false));
+    let cluster = pod_with_secret(cluster, "second", Some("one"));
+    assert!(renews(&cluster, false) && !renews(&cluster, true));
+}
+
+#[test]
+fn pod_that_falls_back_to_a_restored_cache_does_not_wait_a_minute_for_its_grant() {
+    let asks_soon = |rewritten| {
+        let mut image = PodImage::new(ImageField::Container, "app", "quay.io/team/app:1".to_owned(), rewritten);
+        image.waiting = Waiting::PullFailed;
+        let facts = PodFacts {
+            images: vec![image],
+            secret_refs: secret_refs(Some("one")),
+            ..PodFacts::default()
+        };
+        let mut state = Cluster::new().0;
+        state.apply(Change::Pod(WatchEvent::Changed(PodKey::new("n", "p"), facts)));
+        state
+            .grants
+            .record(key(), GrantResult::Unreachable, secrets(&["one"]), now());
+        let actions = plan_all(&state, &policy(), now() + 11.seconds()).actions;
+        actions.iter().any(|action| matches!(action, Action::Grant { .. }))
+    };
+    assert!(asks_soon(true) && !asks_soon(false));
+}
+
 // v1 wrote the secrets of the latest pod into the Repository, and every namespace pulled with them.
 #[test]
 fn secrets_of_a_repository_count_for_their_own_namespace() {

@@ -24,7 +24,6 @@ impl Executor {
         secrets: Vec<SecretName>,
         accounts: &[String],
     ) -> Result<Outcome, ActionError> {
-        let named_secrets: BTreeSet<SecretName> = secrets.iter().cloned().collect();
         let mut reader = Reader::new(self.client.clone(), self.logged_problems.clone());
         let mut all_secrets = secrets;
         all_secrets.extend(reader.secrets_of_accounts(&key.namespace, accounts).await?);
@@ -43,7 +42,7 @@ impl Executor {
         Ok(Outcome::Granted {
             key,
             result,
-            tried: named_secrets,
+            tried: unique,
             notice,
         })
     }

@@ -15,7 +15,6 @@ use tokio::time::sleep;
 use super::*;
 use crate::cache_nodes::CacheNodes;
 use crate::statefulset::availability;
-use crate::statefulset::free_space::FreeSpace;
 use crate::statefulset::scale::Size;
 
 /// A fake API server with the pods of the cache nodes.
@@ -71,7 +70,7 @@ async fn while_watching(scenario: impl AsyncFnOnce(&Cluster, &FakeCacheNode)) {
 }
 
 /// The same for a scenario that also sets whether the cache needs free space.
-async fn while_watching_space(scenario: impl AsyncFnOnce(&Cluster, &FakeCacheNode, watch::Sender<Option<FreeSpace>>)) {
+async fn while_watching_space(scenario: impl AsyncFnOnce(&Cluster, &FakeCacheNode, watch::Sender<Option<bool>>)) {
     let pods = ["r-0", "r-1", "r-2"].map(|name| (name.to_owned(), new_pod()));
     let cluster = Cluster::new(Mutex::new(Objects {
         pods: pods.into(),
@@ -174,11 +173,7 @@ async fn pods_say_that_the_cache_is_full_only_if_it_stays_so() {
             (true, 10, "ImagesInUse"),
             (false, 1, "HasRoom"),
         ] {
-            needs_space.send_replace(Some(if is_short {
-                FreeSpace::Needed { bytes_min: 0 }
-            } else {
-                FreeSpace::Enough
-            }));
+            needs_space.send_replace(Some(is_short));
             sleep(Duration::from_secs(minutes * 60)).await;
             assert_eq!(reasons_of(FULL, cluster), [expected]);
         }

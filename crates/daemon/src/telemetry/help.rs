@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 100] = [
+pub const HELP: [(&str, &str); 103] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -151,6 +151,11 @@ pub const HELP: [(&str, &str); 100] = [
          evicted",
     ),
     (
+        "kube_image_keeper_node_irreplaceable_bytes",
+        "Size of the unpinned images that stay because their registries have lost them, refuse them or do not answer, in \
+         bytes; 0 on all nodes but the leader",
+    ),
+    (
         "kube_image_keeper_node_lost_key_credentials",
         "Stored credentials whose key is missing, as counted by the leader",
     ),
@@ -161,6 +166,14 @@ pub const HELP: [(&str, &str); 100] = [
     (
         "kube_image_keeper_node_mirror_requests_total",
         "Requests to the mirrors of source registries, by outcome: found, missing or failed",
+    ),
+    (
+        "kube_image_keeper_node_only_copies_at_risk",
+        "1 on the leader while the cache is so full that it may have to evict unused only copies; otherwise 0",
+    ),
+    (
+        "kube_image_keeper_node_only_copies_evicted_total",
+        "Unused only copies that were evicted for an image in use, as counted by the leader",
     ),
     (
         "kube_image_keeper_node_problems",

@@ -7,8 +7,8 @@ use oci::{Repository, SourceHost};
 use super::transaction::Transaction;
 use super::{Refusal, links};
 use crate::command::{
-    ACCESS_AT_ONCE_MAX, KNOWN_HOSTS_MAX, KnowHosts, MarkGrants, NodeAccess, PLACED_REPOSITORIES_MAX, PutGrant,
-    ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetNodeAccess, SetVisibility,
+    ACCESS_AT_ONCE_MAX, FURTHER_LOGINS_MAX, FurtherLogin, KNOWN_HOSTS_MAX, KnowHosts, MarkGrants, NodeAccess,
+    PLACED_REPOSITORIES_MAX, PutGrant, ResealCredential, RevokeGrants, SEALED_BYTES_MAX, SetNodeAccess, SetVisibility,
 };
 use crate::family::Family;
 use crate::id::CredentialId;
@@ -48,32 +48,47 @@ fn record_visibility<R: Read>(tx: &mut Transaction<R>, repository: &Repository, 
 
 pub(super) fn put_grant<R: Read>(tx: &mut Transaction<R>, command: &PutGrant) -> Result<Outcome, Refusal> {
     check_name("namespace", &command.namespace)?;
-    check_sealed(&command.key_id, &command.sealed)?;
-    check_length("origin", &command.origin, ORIGIN_BYTES_MAX)?;
-    let key = grant_key(&command.repository, &command.namespace);
-    let before = view::grant(tx, &command.repository, &command.namespace)?;
-    let is_new = before
-        .as_ref()
-        .is_none_or(|grant| grant.credential != command.credential);
-    if is_new && let Some(before) = before {
-        release(tx, before.credential)?;
-    }
-    let existing = view::credential(tx, command.credential)?;
-    let credential = CredentialRecord {
+    check_count("logins", command.further.len(), FURTHER_LOGINS_MAX)?;
+    let first = FurtherLogin {
+        credential: command.credential,
         sealed: command.sealed.clone(),
         key_id: command.key_id.clone(),
         origin: command.origin.clone(),
-        n_grants: existing.map_or(0, |existing| existing.n_grants) + u64::from(is_new),
     };
-    tx.put(&command.credential.to_key(), &credential);
+    let logins = || std::iter::once(&first).chain(&command.further);
+    for login in logins() {
+        check_sealed(&login.key_id, &login.sealed)?;
+        check_length("origin", &login.origin, ORIGIN_BYTES_MAX)?;
+    }
+    let before = view::grant(tx, &command.repository, &command.namespace)?;
+    for login in logins() {
+        retain(tx, login)?;
+    }
+    for id in before.iter().flat_map(GrantRecord::credentials) {
+        release(tx, id)?;
+    }
     let grant = GrantRecord {
         credential: command.credential,
         verified_at_ms: tx.now_ms(),
         refused_since_ms: None,
+        further: command.further.iter().map(|login| login.credential).collect(),
     };
-    tx.put(&key, &grant);
+    tx.put(&grant_key(&command.repository, &command.namespace), &grant);
     record_visibility(tx, &command.repository, false)?;
     Ok(Outcome::Granted)
+}
+
+/// Stores a credential, and increments its count of grants.
+fn retain<R: Read>(tx: &mut Transaction<R>, login: &FurtherLogin) -> Result<(), ReadError> {
+    let existing = view::credential(tx, login.credential)?;
+    let credential = CredentialRecord {
+        sealed: login.sealed.clone(),
+        key_id: login.key_id.clone(),
+        origin: login.origin.clone(),
+        n_grants: existing.map_or(0, |existing| existing.n_grants) + 1,
+    };
+    tx.put(&login.credential.to_key(), &credential);
+    Ok(())
 }
 
 /// Decrements a credential's count of grants, and removes the credential when the count reaches zero.
@@ -95,7 +110,7 @@ pub(super) fn revoke<R: Read>(tx: &mut Transaction<R>, command: &RevokeGrants) -
     for repository in &command.repositories {
         if let Some(grant) = view::grant(tx, &repository.0, &command.namespace)? {
             tx.delete(Family::Grants, grant_key(&repository.0, &command.namespace));
-            release(tx, grant.credential)?;
+            grant.credentials().try_for_each(|id| release(tx, id))?;
         }
     }
     Ok(Outcome::Revoked)

@@ -6,18 +6,19 @@
 //!
 //! [`CommitBlob::collection`]: crate::CommitBlob::collection
 
-use oci::{Digest, ImageReference};
+use oci::{Digest, ImageReference, ManifestReference};
 
 use super::transaction::Transaction;
-use super::usage::{digest_image, has_use, is_canonical, is_kept, reasons_add_up, remove_use, tag_use};
+use super::usage::{digest_image, has_use, is_canonical, is_kept, put_tag, reasons_add_up, remove_use, tag_use};
 use super::{Refusal, lookups, objects, only_copies, tidying};
-use crate::command::{CollectGarbage, USAGE_AT_ONCE_MAX, UnusedImage};
+use crate::command::{CollectGarbage, EarlierVersion, ReleaseVersions, USAGE_AT_ONCE_MAX, UnusedImage};
 use crate::family::Family;
 use crate::outcome::{Outcome, Rejected};
 use crate::overlay::Overlay;
 use crate::read::{Read, ReadError};
 use crate::record::{
-    self, BlobRecord, CollectionRecord, ManifestRecord, Record, RemovableFrom, Removal, TagRecord, Unneeded, Usage,
+    self, BlobRecord, CollectionRecord, DesiredRecord, ManifestRecord, Record, RemovableFrom, Removal, TagRecord,
+    Unneeded, Usage,
 };
 use crate::view;
 
@@ -68,26 +69,91 @@ fn record_removal<R: Read>(tx: &mut Transaction<R>, collection: &mut CollectionR
     }
 }
 
-/// Removes an image from `state` as a GC run would, and returns the size of the stored blobs that only it needed. The
-/// leader uses this to find out how many images to evict.
+pub(super) fn release_versions<R: Read>(
+    tx: &mut Transaction<R>,
+    command: &ReleaseVersions,
+) -> Result<Outcome, Refusal> {
+    if command.versions.len() > USAGE_AT_ONCE_MAX {
+        let what = "versions".to_owned();
+        return Err(Rejected::TooMany { what }.into());
+    }
+    for version in &command.versions {
+        release_version(tx, version)?;
+    }
+    Ok(Outcome::UsageNoted)
+}
+
+fn release_version<R: Read>(tx: &mut Transaction<R>, version: &EarlierVersion) -> Result<(), ReadError> {
+    let EarlierVersion { tag: image, digest } = version;
+    let (Some(repository), Some(tag)) = (view::repository_id(tx, &image.repository)?, &image.tag) else {
+        return Ok(());
+    };
+    let Some(before) = view::tag(tx, repository, tag)? else {
+        return Ok(());
+    };
+    let exact = ImageReference::new(image.repository.clone(), ManifestReference::Digest(digest.clone()));
+    if view::must_stay(tx, &exact)? {
+        return Ok(());
+    }
+    let mut record = before.clone();
+    for entry in record.history.iter_mut().filter(|entry| entry.digest == *digest) {
+        entry.released = true;
+    }
+    put_tag(tx, (repository, tag), &before, record)?;
+    remove_now(tx, digest)
+}
+
+/// Removes an image from `state` as a GC run would, and returns the size of the stored blobs that only it needed.
 ///
 /// # Errors
 /// [`ReadError`].
 pub fn simulate_removal<R: Read>(state: &mut Overlay<R>, image: &UnusedImage) -> Result<u64, ReadError> {
+    let freed = simulate(state, |tx| remove_image(tx, image).map(drop))?;
+    Ok(freed.iter().map(|(_, size_bytes)| size_bytes).sum())
+}
+
+/// Removes an image from `state` even if it is desired, or with `version` only that earlier version of a tag. Returns the
+/// stored blobs that only it needed, with their sizes. The leader uses this to find out which images to evict.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn simulate_eviction<R: Read>(
+    state: &mut Overlay<R>,
+    image: &UnusedImage,
+    version: Option<&Digest>,
+) -> Result<Vec<(Digest, u64)>, ReadError> {
+    simulate(state, |tx| match version {
+        Some(digest) => {
+            let (tag, digest) = (image.reference.clone(), digest.clone());
+            release_version(tx, &EarlierVersion { tag, digest })
+        }
+        None => {
+            tx.delete(Family::Desired, DesiredRecord::key(&image.reference));
+            remove_image(tx, image).map(drop)
+        }
+    })
+}
+
+fn simulate<R: Read>(
+    state: &mut Overlay<R>,
+    remove: impl FnOnce(&mut Transaction<&Overlay<R>>) -> Result<(), ReadError>,
+) -> Result<Vec<(Digest, u64)>, ReadError> {
     let mut tx = Transaction::begin(&*state, 0)?;
-    remove_image(&mut tx, image)?;
+    remove(&mut tx)?;
     while remove_unneeded(&mut tx, 0)? {}
     let mutations = tx.finish();
-    let mut freed_bytes = 0;
+    let mut freed = Vec::new();
     for removed in mutations
         .iter()
         .filter(|mutation| mutation.family == BlobRecord::FAMILY)
     {
         let blob = record::get::<BlobRecord>(state, &removed.key)?;
-        freed_bytes += blob.filter(|blob| blob.present().is_some()).map_or(0, |blob| blob.size);
+        if let Some(blob) = blob.filter(|blob| blob.present().is_some()) {
+            freed.push((record::text_of_key(BlobRecord::FAMILY, &removed.key)?, blob.size));
+        }
     }
     state.push(mutations);
-    Ok(freed_bytes)
+    Ok(freed)
 }
 
 /// Removes an image, unless it must stay, or was used since it was found to be unused. Returns whether it did.

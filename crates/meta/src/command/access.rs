@@ -27,6 +27,9 @@ pub struct SetVisibility {
     pub public: bool,
 }
 
+/// Maximum number of logins of a grant besides the first.
+pub const FURTHER_LOGINS_MAX: usize = 7;
+
 /// Records that a namespace has credentials that can read a repository, and that the repository is private.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PutGrant {
@@ -47,6 +50,26 @@ pub struct PutGrant {
     pub key_id: String,
     /// Human-readable origin of the credential.
     #[n(5)]
+    pub origin: String,
+    /// The namespace's other logins that can read the repository.
+    #[cbor(n(6), skip_if = "Vec::is_empty")]
+    pub further: Vec<FurtherLogin>,
+}
+
+/// A login of a grant besides the first. The fields are those of [`PutGrant`].
+#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+pub struct FurtherLogin {
+    /// Id of the credential.
+    #[n(0)]
+    pub credential: CredentialId,
+    /// The encrypted credential.
+    #[cbor(n(1), with = "minicbor::bytes")]
+    pub sealed: Vec<u8>,
+    /// Id of the key that decrypts it.
+    #[n(2)]
+    pub key_id: String,
+    /// Human-readable origin of the credential.
+    #[n(3)]
     pub origin: String,
 }
 

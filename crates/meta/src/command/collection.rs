@@ -1,7 +1,7 @@
 //! Commands about which images are needed, and about removing the other images.
 
 use minicbor::{Decode, Encode};
-use oci::ImageReference;
+use oci::{Digest, ImageReference};
 
 use crate::record::{OnlyCopyReason, RemovalReason, Usage};
 
@@ -31,6 +31,27 @@ pub struct NoteOnlyCopy {
     /// `None` if the source registry provides the image.
     #[n(1)]
     pub reason: Option<OnlyCopyReason>,
+}
+
+/// Stops keeping earlier versions of tags. The next [`CollectGarbage`] deletes what only these versions needed.
+///
+/// A digest that its tag serves again is not affected, and neither is a digest that is pinned or frozen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ReleaseVersions {
+    /// The versions to release.
+    #[n(0)]
+    pub versions: Vec<EarlierVersion>,
+}
+
+/// A digest that a tag served before.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct EarlierVersion {
+    /// The image, by tag.
+    #[cbor(n(0), with = "crate::codec::text")]
+    pub tag: ImageReference,
+    /// The digest of the version.
+    #[cbor(n(1), with = "crate::codec::text")]
+    pub digest: Digest,
 }
 
 /// Removes unused images, and then what only they needed, a bounded number of records per entry.

@@ -78,6 +78,11 @@ impl Merge {
     pub(super) fn has_tag_rules(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, MergeStep::TagRules(_)))
     }
+
+    pub(super) fn has_further_logins(&self) -> bool {
+        let has_them = |step: &MergeStep| matches!(step, MergeStep::Grant(grant) if !grant.further.is_empty());
+        self.steps.iter().any(has_them)
+    }
 }
 
 /// The link of a repository to a blob or manifest.

@@ -34,7 +34,9 @@ pub fn credentials_rest_on_grants(state: &impl Read) -> Result<(), Violation> {
     const NAME: &str = "credentials rest on grants";
     let mut counted: BTreeMap<CredentialId, u64> = BTreeMap::new();
     for grant in view::list_grants(state, None, usize::MAX)? {
-        *counted.entry(grant.record.credential).or_default() += 1;
+        for id in grant.record.credentials() {
+            *counted.entry(id).or_default() += 1;
+        }
         let visibility: Option<Visibility> = view::visibility(state, &grant.repository)?;
         let location = format_args!("{} for {}", grant.namespace, grant.repository).to_string();
         ensure(visibility.is_some(), NAME, location)?;

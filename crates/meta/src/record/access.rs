@@ -62,6 +62,17 @@ pub struct GrantRecord {
     /// Since when the source refuses it, in logical milliseconds; `None` if it does not.
     #[n(2)]
     pub refused_since_ms: Option<u64>,
+    /// The namespace's other credentials that the source accepted at the same time. A container runtime that uses the
+    /// cache as a mirror may send any of them.
+    #[cbor(n(3), skip_if = "Vec::is_empty")]
+    pub further: Vec<CredentialId>,
+}
+
+impl GrantRecord {
+    /// Returns the ids of all its credentials.
+    pub fn credentials(&self) -> impl Iterator<Item = CredentialId> {
+        std::iter::once(self.credential).chain(self.further.iter().copied())
+    }
 }
 
 /// The private repositories that admitted pods of one Kubernetes node use.

@@ -112,6 +112,13 @@ impl TagRecord {
         self.serving.as_ref().or(self.candidate.as_ref())
     }
 
+    /// Returns the earlier versions that stay stored, newest first.
+    pub fn kept_versions(&self) -> impl Iterator<Item = &TagHistoryEntry> {
+        let is_current = |digest: &Digest| self.serving.iter().chain(&self.candidate).any(|one| one == digest);
+        let kept = self.history.iter().filter(|entry| !entry.released);
+        kept.filter(move |entry| !is_current(&entry.digest))
+    }
+
     /// Returns the manifests that stay stored because of this tag.
     pub fn kept_digests(&self) -> BTreeSet<&Digest> {
         let history = self.history.iter().filter(|entry| !entry.released);

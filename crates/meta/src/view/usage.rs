@@ -114,6 +114,18 @@ pub fn only_copy(state: &impl Read, image: &ImageReference) -> Result<Option<Onl
     record::get(state, &OnlyCopy::key(image))
 }
 
+/// Returns up to `limit` of the images of which the cache has the only copy.
+///
+/// # Errors
+/// [`ReadError`].
+pub fn only_copies(state: &impl Read, limit: usize) -> Result<Vec<ImageReference>, ReadError> {
+    let records = state.scan(Family::OnlyCopies, b"", None, limit)?;
+    let images = records
+        .iter()
+        .map(|(key, _)| record::text_of_key(Family::OnlyCopies, key));
+    images.collect()
+}
+
 /// Returns the number that [`CommitBlob::collection`](crate::CommitBlob::collection) has to have now.
 ///
 /// # Errors

@@ -245,6 +245,7 @@ fn script_of_level_2() -> Vec<Command> {
             sealed: vec![1, 2, 3],
             key_id: "k1".to_owned(),
             origin: "team-a/pull".to_owned(),
+            further: Vec::new(),
         })
     };
     let level = FeatureLevel::ACCESS;
@@ -710,6 +711,39 @@ fn zones_keep_their_bytes() {
     let lines =
         record_lines(&replica, |family| family == Family::Layout) + &line(&["set_zones"], &envelopes[0].encode());
     assert_same(&lines, include_str!("fixtures/records-level-12.txt"));
+}
+
+#[test]
+fn released_versions_and_further_logins_keep_their_bytes() {
+    let version = meta::EarlierVersion {
+        tag: format!("{}:latest", repository(0)).parse().unwrap(),
+        digest: oci::Digest::sha256(b"earlier"),
+    };
+    let login = meta::FurtherLogin {
+        credential: CredentialId::new(2),
+        sealed: vec![4, 5],
+        key_id: "k1".to_owned(),
+        origin: "team-a/other".to_owned(),
+    };
+    let grant = PutGrant {
+        namespace: "team-a".to_owned(),
+        repository: repository(0),
+        credential: CredentialId::new(1),
+        sealed: vec![1, 2, 3],
+        key_id: "k1".to_owned(),
+        origin: "team-a/pull".to_owned(),
+        further: vec![login],
+    };
+    let versions = vec![version];
+    let envelopes = [
+        envelope(100, 1000, Command::ReleaseVersions(meta::ReleaseVersions { versions })),
+        envelope(101, 1000, Command::PutGrant(grant)),
+    ];
+    let mut replica = Replica::raised();
+    apply_all(&mut replica, &envelopes);
+    let mut lines = record_lines(&replica, |family| family == Family::Grants);
+    lines.extend(envelopes.iter().map(|one| line(&[one.command.name()], &one.encode())));
+    assert_same(&lines, include_str!("fixtures/records-level-13.txt"));
 }
 
 /// A script that continues after [`script_of_level_9`], keeps an image by its digest, and removes a tag.

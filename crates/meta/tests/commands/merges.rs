@@ -42,6 +42,7 @@ fn grant(namespace: &str) -> Command {
         sealed: vec![1],
         key_id: "key".to_owned(),
         origin: String::new(),
+        further: Vec::new(),
     })
 }
 
@@ -223,6 +224,28 @@ fn removed_image_gets_its_full_time_again_and_its_pin_outlasts_the_lists_of_cont
         None,
         "a CachedImage takes the pin over"
     );
+}
+
+#[test]
+fn grants_are_merged_for_each_repository_that_is_new_here() {
+    let mut backup = with_store();
+    // More than one page.
+    let namespaces: Vec<String> = (0..250).map(|number| format!("team-{number}")).collect();
+    namespaces
+        .iter()
+        .for_each(|namespace| drop(backup.accept(grant(namespace))));
+    for (private, n_missing) in [(1, 0), (0, namespaces.len())] {
+        let (mut ours, repository) = (with_store(), repository(private));
+        ours.accept(Command::SetVisibility(meta::SetVisibility {
+            repository,
+            public: false,
+        }));
+        ours.merge(&backup);
+        assert_eq!(
+            meta::merge::missing_grants(&backup.state, &ours.state).unwrap().len(),
+            n_missing
+        );
+    }
 }
 
 #[test]

@@ -127,6 +127,7 @@ impl AccessModel {
             credential: command.credential,
             verified_at_ms: now_ms,
             refused_since_ms: None,
+            further: Vec::new(),
         };
         self.grants
             .insert((command.repository.clone(), command.namespace.clone()), grant);

@@ -86,6 +86,7 @@ pub(crate) fn about_access() -> impl Strategy<Value = Command> {
         4 => (a_namespace(), a_repository(), a_credential(), sealed(), a_key()).prop_map(
             |(namespace, repository, credential, sealed, key_id)| Command::PutGrant(PutGrant {
                 origin: format!("{namespace}/pull"),
+                further: Vec::new(),
                 namespace,
                 repository,
                 credential,

@@ -35,6 +35,8 @@ pub(crate) enum Step {
     /// The first tag is frozen at this manifest, or unfrozen.
     Freeze(Option<usize>),
     Gone(ImageReference),
+    /// An earlier version of the image's tag is evicted, if the tag has this manifest as one.
+    EvictVersion(ImageReference, usize),
 }
 
 fn an_image() -> impl Strategy<Value = ImageReference> {
@@ -57,6 +59,7 @@ pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => an_image().prop_map(Step::Release),
         1 => proptest::option::of(0..manifests().len()).prop_map(Step::Freeze),
         1 => an_image().prop_map(Step::Gone),
+        2 => (an_image(), 0..manifests().len()).prop_map(|(tag, number)| Step::EvictVersion(tag, number)),
     ];
     vec(step, 1..COMMANDS_MAX)
 }
@@ -129,6 +132,11 @@ pub(crate) fn command(replica: &Replica, step: Step) -> Command {
             image,
             reason: Some(OnlyCopyReason::Gone),
         }),
+        Step::EvictVersion(tag, number) => {
+            let digest = manifests()[number].digest.clone();
+            let versions = vec![meta::EarlierVersion { tag, digest }];
+            Command::ReleaseVersions(meta::ReleaseVersions { versions })
+        }
         Step::Release(image) => Command::NoteUsage(NoteUsage {
             used: Vec::new(),
             released: vec![image],

@@ -42,6 +42,7 @@ fn grant(namespace: &str, repository: &Repository, credential: u128) -> Command 
         sealed: vec![7; 40],
         key_id: "k1".to_owned(),
         origin: format!("{namespace}/pull-secret"),
+        further: Vec::new(),
     })
 }
 
@@ -240,4 +241,34 @@ fn a_snapshot_of_the_previous_level_can_be_read_and_continued() {
 fn a_sealed_credential_is_not_printed() {
     let printed = format!("{:?}", grant("a", &repository(0), 1));
     assert!(!printed.contains("7, 7"), "{printed}");
+}
+
+#[test]
+fn further_logins_of_a_grant_last_until_it_is_renewed_without_them_or_revoked() {
+    let (mut replica, name) = (Replica::raised(), crate::universe::repository(0));
+    let with = |further: &[u128]| {
+        let Command::PutGrant(first) = grant("team", &name, 1) else {
+            unreachable!("a grant")
+        };
+        let login = |id: &u128| meta::FurtherLogin {
+            credential: CredentialId::new(*id),
+            sealed: vec![8; 40],
+            key_id: "k1".to_owned(),
+            origin: "team/other".to_owned(),
+        };
+        let further = further.iter().map(login).collect();
+        Command::PutGrant(PutGrant { further, ..first })
+    };
+    let n_stored = |replica: &Replica| view::list_credentials(&replica.state, None, 10).unwrap().len();
+    assert_eq!(with(&[]).feature_level(), FeatureLevel::ACCESS);
+    assert_eq!(with(&[2]).feature_level(), FeatureLevel::VERSIONS);
+    for further in [&[2, 3][..], &[3], &[], &[1, 2]] {
+        replica.accept(with(further));
+        assert_eq!(n_stored(&replica), 1 + further.iter().filter(|id| **id != 1).count());
+    }
+    replica.accept(Command::RevokeGrants(meta::RevokeGrants {
+        namespace: "team".to_owned(),
+        repositories: vec![meta::RepositoryItem(name.clone())],
+    }));
+    assert_eq!(n_stored(&replica), 0);
 }

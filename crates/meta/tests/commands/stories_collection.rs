@@ -487,3 +487,19 @@ fn reason_is_recorded_for_an_image_that_really_goes() {
         assert_eq!(recorded(&replica), Some(reason));
     }
 }
+
+#[test]
+fn released_version_goes_but_not_the_served_one_or_a_pinned_one() {
+    let (mut replica, versions) = (collecting(), [image(&[0]), image(&[1]), image(&[2])]);
+    versions.iter().for_each(|version| replica.serve(0, version, None));
+    replica.desire(&[by_digest(&versions[1].digest)], &[]);
+    let release = |version: &Sample| meta::EarlierVersion {
+        tag: by_tag(0),
+        digest: version.digest.clone(),
+    };
+    replica.accept(Command::ReleaseVersions(meta::ReleaseVersions {
+        versions: versions.iter().map(release).collect(),
+    }));
+    replica.accept(Command::CollectGarbage(CollectGarbage::default()));
+    assert_eq!(replica.manifests(), digests(&versions[1..]));
+}

@@ -209,7 +209,7 @@ impl CachedImage {
         self.status.conditions.iter().find(|condition| condition.r#type == kind)
     }
 
-    fn only_copy(&self) -> Option<OnlyCopy> {
+    pub(super) fn only_copy(&self) -> Option<OnlyCopy> {
         let condition = self.condition(OnlyCopyReason::CONDITION)?;
         Some(OnlyCopy {
             reason: OnlyCopyReason::named(&condition.reason)?,

@@ -53,6 +53,10 @@ impl fmt::Display for ClusterStatus {
                  deletes them immediately"
             )?;
         }
+        let mut statuses = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        if let Some(irreplaceable) = statuses.find_map(|status| status.irreplaceable) {
+            writeln!(f, "space         {irreplaceable}")?;
+        }
         let queues: Vec<String> = self.nodes.iter().filter_map(queue_text).collect();
         if !queues.is_empty() {
             let queues = queues.join(", ");

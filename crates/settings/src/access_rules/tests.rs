@@ -86,7 +86,16 @@ fn rule_with_a_mistake_stays_private_and_admits_nobody() {
 
 #[test]
 fn invalid_pattern_does_not_leave_its_repositories_to_a_later_rule() {
-    for pattern in ["", "reg.test/Billing/*", "reg.test/billing/api:1", "*.test"] {
+    let globs = ["reg.test/billing/**/*", "reg.test/billing.*", "reg.test/billing/.*"];
+    let others = [
+        "",
+        "reg.test",
+        "reg.test/billing/",
+        "reg.test/Billing/*",
+        "reg.test/billing/*:*",
+        "*.test",
+    ];
+    for pattern in globs.into_iter().chain(others) {
         let rules = rules(json!([
             {"repositories": "reg.test/shop/*", "namespaces": ["shop"]},
             {"repositories": pattern, "namespaces": ["billing"]},
@@ -94,6 +103,7 @@ fn invalid_pattern_does_not_leave_its_repositories_to_a_later_rule() {
         ]));
         assert!(rules.admit("shop", &repository("reg.test/shop/api")));
         assert!(!rules.admit("shop", &repository("reg.test/billing/api")), "{pattern}");
+        assert!(rules.has_gap(), "{pattern}");
         assert!(rules.problems()[0].starts_with("access rule 2 and the rules after it"));
     }
 }

@@ -5,9 +5,9 @@ use proto::v1::control_server::Control;
 use proto::v1::{
     Admission, AdmitReply, AdmitRequest, ChangeDesiredReply, ChangeDesiredRequest, GetTagRulesRequest, GrantOutcome,
     GrantReply, GrantRequest, ImageChanges, ListGrantsReply, ListGrantsRequest, ListNodesReply, ListNodesRequest,
-    PlaceReply, PlaceRequest, RefreshReply, RefreshRequest, RepositoryRules, RevokeReply, RevokeRequest,
-    SetBootstrapImagesReply, SetBootstrapImagesRequest, SetSizeReply, SetSizeRequest, SetTagRulesReply,
-    SetTagRulesRequest, SetZonesReply, SetZonesRequest, WatchImagesRequest,
+    OfferImagesReply, OfferImagesRequest, PlaceReply, PlaceRequest, RefreshReply, RefreshRequest, RepositoryRules,
+    RevokeReply, RevokeRequest, SetBootstrapImagesReply, SetBootstrapImagesRequest, SetSizeReply, SetSizeRequest,
+    SetTagRulesReply, SetTagRulesRequest, SetZonesReply, SetZonesRequest, WatchImagesRequest,
 };
 use tokio::sync::broadcast;
 use tokio::time::sleep;
@@ -190,6 +190,21 @@ impl Control for FakeCacheNode {
 
     async fn get_tag_rules(&self, _: Request<GetTagRulesRequest>) -> Reply<RepositoryRules> {
         Err(unsupported())
+    }
+
+    /// The registries have all images. A node that needs room takes the first image that has not expired.
+    async fn offer_images(&self, request: Request<OfferImagesRequest>) -> Reply<OfferImagesReply> {
+        let (expired, unused): (Vec<_>, Vec<_>) =
+            request.into_inner().images.into_iter().partition(|image| image.expired);
+        let n_evicted = usize::from(self.state().needs_room == Some(true));
+        Ok(Response::new(OfferImagesReply {
+            expire: expired.into_iter().map(|image| image.reference).collect(),
+            evict: unused
+                .into_iter()
+                .take(n_evicted)
+                .map(|image| image.reference)
+                .collect(),
+        }))
     }
 
     async fn set_size(&self, request: Request<SetSizeRequest>) -> Reply<SetSizeReply> {

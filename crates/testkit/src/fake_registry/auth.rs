@@ -23,6 +23,8 @@ pub enum Auth {
     Anonymous,
     /// HTTP Basic authentication with one account.
     Basic { user: String, password: String },
+    /// HTTP Basic authentication with several accounts, each as user name and password.
+    Accounts(Vec<(String, String)>),
     /// Bearer tokens for one repository each, from the registry's own token endpoint.
     Token {
         /// User name and password that the token endpoint requires; `None` to issue tokens to anonymous clients.
@@ -71,6 +73,9 @@ impl Authenticator {
         match &self.auth {
             Auth::Anonymous => true,
             Auth::Basic { user, password } => authorization == Some(&basic(user, password)),
+            Auth::Accounts(accounts) => accounts
+                .iter()
+                .any(|(user, password)| authorization == Some(&basic(user, password))),
             Auth::Token { .. } => {
                 let token = authorization.and_then(|value| value.strip_prefix("Bearer "));
                 token.is_some_and(|token| self.is_valid(token, request.repository.as_ref()))
@@ -95,7 +100,7 @@ impl Authenticator {
     /// Returns the value of `WWW-Authenticate`, for a registry at this base URL.
     pub(super) fn challenge(&self, base_url: &str, request: &Seen) -> String {
         match &self.auth {
-            Auth::Anonymous | Auth::Basic { .. } => "Basic realm=\"fake\"".to_owned(),
+            Auth::Anonymous | Auth::Basic { .. } | Auth::Accounts(_) => "Basic realm=\"fake\"".to_owned(),
             Auth::Token { .. } => {
                 let scope = request
                     .repository

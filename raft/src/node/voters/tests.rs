@@ -139,6 +139,43 @@ fn learners_in_other_zones_come_first() {
     assert_eq!(next_change(&members), set_voters(&[1, 3, 4]));
 }
 
+/// Every way to put up to six nodes into three zones, with the first nodes as the voters.
+#[test]
+fn quorum_survives_the_loss_of_any_of_three_zones() {
+    const ZONES: [&str; 3] = ["a", "b", "c"];
+    for n_nodes in 3..=ADDRESSES.len() {
+        for number in 0..3_usize.pow(n_nodes as u32) {
+            let zone_of = |ordinal: usize| ZONES[number / 3_usize.pow(ordinal as u32) % 3];
+            let member = |ordinal| node(ordinal as u64 + 1, ordinal, ordinal < voters_for(n_nodes));
+            let mut members: Vec<_> = (0..n_nodes).map(|at| in_zone(member(at), zone_of(at))).collect();
+            if !ZONES
+                .iter()
+                .all(|zone| members.iter().any(|member| member.zone == *zone))
+            {
+                continue;
+            }
+            for _ in 0..2 {
+                next_change(&members).inspect(|change| apply(&mut members, change));
+            }
+            assert_eq!(next_change(&members), None, "{members:?}");
+            let voters: Vec<&str> = members.iter().filter(|one| one.votes).map(|one| one.zone).collect();
+            for lost in ZONES {
+                let n_left = voters.iter().filter(|zone| **zone != lost).count();
+                assert!(n_left * 2 > voters.len(), "{members:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn five_nodes_in_two_zones_all_vote() {
+    let zones = ["a", "a", "a", "a", "b"].into_iter().enumerate();
+    let members: Vec<_> = zones
+        .map(|(at, zone)| in_zone(voter(at as u64 + 1, at), zone))
+        .collect();
+    assert_eq!(next_change(&members), None);
+}
+
 #[test]
 fn no_change_without_a_majority_of_the_new_voters() {
     let members = vec![
@@ -304,16 +341,13 @@ proptest! {
         let addresses: BTreeSet<_> = voters.map(|member| member.address).collect();
         prop_assume!(addresses.len() == n_voters(&members));
         let some_leave = members.iter().any(|member| member.votes && member.leaves);
-        let staying = members.iter().filter(|member| !member.leaves);
-        let n_addresses = staying.map(|member| member.address).collect::<BTreeSet<_>>().len();
         for _ in 0..3 {
-            let before = n_voters(&members);
+            let n_kept = n_voters(&members).min(n_voters_wanted(&members));
             let Some(change) = next_change(&members) else {
                 return Ok(());
             };
             apply(&mut members, &change);
             prop_assert!(members.iter().any(|member| member.id == 1 && member.votes), "the leader votes");
-            let n_kept = before.min(voters_for(n_addresses));
             prop_assert!(n_voters(&members) >= n_kept || some_leave, "{change:?}");
             let responsive = members.iter().filter(|member| member.votes && member.responds).count();
             if let Change::SetVoters(voters) = &change {

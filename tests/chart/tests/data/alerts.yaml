@@ -243,6 +243,15 @@ tests:
       - alertname: KubeImageKeeperOnlyCopy
         eval_time: 20m
         exp_alerts: [{exp_labels: {severity: warning, namespace: kuik, reason: GoneAtSource}}]
+  - name: the cache fills up while it has unused only copies
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_only_copies_at_risk{namespace="kuik",pod="registry-0"}'
+        values: 0 1x10
+    alert_rule_test:
+      - alertname: KubeImageKeeperOnlyCopiesAtRisk
+        eval_time: 4m
+        exp_alerts: [{exp_labels: {severity: warning, namespace: kuik}}]
   - name: an image in use is pushed again after ten minutes
     interval: 1m
     input_series:

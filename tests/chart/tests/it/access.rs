@@ -33,6 +33,10 @@ fn mistakes_in_rules_fail_the_install() {
         ("reg.test/*", "*.reg.test/*", "must begin with one host"),
         ("reg.test/*", "reg.test/app:1", "without https:// or a tag"),
         ("reg.test/*", "reg.test", "like registry.corp/*"),
+        ("reg.test/*", "reg.test/team/", "like registry.corp/*"),
+        ("reg.test/*", "reg.test/Team/*", "in lower case"),
+        ("reg.test/*", "reg.test/team/**/*", "would protect less"),
+        ("reg.test/*", "reg.test/team.*", "would protect less"),
         ("aws", "amazon", "credentials"),
     ] {
         let error = chart().set_json(&RULE.replace(right, wrong)).text().unwrap_err();

@@ -196,9 +196,11 @@ impl Objects {
     /// Returns a configuration file of the current programs, not that of an earlier release.
     pub(super) fn configuration_text(&self, file: &str) -> &str {
         let is_old = |object: &&Value| {
-            object["metadata"]["name"]
-                .as_str()
-                .is_some_and(|name| name.ends_with("-config") || name.ends_with("-config-2"))
+            object["metadata"]["name"].as_str().is_some_and(|name| {
+                ["-config", "-config-2", "-config-3"]
+                    .iter()
+                    .any(|end| name.ends_with(end))
+            })
         };
         let mut files = self.of("ConfigMap").filter(|object| !is_old(object));
         let text = files.find_map(|object| object["data"][file].as_str());

@@ -23,6 +23,7 @@ fn release_with_the_charts_name_has_the_object_names_of_v1() {
         "MutatingWebhookConfiguration/kube-image-keeper-mutating-webhook",
         "MutatingWebhookConfiguration/kube-image-keeper-mutating-webhook-fallback",
         "ConfigMap/kube-image-keeper-config-3",
+        "ConfigMap/kube-image-keeper-config-4",
         "CustomResourceDefinition/cachedimages.kuik.enix.io",
         "CustomResourceDefinition/prefetches.kuik.enix.io",
         "CustomResourceDefinition/repositories.kuik.enix.io",

@@ -70,6 +70,20 @@ fn configuration_files_of_the_second_release_get_no_new_key() {
     assert_eq!(keys, BTreeSet::new(), "leave their values out in configmap-2.yaml");
 }
 
+#[test]
+#[ignore = "needs Helm"]
+fn only_this_version_gets_its_new_storage_keys() {
+    let chart = chart().set("registry.persistence.enabled=false");
+    let objects = chart.set("registry.keepOnlyCopies=false").render();
+    for (number, is_current) in [(2, false), (3, false), (4, true)] {
+        let files = &objects.get("ConfigMap", &format!("kuik-kube-image-keeper-config-{number}"))["data"];
+        for line in ["leave_free_percent = 20", "keep_only_copies = false"] {
+            let has_line = files["cache-node.toml"].as_str().unwrap().contains(line);
+            assert_eq!(has_line, is_current, "{line} in {number}");
+        }
+    }
+}
+
 /// Adds the keys below `path`, each with the names of its tables. Hosts are written as `HOST`.
 fn add_keys(keys: &mut BTreeSet<String>, path: &str, value: &toml::Value) {
     for item in value.as_array().into_iter().flatten() {
@@ -92,7 +106,7 @@ fn pods_of_this_release_have_their_own_configuration_files() {
         let config = volumes.iter().find(|volume| volume["name"] == "config");
         assert_eq!(
             config.unwrap()["configMap"]["name"],
-            "kuik-kube-image-keeper-config-3",
+            "kuik-kube-image-keeper-config-4",
             "{}",
             object["metadata"]["name"]
         );

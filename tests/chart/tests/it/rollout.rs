@@ -7,7 +7,7 @@ use super::helm::{Chart, NAMESPACE, helms};
 use super::platforms::installed;
 
 /// The ConfigMap of cache nodes of this version.
-const CURRENT: &str = "kuik-kube-image-keeper-config-3";
+const CURRENT: &str = "kuik-kube-image-keeper-config-4";
 
 /// The ConfigMap of cache nodes of the first release.
 const EARLIER: &str = "kuik-kube-image-keeper-config";
@@ -97,6 +97,42 @@ fn upgrade_does_not_stop_a_node_that_the_quorum_needs() {
                 !is_replaced,
                 "{nodes:?}: {warnings}"
             );
+        }
+    }
+}
+
+/// Kubernetes 1.37 deletes all outdated pods that are not ready at once.
+#[test]
+#[ignore = "needs Helm"]
+fn upgrade_does_not_delete_several_empty_dirs_together() {
+    const CRASHED: (&str, &str) = ("False", "2026-01-31T12:00:00Z");
+    const NEVER_READY: (&str, &str) = ("False", "2026-01-31T11:00:00Z");
+    const READY: (&str, &str) = ("True", "2026-01-31T11:00:20Z");
+    for chart in helms().into_iter().map(Chart::by) {
+        for (conditions, partition) in [
+            ([CRASHED, CRASHED, CRASHED], 3),
+            ([READY, CRASHED, CRASHED], 3),
+            ([NEVER_READY, NEVER_READY, NEVER_READY], 0),
+            ([NEVER_READY, NEVER_READY, CRASHED], 0),
+        ] {
+            let n_ready = conditions.iter().filter(|condition| **condition == READY).count();
+            let set = installed(
+                &json!({"replicas": 3}),
+                &json!({"replicas": 3, "readyReplicas": n_ready}),
+            );
+            let pods = conditions.iter().enumerate().map(|(ordinal, (status, since))| {
+                let mut pod = pod(ordinal, 1, CURRENT);
+                let ready = json!({"type": "Ready", "status": status, "lastTransitionTime": since});
+                pod["status"] = json!({"startTime": "2026-01-31T11:00:00Z", "conditions": [ready]});
+                pod
+            });
+            let cluster = Cluster::new("1.34.0", pods.chain([set]));
+            let chart = chart
+                .clone()
+                .set("registry.persistence.enabled=false")
+                .with_cluster(&cluster);
+            assert_eq!(strategy(&chart), rolling(partition), "{conditions:?}");
+            assert_eq!(chart.warnings().contains("one at a time"), partition > 0);
         }
     }
 }

@@ -109,7 +109,7 @@ fn fallback_namespaces_are_cached_but_only_dry_runs_wait_for_the_webhook_there()
     let trial = json!({"key": "kuik.enix.io/fallback-trial", "operator": "Exists"});
     assert_eq!(*expressions(2), [&expressions(1)[..], &[trial]].concat());
     assert_eq!(webhooks[2]["failurePolicy"], "Ignore");
-    let controller = &objects.get("ConfigMap", "kuik-kube-image-keeper-config-3")["data"]["controller.toml"];
+    let controller = &objects.get("ConfigMap", "kuik-kube-image-keeper-config-4")["data"]["controller.toml"];
     let controller: Value = toml::from_str(controller.as_str().unwrap()).unwrap();
     assert_eq!(controller["ignored_namespaces"], not_cached);
     assert_eq!(controller["bootstrap_namespaces"], json!(["kube-system", "cni"]));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use e2e::{Cluster, ClusterBuilder, http, image, is_store_mode, wait};
-use testkit::{FakeRegistry, Image, image as make};
+use testkit::{FakeRegistry, Fault, Image, On, image as make};
 use tokio::runtime::Runtime;
 
 const HOST: &str = "registry.test";
@@ -276,7 +276,7 @@ fn image_that_is_pulled_all_the_time_outlives_a_short_expiry() {
     let cluster = Cluster::builder()
         .nodes(1)
         .settings("[storage]\nunused_expiry_seconds = 20\n");
-    let mut world = World::start(cluster);
+    let world = World::start(cluster);
     // The first collection starts the clock of expiries.
     world.change("gc", &[]);
     let [used, unused] = [1, 2].map(|seed| make("team/app").tag(&seed.to_string()).random_layer(1000, seed).build());
@@ -286,7 +286,9 @@ fn image_that_is_pulled_all_the_time_outlives_a_short_expiry() {
             .wait_complete(&name(&world.pull_new(image.clone())))
             .unwrap();
     }
-    world.runtime.block_on(world.source.stop());
+    world
+        .source
+        .fault(On::manifest(used.tag().as_str()), Fault::Status(503));
     wait::until(REPORTED_WITHIN, "the unused image to expire", || {
         world.pull(&used);
         Ok((!world.listed().contains(&name(&unused))).then_some(()))

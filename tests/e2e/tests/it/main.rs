@@ -10,6 +10,7 @@ mod disk_fails;
 mod disk_full;
 mod disk_hangs;
 mod drill;
+mod eviction;
 mod extra_copies;
 mod faults;
 mod kill_points;

@@ -66,6 +66,24 @@ fn expiry_spares_pinned_images_with_their_signatures() {
 }
 
 #[test]
+fn image_that_its_source_has_lost_neither_expires_nor_makes_room() {
+    let mut model = model_of(&[small(1), small(2)]);
+    model.lost_by_source(small(1).image);
+    fill(&mut model, TIGHT);
+    model.expired();
+    assert_eq!(model.owed(), [small(1)]);
+}
+
+#[test]
+fn oversized_image_is_not_owed_and_evicts_nothing() {
+    let (mut model, mut oversized) = (model_of(&[small(1)]), small(2));
+    oversized.image.shape = Shape::Oversized;
+    model.audited();
+    model.pulled(oversized, TIGHT);
+    assert_eq!(model.owed(), [small(1)]);
+}
+
+#[test]
 fn full_disks_keep_the_pinned_and_the_newest_images() {
     let mut model = model_of(&[small(1), small(2)]);
     model.pinned(&[small(1).image]);

@@ -52,6 +52,12 @@ impl Planner {
             Action::StoreFull => self.store_trouble(Condition::Full),
             Action::Outage => self.outage(),
             Action::ManyLayers => drop(self.pull_new(Shape::ManyLayers, &[Part::Tag])),
+            Action::SourceLoses => self.source_loses(),
+            Action::Oversized => {
+                self.is_filled = true;
+                self.pull_new(Shape::Oversized, &[Part::Tag]);
+                self.steps.push(Step::Complete(OWNER_S));
+            }
             Action::AddStore => {
                 self.restart(Change::Store(true));
                 self.steps.extend([Step::MoveBlobs(Home::Store), Step::Secure]);
@@ -158,6 +164,21 @@ impl Planner {
         self.steps.push(Step::Gc);
         self.pull_signed();
         self.outage();
+        self.restart(Change::Expiry(false));
+    }
+
+    fn source_loses(&mut self) {
+        // They are not among the tags that later steps pull from the source.
+        let images = [Shape::Small, Shape::Index].map(|shape| self.new_image(shape));
+        self.steps
+            .push(Step::Pull(images.iter().map(|image| image.item(Part::Tag)).collect()));
+        self.steps.push(Step::Secure);
+        self.steps.extend(images.map(Step::Lose));
+        if !self.is_filled && self.setup.is_tight && self.random.bool() {
+            return self.fill();
+        }
+        self.restart(Change::Expiry(true));
+        self.steps.extend([Step::Gc, Step::Expire(OUTAGE_S)]);
         self.restart(Change::Expiry(false));
     }
 

@@ -119,3 +119,37 @@ fn upgrade_of_the_cache_nodes_fails_no_rollout_and_entries_wait_for_the_last_one
     world.rollout().run(&workers).unwrap();
     assert!(received(&workers, "peer") > 0);
 }
+
+#[test]
+fn every_accepted_login_of_a_namespace_works_in_an_outage() {
+    let logins = [("user", "wrong"), ("user", "right"), ("second", "other")].map(|(user, password)| Credential {
+        username: user.to_owned(),
+        password: password.to_owned(),
+        origin: format!("team/{password}"),
+    });
+    let accounts = logins[1..]
+        .iter()
+        .map(|login| (login.username.clone(), login.password.clone()));
+    let mut world = World::of(1, Auth::Accounts(accounts.collect()), &current_programs().unwrap());
+    let request = GrantRequest {
+        namespace: "team".to_owned(),
+        reference: "registry.test/library/app:latest".to_owned(),
+        credentials: logins.into(),
+    };
+    let reply = world.cache.call(0, async |mut node| node.grant(request).await);
+    assert_eq!(reply.unwrap().outcome(), GrantOutcome::Granted);
+    let workers = world.workers(1);
+    let pull = |world: &World, login| {
+        Rollout {
+            login: Some(login),
+            ..world.quick_rollout()
+        }
+        .run(&workers)
+    };
+    pull(&world, RIGHT_LOGIN).unwrap();
+    world.cache.wait_idle().unwrap();
+    world.stop_source();
+
+    pull(&world, "Basic c2Vjb25kOm90aGVy").unwrap();
+    pull(&world, WRONG_LOGIN).unwrap_err();
+}

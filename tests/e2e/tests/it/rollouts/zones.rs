@@ -80,3 +80,53 @@ fn replicas_move_to_all_zones_and_each_zone_reads_from_its_own() {
     .unwrap();
     assert_eq!(world.source.bytes_sent(digest), LAYER_BYTES);
 }
+
+#[test]
+#[ignore = "long: 90 s"]
+fn nodes_that_are_alone_in_their_zones_get_votes_and_space_for_new_images() {
+    let world = World::with_settings(4, "storage.quota_bytes = 201326592");
+    let zones = SetZonesRequest {
+        cache_nodes: (0..).zip(["a", "a", "b", "c"].map(str::to_owned)).collect(),
+        ..SetZonesRequest::default()
+    };
+    let statuses = || {
+        (0..4)
+            .map(|node| world.cache.status(node))
+            .collect::<anyhow::Result<Vec<_>>>()
+    };
+    wait::until(SOON, "a vote in each zone", || {
+        for node in 0..4 {
+            world
+                .cache
+                .call(node, async |mut node| node.set_zones(zones.clone()).await)?;
+        }
+        let votes = |node: &proto::report::NodeStatus| node.node_id.is_some_and(|id| node.voters.contains(&id));
+        Ok(statuses()?[2..].iter().all(votes).then_some(()))
+    })
+    .unwrap();
+
+    let (worker, mut newest) = (world.workers(1), None);
+    for number in 0..10 {
+        let image = testkit::image("library/app").tag(&number.to_string());
+        let image = (0..6)
+            .fold(image, |image, layer| image.random_layer(3 << 20, number * 6 + layer))
+            .build();
+        world.source.push(&image);
+        worker[0].pull_of(&image).run().unwrap();
+        std::thread::sleep(Duration::from_secs(1));
+        newest = Some(image);
+    }
+    let newest = newest.unwrap();
+    wait::until(SOON * 4, "all replicas", || {
+        let has_newest = |node: usize| {
+            let stored = stored_blobs(&world.directory.path().join(format!("cache-{node}"))).unwrap_or_default();
+            newest
+                .blobs()
+                .keys()
+                .all(|digest| stored.iter().any(|blob| blob.ends_with(digest.encoded())))
+        };
+        let is_whole = statuses()?.iter().all(|node| node.copies.missing == 0);
+        Ok((is_whole && has_newest(2) && has_newest(3)).then_some(()))
+    })
+    .unwrap();
+}
