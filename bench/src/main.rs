@@ -10,6 +10,7 @@ mod connection;
 mod contender;
 mod controller;
 mod distribution;
+mod expiry;
 mod image;
 mod machine;
 mod measure;
@@ -59,6 +60,8 @@ struct Arguments {
 enum Command {
     /// Benchmark the controller in a large cluster
     Controller(controller::Size),
+    /// Benchmark cached pulls while 10,000 images expire
+    Expiry(expiry::Plan),
     /// Benchmark the replicated metadata against etcd
     Metadata(metadata::Plan),
     /// Benchmark 1 to 9 cache nodes on capped links, and a storm of first pulls; needs root
@@ -77,6 +80,7 @@ fn main() -> Result<()> {
         Some(Command::Controller(size)) => {
             return report(&controller::run(size)?, Path::new("bench-controller.json"));
         }
+        Some(Command::Expiry(plan)) => return report(&expiry::run(plan)?, Path::new("bench-expiry.json")),
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),
