@@ -101,8 +101,10 @@ pub(crate) struct Space {
     pub refused_bytes: Option<u64>,
     /// Bytes that are taken by blobs that are still being written.
     pub unfinished_bytes: u64,
-    /// Whether the other programs on the file system are running out of space.
-    pub is_crowded: bool,
+    /// Bytes that must be deleted before any may be written.
+    pub overdrawn_bytes: u64,
+    /// Bytes that the other programs on the file system need back.
+    pub owed_bytes: u64,
 }
 
 /// Stores blobs.

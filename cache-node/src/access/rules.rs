@@ -69,17 +69,16 @@ impl Rules {
         Arc::clone(self.reloaded.borrow().as_ref().unwrap_or(&self.at_start))
     }
 
-    /// Whether a rule makes `repository` private. An invalid pattern counts as a rule for every repository that the cache's
-    /// own credentials could open, and that is not known to be public.
+    /// Whether a rule makes `repository` private. An invalid pattern counts as a rule for every private repository, and for
+    /// every unknown repository that the cache's own credentials could open.
     pub(crate) fn cover(&self, repository: &Repository) -> bool {
         let rules = &self.current().rules;
-        let is_public = || {
-            matches!(
-                view::visibility(&self.metadata.local(), repository),
-                Ok(Some(Visibility::Public { .. }))
-            )
+        let may_be_private = || match view::visibility(&self.metadata.local(), repository) {
+            Ok(Some(Visibility::Public { .. })) => false,
+            Ok(None) => self.client.has_configured_credential(repository),
+            Ok(Some(Visibility::Private { .. })) | Err(_) => true,
         };
-        let may_be_meant = || rules.has_gap() && self.client.has_configured_credential(repository) && !is_public();
+        let may_be_meant = || rules.has_gap() && may_be_private();
         repository.host.as_str() != RESERVED_HOST && (rules.rule_for(repository).is_some() || may_be_meant())
     }
 

@@ -192,6 +192,7 @@ impl Peer for PeerApi {
             spare_bytes: request.spare_bytes.unwrap_or(u64::MAX),
             free_bytes: request.free_bytes,
             total_bytes: request.total_bytes,
+            overdrawn_bytes: request.overdrawn_bytes,
             counts_alone: request.counts_alone,
         };
         let is_postponed = !parts.gc_requests.note_short(request.ordinal, room, request.is_idle);

@@ -34,7 +34,9 @@ use crate::worker::{Next, Worker, WorkerError, Workers};
 use confirmations::ask_replica_nodes;
 pub(crate) use confirmations::confirmed_by_all_replica_nodes;
 pub(crate) use free_space::{FreeSpace, spare_bytes};
-use free_space::{bytes_for_extra_replicas, bytes_for_waiting_blob, counts_alone, is_filling, is_short_without};
+use free_space::{
+    bytes_for_extra_replicas, bytes_for_waiting_blob, can_relieve, counts_alone, is_filling, is_short_without,
+};
 use list::{ExtraReplicaList, Position};
 pub(crate) use own_replicas::OwnReplicas;
 
@@ -301,9 +303,10 @@ impl Cleaner {
             blob_bytes: blob_bytes.saturating_sub(space.unfinished_bytes),
             missing_bytes,
             spare_bytes,
+            overdrawn_bytes: space.overdrawn_bytes,
             counts_alone: counts_alone(space, stored_bytes),
         };
-        let is_idle = self.is_idle() && !space.is_crowded;
+        let is_idle = self.is_idle() && !can_relieve(space, stored_bytes);
         let is_due = spare_bytes > 0 && self.request_room(room, is_idle).await;
         let needs_removals = is_due && self.can_remove_images();
         self.parts.extra_copies.set_needs_removals(needs_removals);
@@ -344,6 +347,7 @@ impl Cleaner {
             is_idle,
             free_bytes: room.free_bytes,
             total_bytes: room.total_bytes,
+            overdrawn_bytes: room.overdrawn_bytes,
             counts_alone: room.counts_alone,
         };
         let reply = self.parts.peers.request_room(leader, request).await;

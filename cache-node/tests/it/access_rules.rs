@@ -155,3 +155,20 @@ async fn invalid_pattern_lets_the_configured_credential_open_nothing() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_pattern_keeps_the_repository_of_an_open_source_private() {
+    let source = public_source().await;
+    let cluster = Cluster::with_access(1, &source, RULE, "").await;
+    let mut control = cluster.control(0, Role::Controller).await;
+    live(&mut control).await;
+    assert_eq!(admit(&mut control, "team").await.unwrap(), Admission::Admitted);
+
+    replace_in_configuration(&cluster, "example/team/*", "example/Team/*");
+    let deadline = tokio::time::Instant::now() + SOON;
+    while admit(&mut control, "team").await.unwrap() == Admission::Admitted {
+        assert!(tokio::time::Instant::now() < deadline, "the repository is open");
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    assert_eq!(admit(&mut control, "other").await.unwrap(), Admission::NoGrant);
+}

@@ -21,6 +21,9 @@ use crate::record::{
 };
 use crate::view::{self, Links, links};
 
+/// No controller revokes a grant sooner than this after it was made.
+const REVOKED_AFTER_MS_MIN: u64 = 12 * 60 * 60 * 1000;
+
 /// Records of the other state per command.
 const PAGE: usize = 200;
 /// A command ends with the step that takes it beyond this size.
@@ -56,8 +59,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Begins a merge into the state `ours`. The grants of a repository are merged only if `ours` does not know its
-    /// visibility yet, and so cannot have revoked any. Tag rules are merged only if no controller sets them.
+    /// Begins a merge into the state `ours`. A grant is merged only if `ours` cannot have revoked it. Tag rules are merged
+    /// only if no controller sets them.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -93,7 +96,7 @@ impl Plan {
         let (mut steps, mut size_bytes) = (Vec::new(), 0);
         for entry in page {
             if let Some(step) = pass.step(&entry, theirs, ours)?
-                && self.admits(&step, ours)?
+                && self.admits(&step, theirs, ours)?
             {
                 size_bytes += codec::to_vec(&step).len();
                 steps.push(step);
@@ -107,12 +110,24 @@ impl Plan {
     }
 
     /// Whether to take a step: not for a grant that `ours` may have revoked.
-    fn admits(&mut self, step: &MergeStep, ours: &impl Read) -> Result<bool, ReadError> {
-        let MergeStep::Grant(PutGrant { repository, .. }) = step else {
+    fn admits(&mut self, step: &MergeStep, theirs: &impl Read, ours: &impl Read) -> Result<bool, ReadError> {
+        let MergeStep::Grant(PutGrant {
+            repository, namespace, ..
+        }) = step
+        else {
             return Ok(true);
         };
-        if view::visibility(ours, repository)?.is_none() {
-            self.granted = Some(repository.clone());
+        match view::visibility(ours, repository)? {
+            None => self.granted = Some(repository.clone()),
+            // An access rule or another namespace has only just made the repository private in a new cluster.
+            Some(Visibility::Private { since_ms }) if self.granted.as_ref() != Some(repository) => {
+                let is_older =
+                    view::grant(theirs, repository, namespace)?.is_some_and(|grant| grant.verified_at_ms < since_ms);
+                let is_recent = view::cluster(ours)?
+                    .is_some_and(|cluster| cluster.logical_now_ms.abs_diff(since_ms) < REVOKED_AFTER_MS_MIN);
+                return Ok(is_older && is_recent && view::grant(ours, repository, namespace)?.is_none());
+            }
+            Some(_) => {}
         }
         Ok(self.granted.as_ref() == Some(repository))
     }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
-use meta::{Command, FURTHER_LOGINS_MAX, FeatureLevel, FurtherLogin, PutGrant, SetVisibility, Visibility, view};
+use meta::{
+    Command, FURTHER_LOGINS_MAX, FeatureLevel, FurtherLogin, GrantRecord, PutGrant, SetVisibility, Visibility, view,
+};
 use oci::{ImageReference, Repository};
 use raft::MetaHandle;
 use tokio::time::timeout;
@@ -83,7 +85,9 @@ impl LoginChecks {
             }
             match self.check_login(credential, image).await {
                 LoginResult::Accepted => {
-                    let further = self.further_logins(credential, &credentials[at + 1..], image).await?;
+                    let further = self
+                        .further_logins(namespace, credential, &credentials[at + 1..], image)
+                        .await?;
                     return self
                         .record(namespace, &image.repository, credential, further)
                         .await
@@ -107,9 +111,10 @@ impl LoginChecks {
     }
 
     /// Returns the other logins that the source accepts. A container runtime that uses the cache as a mirror may send any
-    /// login of its namespace.
+    /// login of its namespace. A login of the existing grant stays until the source refuses it.
     async fn further_logins(
         &self,
+        namespace: &str,
         first: &OfferedCredential,
         others: &[OfferedCredential],
         image: &ImageReference,
@@ -118,26 +123,45 @@ impl LoginChecks {
         if view::feature_level(&self.metadata.local())? < FeatureLevel::VERSIONS {
             return Ok(further);
         }
-        let mut checked = vec![&first.login];
-        for credential in others {
-            if checked.contains(&&credential.login) || checked.len() > FURTHER_LOGINS_MAX {
+        let recorded = self.recorded_logins(namespace, &image.repository)?;
+        let (mut checked, mut is_answering) = (vec![&first.login], true);
+        for credential in others.iter().take(FURTHER_LOGINS_MAX).chain(&recorded) {
+            if checked.contains(&&credential.login) || further.len() == FURTHER_LOGINS_MAX {
                 continue;
             }
             checked.push(&credential.login);
-            match self.check_login(credential, image).await {
-                LoginResult::Accepted => {
-                    further.extend(self.keys.encrypt(&credential.login).map(|encrypted| FurtherLogin {
-                        credential: encrypted.id,
-                        sealed: encrypted.bytes,
-                        key_id: encrypted.key_id,
-                        origin: credential.origin.clone(),
-                    }))
+            let mut stays = recorded.iter().any(|known| known.login == credential.login);
+            if is_answering {
+                match self.check_login(credential, image).await {
+                    LoginResult::Accepted => stays = true,
+                    LoginResult::Refused(_) | LoginResult::NotFound(_) => stays = false,
+                    LoginResult::NoAnswer(_) => is_answering = false,
                 }
-                LoginResult::Refused(_) | LoginResult::NotFound(_) => {}
-                LoginResult::NoAnswer(_) => break,
+            }
+            if stays && let Some(encrypted) = self.keys.encrypt(&credential.login) {
+                further.push(FurtherLogin {
+                    credential: encrypted.id,
+                    sealed: encrypted.bytes,
+                    key_id: encrypted.key_id,
+                    origin: credential.origin.clone(),
+                });
             }
         }
         Ok(further)
+    }
+
+    fn recorded_logins(&self, namespace: &str, repository: &Repository) -> Result<Vec<OfferedCredential>, GrantError> {
+        let (state, mut logins) = (self.metadata.local(), Vec::new());
+        let grant = view::grant(&state, repository, namespace)?;
+        for id in grant.iter().flat_map(GrantRecord::credentials) {
+            if let Some(stored) = view::credential(&state, id)?
+                && let Some(login) = self.keys.decrypt(id, &stored.key_id, &stored.sealed)
+            {
+                let origin = stored.origin;
+                logins.push(OfferedCredential { login, origin });
+            }
+        }
+        Ok(logins)
     }
 
     /// Checks a login with an image. If the source has deleted an image that the cache still has, the list of tags shows

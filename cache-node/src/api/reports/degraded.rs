@@ -93,9 +93,9 @@ impl Reports {
 
 /// Describes a disk that had too little space for a blob, or a quota that is used up.
 fn lack_of_space(space: Space) -> Option<String> {
-    if space.is_crowded {
+    if space.owed_bytes > 0 {
         return Some(
-            "disk full: other programs need the disk, so new blobs are not stored and unused images are evicted"
+            "disk full: other programs need the disk, so new blobs are not stored, and unused images may be evicted"
                 .to_owned(),
         );
     }

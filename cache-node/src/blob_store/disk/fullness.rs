@@ -22,8 +22,10 @@ pub(crate) struct Volume {
 pub(crate) struct Margin {
     /// Free space beyond that share.
     pub beyond_bytes: u64,
-    /// Whether the other programs have taken a fifth of their share, so that the cache gives space back.
-    pub is_used: bool,
+    /// Space that is missing for that share.
+    pub short_bytes: u64,
+    /// Space that the cache gives back, so that four fifths of the share are free.
+    pub owed_bytes: u64,
 }
 
 impl Margin {
@@ -31,7 +33,8 @@ impl Margin {
         let share_bytes = volume.total_bytes / 100 * u64::from(percent);
         Self {
             beyond_bytes: volume.free_bytes.saturating_sub(share_bytes),
-            is_used: volume.free_bytes < share_bytes / 5 * 4,
+            short_bytes: share_bytes.saturating_sub(volume.free_bytes),
+            owed_bytes: (share_bytes / 5 * 4).saturating_sub(volume.free_bytes),
         }
     }
 }
@@ -224,9 +227,10 @@ mod tests {
 
     #[test]
     fn space_is_given_back_before_the_kubelet_evicts_pods_at_15_percent() {
-        for (free, beyond, is_used) in [(30, 10, false), (20, 0, false), (16, 0, false), (15, 0, true)] {
+        for (free, expected) in [(30, [10, 0, 0]), (20, [0, 0, 0]), (16, [0, 4, 0]), (15, [0, 5, 1])] {
             let margin = Margin::of(with(100 * GIB, free * GIB), 20);
-            assert_eq!((margin.beyond_bytes, margin.is_used), (beyond * GIB, is_used), "{free}");
+            let found = [margin.beyond_bytes, margin.short_bytes, margin.owed_bytes];
+            assert_eq!(found, expected.map(|gib| gib * GIB), "{free}");
         }
     }
 

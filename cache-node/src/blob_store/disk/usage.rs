@@ -66,9 +66,19 @@ impl Usage {
         let Some(quota_bytes) = self.counts.quota_bytes else {
             return Ok(volume);
         };
+        Ok(volume.within(quota_bytes, self.used_bytes()))
+    }
+
+    /// Returns by how much the data directory exceeds its quota.
+    pub(crate) fn excess_bytes(&self) -> u64 {
+        self.used_bytes()
+            .saturating_sub(self.counts.quota_bytes.unwrap_or(u64::MAX))
+    }
+
+    fn used_bytes(&self) -> u64 {
         let [blobs, other] =
             [&self.counts.blob_bytes, &self.counts.other_bytes].map(|count| count.load(Ordering::Relaxed));
-        Ok(volume.within(quota_bytes, blobs.saturating_add(other)))
+        blobs.saturating_add(other)
     }
 
     /// Measures the share of the file system that belongs to other programs; `None` if they have none. Blocks.

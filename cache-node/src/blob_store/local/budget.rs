@@ -87,14 +87,17 @@ impl Budget {
         let volume = self.usage.measure(root).map_err(failed)?;
         let margin = self.usage.measure_margin(root).map_err(failed)?;
         let low = || Thresholds::of(volume.total_bytes).low_bytes;
-        let free_bytes = volume.free_bytes.saturating_sub(self.reserve_bytes.unwrap_or_else(low));
+        let reserve_bytes = self.reserve_bytes.unwrap_or_else(low);
+        let overdrawn_bytes = reserve_bytes.saturating_sub(volume.free_bytes) + self.usage.excess_bytes();
+        let free_bytes = volume.free_bytes.saturating_sub(reserve_bytes);
         let free_bytes = margin.map_or(free_bytes, |margin| margin.beyond_bytes.min(free_bytes));
         Ok(Space {
             free_bytes: free_bytes.saturating_sub(unwritten),
             total_bytes: volume.total_bytes,
             refused_bytes: None,
             unfinished_bytes: self.unfinished_bytes.load(Ordering::Relaxed),
-            is_crowded: margin.is_some_and(|margin| margin.is_used),
+            overdrawn_bytes: overdrawn_bytes.max(margin.map_or(0, |margin| margin.short_bytes)),
+            owed_bytes: margin.map_or(0, |margin| margin.owed_bytes),
         })
     }
 }

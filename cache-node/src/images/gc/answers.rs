@@ -16,8 +16,6 @@ const VALID_FOR: Duration = Duration::from_mins(2);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_mins(10));
 /// After this many checks in a row without an answer, a registry gets no request for the first pause of [`RETRY`].
 const FAILURES_MAX: u32 = 8;
-/// Pause between two checks of an image that is not about to be deleted.
-const SURVEY_INTERVAL: Duration = Duration::from_hours(6);
 /// Limits of the remembered images and registries. A forgotten image is asked for again.
 pub(super) const IMAGES_MAX: NonZeroUsize = NonZeroUsize::new(20_000).expect("not zero");
 const HOSTS_MAX: NonZeroUsize = NonZeroUsize::new(1000).expect("not zero");
@@ -27,7 +25,7 @@ const HOSTS_MAX: NonZeroUsize = NonZeroUsize::new(1000).expect("not zero");
 pub(super) enum Answer {
     /// The registry has all that a deletion would take.
     Confirmed,
-    /// The registry does not provide the image, but the cache never had all of it either.
+    /// The registry does not confirm the image, but the cache never had all of it either.
     Worthless,
     /// The registry has lost the image, or denies access.
     Lost,
@@ -78,9 +76,9 @@ impl Answers {
         failures.is_some_and(|(n_failures, at)| *n_failures >= FAILURES_MAX && now < *at + scaled(RETRY.first))
     }
 
-    pub(super) fn is_survey_due(&self, image: &ImageReference, now: Instant) -> bool {
-        let entry = self.images.peek(image);
-        entry.is_none_or(|entry| now >= entry.at + SURVEY_INTERVAL)
+    /// Returns when the registry was last asked for an image.
+    pub(super) fn asked_at(&self, image: &ImageReference) -> Option<Instant> {
+        self.images.peek(image).map(|entry| entry.at)
     }
 
     /// Records whether a registry has answered a check.

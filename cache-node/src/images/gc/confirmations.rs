@@ -138,8 +138,8 @@ async fn answer_for_image(checks: &SourceChecks, image: &ImageReference) -> Resu
     let is_worthless = was_never_complete(&state, &served)?;
     drop(state);
     let answer = match checks.check(image.clone()).await?.verdict {
+        Verdict::Gone | Verdict::Refused | Verdict::NoAnswer if is_worthless => Answer::Worthless,
         Verdict::NoAnswer => return Ok(Answer::None),
-        Verdict::Gone | Verdict::Refused if is_worthless => Answer::Worthless,
         Verdict::Gone | Verdict::Refused => return Ok(Answer::Lost),
         Verdict::Moved => {
             versions.push(served);

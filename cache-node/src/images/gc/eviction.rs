@@ -19,6 +19,8 @@ pub(crate) struct EvictionRequest {
     /// Space that blobs may still take, and the size of the volume. Both are 0 for a node before version 0.3.0.
     pub(crate) free_bytes: u64,
     pub(crate) total_bytes: u64,
+    /// Space that must be reclaimed before blobs may take any.
+    pub(crate) overdrawn_bytes: u64,
     /// Space that is missing for a refused blob. Reclaiming only a part of it does not help.
     pub(crate) blob_bytes: u64,
     /// Space that is missing until the node has enough free space.
@@ -33,6 +35,12 @@ impl EvictionRequest {
     /// Returns the free space that the node wants to have.
     fn reserve_bytes(&self) -> u64 {
         Thresholds::of(self.total_bytes).low_bytes.max(self.missing_bytes)
+    }
+
+    /// Returns the space that the node lacks for new blobs of this size.
+    fn lacks_for(&self, bytes: u64) -> u64 {
+        let overdrawn_bytes = if bytes > 0 { self.overdrawn_bytes } else { 0 };
+        bytes.saturating_add(overdrawn_bytes).saturating_sub(self.free_bytes)
     }
 
     /// Returns the size of the refused blob. Without an image that waits for it, it may take half of the space for blobs.
@@ -251,7 +259,7 @@ impl<R: Read> Planner<'_, R> {
             let wanted = wanted.saturating_sub(node.free_bytes.saturating_add(wasted[at]));
             let for_reserve = Some(wanted.min(node.spare_bytes))
                 .filter(|bytes| has_more || reach[at] + node.reserve_bytes() / 2 >= *bytes);
-            let for_blob = other_blob(node).map(|_| node.blob_bytes);
+            let for_blob = other_blob(node).map(|_| node.blob_bytes.saturating_add(node.overdrawn_bytes));
             let for_blob = for_blob.filter(|bytes| *bytes <= node.spare_bytes && (has_more || *bytes <= reach[at]));
             for_reserve.max(for_blob).unwrap_or(0).min(reach[at])
         };
@@ -304,9 +312,7 @@ impl<R: Read> Planner<'_, R> {
     /// Returns the space that each node lacks for these blobs.
     fn deficit(&self, absent: &Blobs) -> Sizes {
         let sizes = self.sizes(absent).into_iter().zip(self.requests);
-        sizes
-            .map(|(bytes, (_, node))| bytes.saturating_sub(node.free_bytes))
-            .collect()
+        sizes.map(|(bytes, (_, node))| node.lacks_for(bytes)).collect()
     }
 
     fn reach(&self, steps: &[Step<'_>]) -> Sizes {

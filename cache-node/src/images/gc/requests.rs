@@ -38,6 +38,8 @@ struct Requested {
     is_space_requested: bool,
     /// When a node with a nearly full disk last reported that new blobs are arriving.
     new_blobs_at: Option<Instant>,
+    /// When a node last reported a nearly full disk.
+    short_at: Option<Instant>,
     evicted_at: Option<Instant>,
 }
 
@@ -84,6 +86,7 @@ impl GcRequests {
     /// Notes that the disk of a node is nearly full. Returns whether new blobs need free space on any such node.
     pub(crate) fn note_short(&self, ordinal: Ordinal, room: EvictionRequest, is_idle: bool) -> bool {
         self.change(|requested| {
+            requested.short_at = Some(Instant::now());
             if !is_idle {
                 requested.new_blobs_at = Some(Instant::now());
             }
@@ -142,7 +145,8 @@ impl GcRequests {
 
     /// Whether images are being evicted, or soon will be.
     pub(super) fn is_filling(&self) -> bool {
-        self.is_filling.load(Ordering::Relaxed) || lock(&self.requested).has_new_blobs()
+        let short_at = lock(&self.requested).short_at;
+        self.is_filling.load(Ordering::Relaxed) || short_at.is_some_and(|at| at.elapsed() < SHORT_WITHIN)
     }
 
     pub(super) fn offers(&self) -> MutexGuard<'_, Offers> {

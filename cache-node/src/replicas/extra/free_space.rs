@@ -66,9 +66,14 @@ pub(super) fn is_filling(space: Space) -> bool {
 }
 
 /// Whether the node may have images evicted although the other nodes have space. That is so if its own blobs take half of
-/// its volume, as when it is alone in its zone, and if the other programs on its machine need the space.
+/// its volume, as when it is alone in its zone, and if it can relieve its machine.
 pub(super) fn counts_alone(space: Space, blob_bytes: u64) -> bool {
-    space.is_crowded || blob_bytes >= space.total_bytes / 2
+    can_relieve(space, blob_bytes) || blob_bytes >= space.total_bytes / 2
+}
+
+/// Whether the other programs on the node's machine need space back, and its blobs are enough for that.
+pub(super) fn can_relieve(space: Space, blob_bytes: u64) -> bool {
+    (1..=spare_bytes(space, blob_bytes)).contains(&space.owed_bytes)
 }
 
 #[cfg(test)]
@@ -127,5 +132,22 @@ mod tests {
     fn space_is_made_for_a_refused_blob_only_if_it_will_fit() {
         let missing = |extra_mib: u64| FreeSpace::default().missing_bytes(space(200, Some(300)), extra_mib * MIB);
         assert_eq!((missing(99), missing(100)), (0, 100 * MIB));
+    }
+
+    #[test]
+    fn crowded_machine_has_images_evicted_only_if_that_is_enough() {
+        let blob_bytes = space(0, None).total_bytes / 5;
+        for (owed_bytes, expected) in [(0, false), (blob_bytes / 3, true), (blob_bytes, false)] {
+            assert_eq!(
+                counts_alone(
+                    Space {
+                        owed_bytes,
+                        ..space(0, None)
+                    },
+                    blob_bytes
+                ),
+                expected
+            );
+        }
     }
 }

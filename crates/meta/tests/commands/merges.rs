@@ -249,6 +249,19 @@ fn grants_are_merged_for_each_repository_that_is_new_here() {
 }
 
 #[test]
+fn grant_is_merged_although_a_rule_has_just_made_its_repository_private() {
+    let mut backup = with_store();
+    backup.accept(grant("team"));
+    let mut ours = with_store();
+    for number in [1, 0] {
+        let (repository, public) = (repository(number), false);
+        ours.accept(Command::SetVisibility(meta::SetVisibility { repository, public }));
+    }
+    ours.merge(&backup);
+    assert_eq!(meta::merge::missing_grants(&backup.state, &ours.state).unwrap(), []);
+}
+
+#[test]
 fn revoked_grant_stays_revoked_and_private_content_stays_private() {
     let mut ours = with_store();
     ours.accept(grant("team"));

@@ -252,6 +252,15 @@ tests:
       - alertname: KubeImageKeeperOnlyCopiesAtRisk
         eval_time: 4m
         exp_alerts: [{exp_labels: {severity: warning, namespace: kuik}}]
+  - name: an eviction ends the shortage within a minute
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_only_copies_at_risk{namespace="kuik",pod="registry-0"}'
+        values: 0 1 0x10
+    alert_rule_test:
+      - alertname: KubeImageKeeperOnlyCopiesAtRisk
+        eval_time: 4m
+        exp_alerts: []
   - name: an image in use is pushed again after ten minutes
     interval: 1m
     input_series:

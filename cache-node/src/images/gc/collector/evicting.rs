@@ -30,6 +30,9 @@ impl Collector {
             lineup
                 .replaceable
                 .retain(|one| one.rank == Rank::Removed || !self.confirmations.must_wait(&one.subject()));
+            lineup
+                .only_copies
+                .retain(|one| self.confirmations.answer(&one.subject()) != Some(Answer::None));
             if has_more || !self.may_evict_only_copies() {
                 lineup.only_copies.clear();
             }
@@ -37,9 +40,7 @@ impl Collector {
             if victims.is_empty() {
                 return Ok(has_more && lineup.replaceable.len() < CANDIDATES_MAX);
             }
-            let unasked = victims
-                .iter()
-                .filter(|one| !matches!(one.rank, Rank::Removed | Rank::OnlyCopy));
+            let unasked = victims.iter().filter(|one| one.rank != Rank::Removed);
             let mut open: Vec<_> = awaited.iter().cloned().chain(unasked.map(Candidate::subject)).collect();
             open.retain(|image| self.confirmations.answer(image).is_none());
             let is_settled = open.is_empty() && self.are_confirmed(&victims);

@@ -26,6 +26,10 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// At most this many only copies, and as many candidates, are checked in each [`CHECK_INTERVAL`].
 const BATCH: usize = 16;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Pause between two checks of an image that is not about to be deleted.
+const RECHECK_AFTER: Duration = Duration::from_hours(6);
+/// The same for an only copy in a cache that fills up. Its registry may have refused it only for a while.
+const RECHECK_AT_RISK_AFTER: Duration = Duration::from_mins(5);
 
 /// The progress of this leader's survey.
 #[derive(Debug, Default)]
@@ -94,7 +98,7 @@ impl Collector {
             }));
     }
 
-    async fn check(&mut self, only_copies: Vec<ImageReference>) -> Result<(), WorkerError> {
+    async fn check(&mut self, mut only_copies: Vec<ImageReference>) -> Result<(), WorkerError> {
         let mut candidates = Vec::new();
         if self.requests.is_filling() && self.is_search_due(SEARCH_SHARE) {
             let (_, lineup) = self.search(true).await?;
@@ -102,9 +106,21 @@ impl Collector {
             let unused = served.filter(|one| one.age < lineup.in_use_since_s);
             candidates.extend(unused.map(|one| one.image.reference));
         }
-        let is_due = |image: &ImageReference| self.confirmations.answers.is_survey_due(image, Instant::now());
-        let due = [only_copies, candidates].map(|images| images.into_iter().filter(is_due).take(BATCH));
-        let questions = due.into_iter().flatten().map(Question::Survey).collect();
+        let due = |images: Vec<ImageReference>, interval: Duration| {
+            let answers = &self.confirmations.answers;
+            let is_due =
+                move |image: &ImageReference| answers.asked_at(image).is_none_or(|at| at.elapsed() >= interval);
+            images.into_iter().filter(is_due).take(BATCH)
+        };
+        // Those that have waited longest come first, so that each gets its turn.
+        only_copies.sort_by_key(|image| self.confirmations.answers.asked_at(image));
+        let interval = if self.requests.is_filling() {
+            scaled(RECHECK_AT_RISK_AFTER)
+        } else {
+            RECHECK_AFTER
+        };
+        let due = due(only_copies, interval).chain(due(candidates, RECHECK_AFTER));
+        let questions = due.map(Question::Survey).collect();
         self.confirmations.ask(questions, Instant::now() + CHECKING_MAX).await
     }
 }

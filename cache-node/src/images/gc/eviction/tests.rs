@@ -104,6 +104,7 @@ impl Cache {
         let request = EvictionRequest {
             free_bytes,
             total_bytes: 1000,
+            overdrawn_bytes: self.stored_bytes.saturating_sub(CAPACITY),
             blob_bytes: self.refused_bytes.saturating_sub(free_bytes),
             missing_bytes: 100_u64.saturating_sub(free_bytes),
             spare_bytes: self.stored_bytes.saturating_sub(100),
@@ -164,6 +165,13 @@ fn nothing_goes_for_an_image_that_cannot_become_complete() {
     }
     let undeliverable = Cache::of(&[(Unused, 400); 2]).waiting(Recent, 0, 300);
     assert_eq!(undeliverable.evicted_with(&|_| vec![0], &[reference(2)].into()), [0; 0]);
+}
+
+#[test]
+fn no_only_copy_goes_for_an_image_that_a_lowered_quota_keeps_out() {
+    let cache = |pinned| Cache::of(&[(OnlyCopy, 100), (OnlyCopy, 100), (Pinned, pinned)]).waiting(Pinned, 0, 50);
+    assert_eq!(cache(851).evicted(), [0; 0]);
+    assert_eq!(cache(850).evicted(), [0, 1]);
 }
 
 #[test]

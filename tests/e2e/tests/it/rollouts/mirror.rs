@@ -131,13 +131,16 @@ fn every_accepted_login_of_a_namespace_works_in_an_outage() {
         .iter()
         .map(|login| (login.username.clone(), login.password.clone()));
     let mut world = World::of(1, Auth::Accounts(accounts.collect()), &current_programs().unwrap());
-    let request = GrantRequest {
-        namespace: "team".to_owned(),
-        reference: "registry.test/library/app:latest".to_owned(),
-        credentials: logins.into(),
-    };
-    let reply = world.cache.call(0, async |mut node| node.grant(request).await);
-    assert_eq!(reply.unwrap().outcome(), GrantOutcome::Granted);
+    // The pod with the last login has ended before the grant is renewed.
+    for offered in [&logins[..], &logins[..2]] {
+        let request = GrantRequest {
+            namespace: "team".to_owned(),
+            reference: "registry.test/library/app:latest".to_owned(),
+            credentials: offered.to_vec(),
+        };
+        let reply = world.cache.call(0, async |mut node| node.grant(request).await);
+        assert_eq!(reply.unwrap().outcome(), GrantOutcome::Granted);
+    }
     let workers = world.workers(1);
     let pull = |world: &World, login| {
         Rollout {
