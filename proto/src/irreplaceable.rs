@@ -8,7 +8,7 @@ use crate::units::size;
 
 /// What `kuik remove` adds for an image that its registry no longer provides.
 pub const REMOVING_ONLY_COPY: &str =
-    "WARNING: the cache has the only copy. To keep it, pin it before the grace period ends";
+    "WARNING: the cache has the only copy. To keep it, pin it now: a full cache does not wait for the grace period";
 
 /// The unpinned images that their registries have lost or refuse, or for which they do not answer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -95,14 +95,6 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
                 "is pinned, and fetched in the background if it exists; to wait until it is cached, run kuik warm"
             }
             Change::Unpin => "is not pinned any more",
-            Change::Remove if reply.released_versions.contains(&name) && is_only_copy => {
-                return format!(
-                    "{name} is an earlier version of a tag, and is deleted without a grace period. The cache had the only copy\n"
-                );
-            }
-            Change::Remove if reply.released_versions.contains(&name) => {
-                "is an earlier version of a tag, and is deleted without a grace period"
-            }
             Change::Remove => {
                 "is removed after the grace period (an hour by default), unless this name is pulled before then; \
                  kuik gc deletes it immediately"
@@ -113,7 +105,11 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
         }
         format!("{name} {result}\n")
     };
-    images.iter().map(line).collect()
+    let is_named = |name: &String| images.iter().any(|image| image.canonical() == *name);
+    let versions = reply.only_copies.iter().filter(|name| !is_named(name));
+    let versions =
+        versions.map(|name| format!("{name} is an earlier version, and goes with its tag. {REMOVING_ONLY_COPY}\n"));
+    images.iter().map(line).chain(versions).collect()
 }
 
 #[cfg(test)]

@@ -55,6 +55,12 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
     }
     // Dropping an image counts as a use, which would cancel an earlier removal.
     unpin.retain(|image| !reply.unknown.contains(&image.to_string()));
+    // An earlier version of a tag becomes an image of its own, so that it has a grace period like any other.
+    let versions = earlier_versions(&metadata.local(), &remove).map_err(unreadable)?;
+    for part in versions.chunks(USAGE_AT_ONCE_MAX) {
+        let (used, released) = (part.iter().map(by_digest).collect(), Vec::new());
+        write_for_operator(parts, Command::NoteUsage(NoteUsage { used, released })).await?;
+    }
     for image in &remove {
         if view::usage(&metadata.local(), image).map_err(unreadable)?.is_none() {
             reply.unknown.push(image.to_string());
@@ -96,8 +102,6 @@ pub(super) async fn change(parts: &ControlParts, request: &ChangeImagesRequest) 
         let keepers = view::keepers(&metadata.local(), digest, Some(&image.repository)).map_err(unreadable)?;
         if keepers.iter().any(|keeper| !remove.contains(&keeper.image)) {
             reply.kept.push(image.to_string());
-        } else if keepers.is_empty() && versions.iter().any(|version| version.digest == *digest) {
-            reply.released_versions.push(image.to_string());
         }
     }
     if request.collect
@@ -129,18 +133,36 @@ fn earlier_versions(state: &impl Read, images: &[ImageReference]) -> Result<Vec<
     Ok(versions)
 }
 
-/// Returns those of the cached `images` that their registries no longer provide. If the registries are slow, or the
-/// images are many, only the known only copies are returned.
+fn by_digest(version: &EarlierVersion) -> ImageReference {
+    ImageReference {
+        repository: version.tag.repository.clone(),
+        tag: None,
+        digest: Some(version.digest.clone()),
+    }
+}
+
+/// Returns those of the cached `images`, and of their earlier versions, that their registries no longer provide.
+/// If the registries are slow, or the images are many, only the known only copies are returned.
 async fn only_copies(parts: &ControlParts, images: &[ImageReference]) -> Result<Vec<String>, ReadError> {
     let (mut lost, mut unknown) = (Vec::new(), Vec::new());
     for image in images {
         let state = parts.metadata.local();
         if view::only_copy(&state, image)?.is_some() {
             lost.push(image.to_string());
-        } else if view::usage(&state, image)?.is_some() && unknown.len() < IMAGES_MAX {
+        } else if view::usage(&state, image)?.is_some() {
             unknown.push(image.clone());
         }
+        let Some(tag) = &image.tag else { continue };
+        let record = view::tag_by_name(&state, &image.repository, tag)?.unwrap_or_default();
+        for version in record.kept_versions() {
+            let (tag, digest) = (image.clone(), version.digest.clone());
+            let version = by_digest(&EarlierVersion { tag, digest });
+            if !view::is_image(&state, &version)? {
+                unknown.push(version);
+            }
+        }
     }
+    unknown.truncate(IMAGES_MAX);
     let checks = timeout(CHECK_TIMEOUT, parts.source_checks.check_all(unknown)).await;
     let checks = checks.ok().transpose()?.into_iter().flatten();
     let gone = checks.filter(|check| check.cached && matches!(check.verdict, Verdict::Gone | Verdict::Refused));

@@ -242,9 +242,12 @@ impl Worker for Cleaner {
             free_bytes: space.free_bytes + extra_bytes,
             ..space
         };
-        self.parts
-            .gc_requests
-            .set_filling(is_filling(without_extras) && !self.is_only_a_cache());
+        self.parts.gc_requests.set_filling(
+            is_filling(
+                without_extras,
+                self.parts.store.total().bytes.saturating_sub(extra_bytes),
+            ) && !self.is_only_a_cache(),
+        );
         let missing_bytes = self.room.missing_bytes(space, extra_bytes);
         let blob_bytes = bytes_for_waiting_blob(space);
         let only_for_blob = if missing_bytes == 0 { blob_bytes } else { 0 };

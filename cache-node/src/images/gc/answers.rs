@@ -34,7 +34,7 @@ pub(super) enum Answer {
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
-    /// `None` after a survey, which does not check everything that a deletion would take.
+    /// `None` if it is void, and after a survey, which does not check everything that a deletion would take.
     answer: Option<Answer>,
     at: Instant,
     /// Number of checks in a row without an answer, and the time of the first one.
@@ -79,6 +79,13 @@ impl Answers {
     /// Returns when the registry was last asked for an image.
     pub(super) fn asked_at(&self, image: &ImageReference) -> Option<Instant> {
         self.images.peek(image).map(|entry| entry.at)
+    }
+
+    /// Voids all confirmations. The check that has admitted an image must not approve its eviction a minute later.
+    pub(super) fn void_confirmations(&mut self) {
+        for (_, entry) in &mut self.images {
+            entry.answer.take_if(|answer| *answer == Answer::Confirmed);
+        }
     }
 
     /// Records whether a registry has answered a check.

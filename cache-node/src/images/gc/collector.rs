@@ -61,6 +61,7 @@ pub(crate) fn start(checks: SourceChecks, peers: Peers, retention: Retention, re
         n_released: 0,
         n_images: 0,
         has_found_nothing_to_evict: false,
+        rejected_blob: None,
     });
 }
 
@@ -92,6 +93,8 @@ struct Collector {
     n_images: u64,
     /// Whether the last scan was meant to reclaim space, and found no image to evict.
     has_found_nothing_to_evict: bool,
+    /// The size of the largest blob of an image that got no space, and when that was.
+    rejected_blob: Option<(u64, Instant)>,
 }
 
 impl Worker for Collector {

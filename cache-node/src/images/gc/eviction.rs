@@ -9,7 +9,7 @@ use meta::{Overlay, Read, ReadError, simulate_eviction};
 use oci::{Digest, ImageReference};
 
 use super::candidates::{CANDIDATES_MAX, Candidate, Lineup, Rank};
-use super::contents::{Blobs, blobs_of, by_digest, digests_of, never_stored};
+use super::contents::{Blobs, blobs_of, by_digest, digests_of, never_stored, was_never_complete};
 use crate::blob_store::disk::Thresholds;
 use crate::peers::Ordinal;
 
@@ -57,6 +57,8 @@ pub(super) struct Plan {
     pub(super) victims: Vec<Candidate>,
     /// The waiting images that get the space. Their registries must have them.
     pub(super) awaited: Vec<ImageReference>,
+    /// The size of the largest blob that the other waiting images lack.
+    pub(super) rejected_blob_bytes: u64,
 }
 
 /// The facts from which a [`Plan`] follows.
@@ -69,6 +71,8 @@ pub(super) struct Planner<'a, R> {
     pub(super) lineup: &'a Lineup,
     /// Waiting images that their registries do not deliver now.
     pub(super) unavailable: &'a BTreeSet<ImageReference>,
+    /// The same from earlier plans as [`Plan::rejected_blob_bytes`]. Nodes ask for such a blob even after its image is gone.
+    pub(super) rejected_blob_bytes: u64,
 }
 
 /// A number of bytes for each of the requests.
@@ -103,6 +107,13 @@ struct Admission<'a> {
     n_steps: usize,
 }
 
+impl Admission<'_> {
+    fn largest_rejected_blob(&self) -> u64 {
+        let sizes = self.rejected.iter().flat_map(|image| image.absent.values());
+        sizes.max().copied().unwrap_or(0)
+    }
+}
+
 impl<R: Read> Planner<'_, R> {
     /// Chooses the images to evict.
     ///
@@ -113,10 +124,23 @@ impl<R: Read> Planner<'_, R> {
         let steps = self.simulate(&self.lineup.replaceable)?;
         let admission = self.admit(&in_use, &steps);
         let deficit = self.deficit(&admission.absent);
-        if deficit.iter().all(|bytes| *bytes == 0)
-            && let Some(plan) = self.with_only_copies(&admission, &steps)?
-        {
-            return Ok(plan);
+        let rejected_blob_bytes = admission.largest_rejected_blob();
+        if deficit.iter().all(|bytes| *bytes == 0) {
+            if let Some(plan) = self.with_only_copies(&admission, &steps)? {
+                return Ok(plan);
+            }
+        } else if let Some(lineup) = &self.with_rejected_first(&admission)? {
+            let rejected_blob_bytes = rejected_blob_bytes.max(self.rejected_blob_bytes);
+            let plan = Planner {
+                lineup,
+                rejected_blob_bytes,
+                ..*self
+            }
+            .plan()?;
+            return Ok(Plan {
+                rejected_blob_bytes,
+                ..plan
+            });
         }
         let steps = &steps[..admission.n_steps];
         let headroom = self.headroom(&in_use, &admission, steps);
@@ -128,7 +152,33 @@ impl<R: Read> Planner<'_, R> {
         Ok(Plan {
             victims: self.fewest(steps, &needed)?,
             awaited: admission.admitted.iter().map(|one| one.subject.clone()).collect(),
+            rejected_blob_bytes,
         })
+    }
+
+    /// Returns a lineup that begins with the recently pulled images that cannot become complete, if there are any. Their
+    /// layers would otherwise take the space that is reclaimed for other images.
+    fn with_rejected_first(&self, admission: &Admission<'_>) -> Result<Option<Lineup>, ReadError> {
+        let mut hopeless = BTreeSet::new();
+        for InUse { image, .. } in admission.rejected.iter().filter(|one| one.used_at_s < u64::MAX) {
+            if let Some(served) = digests_of(self.state, image)?.first()
+                && was_never_complete(self.state, served)?
+            {
+                hopeless.insert(image);
+            }
+        }
+        if hopeless.is_empty() {
+            return Ok(None);
+        }
+        let mut lineup = self.lineup.clone();
+        lineup.recent.retain(|(_, image)| !hopeless.contains(image));
+        for one in &mut lineup.replaceable {
+            if one.rank == Rank::Served && hopeless.contains(&one.image.reference) {
+                one.rank = Rank::Incomplete;
+            }
+        }
+        lineup.replaceable.sort_by_key(|one| one.rank);
+        Ok(Some(lineup))
     }
 
     /// Returns the images in use, in the order in which they get space.
@@ -228,6 +278,7 @@ impl<R: Read> Planner<'_, R> {
         Ok(Some(Plan {
             victims: self.fewest(&steps, &deficit(waiting))?,
             awaited: vec![waiting.subject.clone()],
+            rejected_blob_bytes: admission.largest_rejected_blob(),
         }))
     }
 
@@ -236,6 +287,7 @@ impl<R: Read> Planner<'_, R> {
     fn headroom(&self, in_use: &[InUse], admission: &Admission<'_>, steps: &[Step<'_>]) -> Sizes {
         let waiting = admission.admitted.iter().chain(&admission.rejected);
         let largest_awaited = waiting.flat_map(|image| image.absent.values()).max().copied();
+        let largest_awaited = largest_awaited.max(Some(self.rejected_blob_bytes));
         let other_blob = |node: &EvictionRequest| node.refused_bytes().filter(|bytes| Some(*bytes) > largest_awaited);
         let mut nodes = self.requests.iter().map(|(_, node)| node);
         let is_refusing = nodes.any(|node| node.free_bytes == 0 || other_blob(node).is_some());
@@ -298,7 +350,8 @@ impl<R: Read> Planner<'_, R> {
             own.retain(|blob, _| freed.contains_key(blob));
             let without = total.iter().zip(self.sizes(&own));
             let without: Sizes = without.map(|(total, own)| total.saturating_sub(own)).collect();
-            if covers(&without, &needed) {
+            // An incomplete image would go on to take space.
+            if covers(&without, &needed) && candidate.rank != Rank::Incomplete {
                 freed.retain(|blob, _| !own.contains_key(blob));
                 total = without;
             } else {

@@ -60,9 +60,9 @@ pub(crate) fn spare_bytes(space: Space, blob_bytes: u64) -> u64 {
     blob_bytes.saturating_sub(space.total_bytes / KEPT_SHARE)
 }
 
-/// Whether images will soon be evicted: blobs may take less than a fifth of the volume.
-pub(super) fn is_filling(space: Space) -> bool {
-    space.free_bytes < space.total_bytes / 5
+/// Whether images will soon be evicted: the stored `blob_bytes` take three quarters of the space for blobs.
+pub(super) fn is_filling(space: Space, blob_bytes: u64) -> bool {
+    space.free_bytes < blob_bytes / 3
 }
 
 /// Whether the node may have images evicted although the other nodes have space. That is so if its own blobs take half of

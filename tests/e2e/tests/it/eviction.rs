@@ -156,6 +156,32 @@ fn expiry_keeps_lost_images_until_they_are_removed_by_name() {
 }
 
 #[test]
+fn removal_of_a_tag_names_its_lost_earlier_version() {
+    let world = start("");
+    let [earlier, current] = [(); 2].map(|()| cached(&world, "moving", &[1]));
+    world
+        .source
+        .fault(On::manifest(earlier.root().as_str()), Fault::Status(404));
+    let said = world.say(&["remove", &name(&current)]);
+    assert!(
+        said.contains(&format!("{} is an earlier version", earlier.root())),
+        "{said}"
+    );
+}
+
+#[test]
+#[ignore = "long: 45 s"]
+fn check_that_admitted_an_image_does_not_approve_its_eviction() {
+    let world = start("");
+    cached(&world, "old", &[90]);
+    cached(&world, "lost", &[90]);
+    world.source.remove("lost");
+    world.assert_pulls(&push(&world, "new", &[90]));
+    sleep(SEVERAL_REQUESTS);
+    assert_eq!(listed(&world), names(&["lost", "new"]));
+}
+
+#[test]
 fn plain_expiry_asks_no_registry() {
     let mut world = start("unused_expiry_seconds = 8\nkeep_only_copies = false\n");
     cached(&world, "deleted", &[1]);
@@ -211,9 +237,15 @@ fn earlier_versions_go_before_any_served_image_and_can_be_removed() {
     };
     assert!(!is_cached(&world, &first) && is_cached(&world, &third));
 
+    world
+        .source
+        .fault(On::manifest(third.root().as_str()), Fault::Status(404));
     let said = world.say(&["remove", &format!("{HOST}/model@{}", third.root())]);
-    assert!(said.contains("is an earlier version of a tag"), "{said}");
-    world.say(&["gc"]);
+    assert!(
+        said.contains("after the grace period") && said.contains("has the only copy"),
+        "{said}"
+    );
+    assert!(world.say(&["gc"]).contains("although the cache had the only copy"));
     assert!(!is_cached(&world, &third));
     world.stop_source();
     [other, fourth].iter().for_each(|image| world.assert_pulls(image));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
+use std::time::Duration;
 
 use meta::{Command, EarlierVersion, ReleaseVersions, RemovalReason, USAGE_AT_ONCE_MAX};
 use oci::{Digest, ImageReference};
@@ -15,6 +16,9 @@ use crate::images::gc::confirmations::Question;
 use crate::images::gc::eviction::{EvictionRequest, Plan, Planner};
 use crate::peers::Ordinal;
 use crate::worker::WorkerError;
+
+/// How long nodes go on reporting a blob that they have refused.
+const REFUSED_FOR: Duration = Duration::from_hours(1);
 
 impl Collector {
     /// Evicts images for the nodes that are `short` of space. Returns `false` if no image can be evicted.
@@ -36,7 +40,14 @@ impl Collector {
             if has_more || !self.may_evict_only_copies() {
                 lineup.only_copies.clear();
             }
-            let Plan { victims, awaited } = self.plan(short, &lineup, &unavailable).await?;
+            let Plan {
+                victims,
+                awaited,
+                rejected_blob_bytes,
+            } = self.plan(short, &lineup, &unavailable).await?;
+            if rejected_blob_bytes > 0 && rejected_blob_bytes >= self.rejected_blob_bytes() {
+                self.rejected_blob = Some((rejected_blob_bytes, Instant::now()));
+            }
             if victims.is_empty() {
                 return Ok(has_more && lineup.replaceable.len() < CANDIDATES_MAX);
             }
@@ -51,11 +62,18 @@ impl Collector {
             let is_unavailable = |image: &_| self.confirmations.answer(image) != Some(Answer::Confirmed);
             unavailable.extend(awaited.into_iter().filter(is_unavailable));
             if is_settled && unavailable.len() == n_unavailable {
+                self.confirmations.answers.void_confirmations();
                 self.take(victims).await?;
                 break;
             }
         }
         Ok(true)
+    }
+
+    /// Returns the size of the largest blob of an image that has lately got no space.
+    fn rejected_blob_bytes(&self) -> u64 {
+        let recent = self.rejected_blob.filter(|(_, at)| at.elapsed() < REFUSED_FOR);
+        recent.map_or(0, |(bytes, _)| bytes)
     }
 
     fn are_confirmed(&self, victims: &[Candidate]) -> bool {
@@ -74,6 +92,7 @@ impl Collector {
     ) -> Result<Plan, WorkerError> {
         let (state, peers) = (self.metadata.local(), self.peers.view());
         let (short, lineup, unavailable) = (short.to_vec(), lineup.clone(), unavailable.clone());
+        let rejected_blob_bytes = self.rejected_blob_bytes();
         let planned = spawn_blocking(move || {
             let planner = Planner {
                 state: &state,
@@ -81,6 +100,7 @@ impl Collector {
                 replica_nodes: &|blob: &Digest| peers.current_replicas(blob),
                 lineup: &lineup,
                 unavailable: &unavailable,
+                rejected_blob_bytes,
             };
             planner.plan()
         });

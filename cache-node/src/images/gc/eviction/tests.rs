@@ -116,6 +116,7 @@ impl Cache {
             replica_nodes,
             lineup: &self.candidates.end(),
             unavailable,
+            rejected_blob_bytes: 0,
         };
         let victims = planner.plan().unwrap().victims;
         let is_victim = |number: &usize| {
@@ -165,6 +166,12 @@ fn nothing_goes_for_an_image_that_cannot_become_complete() {
     }
     let undeliverable = Cache::of(&[(Unused, 400); 2]).waiting(Recent, 0, 300);
     assert_eq!(undeliverable.evicted_with(&|_| vec![0], &[reference(2)].into()), [0; 0]);
+}
+
+#[test]
+fn image_that_cannot_become_complete_goes_before_complete_ones() {
+    let cache = Cache::of(&[(Unused, 200); 3]).waiting(Recent, 290, 700);
+    assert_eq!(cache.waiting(Recent, 0, 150).evicted(), [3]);
 }
 
 #[test]
