@@ -50,7 +50,11 @@ export async function nodes(_parameters, pendingStatus) {
     irreplaceable &&
       callout(
         "plain",
-        h("strong", null, `${count(irreplaceable.count, "image")} (${size(irreplaceable.bytes)}) cannot be fetched again.`),
+        h(
+          "strong",
+          null,
+          `${count(irreplaceable.count, "image")} (${size(irreplaceable.bytes)}) cannot be fetched again.`,
+        ),
         " The cache keeps an image if its registry has lost it, refuses it or does not answer.",
       ),
     backlog && backlog.left > 0 && callout("plain", h("strong", null, sentence(backlog.work)), ` ${backlog.detail}`),
