@@ -172,6 +172,9 @@ impl Planner {
         let images = [Shape::Small, Shape::Index].map(|shape| self.new_image(shape));
         self.steps
             .push(Step::Pull(images.iter().map(|image| image.item(Part::Tag)).collect()));
+        if self.is_filled {
+            self.steps.push(Step::Complete(DELETION_S));
+        }
         self.steps.push(Step::Secure);
         self.steps.extend(images.map(Step::Lose));
         if !self.is_filled && self.setup.is_tight && self.random.bool() {
