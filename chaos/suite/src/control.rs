@@ -1,5 +1,6 @@
 //! Calls to the cache nodes that a controller makes.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -15,9 +16,16 @@ use crate::configuration::GRPC_PORT;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The zones of a cluster of four nodes. The first three nodes get the votes at first.
+pub(crate) const UNEVEN_ZONES: [&str; 4] = ["a", "a", "b", "c"];
+
 /// Returns the endpoint of a node for calls of a controller.
 pub(crate) fn endpoint(node: &Host, tls: &ClientTlsConfig) -> Result<Endpoint> {
-    let endpoint = Endpoint::from_shared(format!("https://{}:{GRPC_PORT}", node.address))?;
+    endpoint_at((node.address, GRPC_PORT).into(), tls)
+}
+
+fn endpoint_at(address: SocketAddr, tls: &ClientTlsConfig) -> Result<Endpoint> {
+    let endpoint = Endpoint::from_shared(format!("https://{address}"))?;
     Ok(endpoint.tls_config(tls.clone())?)
 }
 
@@ -36,16 +44,20 @@ pub(crate) fn set_size(node: &Host, tls: &ClientTlsConfig, n_nodes: usize, chang
     called.with_context(|| format!("set the number of nodes to {n_nodes}"))
 }
 
-/// Gives the cache nodes these zones. Only the leader records them.
+/// Puts four cache nodes into [`UNEVEN_ZONES`], through the node that listens at `address` on `host`. Only the leader records
+/// them.
 ///
 /// # Errors
 /// If the node does not answer.
-pub(crate) fn set_zones(node: &Host, tls: &ClientTlsConfig, zones: &[&str]) -> Result<()> {
+pub(crate) fn set_uneven_zones(host: &Host, address: SocketAddr, tls: &ClientTlsConfig) -> Result<()> {
     let request = SetZonesRequest {
-        cache_nodes: (0..).zip(zones.iter().map(|zone| (*zone).to_owned())).collect(),
+        cache_nodes: (0..).zip(UNEVEN_ZONES.map(str::to_owned)).collect(),
         ..SetZonesRequest::default()
     };
-    call(node, tls, async |mut client| client.set_zones(request).await.map(drop)).context("set the zones")
+    call_at(host, address, tls, async |mut client| {
+        client.set_zones(request).await.map(drop)
+    })
+    .context("set the zones")
 }
 
 /// Sets the rules for the tags of these repositories, through a node.
@@ -88,10 +100,19 @@ fn call<T: Send>(
     tls: &ClientTlsConfig,
     send: impl AsyncFnOnce(ControlClient<Channel>) -> Result<T, Status> + Send,
 ) -> Result<T> {
+    call_at(node, (node.address, GRPC_PORT).into(), tls, send)
+}
+
+fn call_at<T: Send>(
+    host: &Host,
+    address: SocketAddr,
+    tls: &ClientTlsConfig,
+    send: impl AsyncFnOnce(ControlClient<Channel>) -> Result<T, Status> + Send,
+) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    node.enter(|| {
+    host.enter(|| {
         runtime.block_on(async {
-            let endpoint = endpoint(node, tls)?.timeout(TIMEOUT);
+            let endpoint = endpoint_at(address, tls)?.timeout(TIMEOUT);
             Ok(send(ControlClient::new(endpoint.connect().await?)).await?)
         })
     })?

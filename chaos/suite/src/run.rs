@@ -15,7 +15,8 @@ use fastrand::Rng;
 use crate::acknowledged::AcknowledgedImages;
 use crate::checks::{self, Promise};
 use crate::clients::{ClientContext, N_CLIENTS};
-use crate::control;
+use crate::configuration::GRPC_PORT;
+use crate::control::{self, UNEVEN_ZONES};
 use crate::fault::{Kind, Scope};
 use crate::held_tags;
 use crate::history::{FailedStep, InjectedFault, Recorder};
@@ -38,9 +39,6 @@ const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Timeout for the first commit after all nodes are ready and know a leader, on a busy machine.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(30);
-
-/// The zones of a cluster of four nodes. The first three nodes get the votes at first.
-const UNEVEN_ZONES: [&str; 4] = ["a", "a", "b", "c"];
 
 /// Checks that the programs exist, and builds those of the first release if they are needed, which takes the network.
 ///
@@ -276,7 +274,7 @@ impl<'site> Run<'site> {
         wait::until(CONVERGENCE_DEADLINE, "a vote in each zone", || {
             let mut zones = BTreeSet::new();
             for (node, zone) in nodes.iter().zip(UNEVEN_ZONES) {
-                control::set_zones(&node.host, &self.site.controller, &UNEVEN_ZONES)?;
+                control::set_uneven_zones(&node.host, (node.host.address, GRPC_PORT).into(), &self.site.controller)?;
                 let status = node.status()?;
                 zones.extend(status.node_id.filter(|id| status.voters.contains(id)).map(|_| zone));
             }

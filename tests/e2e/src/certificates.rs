@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use proto::access::Role;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -20,7 +19,8 @@ struct SignedPair {
 /// Signs the certificates of a run.
 pub struct CertificateAuthority {
     directory: PathBuf,
-    issuer: CertifiedIssuer<'static, KeyPair>,
+    pem: String,
+    issuer: Issuer<'static, KeyPair>,
 }
 
 impl CertificateAuthority {
@@ -33,10 +33,22 @@ impl CertificateAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.distinguished_name.push(DnType::CommonName, "test");
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
-        std::fs::write(directory.join("ca.pem"), issuer.pem()).context("write the CA")?;
-        let directory = directory.to_owned();
-        Ok(Self { directory, issuer })
+        let key = KeyPair::generate()?;
+        let pem = params.self_signed(&key)?.pem();
+        std::fs::write(directory.join("ca.pem"), &pem).context("write the CA")?;
+        let (directory, issuer) = (directory.to_owned(), Issuer::new(params, key));
+        Ok(Self { directory, pem, issuer })
+    }
+
+    /// Opens the CA that `kuik up` has created in `directory`.
+    ///
+    /// # Errors
+    /// If its files cannot be read.
+    pub fn open(directory: &Path) -> Result<Self> {
+        let read = |name| std::fs::read_to_string(directory.join(name)).context("read the CA");
+        let (pem, key) = (read("ca.pem")?, KeyPair::from_pem(&read("ca-key.pem")?)?);
+        let (directory, issuer) = (directory.to_owned(), Issuer::from_ca_cert_pem(&pem, key)?);
+        Ok(Self { directory, pem, issuer })
     }
 
     /// Creates a certificate for a process, and returns the section `tls` of its configuration.
@@ -63,7 +75,7 @@ impl CertificateAuthority {
     pub fn controller(&self) -> Result<ClientTlsConfig> {
         let pair = self.sign("controller", vec![Role::Controller.dns_name().to_owned()])?;
         Ok(ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(self.issuer.pem()))
+            .ca_certificate(Certificate::from_pem(&self.pem))
             .identity(Identity::from_pem(pair.certificate, pair.key)))
     }
 

@@ -7,12 +7,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Host, Process};
+use e2e::{CertificateAuthority, Host, Process};
 use proto::settings::QUOTA_BYTES_MIN;
 
 use super::item::SOURCE_HOST;
 use super::status::Status;
 use super::step::{Setup, Volumes};
+use crate::control::{UNEVEN_ZONES, set_uneven_zones};
 
 pub(super) const PROXY_ADDRESS: &str = "127.0.0.1:7439";
 
@@ -100,6 +101,17 @@ impl<'host> Install<'host> {
             Some(_) => Start::Ended(kuik.log_tail()),
             None if is_ready => Start::Ready,
             None => Start::UnderWay,
+        })
+    }
+
+    /// Puts the four nodes of a running install into uneven zones, as a controller would.
+    pub(super) fn set_uneven_zones(&self) -> Result<()> {
+        let tls = CertificateAuthority::open(&self.data().join("tls"))?.controller()?;
+        (0..UNEVEN_ZONES.len()).try_for_each(|ordinal| {
+            let config = fs::read_to_string(self.data().join(format!("config/node-{ordinal}.toml")))?;
+            let address = config.lines().find_map(|line| line.strip_prefix("grpc = "));
+            let address = address.context("the node has no gRPC address")?.trim_matches('"');
+            set_uneven_zones(self.host, address.parse()?, &tls)
         })
     }
 

@@ -168,6 +168,10 @@ impl Planner {
     }
 
     fn source_loses(&mut self) {
+        // Four nodes are in uneven zones, where two of them fill first.
+        if self.is_filled && self.setup.n_nodes != 4 {
+            self.restart(Change::Nodes(4));
+        }
         // They are not among the tags that later steps pull from the source.
         let images = [Shape::Small, Shape::Index].map(|shape| self.new_image(shape));
         self.steps

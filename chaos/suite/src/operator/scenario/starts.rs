@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use tokio::time::Instant;
 
 use super::{Scenario, run_noted};
+use crate::control::UNEVEN_ZONES;
 use crate::operator::install::{Install, Start};
 use crate::operator::journal::Journal;
 use crate::operator::status::recovery_advice;
@@ -102,6 +103,9 @@ fn start(install: &mut Install<'_>, journal: &Journal, setup: Setup) -> Result<O
     let mut looked_at = began;
     while began.elapsed() < START_DEADLINE {
         match install.progress()? {
+            Start::Ready if usize::from(setup.n_nodes) == UNEVEN_ZONES.len() => {
+                return install.set_uneven_zones().map(|()| None);
+            }
             Start::Ready => return Ok(None),
             Start::Ended(output) => return Ok(Some(output)),
             Start::UnderWay if looked_at.elapsed() < SLOW_START => sleep(START_INTERVAL),
