@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use meta::{
     ChangeDesired, Command, DesiredImage, EarlierVersion, FeatureLevel, NoteUsage, Read, ReadError, ReleaseVersions,
     USAGE_AT_ONCE_MAX, view,
@@ -9,12 +10,12 @@ use meta::{
 use oci::ImageReference;
 use proto::report::Verdict;
 use proto::v1::{ChangeImagesReply, ChangeImagesRequest};
-use tokio::time::timeout;
+use tokio::time::sleep;
 use tonic::Status;
 
 use super::ControlParts;
 use super::control::wire::{parse_references, write_for_operator};
-use crate::pull::source_checks::IMAGES_MAX;
+use crate::pull::source_checks::{AT_ONCE, IMAGES_MAX};
 
 /// How long a removal waits for the registries to say whether they still have the images.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -142,7 +143,7 @@ fn by_digest(version: &EarlierVersion) -> ImageReference {
 }
 
 /// Returns those of the cached `images`, and of their earlier versions, that their registries no longer provide.
-/// If the registries are slow, or the images are many, only the known only copies are returned.
+/// An image counts only by its mark if its registry is slow, or the images are many.
 async fn only_copies(parts: &ControlParts, images: &[ImageReference]) -> Result<Vec<String>, ReadError> {
     let (mut lost, mut unknown) = (Vec::new(), Vec::new());
     for image in images {
@@ -163,9 +164,12 @@ async fn only_copies(parts: &ControlParts, images: &[ImageReference]) -> Result<
         }
     }
     unknown.truncate(IMAGES_MAX);
-    let checks = timeout(CHECK_TIMEOUT, parts.source_checks.check_all(unknown)).await;
-    let checks = checks.ok().transpose()?.into_iter().flatten();
-    let gone = checks.filter(|check| check.cached && matches!(check.verdict, Verdict::Gone | Verdict::Refused));
+    let checks = stream::iter(unknown).map(|image| parts.source_checks.check(image));
+    let checks = checks.buffer_unordered(AT_ONCE).take_until(sleep(CHECK_TIMEOUT));
+    let checks: Vec<_> = checks.try_collect().await?;
+    let gone = checks
+        .into_iter()
+        .filter(|check| check.cached && matches!(check.verdict, Verdict::Gone | Verdict::Refused));
     lost.extend(gone.map(|check| check.image));
     Ok(lost)
 }
