@@ -89,7 +89,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 - registry.persistence: the cluster has no default StorageClass that provisions volumes, so the cache nodes may stay Pending
 {{- end -}}
 {{- if include "kuik.wouldEmptySeveral" . }}
-- registry: several cache nodes without volumes are no longer ready, and Kubernetes could delete them together, with their images. So this upgrade replaces none of them. To replace one at a time, set registry.updateStrategy.rollingUpdate.partition to {{ sub $replicas 1 }}, and lower it by one whenever the new pod runs
+- registry: several cache nodes without volumes are no longer ready, and Kubernetes could delete them together, with their images. So this upgrade replaces none of them. To replace one at a time, set registry.updateStrategy.rollingUpdate.partition to {{ sub $replicas 1 }}, and lower it by one once the new pod is ready and kuik status shows all replicas. Going on sooner can lose images
 {{- else if include "kuik.cacheNodesStay" . }}
 - registry: some cache nodes are not ready, and the cache would lose its quorum with one more, so this upgrade replaces none of them. Repeat the upgrade once all are ready, or set registry.updateStrategy.rollingUpdate.partition=0 to replace them anyway
 {{- end -}}
