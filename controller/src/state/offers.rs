@@ -3,7 +3,7 @@
 //! Only the cache nodes know the disks and can ask the registries, so they decide. The plan checks again whether anything
 //! uses an image.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use proto::OFFERED_IMAGES_MAX;
@@ -49,7 +49,8 @@ impl Approvals {
 impl State {
     /// Returns the unused images, as their objects describe them. `None` until everything is known.
     ///
-    /// If there are too many, the expired and the oldest images come first, and only copies last.
+    /// If there are too many, the registries take turns, each with its expired and oldest images first. The only copies of
+    /// a registry have turns of their own. So images that cannot go never crowd out the images of another registry.
     pub(crate) fn offer(&self, now: Timestamp) -> Option<OfferImagesRequest> {
         if !self.is_synced() || self.is_clock_wrong {
             return None;
@@ -61,15 +62,28 @@ impl State {
         let mut unused: Vec<_> = unused.collect();
         unused.sort_unstable();
         let mut named = BTreeSet::new();
-        let offered = unused.into_iter().filter_map(|((_, is_current, since), name)| {
-            let reference = self.images.image_of(name)?.to_string();
-            named.insert(reference.clone()).then(|| OfferedImage {
-                reference,
-                unused_seconds: now.duration_since(since).as_secs().max(0).unsigned_abs(),
-                expired: !is_current,
-            })
-        });
-        let images = offered.take(OFFERED_IMAGES_MAX).collect();
+        let mut turns = BTreeMap::new();
+        let offered = unused
+            .into_iter()
+            .filter_map(|((is_only_copy, is_current, since), name)| {
+                let image = self.images.image_of(name).filter(|image| named.insert(image.clone()))?;
+                let turn: &mut usize = turns
+                    .entry((image.repository().host.clone(), is_only_copy))
+                    .or_default();
+                *turn += 1;
+                let offered = OfferedImage {
+                    reference: image.to_string(),
+                    unused_seconds: now.duration_since(since).as_secs().max(0).unsigned_abs(),
+                    expired: !is_current,
+                };
+                Some((*turn, offered))
+            });
+        let mut offered: Vec<_> = offered.collect();
+        if offered.len() > OFFERED_IMAGES_MAX {
+            offered.sort_by_key(|(turn, _)| *turn);
+            offered.truncate(OFFERED_IMAGES_MAX);
+        }
+        let images = offered.into_iter().map(|(_, image)| image).collect();
         Some(OfferImagesRequest { images })
     }
 }

@@ -208,6 +208,21 @@ fn oldest_images_are_offered_first_and_only_copies_last() {
 }
 
 #[test]
+fn images_of_a_retired_registry_do_not_crowd_out_other_images() {
+    let mut cluster = Cluster::new().image_with("i", "nginx", unused_for(1));
+    for number in 0..proto::OFFERED_IMAGES_MAX {
+        let name = format!("build-{number}");
+        let mut object = CachedImage::new(&name, CachedImageSpec::default());
+        object.spec.source_image = format!("retired.test/app:{number}");
+        unused_for(40)(&mut object);
+        cluster.0.apply(Change::Image(WatchEvent::Changed(name, object)));
+    }
+    let offered = cluster.0.offer(now()).unwrap().images;
+    assert_eq!(offered.len(), proto::OFFERED_IMAGES_MAX);
+    assert!(offered.iter().any(|image| image.reference.contains("nginx")));
+}
+
+#[test]
 fn only_images_unused_for_ten_minutes_are_evicted() {
     let minutes = |minutes: i64| {
         let mut cluster = Cluster::new().image_with("i", "nginx", |object| {
