@@ -199,7 +199,8 @@ impl Inner {
     /// Returns an error if the owner of a missing blob has no space for it, or if the source does not have it.
     async fn check_blob(&self, repository: &Repository, blob: &Digest, bytes: u64) -> Result<(), PullError> {
         if let Some(node) = self.parts.blobs.owner_without_space(repository, blob, bytes).await {
-            let why = format!("{NO_SPACE} of {bytes} bytes on node-{node}: the cache needs a larger volume");
+            let why =
+                format!("{NO_SPACE} of {bytes} bytes on node-{node}; if that lasts, see docs/runbooks/disk-full.md");
             return Err(PullError::unavailable(why));
         }
         let head = self.parts.sources.head_blob(repository, blob, CHECK_TIMEOUT).await;
