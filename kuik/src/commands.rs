@@ -92,7 +92,8 @@ pub(crate) enum Command {
     Backup(backup::BackupArguments),
     /// Add the images of a backup to a running cluster
     ///
-    /// After an upgrade from the early 0.2.0 or from 0.1.0, this ends the rollback window.
+    /// After an upgrade from the early 0.2.0 or from 0.1.0, this ends the rollback window. A forced restore ends that of
+    /// any upgrade.
     Restore(Restore<backup::BackupArguments>),
     /// Print a completion script for a shell
     Completions(completions::CompletionsArguments),

@@ -53,8 +53,8 @@ impl BackupService {
         }
     }
 
-    /// Ends the rollback window, and waits until this node has the new feature level.
-    async fn finalize_upgrade(&self) -> Result<(), Box<dyn Error + Send + Sync>> {
+    /// Ends the rollback window, and waits until this node has the `needed` feature level.
+    async fn finalize_upgrade(&self, needed: FeatureLevel) -> Result<(), Box<dyn Error + Send + Sync>> {
         let parts = self.member.control.get().ok_or(super::NOT_A_MEMBER)?;
         let leader = parts.peers.leader(&parts.metadata).ok_or("no leader")?;
         if leader == parts.peers.view().own() {
@@ -64,7 +64,7 @@ impl BackupService {
         }
         parts.metadata.linearizable().await?;
         // A leader of an earlier version reports success at its own, lower level.
-        if view::feature_level(&parts.metadata.local())? < FeatureLevel::KEEPING {
+        if view::feature_level(&parts.metadata.local())? < needed {
             return Err("the leader runs an earlier version".into());
         }
         Ok(())
@@ -125,13 +125,15 @@ impl Backup for BackupService {
             Ok(metadata) if !force && catch_up(metadata).await.is_ok() => Some(metadata),
             _ => None,
         };
-        let level = metadata.and_then(|metadata| view::feature_level(&metadata.local()).ok());
-        // Nodes before this level can neither merge a backup nor follow a replaced state.
-        let has_finalized_upgrade = level.is_some_and(|level| level < FeatureLevel::KEEPING);
-        if has_finalized_upgrade {
-            self.finalize_upgrade().await.map_err(|error| not_finalized(&*error))?;
-        }
-        let window = if has_finalized_upgrade {
+        let needed = FeatureLevel::after_restore(force);
+        let state = self.member.control.get().map(|parts| parts.metadata.local());
+        let cluster = state.and_then(|state| view::cluster(&state).ok().flatten());
+        let has_finalized_upgrade = cluster.is_some_and(|cluster| cluster.feature_level < needed);
+        // Finalizing first refuses a restore that older nodes could not follow. Without a quorum, the new epoch finalizes.
+        let window = if has_finalized_upgrade && metadata.is_some() {
+            self.finalize_upgrade(needed)
+                .await
+                .map_err(|error| not_finalized(&*error))?;
             ". The rollback window has ended"
         } else {
             ""

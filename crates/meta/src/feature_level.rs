@@ -50,6 +50,12 @@ impl FeatureLevel {
         Self(level)
     }
 
+    /// Returns the level that a cluster has at least after a restore. A forced restore begins a new epoch, which always
+    /// has the highest level.
+    pub const fn after_restore(is_forced: bool) -> Self {
+        if is_forced { Self::SUPPORTED } else { Self::KEEPING }
+    }
+
     /// Returns the number of the level.
     pub const fn get(self) -> u32 {
         self.0

@@ -141,12 +141,10 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
     let saved = save(&cluster, &node, &present).await;
     let saved = saved.map_err(|error| Failure::failed(BackupError::NotSaved(error)))?;
 
-    if saved
-        .cluster
-        .is_some_and(|state| state.feature_level < FeatureLevel::KEEPING)
-    {
-        let consequence = consequence(&answers, arguments.force).map_err(Failure::failed);
-        consequence.and_then(confirm).inspect_err(|_| {
+    if let Some(state) = saved.cluster {
+        let consequence = consequence(&answers, state.feature_level, arguments.force).map_err(Failure::failed);
+        let confirmed = consequence.and_then(|consequence| consequence.map_or(Ok(()), confirm));
+        confirmed.inspect_err(|_| {
             // Nothing is replaced.
             fs::remove_file(&present).ok();
         })?;
@@ -178,17 +176,30 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
     Ok(query::done())
 }
 
-/// Returns what a restore does to a cluster that still has the data format of the early 0.2.0 or of 0.1.0.
-fn consequence(answers: &[Answer<NodeStatus>], force: bool) -> Result<&'static str, BackupError> {
+/// Returns what else a restore does because the cluster still has the feature `level` of an earlier version.
+fn consequence(
+    answers: &[Answer<NodeStatus>],
+    level: FeatureLevel,
+    force: bool,
+) -> Result<Option<&'static str>, BackupError> {
     let statuses = || answers.iter().filter_map(|answer| answer.result.as_ref().ok());
     // Nodes before 0.3.0 report no version.
     let is_upgraded = |status: &NodeStatus| status.version.is_some();
-    if statuses().all(is_upgraded) {
-        Ok(
-            "A restore finalizes an upgrade from the early 0.2.0 or from 0.1.0, which can then no longer be rolled back.",
-        )
-    } else if force || !statuses().any(is_upgraded) {
-        Ok("Cache nodes of the early 0.2.0 replace the whole state, and forget the images that the backup lacks.")
+    if level >= FeatureLevel::after_restore(force) {
+        Ok(None)
+    } else if !statuses().any(is_upgraded) {
+        let text =
+            "Cache nodes of the early 0.2.0 replace the whole state, and forget the images that the backup lacks.";
+        Ok((level < FeatureLevel::KEEPING).then_some(text))
+    } else if force {
+        Ok(Some(
+            "This restore forgets the images that the backup lacks. It also finalizes the last upgrade, which can \
+             then no longer be rolled back.",
+        ))
+    } else if statuses().all(is_upgraded) {
+        Ok(Some(
+            "This restore finalizes the last upgrade, which can then no longer be rolled back.",
+        ))
     } else {
         Err(BackupError::PartlyUpgraded)
     }
@@ -322,7 +333,7 @@ mod tests {
 
     #[test]
     fn question_says_what_the_versions_of_the_nodes_do() {
-        let told = |versions: [Option<&str>; 2]| {
+        let told = |versions: [Option<&str>; 2], level, force| {
             let answers = versions.map(|version| Answer {
                 node: String::new(),
                 result: Ok(NodeStatus {
@@ -330,11 +341,26 @@ mod tests {
                     ..node_status(0)
                 }),
             });
-            consequence(&answers, false)
+            let told = consequence(&answers, FeatureLevel::new(level), force);
+            told.map_or_else(
+                |error| error.to_string(),
+                |text| text.unwrap_or("no question").to_owned(),
+            )
         };
-        assert!(told([Some("0.3.0"); 2]).unwrap().contains("no longer be rolled back"));
-        assert!(told([None; 2]).unwrap().contains("replace the whole state"));
-        assert!(matches!(told([Some("0.3.0"), None]), Err(BackupError::PartlyUpgraded)));
+        let (old, new) = (None, Some("0.3.0"));
+        for (versions, level, force, expected) in [
+            ([new, new], 7, false, "no longer be rolled back"),
+            ([old, old], 7, false, "replace the whole state"),
+            ([new, old], 7, false, "an upgrade is in progress"),
+            ([new, old], 12, false, "no question"),
+            ([old, old], 12, true, "no question"),
+            ([new, old], 12, true, "no longer be rolled back"),
+            ([new, new], 12, true, "forgets the images"),
+            ([new, new], FeatureLevel::SUPPORTED.get(), true, "no question"),
+        ] {
+            let told = told(versions, level, force);
+            assert!(told.contains(expected), "{versions:?} {level} {force}: {told}");
+        }
     }
 
     #[test]

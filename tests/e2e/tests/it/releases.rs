@@ -143,6 +143,23 @@ fn restore_ends_the_rollback_window_of_the_second_release_and_says_so() {
 }
 
 #[test]
+fn only_a_forced_restore_ends_the_rollback_window_of_the_third_release() {
+    let data = data_of(THIRD_RELEASE);
+    let cluster = on(&data.join("one.tar.gz")).restart(true).start().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("kuik.backup");
+    let backup = backup.to_str().unwrap();
+    cluster.kuik_text(&["backup", backup]).unwrap();
+    for arguments in [&["restore", backup][..], &["restore", backup, "--force"]] {
+        let output = cluster.kuik_output(arguments).unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{text}");
+        let is_forced = arguments.contains(&"--force");
+        assert_eq!(text.contains("can no longer be rolled back"), is_forced, "{text}");
+    }
+}
+
+#[test]
 fn programs_and_status_name_the_version_and_the_commit() {
     let commit = std::env::var("KUIK_COMMIT").unwrap_or_default();
     let version = format!("{}+{commit}", env!("CARGO_PKG_VERSION"));
@@ -263,6 +280,38 @@ fn restore_in_the_middle_of_an_upgrade_is_refused_and_the_rollback_still_works()
     programs.replace_all(&old).unwrap();
     cluster.restart().unwrap();
     assert_served(&cluster);
+}
+
+/// The third node is down, so the successor can only win with the vote of the leader that hands over.
+#[test]
+#[ignore = "long: 40 s, needs earlier releases"]
+fn leadership_is_handed_over_between_the_third_release_and_this_version() {
+    let (old, new) = (released(THIRD_RELEASE).unwrap(), current_programs().unwrap());
+    for (from, to) in [(&old, &new), (&new, &old)] {
+        let programs = Programs::of(&old).unwrap();
+        programs.replace("kuik-cache-node", from).unwrap();
+        let builder = on(&data_of(THIRD_RELEASE).join("three.tar.gz"));
+        let mut cluster = builder.programs(programs.path()).restart(true).start().unwrap();
+        let leader = cluster.leader().unwrap();
+        let [successor, third] = [1, 2].map(|offset| (leader + offset) % 3);
+        programs.replace("kuik-cache-node", to).unwrap();
+        cluster.end(successor).unwrap();
+        cluster.wait_restarted(successor).unwrap();
+        assert_eq!(cluster.leader().unwrap(), leader);
+
+        let hand_over = |cluster: &Cluster| {
+            let leads = || {
+                cluster
+                    .node_status(successor)
+                    .is_ok_and(|status| status.leader == status.node_id)
+            };
+            thread::scope(|scope| {
+                scope.spawn(|| until("the handover", leads));
+                cluster.end(leader)
+            })
+        };
+        cluster.interrupt(&[third], hand_over).unwrap();
+    }
 }
 
 fn upgrade_and_roll_back(release: &str) {
