@@ -81,19 +81,15 @@ pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
         let object = all.warm(&image).await.map_err(Failure::failed)?;
         objects.push((image, object));
     }
-    // Only the progress bars need the cache nodes, and the caller may not be allowed to reach them.
+    // The CachedImages are enough for a caller who is not allowed to reach the cache nodes.
     let quiet = ClusterArguments {
         is_quiet: true,
         ..cluster
     };
-    let running = if console::is_watched() {
-        RunningCluster::find(&quiet).await.ok()
-    } else {
-        None
-    };
+    let running = RunningCluster::find(&quiet).await.ok();
     let waits = objects
         .into_iter()
-        .map(|(image, object)| (image, wait_cached(&all, object)));
+        .map(|(image, object)| (image.clone(), wait_cached(&all, object, running.as_ref(), image)));
     report(waits, running.as_ref(), arguments.timeout).await
 }
 
@@ -161,7 +157,7 @@ async fn was_evicted(cluster: Option<&RunningCluster>, image: &ImageReference) -
 
 /// Returns an error if an image is larger than all the space of the cache, so that waiting is of no use.
 async fn check_size(cluster: &RunningCluster, image: &ImageReference) -> Result<(), WarmError> {
-    let answers = cluster.ask::<NodeStatus>("/status").await?;
+    let answers = cluster.ask::<NodeStatus>("/status").await.unwrap_or_default();
     let statuses: Vec<&NodeStatus> = answers.iter().flat_map(|answer| &answer.result).collect();
     if statuses.len() < answers.len() || statuses.iter().any(|node| node.object_store.is_some()) {
         return Ok(());
@@ -216,7 +212,12 @@ async fn progress(cluster: Option<&RunningCluster>, image: &ImageReference) -> O
     Some(blobs.into_values().fold((0, 0), add))
 }
 
-async fn wait_cached(all: &CachedImages, mut object: CachedImage) -> Result<(), WarmError> {
+async fn wait_cached(
+    all: &CachedImages,
+    mut object: CachedImage,
+    cluster: Option<&RunningCluster>,
+    image: ImageReference,
+) -> Result<(), WarmError> {
     while object.is_being_checked() {
         sleep(POLL_INTERVAL).await;
         object = all.reload(&object).await?;
@@ -232,6 +233,11 @@ async fn wait_cached(all: &CachedImages, mut object: CachedImage) -> Result<(), 
             return Err(WarmError::Failed(format!(
                 "{error}; it is retried while CachedImage {name} exists"
             )));
+        }
+        if let Some(cluster) = cluster
+            && object.lacks_space()
+        {
+            check_size(cluster, &image).await?;
         }
         sleep(POLL_INTERVAL).await;
         object = all.reload(&object).await?;
