@@ -20,6 +20,7 @@ mod mirror_mode;
 mod mirrors;
 mod nodes;
 pub(crate) mod object_store;
+mod only_copies;
 mod page;
 mod prefetch;
 mod private;

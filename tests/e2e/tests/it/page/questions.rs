@@ -150,6 +150,9 @@ fn tag_is_rolled_back_and_its_loss_is_shown() {
     browser.choose("Overview");
     browser.choose("The cache has the only copy of 1 image");
     browser.expect(&[&format!("{NGINX} Only copy")]);
+    browser.choose("Nodes");
+    browser.expect(&["1 image (", "MiB) cannot be fetched again."]);
+    browser.save_screenshot(&std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("irreplaceable.png"));
 }
 
 #[test]

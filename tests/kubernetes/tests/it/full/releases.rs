@@ -9,7 +9,7 @@ use crate::full::nodes::status_of;
 use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, pods_of, traffic};
 
 const FIRST_RELEASE: (&str, Installer) = ("0cdc728", Installer::Helm3);
-const SECOND_RELEASE: (&str, Installer) = ("8a36b19e", Installer::Helm4);
+const SECOND_RELEASE: &str = "8a36b19e";
 const THIRD_RELEASE: (&str, Installer) = ("d649f581", Installer::Helm3);
 
 /// Settings with which an upgrade only replaces cache nodes whose pods are deleted by hand.
@@ -66,17 +66,27 @@ fn no_pull_fails_during_an_upgrade_from_the_third_release_with_the_source_down()
 #[test]
 #[ignore = "long: 400 s, needs the test cluster and earlier releases"]
 fn helm_4_upgrades_the_second_release_and_rolls_it_back() {
+    upgrade_and_roll_back_with_helm_4(SECOND_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 400 s, needs the test cluster and earlier releases"]
+fn helm_4_upgrades_the_third_release_and_rolls_it_back() {
+    upgrade_and_roll_back_with_helm_4(THIRD_RELEASE.0);
+}
+
+fn upgrade_and_roll_back_with_helm_4(commit: &str) {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let cluster = fixture.cluster();
     fixture.must(Kuik::install_released(
         cluster,
         fixture.image(),
-        SECOND_RELEASE,
+        (commit, Installer::Helm4),
         &VOLUMES,
     ));
-    let images = [cached_image(&fixture, "second")];
-    let tally = fixture.must(traffic::during(&fixture, "second-release", || {
+    let images = [cached_image(&fixture, &format!("before-{commit}"))];
+    let tally = fixture.must(traffic::during(&fixture, &format!("during-{commit}"), || {
         Installer::Helm4.install(cluster, fixture.image(), &VOLUMES)?;
         kubernetes_e2e::wait_ready(cluster, READY)?;
         cluster.helm4(&["rollback", RELEASE, "--namespace", NAMESPACE])?;

@@ -115,10 +115,7 @@ fn deleted_tags(fixture: &Fixture) -> Result<()> {
         let image = fixture.infra().publish(Source::Public, &format!("{name}:1"))?;
         let digest = digest_run(cluster, &Pod::new(name, &image))?;
         cluster.wait_cached(&image, CACHED)?;
-        in_network(
-            fixture,
-            &format!("curl -fsS -X DELETE http://source.kuik.test/v2/{name}/manifests/{digest}"),
-        )?;
+        delete_at_source(fixture, name, &digest)?;
         anyhow::Ok(image)
     };
     let (pulled, checked) = (doomed("pulled")?, doomed("checked")?);
@@ -187,4 +184,10 @@ fn in_network(fixture: &Fixture, script: &str) -> Result<String> {
     fixture
         .infra()
         .exec(&fixture.cluster().nodes()?[0], &["sh", "-c", script])
+}
+
+/// Deletes a manifest and its tags at the public source registry.
+pub(super) fn delete_at_source(fixture: &Fixture, repository: &str, digest: &str) -> Result<()> {
+    let url = format!("http://source.kuik.test/v2/{repository}/manifests/{digest}");
+    in_network(fixture, &format!("curl -fsS -X DELETE {url}")).map(drop)
 }
