@@ -46,9 +46,12 @@ fn licence_files(directory: &Path, depth: usize) -> Result<Vec<PathBuf>> {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().to_uppercase();
         let path = entry.path();
+        // In a bundled library, `COPYING` is the GPL, as an alternative that kuik does not use.
+        let is_licence =
+            FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) || (name == "COPYING" && depth == DEPTH_MAX);
         if path.is_dir() && depth > 0 {
             files.extend(licence_files(&path, depth - 1)?);
-        } else if path.is_file() && FILE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        } else if path.is_file() && is_licence {
             files.push(path);
         }
     }
@@ -67,6 +70,7 @@ mod tests {
             "Tokio Contributors",
             "rocksdb/LICENSE.Apache",
             "The LevelDB Authors",
+            ", COPYING\n",
         ] {
             assert!(document.contains(part), "{part}");
         }
