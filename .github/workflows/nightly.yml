@@ -17,10 +17,14 @@ jobs:
       matrix:
         command:
           - make test && make test-system
-          - make e2e ARGS="--share 1/4"
-          - make e2e ARGS="--share 2/4"
-          - make e2e ARGS="--share 3/4"
-          - make e2e ARGS="--share 4/4"
+          - make e2e ARGS="--share 1/8"
+          - make e2e ARGS="--share 2/8"
+          - make e2e ARGS="--share 3/8"
+          - make e2e ARGS="--share 4/8"
+          - make e2e ARGS="--share 5/8"
+          - make e2e ARGS="--share 6/8"
+          - make e2e ARGS="--share 7/8"
+          - make e2e ARGS="--share 8/8"
           - make chaos PROFILE=release ARGS="--duration 1h"
           - make chaos ARGS="--duration 10m --upgrade"
           - tools/setup build && tools/with-env cargo run --locked --release --package sim -- --from "$PROPTEST_RNG_SEED" --count 200
