@@ -26,6 +26,10 @@ annotations:
       description: Hundreds of first pulls at once no longer cost the quorum, and cached pulls go first
     - kind: fixed
       description: Cache nodes run on the default CPU of Proxmox
+    - kind: changed
+      description: An image expires or is evicted only if its registry still has it
+    - kind: security
+      description: An access rule with an invalid pattern no longer opens its repositories
     - kind: security
       description: A layer of a private image is no longer served through another repository that only names it, as in the early build of 0.2.0
   artifacthub.io/crds: |
