@@ -18,7 +18,7 @@ const SMALLEST_QUOTA: &str = "--set=registry.persistence.quota=192Mi";
 const LARGE_MEGABYTES: u32 = 100;
 
 #[test]
-#[ignore = "long: 240 s, needs the test cluster"]
+#[ignore = "long: 300 s, needs the test cluster"]
 fn only_copy_outlives_its_expiry_and_makes_room_for_a_pod_after_a_warning() {
     let mut fixture = Fixture::own_with_values(&[
         SMALLEST_QUOTA,
@@ -34,7 +34,7 @@ fn only_copy_outlives_its_expiry_and_makes_room_for_a_pod_after_a_warning() {
 }
 
 #[test]
-#[ignore = "long: 90 s, needs the test cluster"]
+#[ignore = "long: 120 s, needs the test cluster"]
 fn warm_fails_early_for_an_image_that_is_larger_than_the_cache() {
     let mut fixture = Fixture::own_with_values(&[SMALLEST_QUOTA]);
     let model = fixture.must(fixture.infra().publish_sized(Source::Public, "oversized:1", 220));
