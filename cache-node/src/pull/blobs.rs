@@ -31,7 +31,7 @@ use crate::blob_store::BlobStore;
 use crate::blob_store::generations::Generations;
 use crate::blob_store::read_times::ReadTimes;
 use crate::error::PullError;
-use crate::fill::{FillPlan, FillReader, FillStatus, Fills, Sharing, SourceName};
+use crate::fill::{FillPlan, FillReader, FillStatus, Fills, Sharing};
 use crate::object_store_client::Bucket;
 use crate::peers::Peers;
 use crate::proposals::{Proposals, StoredReplicas};
@@ -44,7 +44,7 @@ use answer::{FillAnswer, PeerReplica, StoredAnswer};
 pub(crate) use background_fetch::FetchOutcome;
 use claims::Claims;
 pub(crate) use copy_rate::CopyRate;
-use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts};
+use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts, may_relay};
 use misses::Misses;
 use priority::Priority;
 use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
@@ -337,10 +337,9 @@ impl Blobs {
         request: RequestScope,
     ) -> Result<FillReader, PullError> {
         if !request.may_fetch() {
-            // A fill without bytes may be waiting for the very node that sent this request.
             let fill = self
                 .fill_status(digest)
-                .filter(|fill| fill.done_bytes > 0 || fill.source == Some(SourceName::Registry));
+                .filter(|fill| may_relay(fill, recorded.is_cached()));
             let reader = fill.and_then(|_| self.parts.fills.attach_in_flight(digest));
             return reader.ok_or(PullError::NotFound);
         }

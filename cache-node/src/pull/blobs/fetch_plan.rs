@@ -28,7 +28,7 @@ use super::copy_rate::LimitedCopy;
 use super::fill_sources::{PeerSource, UpstreamSource};
 use super::object_source::ObjectSource;
 use crate::error::PullError;
-use crate::fill::{Class, FillLimits, Fills, Sharing, Source, SourceFailure, SourcePlan};
+use crate::fill::{Class, FillLimits, FillStatus, Fills, Sharing, Source, SourceFailure, SourceName, SourcePlan};
 use crate::peers::{Ordinal, Owner, PeerView, Peers};
 use crate::request::Hops;
 use crate::sources::Sources;
@@ -97,6 +97,14 @@ impl AllowedSources {
         source_registry: false,
         sharing: Sharing::Shared,
     };
+}
+
+/// Whether a node that asks for a replica or an ongoing fetch may read from this node's `fill`.
+///
+/// A fill that reads from another node may be waiting for the very node that asks. If the blob is not cached yet, the
+/// fill's bytes may also be those of a download that the asking node has just rejected.
+pub(super) fn may_relay(fill: &FillStatus, is_cached: bool) -> bool {
+    fill.source == Some(SourceName::Registry) || (is_cached && fill.done_bytes > 0)
 }
 
 /// Selects the sources of one fill, one after the other.

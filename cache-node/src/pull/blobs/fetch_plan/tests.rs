@@ -213,3 +213,22 @@ async fn only_the_owner_reads_the_object_store_and_before_the_source_registry() 
     attempts.last = Some(FetchFrom::Store);
     assert!(attempts.record_failure(&failure(0, connection_reset())));
 }
+
+#[test]
+fn restarted_owner_continues_a_download_only_at_the_node_that_has_taken_it_over() {
+    let fill = |source, done_bytes| FillStatus {
+        digest: Digest::sha256(b"layer"),
+        done_bytes,
+        total_bytes: None,
+        repository: None,
+        source: Some(source),
+        running_for: Duration::ZERO,
+        n_readers: 1,
+        is_storing: true,
+    };
+    assert!(may_relay(&fill(SourceName::Registry, 0), false));
+    assert!(!may_relay(&fill(SourceName::Node(0), 1000), false));
+    // The replicas of a cached blob are verified.
+    assert!(may_relay(&fill(SourceName::Node(0), 1000), true));
+    assert!(!may_relay(&fill(SourceName::Node(0), 0), true));
+}
