@@ -226,7 +226,7 @@ async fn a_leader_whose_snapshot_is_corrupt_stops_and_replaces_it_at_its_next_st
     let follower = (first + 1) % 3;
     nodes[follower].kill().await;
     // So many that the leader has purged them and has only a snapshot.
-    for _ in 0..70 {
+    for _ in 0..50 {
         write_layout(nodes[first].handle()).await;
     }
     let (Disk::Directory(directory), fatal) = (nodes[first].disk.clone(), nodes[first].fatal.clone()) else {
@@ -237,15 +237,22 @@ async fn a_leader_whose_snapshot_is_corrupt_stops_and_replaces_it_at_its_next_st
             .unwrap()
             .map(|entry| entry.unwrap().path())
     };
-    let applied = nodes[first].handle().status().borrow().applied;
-    // The name of a snapshot begins with its index.
-    let is_last = |path: std::path::PathBuf| {
-        let index = path.file_name().unwrap().to_str().unwrap().strip_suffix("-0");
-        index.is_some_and(|index| index.parse::<u64>().unwrap() + 20 > applied)
+    // The writes end just when a snapshot begins, so that no further snapshot replaces the corrupt one.
+    let applied = *nodes[first].handle().applied().borrow();
+    let is_new = |path: &std::path::Path| {
+        // The name has the index at which the snapshot was requested. Its content may be newer.
+        let (index, _) = path.file_name().unwrap().to_str().unwrap().split_once('-').unwrap();
+        index.parse::<u64>().unwrap() > applied
     };
-    while !snapshots().all(is_last) {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let renewed = async {
+        while !snapshots().any(|path| is_new(&path)) {
+            write_layout(nodes[first].handle()).await;
+        }
+        while !snapshots().all(|path| is_new(&path) && path.extension().is_none()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), renewed).await.unwrap();
     let current = snapshots().next().unwrap().join("CURRENT");
     let file = fs::File::options().write(true).open(current).unwrap();
     file.write_all_at(b"X", 0).unwrap();
