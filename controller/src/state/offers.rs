@@ -49,8 +49,9 @@ impl Approvals {
 impl State {
     /// Returns the unused images, as their objects describe them. `None` until everything is known.
     ///
-    /// If there are too many, the registries take turns, each with its expired and oldest images first. The only copies of
-    /// a registry have turns of their own. So images that cannot go never crowd out the images of another registry.
+    /// If there are too many, the registries take turns, each with its expired and oldest images first. So images that
+    /// cannot go never crowd out the images of another registry. Only copies come last, because the cache evicts one if
+    /// it knows of no replaceable image.
     pub(crate) fn offer(&self, now: Timestamp) -> Option<OfferImagesRequest> {
         if !self.is_synced() || self.is_clock_wrong {
             return None;
@@ -67,20 +68,18 @@ impl State {
             .into_iter()
             .filter_map(|((is_only_copy, is_current, since), name)| {
                 let image = self.images.image_of(name).filter(|image| named.insert(image.clone()))?;
-                let turn: &mut usize = turns
-                    .entry((image.repository().host.clone(), is_only_copy))
-                    .or_default();
+                let turn: &mut usize = turns.entry(image.repository().host.clone()).or_default();
                 *turn += 1;
                 let offered = OfferedImage {
                     reference: image.to_string(),
                     unused_seconds: now.duration_since(since).as_secs().max(0).unsigned_abs(),
                     expired: !is_current,
                 };
-                Some((*turn, offered))
+                Some(((is_only_copy, *turn), offered))
             });
         let mut offered: Vec<_> = offered.collect();
         if offered.len() > OFFERED_IMAGES_MAX {
-            offered.sort_by_key(|(turn, _)| *turn);
+            offered.sort_by_key(|(rank, _)| *rank);
             offered.truncate(OFFERED_IMAGES_MAX);
         }
         let images = offered.into_iter().map(|(_, image)| image).collect();

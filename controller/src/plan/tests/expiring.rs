@@ -184,17 +184,20 @@ fn expired_image_stays_until_the_cache_has_asked_its_registry() {
     assert!(cluster.deleted().is_empty(), "the approval has lapsed");
 }
 
-#[test]
-fn oldest_images_are_offered_first_and_only_copies_last() {
+/// Adds `nginx` as an only copy that has been unused for 20 days.
+fn with_only_copy(cluster: Cluster) -> Cluster {
     let gone = ImageState {
         only_copy_reason: "GoneAtSource".to_owned(),
         ..image_state(ImagePhase::Ready)
     };
-    let cluster = unused_for_hours(2)
-        .image_with("gone", "nginx", unused_for(20))
-        .with_state(gone);
+    let cluster = cluster.image_with("gone", "nginx", unused_for(20)).with_state(gone);
     let status = cluster.status("gone").unwrap().0;
-    let mut cluster = cluster.image_with("gone", "nginx", |object| object.status = Some(status));
+    cluster.image_with("gone", "nginx", |object| object.status = Some(status))
+}
+
+#[test]
+fn oldest_images_are_offered_first_and_only_copies_last() {
+    let mut cluster = with_only_copy(unused_for_hours(2));
     let offered = cluster.0.offer(now()).unwrap().images;
     let hours: Vec<u64> = offered.iter().map(|image| image.unused_seconds / 3600).collect();
     assert_eq!(hours, [2, 1, 20 * 24]);
@@ -208,8 +211,8 @@ fn oldest_images_are_offered_first_and_only_copies_last() {
 }
 
 #[test]
-fn images_of_a_retired_registry_do_not_crowd_out_other_images() {
-    let mut cluster = Cluster::new().image_with("i", "nginx", unused_for(1));
+fn full_offer_has_images_of_every_registry_and_no_only_copy() {
+    let mut cluster = with_only_copy(Cluster::new().image_with("i", "redis", unused_for(1)));
     for number in 0..proto::OFFERED_IMAGES_MAX {
         let name = format!("build-{number}");
         let mut object = CachedImage::new(&name, CachedImageSpec::default());
@@ -219,7 +222,8 @@ fn images_of_a_retired_registry_do_not_crowd_out_other_images() {
     }
     let offered = cluster.0.offer(now()).unwrap().images;
     assert_eq!(offered.len(), proto::OFFERED_IMAGES_MAX);
-    assert!(offered.iter().any(|image| image.reference.contains("nginx")));
+    let is_offered = |name: &str| offered.iter().any(|image| image.reference.contains(name));
+    assert_eq!(["redis", "nginx"].map(is_offered), [true, false]);
 }
 
 #[test]
