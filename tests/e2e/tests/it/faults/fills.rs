@@ -168,6 +168,7 @@ fn restarted_node_joins_a_fill_that_another_node_continued() {
         move || Download::open(&url, &digest).finish()
     });
     let fetching = world.fetching_node(digest, SIZE / 6);
+    world.wait_arrived(digest, IN_TRANSIT_MAX);
     world.cluster.kill(fetching).unwrap();
     world.source.limit_rate(Some(500_000));
     world.cluster.wait_restarted(fetching).unwrap();
