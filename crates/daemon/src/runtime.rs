@@ -30,6 +30,9 @@ pub const BLOCKING_THREADS_MAX: usize = 64;
 
 /// How long an idle thread for blocking calls is kept. Each occupies memory for its stack.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// Stack of a thread in a build without optimisation, as for `make up`. A request for a source registry can need more than the
+/// default of 2 MiB there.
+const UNOPTIMISED_STACK_BYTES: usize = 8 << 20;
 
 const EXIT_FAILED: u8 = 1;
 const EXIT_BAD_START: u8 = 2;
@@ -83,7 +86,11 @@ pub fn run_on(threads_max: usize, main: impl Future<Output = Result<Ended, Failu
 }
 
 pub(crate) fn build(thread_name: &str, threads_max: usize) -> std::io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if cfg!(debug_assertions) {
+        builder.thread_stack_size(UNOPTIMISED_STACK_BYTES);
+    }
+    builder
         .worker_threads(worker_threads(threads_max).get())
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
