@@ -168,9 +168,10 @@ fn restarted_node_joins_a_fill_that_another_node_continued() {
         move || Download::open(&url, &digest).finish()
     });
     let fetching = world.fetching_node(digest, SIZE / 6);
+    // At the full rate, the nodes of a busy machine never catch up.
+    world.source.limit_rate(Some(500_000));
     world.wait_arrived(digest, IN_TRANSIT_MAX);
     world.cluster.kill(fetching).unwrap();
-    world.source.limit_rate(Some(500_000));
     world.cluster.wait_restarted(fetching).unwrap();
     world.source.limit_rate(Some(4_000_000));
     assert!(!download.is_finished(), "the fill ended before the node restarted");
