@@ -47,6 +47,8 @@ pub(crate) struct Sources {
     /// The last part of the key is whether a mirror may answer.
     tag_heads: Coalescer<(Repository, Tag, bool), HeadResult>,
     mirror_heads: Coalescer<(Repository, ManifestReference), bool>,
+    /// Whether a mirror delivers a manifest that its source refuses.
+    replacements: Coalescer<(Repository, ManifestReference), bool>,
     manifests: Coalescer<(Repository, Digest), ManifestResult>,
     tag_manifests: Coalescer<(Repository, Tag), ManifestResult>,
     blob_heads: Coalescer<(Repository, Digest), Result<BlobHead, UpstreamError>>,
@@ -64,6 +66,7 @@ impl Sources {
             downloads: Arc::default(),
             tag_heads: Coalescer::new("tag check", tasks.clone(), REQUESTS_MAX),
             mirror_heads: Coalescer::new("mirror check", tasks.clone(), REQUESTS_MAX),
+            replacements: Coalescer::new("refusal check", tasks.clone(), REQUESTS_MAX),
             manifests: Coalescer::new("manifest fetch", tasks.clone(), REQUESTS_MAX),
             tag_manifests: Coalescer::new("tag fetch", tasks.clone(), REQUESTS_MAX),
             blob_heads: Coalescer::new("blob check", tasks.clone(), REQUESTS_MAX),

@@ -228,6 +228,8 @@ pub enum FailureKind {
 pub const NO_CREDENTIALS: &str = "no credentials for it were sent";
 /// Replaces [`NO_CREDENTIALS`] if the credentials file has an entry that cannot be used.
 pub const NO_USABLE_CREDENTIALS: &str = "the credentials file has no usable entry for it";
+/// Part of the explanation of a failure that a rate limit has caused.
+pub const RATE_LIMIT_EXCEEDED: &str = "rate limit exceeded";
 
 /// A repository for which the source registry responded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -143,7 +143,7 @@ impl Admissions {
             let reference = image.manifest();
             let query = self.query_source(facts, &image.repository, &reference);
             let answer = async { timeout(SOURCE_TIMEOUT, query).await.unwrap_or(SourceAnswer::NoAnswer) };
-            if facts.access == KnownAccess::Unknown && !facts.is_cached {
+            if matches!(facts.access, KnownAccess::Unknown | KnownAccess::Public) && !facts.is_cached {
                 mirrors::source_or_mirror(&self.parts.sources, image, answer).await
             } else {
                 answer.await

@@ -40,6 +40,13 @@ impl MirrorPolicy for PublicContentOnly {
         })
     }
 
+    fn is_public(&self, repository: &Repository) -> bool {
+        matches!(
+            view::visibility(&self.metadata.local(), repository),
+            Ok(Some(Visibility::Public { .. }))
+        )
+    }
+
     fn count(&self, outcome: MirrorOutcome) {
         requests(outcome).increment(1);
     }

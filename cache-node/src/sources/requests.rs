@@ -74,8 +74,29 @@ impl Sources {
         let (client, key) = (self.with_mirrors(&self.client), (repository.clone(), reference.clone()));
         let (repository, reference) = key.clone();
         let fetch = async move { client.is_at_mirror(&repository, &reference).await };
-        let ttl = |is_found: &bool| if *is_found { AT_MIRROR_TTL } else { NOT_FOUND_TTL };
-        self.mirror_heads.get(key, fetch, ttl).await.unwrap_or(false)
+        self.mirror_heads
+            .get(key, fetch, |is_found| mirror_ttl(*is_found))
+            .await
+            .unwrap_or(false)
+    }
+
+    /// Whether a pull would get a manifest from a mirror, although its source refuses it. Sends the same requests as a
+    /// pull, and continues if the caller gives up.
+    pub(crate) async fn is_replaced(&self, repository: &Repository, reference: &ManifestReference) -> bool {
+        let client = self.with_mirrors(&self.client.without_granted());
+        if !client.has_mirrors_after_refusal(repository, reference.digest()) {
+            return false;
+        }
+        let key = (repository.clone(), reference.clone());
+        let (repository, reference) = key.clone();
+        let fetch = async move {
+            let head = Box::pin(client.head_manifest(&repository, &reference)).await;
+            head.is_ok_and(|head| head.is_from_mirror())
+        };
+        self.replacements
+            .get(key, fetch, |is_found| mirror_ttl(*is_found))
+            .await
+            .unwrap_or(false)
     }
 
     /// Checks in the background whether `repository` has a manifest, without fetching it.
@@ -311,6 +332,10 @@ async fn observe<T>(
     };
     update_health(health, repository, Some(query), source_failure(&result));
     result
+}
+
+fn mirror_ttl(is_found: bool) -> Duration {
+    if is_found { AT_MIRROR_TTL } else { NOT_FOUND_TTL }
 }
 
 /// Returns the source's failure, even if a mirror has answered in its place.

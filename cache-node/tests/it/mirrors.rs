@@ -62,6 +62,21 @@ impl World {
         Ok((pulled.root.unwrap(), pulled.answers[0].warning.is_some()))
     }
 
+    async fn pin(&self) {
+        let mut control = ControlClient::connect(self.node.grpc.clone()).await.unwrap();
+        let request = pb::ChangeDesiredRequest {
+            put: vec![pb::DesiredImage {
+                reference: APP.into(),
+                retain: true,
+            }],
+            replace: true,
+            last: true,
+            platforms: vec!["linux/amd64".into()],
+            ..pb::ChangeDesiredRequest::default()
+        };
+        control.change_desired(request).await.unwrap();
+    }
+
     async fn wait_listed(&self, image: &Image, stale: bool) {
         eventually(SOON, &format!("a complete image, stale: {stale}"), || async {
             let listed = &self.node.report("/images").await["images"][0];
@@ -185,24 +200,65 @@ async fn desired_image_is_cached_from_a_mirror_during_a_rate_limit() {
     let by_digest = Pull::new(&world.node.url, "source.test/team/other", app(2).root());
     by_digest.within(Duration::from_secs(5)).run().await.unwrap_err();
     world.source.forget_requests();
-    let mut control = ControlClient::connect(world.node.grpc.clone()).await.unwrap();
-    let request = pb::ChangeDesiredRequest {
-        put: vec![pb::DesiredImage {
-            reference: APP.into(),
-            retain: true,
-        }],
-        replace: true,
-        last: true,
-        platforms: vec!["linux/amd64".into()],
-        ..pb::ChangeDesiredRequest::default()
-    };
-    control.change_desired(request).await.unwrap();
+    world.pin().await;
     world.wait_listed(&app(1), true).await;
     assert_eq!(
         world.source.count(&On::manifests()),
         0,
         "the source has asked for a pause"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pinned_tag_from_a_mirror_follows_its_source_without_a_pull() {
+    let world = World::start("").await;
+    world.source.push(&app(2));
+    world.mirrors[0].push(&app(1));
+    world.source.fault(On::everything(), Fault::Status(503));
+    world.pull().await.unwrap();
+    world.pin().await;
+    world.wait_listed(&app(1), true).await;
+    world.source.lift_all();
+    world.wait_listed(&app(2), false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_tag_of_a_public_repository_is_admitted_and_served_while_its_source_refuses_everything() {
+    let world = World::start("").await;
+    let earlier = image("team/app").tag("0").layer("earlier").build();
+    world.source.push(&earlier);
+    Pull::new(&world.node.url, "source.test/team/app", "0")
+        .run()
+        .await
+        .unwrap();
+    world.wait_listed(&earlier, false).await;
+    world.mirrors[0].push(&app(1));
+    world.mirrors[0].push(&image("team/app").tag("deleted").layer("a").build());
+    let control = ControlClient::connect(world.node.grpc.clone()).await.unwrap();
+    becomes(&control, "team", "source.test/team/app:deleted", Admission::NotFound).await;
+    world.source.fault(On::everything(), Fault::Status(403));
+    becomes(&control, "team", APP, Admission::Admitted).await;
+    assert_eq!(world.pull().await.unwrap(), (app(1).root().clone(), true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_image_is_admitted_and_served_from_another_prefix_of_its_registry() {
+    let (source, moved) = (
+        FakeRegistry::start().await,
+        image("legacy/app").tag("1").layer("a").build(),
+    );
+    source.push(&moved);
+    let mirror = "source.test/team/*=source.test/legacy/*";
+    let settings = format!(
+        "upstream.hosts.'source.test' = {{ url = '{}', mirrors = ['{mirror}'] }}\n",
+        source.url()
+    );
+    let node = Node::start(&source, &settings).await;
+    let control = ControlClient::connect(node.grpc.clone()).await.unwrap();
+    becomes(&control, "team", APP, Admission::Admitted).await;
+    becomes(&control, "team", "source.test/team/app:typo", Admission::NotFound).await;
+    let pulled = Pull::new(&node.url, "source.test/team/app", "1").run().await.unwrap();
+    assert_eq!(pulled.root.as_ref(), Some(moved.root()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -236,7 +236,7 @@ impl RegistryClient {
         let (config, mut failures) = (self.shared.config(), self.shared.current_failures().all());
         for failure in &mut failures {
             let mut mirrors = config.hosts.values().flat_map(|rule| &rule.mirrors);
-            if let Some(mirror) = mirrors.find(|mirror| mirror.host == failure.host) {
+            if let Some(mirror) = mirrors.find(|mirror| mirror.host == failure.host && mirror.host != mirror.source) {
                 failure.cause = format!("{} (a mirror of {})", failure.cause, mirror.source).into();
             }
         }

@@ -79,7 +79,8 @@ pub enum UpstreamError {
     /// The object does not exist. Docker Hub returns [`UpstreamError::Denied`] instead.
     #[error("{target} not found")]
     NotFound { target: Target },
-    /// Credentials are missing, wrong or not enough (401, 403, 451); a retry with the same ones is pointless.
+    /// Credentials are missing, wrong or not enough (401, 403, 451), or a policy forbids the image (412). A retry with the
+    /// same credentials is pointless.
     #[error("{target} denied with status {status}{}", reason.as_deref().map(|r| format!(" ({r})")).unwrap_or_default())]
     Denied {
         target: Target,
@@ -226,6 +227,11 @@ impl UpstreamError {
             }
         }
         self
+    }
+
+    /// Whether the registry refuses the image whatever the credentials, as Harbor does with a vulnerable image.
+    pub fn is_refusal_by_policy(&self) -> bool {
+        matches!(self, Self::Denied { status: 412, .. })
     }
 
     /// Returns the failure status of the registry or cache node, if it responded at all.

@@ -1,4 +1,4 @@
-//! Admits an image of an unknown repository while its source is down, if a mirror has it.
+//! Admits an uncached image that its source does not provide, if a mirror has it.
 
 use std::pin::pin;
 
@@ -10,8 +10,8 @@ use super::SOURCE_TIMEOUT;
 use super::decision::SourceAnswer;
 use crate::sources::Sources;
 
-/// Returns the answer of the `source`, which takes [`SOURCE_TIMEOUT`] at most. If it has none and a mirror has the
-/// image, returns [`SourceAnswer::Found`], which must not be recorded: it does not show that the repository is public.
+/// Returns the answer of the `source`, which takes [`SOURCE_TIMEOUT`] at most. If a mirror can replace that
+/// answer, returns [`SourceAnswer::Found`], which must not be recorded: it does not show that the repository is public.
 pub(super) async fn source_or_mirror(
     sources: &Sources,
     image: &ImageReference,
@@ -34,7 +34,11 @@ pub(super) async fn source_or_mirror(
     let is_found = match (answer, is_at_mirror) {
         (SourceAnswer::NoAnswer | SourceAnswer::RateLimited, Some(is_at_mirror)) => is_at_mirror,
         (SourceAnswer::NoAnswer | SourceAnswer::RateLimited, None) => at_mirror.await,
-        _ => false,
+        (SourceAnswer::Denied | SourceAnswer::NotFound, _) => {
+            let request = sources.is_replaced(&image.repository, &reference);
+            timeout_at(started + SOURCE_TIMEOUT, request).await.unwrap_or(false)
+        }
+        (SourceAnswer::Found, _) => false,
     };
     if is_found { SourceAnswer::Found } else { answer }
 }

@@ -206,7 +206,9 @@ impl LoginChecks {
         let no_answer = |reason, is_slow| LoginResult::NoAnswer(NoAnswer { reason, is_slow });
         match timeout(self.timeout, request).await {
             Ok(Ok(_)) => LoginResult::Accepted,
-            Ok(Err(error @ UpstreamError::Denied { .. })) => LoginResult::Refused(one_line(&error)),
+            Ok(Err(error @ UpstreamError::Denied { .. })) if !error.is_refusal_by_policy() => {
+                LoginResult::Refused(one_line(&error))
+            }
             Ok(Err(error @ UpstreamError::NotFound { .. })) => LoginResult::NotFound(one_line(&error)),
             Ok(Err(error)) => no_answer(one_line(&error), may_respond_later(&error)),
             Err(_) => {

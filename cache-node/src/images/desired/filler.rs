@@ -34,7 +34,7 @@ const CONCURRENT_MAX: usize = 8;
 /// Timeout of an attempt. It is shorter than a client's timeout, so that a hung registry cannot occupy one of the few
 /// permits for long.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(90);
-/// Timeout for checking whether a source has a blob.
+/// Timeout for checking whether a source has a blob or a tag.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest error message that is recorded.
 const ERROR_CHARS_MAX: usize = 250;
@@ -94,6 +94,31 @@ impl Filler {
             missing_blobs: assessment.missing_blobs().count(),
             access,
         };
+        self.start(
+            reference,
+            step,
+            progress,
+            (record.error.clone(), resolved.target.clone()),
+        );
+    }
+
+    /// Asks the source about a complete tag that a mirror has resolved, with the same backoff as other steps.
+    pub(super) fn confirm(&self, reference: &ImageReference, access: u64) {
+        let progress = ImageProgress {
+            earlier_failures: 0,
+            missing_blobs: 0,
+            access,
+        };
+        self.start(reference, Step::ConfirmTag, progress, (None, None));
+    }
+
+    fn start(
+        &self,
+        reference: &ImageReference,
+        step: Step,
+        progress: ImageProgress,
+        (recorded_error, target): (Option<String>, Option<Digest>),
+    ) {
         if !self.inner.attempts.begin(reference, progress, Instant::now()) {
             return;
         }
@@ -102,7 +127,6 @@ impl Filler {
             return;
         };
         let (inner, reference) = (Arc::clone(&self.inner), reference.clone());
-        let (recorded_error, target) = (record.error.clone(), resolved.target.clone());
         self.inner.parts.tasks.spawn_request(async move {
             let _permit = permit;
             let result = timeout(ATTEMPT_TIMEOUT, inner.run(&reference, target.as_ref(), &step)).await;
@@ -112,7 +136,9 @@ impl Filler {
                     "{host} did not answer in {ATTEMPT_TIMEOUT:?}"
                 )))
             });
-            inner.record_error(&reference, recorded_error.as_deref(), result.as_ref().err());
+            if step != Step::ConfirmTag {
+                inner.record_error(&reference, recorded_error.as_deref(), result.as_ref().err());
+            }
             inner.attempts.end(&reference, Some(result.is_ok()));
         });
     }
@@ -151,6 +177,14 @@ impl Inner {
                 }
                 ManifestReference::Digest(_) => Ok(()),
             },
+            Step::ConfirmTag => {
+                let ManifestReference::Tag(tag) = reference.manifest() else {
+                    return Ok(());
+                };
+                // A source that still hangs must not keep the permits from images that are not cached.
+                let checked = timeout(CHECK_TIMEOUT, self.parts.tags.refresh(repository, &tag, false)).await;
+                checked.map_err(|elapsed| PullError::Timeout(elapsed.to_string()))?
+            }
             Step::FetchManifests(digests) => {
                 // Continue after an error, so that one missing manifest does not block the others.
                 let mut result = Ok(());

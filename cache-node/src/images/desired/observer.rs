@@ -216,13 +216,17 @@ impl Observer {
         if is_own {
             let missing = self.parts.sources.client().missing_credential(&reference.repository);
             let access = access_fingerprint(state, reference, visibility)? ^ u64::from(missing.is_some());
-            self.parts
-                .filler
-                .update(reference, record, &recorded.resolved, target, access);
             let is_recorded = record.completed_at_ms.is_some() && record.error.is_none();
+            if is_recorded && recorded.awaits_source() {
+                self.parts.filler.confirm(reference, access);
+            } else {
+                self.parts
+                    .filler
+                    .update(reference, record, &recorded.resolved, target, access);
+            }
             let is_host_missing = !target.manifests.is_empty()
                 && self.parts.hosts.learn(&reference.repository.host)? == PathMeaning::NotRecorded;
-            has_work = !is_recorded || is_host_missing;
+            has_work = !is_recorded || is_host_missing || recorded.awaits_source();
         }
         let copies_wanted = u32::try_from(self.status_inputs.copies_wanted).unwrap_or(u32::MAX);
         let in_store = served

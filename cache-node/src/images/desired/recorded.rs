@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use meta::{OnlyCopy, Platform, Read, ReadError, Visibility, view};
+use meta::{OnlyCopy, OnlyCopyReason, Platform, Read, ReadError, TagRecord, Visibility, view};
 use oci::{Digest, ImageReference};
 use proto::report::TagHistory;
 
@@ -60,6 +60,13 @@ impl RecordedImage {
     /// Whether the source has a newer image than the served one, and more remains to do than to wait for its cool-down.
     pub(super) fn is_outdated(&self) -> bool {
         self.resolved.served != self.resolved.target && !(self.is_held_back() && self.target.is_complete)
+    }
+
+    /// Whether the image is a complete tag from a mirror, and its source has yet to say what it has under the tag.
+    pub(super) fn awaits_source(&self) -> bool {
+        let is_from_mirror = self.resolved.tag.as_ref().is_some_and(TagRecord::is_from_mirror);
+        let is_gone = self.only_copy.is_some_and(|copy| copy.reason == OnlyCopyReason::Gone);
+        is_from_mirror && self.target.is_complete && !self.history.frozen && !is_gone
     }
 
     /// Marks blobs as missing if `is_lost` returns true for them. If the served image is then incomplete during a

@@ -262,7 +262,7 @@ impl RegistryClient {
             // The CDN rejects a link that the registry has just signed.
             401 | 403 | 404 | 410 if is_from_cdn => unavailable(target, status, after),
             404 | 410 => UpstreamError::NotFound { target },
-            status @ (401 | 403 | 451) => UpstreamError::Denied {
+            status @ (401 | 403 | 412 | 451) => UpstreamError::Denied {
                 target,
                 status,
                 reason: reason(&document, &secrets),

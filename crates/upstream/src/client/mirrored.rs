@@ -2,13 +2,14 @@
 //!
 //! Guarantees:
 //! - The source is always requested as it would be without mirrors, and its request continues while they are tried.
-//! - Every error is the source's. A mirror overrules neither its "not found" nor its denial.
+//! - Every error is the source's. [`refusals`] says when mirrors are asked after its "not found" or its denial.
 //! - Content from a mirror comes with the source's failure, so that no caller takes it for an answer of the source.
 //!
 //! [`RegistryClient`] itself never uses a mirror.
 
 mod blob;
 mod mirrors;
+mod refusals;
 mod wrong_blobs;
 
 use std::fmt;
@@ -41,6 +42,11 @@ pub trait MirrorPolicy: fmt::Debug + Send + Sync {
     /// Returns true if mirrors may learn the name of `repository`, and may deliver `digest` for it; `None` stands for a
     /// tag. Called before each request to a source that has mirrors, so it must not wait.
     fn allows(&self, repository: &Repository, digest: Option<&Digest>) -> bool;
+
+    /// Returns true if `repository` is known to be public, so that its refusal may be an outage. It must not wait.
+    fn is_public(&self, _repository: &Repository) -> bool {
+        false
+    }
 
     /// Called when a request to a mirror has ended.
     fn count(&self, outcome: MirrorOutcome);
@@ -147,7 +153,10 @@ impl MirroredClient {
 
     /// Asks all mirrors at once whether they have a manifest. Sends nothing to the source.
     pub async fn is_at_mirror(&self, repository: &Repository, reference: &ManifestReference) -> bool {
-        let mirrors = Mirrors::of(self, repository, reference.digest());
+        let mut mirrors = Mirrors::of(self, repository, reference.digest());
+        if reference.tag().is_some() {
+            mirrors.keep_only_of_registry();
+        }
         let head = |client: RegistryClient, at| async move { client.head_manifest(&at, reference).await };
         mirrors.any(head).await
     }
@@ -232,12 +241,16 @@ impl MirroredClient {
         } else {
             self.silence_max()
         };
+        // Another prefix may have a much older image under the tag, so it does not replace a source that only fails.
+        if is_tag {
+            mirrors.keep_only_of_registry();
+        }
         let (failed, mut failure) = watch::channel(None);
         let from_source = self.ask_source(repository, &target, at_source, &failed);
         let from_mirror = async {
             // The delay ends early if the source fails.
             timeout(delay, failure.changed()).await.ok();
-            let content = mirrors.first(&target, at_mirror).await?;
+            let content = Box::pin(mirrors.first(&target, &at_mirror)).await?;
             let failure = failure.borrow().clone();
             let failure = failure.unwrap_or_else(|| silence(&target, Phase::Headers, started));
             self.source.note(repository, &failure);
@@ -247,7 +260,7 @@ impl MirroredClient {
                 source_failure,
             })
         };
-        match select(pin!(from_source), pin!(from_mirror)).await {
+        let raced = match select(pin!(from_source), pin!(from_mirror)).await {
             Either::Left((Err(error), from_mirror)) if !is_answer(&error) => {
                 failed.send_replace(Some(error.clone()));
                 from_mirror.await.ok_or(error)
@@ -255,7 +268,23 @@ impl MirroredClient {
             Either::Left((answer, _)) => answer.map(Fetched::from_source),
             Either::Right((Some(fetched), _)) => Ok(fetched),
             Either::Right((None, from_source)) => from_source.await.map(Fetched::from_source),
+        };
+        let refusal = match raced {
+            Err(error) if is_answer(&error) => error,
+            other => return other,
+        };
+        if is_tag {
+            *mirrors = Mirrors::of(self, repository, None);
         }
+        let Some(failure) = Box::pin(self.choose_after_refusal(repository, &refusal, mirrors)).await else {
+            return Err(refusal);
+        };
+        let content = Box::pin(mirrors.first(&target, &at_mirror)).await.ok_or(refusal)?;
+        self.source.note(repository, &failure);
+        Ok(Fetched {
+            content,
+            source_failure: Some(failure),
+        })
     }
 
     /// Sends a request to the source. Reports a rate limit to `failed` before it waits for the limit to end.
@@ -293,7 +322,7 @@ impl MirroredClient {
     }
 }
 
-/// Returns true if the error is the source's answer to the request, and no outage.
+/// Returns true if the error is the source's answer to the request.
 fn is_answer(error: &UpstreamError) -> bool {
     matches!(error, UpstreamError::NotFound { .. } | UpstreamError::Denied { .. })
 }

@@ -192,7 +192,10 @@ impl Loaded {
         for text in written.iter().take(MIRRORS_MAX) {
             match Mirror::parse(text, host) {
                 Ok(mirror) if rule.mirrors.contains(&mirror) => {}
-                Ok(mirror) => rule.mirrors.push(mirror),
+                Ok(mirror) => {
+                    rule.mirrors.push(mirror);
+                    rule.mirrors.extend(Mirror::parse_as_project(text, host));
+                }
                 Err(source) => {
                     let host = host.to_string();
                     rule.missing_mirrors

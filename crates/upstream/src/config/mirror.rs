@@ -1,4 +1,4 @@
-//! The address of a mirror: another registry that has the images of a source registry.
+//! The address of a mirror: another registry, or another prefix, that has the images of a source registry.
 
 use oci::{Repository, RepositoryName, SourceHost};
 
@@ -7,6 +7,8 @@ use super::{BaseUrl, BaseUrlError};
 
 /// Maximum number of mirrors of one source registry. A request that fails everywhere waits for each of them.
 pub(super) const MIRRORS_MAX: usize = 8;
+/// The first segments of the paths at which Nexus and Artifactory have their APIs.
+const API_PATHS: [&str; 2] = ["repository", "artifactory"];
 
 /// A mirror of a source registry. It is a registry of its own: its TLS settings, credentials and failures are those of
 /// its `host`.
@@ -19,16 +21,24 @@ pub struct Mirror {
     name_prefix: String,
     /// The source registry. A mirror of several registries needs it, in the parameter `ns`.
     pub(crate) source: SourceHost,
+    /// For a mirror of a prefix: the start of the source's names, which `name_prefix` replaces.
+    source_prefix: Option<String>,
 }
 
 impl Mirror {
     /// Reads the address of a mirror of `source`, as containerd does: the default scheme is `https`, and `/v2` is
     /// appended to a path without it. But a path of one segment is a project, as in `https://harbor.corp/hub`.
     ///
+    /// A mirror of a prefix is written as `docker.io/bitnami/*=docker.io/bitnamilegacy/*`.
+    ///
     /// # Errors
     /// [`BaseUrlError`].
     pub fn parse(text: &str, source: &SourceHost) -> Result<Self, BaseUrlError> {
         let error = |reason| BaseUrlError::new(text, reason);
+        if text.contains('*') {
+            let form = "a mirror of a prefix is written as THIS_REGISTRY/PREFIX/*=REGISTRY/OTHER_PREFIX/*";
+            return Self::of_prefix(text, source).ok_or_else(|| error(form));
+        }
         let trimmed = text.trim().trim_end_matches('/');
         let (scheme, rest) = trimmed.split_once("://").unwrap_or(("https", trimmed));
         let url = match rest.split_once('/') {
@@ -56,14 +66,63 @@ impl Mirror {
             url,
             name_prefix,
             source: source.clone(),
+            source_prefix: None,
         })
     }
 
-    /// Returns the mirror's own name for a repository of the source; `None` if it would be too long.
+    fn of_prefix(text: &str, source: &SourceHost) -> Option<Self> {
+        let (from, to) = text.split_once('=')?;
+        let (from, to) = (parse_prefix(from)?, parse_prefix(to)?);
+        if from == to || from.0 != without_default_port(source) {
+            return None;
+        }
+        let (host, name_prefix) = to;
+        Some(Self {
+            url: BaseUrl::default_of(&host),
+            host,
+            name_prefix,
+            source: source.clone(),
+            source_prefix: Some(from.1),
+        })
+    }
+
+    /// Returns the other meaning of an address with a longer path and no `/v2`. For Artifact Registry and GitLab, that
+    /// path begins the names of the repositories.
+    pub(super) fn parse_as_project(text: &str, source: &SourceHost) -> Option<Self> {
+        let text = text.trim().trim_end_matches('/');
+        let (scheme, rest) = text.split_once("://").unwrap_or(("https", text));
+        let (authority, path) = rest.split_once('/')?;
+        let (first, _) = path.split_once('/')?;
+        if API_PATHS.contains(&first) || path.split('/').any(|segment| matches!(segment, "v2" | "*")) {
+            return None;
+        }
+        Self::parse(&format!("{scheme}://{authority}/v2/{path}"), source).ok()
+    }
+
+    /// Whether this is a mirror of a prefix. Its registry is reached like a source registry, and not at `url`.
+    pub(crate) fn is_of_prefix(&self) -> bool {
+        self.source_prefix.is_some()
+    }
+
+    /// Returns the mirror's own name for a repository of the source; `None` if it has another prefix, or would be too long.
     pub(crate) fn repository(&self, at_source: &Repository) -> Option<Repository> {
-        let name = format!("{}{}", self.name_prefix, at_source.name).parse().ok()?;
+        let rest = at_source
+            .name
+            .as_str()
+            .strip_prefix(self.source_prefix.as_deref().unwrap_or_default())?;
+        let name = format!("{}{rest}", self.name_prefix).parse().ok()?;
         Some(Repository::new(self.host.clone(), name))
     }
+}
+
+/// Splits `HOST/PREFIX/*` or `HOST/*` into the host, and the prefix with its final slash.
+fn parse_prefix(text: &str) -> Option<(SourceHost, String)> {
+    let (host, prefix) = text.trim().strip_suffix('*')?.split_once('/')?;
+    let ends_segment = prefix.is_empty() || prefix.ends_with('/');
+    if !host.contains(['.', ':']) || !ends_segment || format!("{prefix}name").parse::<RepositoryName>().is_err() {
+        return None;
+    }
+    Some((without_default_port(&host.parse().ok()?), prefix.to_owned()))
 }
 
 #[cfg(test)]
@@ -103,9 +162,40 @@ mod tests {
             ("https://m.test/Hub", "project"),
             ("https://m.test/hub?x=1", "query"),
             ("https://source.test/backup", "its own mirror"),
+            ("m.test/old/*", "PREFIX/*="),
+            ("team/*=m.test/old/*", "PREFIX/*="),
+            ("other.test/team/*=m.test/old/*", "PREFIX/*="),
+            ("source.test/team/*=old/*", "PREFIX/*="),
+            ("source.test/team*=m.test/old*", "PREFIX/*="),
+            ("source.test/team/*=source.test/team/*", "PREFIX/*="),
+            ("source.test/team/*=user:secret@m.test/*", "PREFIX/*="),
         ] {
             let error = parse(text).unwrap_err().to_string();
             assert!(error.contains(reason) && !error.contains("secret"), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn mirror_of_a_prefix_renames_only_the_repositories_below_it() {
+        let mirror = parse("source.test/team/* = source.test/old/*").unwrap();
+        let at = |name: &str| Some(mirror.repository(&name.parse().unwrap())?.to_string());
+        assert_eq!(at("source.test/team/a/b").unwrap(), "source.test/old/a/b");
+        assert_eq!([at("source.test/team"), at("source.test/teams/a")], [None, None]);
+    }
+
+    #[test]
+    fn only_an_ambiguous_path_has_a_second_meaning() {
+        let other = |text| Mirror::parse_as_project(text, &"source.test".parse().unwrap());
+        assert_eq!(other("m.test/a/b/"), parse("m.test/v2/a/b").ok());
+        for text in [
+            "m.test",
+            "m.test/a",
+            "m.test/a/v2",
+            "m.test/v2/a/b",
+            "m.test/repository/a",
+            "source.test/a/*=m.test/*",
+        ] {
+            assert_eq!(other(text), None, "{text}");
         }
     }
 }

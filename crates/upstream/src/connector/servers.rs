@@ -32,7 +32,11 @@ impl Servers {
             servers.hosts.insert(host.clone(), own);
         }
         // A mirror has the settings of its own host, whichever other hosts use its server.
-        for mirror in rules.values().flat_map(|rule| &rule.mirrors) {
+        for mirror in rules
+            .values()
+            .flat_map(|rule| &rule.mirrors)
+            .filter(|mirror| !mirror.is_of_prefix())
+        {
             let tls = find_host(rules, &mirror.host).map(tls_of).unwrap_or_default();
             let own = servers.add(mirror.url.origin(), tls);
             let known = servers.hosts.entry(mirror.host.clone()).or_default();

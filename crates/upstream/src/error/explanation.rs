@@ -9,7 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use oci::SourceHost;
-use proto::report::{FailureKind, NO_CREDENTIALS, NO_USABLE_CREDENTIALS};
+use proto::report::{FailureKind, NO_CREDENTIALS, NO_USABLE_CREDENTIALS, RATE_LIMIT_EXCEEDED};
 use rustls::{AlertDescription, CertificateError, OtherError};
 
 use super::{FailureStatus, Phase, Shown, Target, UpstreamError};
@@ -72,6 +72,12 @@ impl UpstreamError {
             Self::Denied {
                 relayed: Some(words), ..
             } => words.to_string(),
+            Self::Denied { reason, .. } if self.is_refusal_by_policy() => {
+                format!(
+                    "{host} refuses the image by policy ({})",
+                    reason.as_deref().unwrap_or("status 412")
+                )
+            }
             Self::Denied { shown, reason, .. } => {
                 let detail = reason.as_deref().map(|reason| format!(" ({reason})"));
                 return denial_cause(shown).prefixed(&format!("{host} refuses access{}", detail.unwrap_or_default()));
@@ -81,7 +87,7 @@ impl UpstreamError {
                 phase: Phase::RateLimit,
                 ..
             } => {
-                format!("{host} rate limit exceeded: too many requests (429)")
+                format!("{host} {RATE_LIMIT_EXCEEDED}: too many requests (429)")
             }
             Self::Node { cause: Some(cause), .. } => cause.to_string(),
             Self::Node { status, .. } => format!("{host} failed with HTTP status {status}"),

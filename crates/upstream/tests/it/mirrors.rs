@@ -2,6 +2,7 @@
 
 mod blobs;
 mod credentials;
+mod refusals;
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -20,12 +21,17 @@ const TIMEOUT_MS: u64 = 2000;
 #[derive(Debug, Default)]
 struct Policy {
     forbids: bool,
+    is_public: bool,
     outcomes: Mutex<Vec<MirrorOutcome>>,
 }
 
 impl MirrorPolicy for Policy {
     fn allows(&self, _: &Repository, _: Option<&Digest>) -> bool {
         !self.forbids
+    }
+
+    fn is_public(&self, _: &Repository) -> bool {
+        self.is_public
     }
 
     fn count(&self, outcome: MirrorOutcome) {
@@ -283,4 +289,23 @@ async fn mirrors_are_reloaded_and_an_invalid_one_disables_nothing_else() {
     assert!(invalid.load().is_err());
     let restarted = RegistryClient::of(invalid.load_tolerantly().unwrap()).with_mirrors(world.policy);
     restarted.get_manifest(&app(), &tag("1")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_slow_mirror_with_a_long_project_replaces_a_failed_source() {
+    let world = World::start(10).await;
+    world.source.fault(On::everything(), throttling(600));
+    world
+        .second
+        .push(&image("project/remote/team/app").tag("1").layer("a").build());
+    let slow = On::manifests().repository("project/remote/team/app");
+    world
+        .second
+        .fault(slow, Fault::Pause(Stage::Headers, Duration::from_secs(6)));
+    let settings = RawUpstreamConfig {
+        header_timeout_ms: None,
+        ..settings(&world.source.url(), &[format!("{}/project/remote", world.second.url())])
+    };
+    let client = RegistryClient::of(settings.load().unwrap()).with_mirrors(world.policy);
+    assert!(client.get_manifest(&app(), &tag("1")).await.unwrap().is_from_mirror());
 }

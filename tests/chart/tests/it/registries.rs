@@ -116,6 +116,12 @@ fn chart_and_programs_refuse_the_same_mirrors() {
         ("https://mirror.test:70000", false),
         ("https://user:secret@mirror.test", false),
         ("https://registry.test/backup", false),
+        ("registry.test/team/*=registry.test/old/*", true),
+        ("registry.test/* = mirror.test:5000/a/b/*", true),
+        ("registry.test/team/*=registry.test/team/*", false),
+        ("registry.test/team/*=old/*", false),
+        ("other.test/team/*=mirror.test/*", false),
+        ("mirror.test/old/*", false),
     ] {
         let hosts = json!({ "registry.test": { "mirrors": [mirror] } });
         let by_program: upstream::RawUpstreamConfig = serde_json::from_value(json!({ "hosts": hosts })).unwrap();

@@ -11,6 +11,8 @@ pub(super) enum Step {
     Done,
     /// Request the tag from the source.
     ResolveTag,
+    /// Ask the source about a complete tag that a mirror has resolved. A failure is no error of the image.
+    ConfirmTag,
     FetchManifests(Vec<Digest>),
     CompleteImage {
         manifests: Vec<Digest>,

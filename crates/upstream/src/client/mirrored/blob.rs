@@ -12,7 +12,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use oci::{Digest, Repository};
 use tokio::time::{Instant, timeout};
 
-use super::mirrors::{MIRROR_TIMEOUT, Mirrors};
+use super::mirrors::{Mirrors, STALL_TIMEOUT};
 use super::{Fetched, MirrorOutcome, MirroredClient, blob_endpoint, silence};
 use crate::client::{BlobPart, BlobStream, RegistryClient, target};
 use crate::error::{Phase, Target, UpstreamError};
@@ -101,7 +101,7 @@ impl Download {
 
     /// Returns the next bytes of `response`, or of a response that replaces it.
     async fn next(&mut self, response: &mut Fetched<BlobStream>) -> Option<Result<Bytes, UpstreamError>> {
-        let stalled_after = MIRROR_TIMEOUT.min(self.client.source.timeouts.no_progress / 2);
+        let stalled_after = STALL_TIMEOUT.min(self.client.source.timeouts.no_progress / 2);
         loop {
             let (is_from_mirror, since) = (response.is_from_mirror(), Instant::now());
             let stream = &mut response.content.stream;

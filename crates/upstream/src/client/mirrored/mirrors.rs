@@ -13,8 +13,10 @@ use crate::client::{Identity, RegistryClient};
 use crate::config::{Mirror, RetryPolicy, Timeouts};
 use crate::error::{Phase, Target, UpstreamError};
 
-/// Timeout for a mirror's response, and for more data of its body. The source's error waits for it.
-pub(super) const MIRROR_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a mirror's response. A pull-through cache first fetches the image itself. The source's error waits for it.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for more data of a mirror's body.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The mirrors of a repository that have not delivered anything for a request yet.
 pub(super) struct Mirrors {
@@ -27,6 +29,7 @@ pub(super) struct Mirrors {
 struct MirrorRepository {
     client: RegistryClient,
     repository: Repository,
+    is_of_prefix: bool,
 }
 
 impl Mirrors {
@@ -39,6 +42,8 @@ impl Mirrors {
         if !configured.is_empty() && client.reach != Reach::Source && policy.allows(repository, digest) {
             let at = |mirror| MirrorRepository::of(source, mirror, repository);
             unused.extend(configured.iter().filter_map(at));
+            // Another name must not open a private repository.
+            unused.retain(|at| !at.is_of_prefix || policy.allows(&at.repository, digest));
             if client.reach == Reach::NotLimitedSource {
                 unused.retain(|at| at.client.budget(&at.repository).blocked_until(Instant::now()).is_none());
             }
@@ -58,6 +63,20 @@ impl Mirrors {
 
     pub(super) fn is_empty(&self) -> bool {
         self.unused.is_empty()
+    }
+
+    pub(super) fn has_one_of_prefix(&self) -> bool {
+        self.unused.iter().any(|at| at.is_of_prefix)
+    }
+
+    /// Leaves out the mirrors of a prefix.
+    pub(super) fn keep_only_of_registry(&mut self) {
+        self.unused.retain(|at| !at.is_of_prefix);
+    }
+
+    /// Leaves out the mirrors of the whole registry.
+    pub(super) fn keep_only_of_prefix(&mut self) {
+        self.unused.retain(|at| at.is_of_prefix);
     }
 
     /// Returns the first success, and does not use its mirror again. The next mirror is tried when the one before has
@@ -138,19 +157,24 @@ impl Mirrors {
 impl MirrorRepository {
     /// The client has only the configured credentials of the mirror's host, and nothing of the source's identity.
     fn of(source: &RegistryClient, mirror: &Mirror, repository: &Repository) -> Option<Self> {
+        let is_of_prefix = mirror.is_of_prefix();
         let client = RegistryClient {
             shared: Arc::clone(&source.shared),
             timeouts: Timeouts {
-                headers: source.timeouts.headers.min(MIRROR_TIMEOUT),
-                no_progress: source.timeouts.no_progress.min(MIRROR_TIMEOUT),
+                headers: source.timeouts.headers.min(RESPONSE_TIMEOUT),
+                no_progress: source.timeouts.no_progress.min(STALL_TIMEOUT),
                 retry: RetryPolicy::NEVER,
             },
             delegated: None,
             identity: Identity::Known,
             granted: None,
-            mirror: Some(Arc::new(mirror.clone())),
+            mirror: (!is_of_prefix).then(|| Arc::new(mirror.clone())),
         };
         let repository = mirror.repository(repository)?;
-        Some(Self { client, repository })
+        Some(Self {
+            client,
+            repository,
+            is_of_prefix,
+        })
     }
 }

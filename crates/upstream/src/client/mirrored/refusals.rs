@@ -1,0 +1,59 @@
+//! Decides which mirrors are asked after the source has answered 401, 403 or 404.
+//!
+//! A registry gives these answers for a deleted or forbidden image, but also during an outage of its logins or behind an
+//! ingress without a backend. A second request tells the cases apart.
+
+use std::time::Duration;
+
+use oci::{Digest, Repository};
+use tokio::time::timeout;
+
+use super::MirroredClient;
+use super::mirrors::Mirrors;
+use crate::error::UpstreamError;
+
+/// Timeout of the second request, for which the source's error waits.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl MirroredClient {
+    /// Returns true if a mirror may deliver `digest`, or a tag of `repository`, although the source has refused it.
+    pub fn has_mirrors_after_refusal(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
+        let mirrors = Mirrors::of(self, repository, digest);
+        mirrors.has_one_of_prefix() || (!mirrors.is_empty() && self.policy.is_public(repository))
+    }
+
+    /// Removes the `mirrors` that must not be asked, and returns the failure to report. `None` if the refusal is final.
+    pub(super) async fn choose_after_refusal(
+        &self,
+        repository: &Repository,
+        refusal: &UpstreamError,
+        mirrors: &mut Mirrors,
+    ) -> Option<UpstreamError> {
+        if !self.policy.is_public(repository) {
+            mirrors.keep_only_of_prefix();
+        }
+        if mirrors.is_empty() {
+            return None;
+        }
+        if let Ok(Some(outage)) = timeout(CHECK_TIMEOUT, self.outage(repository, refusal)).await {
+            return Some(outage);
+        }
+        mirrors.keep_only_of_prefix();
+        matches!(refusal, UpstreamError::NotFound { .. }).then(|| refusal.clone())
+    }
+
+    /// Returns the source's failure if it gives the same answer to a request that is not about the image.
+    async fn outage(&self, repository: &Repository, refusal: &UpstreamError) -> Option<UpstreamError> {
+        match refusal {
+            UpstreamError::NotFound { .. } => {
+                let failure = self.source.check_api(repository).await.err()?;
+                (failure.failure_status() == Some(404)).then_some(failure)
+            }
+            UpstreamError::Denied { status: 401 | 403, .. } => {
+                let failure = self.source.list_tags(repository, Some(1), None).await.err()?;
+                matches!(failure, UpstreamError::Denied { .. }).then(|| refusal.clone())
+            }
+            _ => None,
+        }
+    }
+}
