@@ -8,6 +8,7 @@ use oci::{Digest, Repository, Tag};
 use super::merged_usage;
 use crate::apply::transaction::Transaction;
 use crate::apply::{Refusal, tags, usage};
+use crate::feature_level::FeatureLevel;
 use crate::id::RepositoryId;
 use crate::outcome::Rejected;
 use crate::read::{Read, ReadError};
@@ -44,11 +45,21 @@ pub(super) fn add<R: Read>(
     }
     let newest = later.candidate.as_ref().or(later.serving.as_ref());
     let is_removed = theirs.usage.is_some_and(|usage| usage.released_at_s.is_some());
+    let keeps_dates = tx.cluster()?.feature_level >= FeatureLevel::VERSIONS;
+    let theirs_until_ms = if keeps_dates {
+        served_until_ms(&theirs, &ours, now_ms)
+    } else {
+        now_ms
+    };
+    let mut history = history([(&ours, now_ms), (&theirs, theirs_until_ms)], serving);
+    if keeps_dates {
+        history.sort_by_key(|entry| Reverse(entry.replaced_at_ms));
+    }
     let mut merged = TagRecord {
         serving: serving.cloned(),
         candidate: newest.filter(|_| newest != serving).cloned(),
         serving_index: ours.serving_index,
-        history: history([&ours, &theirs], serving, now_ms),
+        history,
         usage: Some(merged_usage(tx, ours.usage, is_removed)?),
         candidate_seen: None,
         ..later.clone()
@@ -96,15 +107,29 @@ fn stored_part<R: Read>(
     Ok((part.serving.is_some() || part.candidate.is_some()).then_some(part))
 }
 
+/// Returns when the image that the other state serves was replaced here, or else when that state last checked it.
+fn served_until_ms(theirs: &TagRecord, ours: &TagRecord, now_ms: u64) -> u64 {
+    let known = ours
+        .history
+        .iter()
+        .find(|entry| Some(&entry.digest) == theirs.serving.as_ref());
+    known.map_or_else(
+        || theirs.checked_before(now_ms).min(now_ms),
+        |entry| entry.replaced_at_ms,
+    )
+}
+
 /// Returns each digest that one of the records serves or has served, once, except for the one that is `serving` now.
-fn history(records: [&TagRecord; 2], serving: Option<&Digest>, now_ms: u64) -> Vec<TagHistoryEntry> {
-    let replaced = records.iter().filter_map(|record| record.serving.clone());
-    let replaced = replaced.map(|digest| TagHistoryEntry {
-        digest,
-        replaced_at_ms: now_ms,
-        released: false,
+/// Each record comes with the time at which its image counts as replaced.
+fn history(records: [(&TagRecord, u64); 2], serving: Option<&Digest>) -> Vec<TagHistoryEntry> {
+    let replaced = records.iter().filter_map(|(record, replaced_at_ms)| {
+        Some(TagHistoryEntry {
+            digest: record.serving.clone()?,
+            replaced_at_ms: *replaced_at_ms,
+            released: false,
+        })
     });
-    let earlier = records.iter().flat_map(|record| record.history.clone());
+    let earlier = records.iter().flat_map(|(record, _)| record.history.clone());
     let mut history: Vec<_> = earlier.chain(replaced).collect();
     history.sort_by_key(|entry| entry.released);
     let mut seen: BTreeSet<Digest> = serving.cloned().into_iter().collect();
