@@ -5,6 +5,8 @@ use meta::{OnlyCopy, OnlyCopyReason, Read, ReadError, TagRecord, TagSettings};
 use oci::{Digest, Repository};
 use proto::report::{self, HeldBack, TagHistory, TagVersion};
 
+use super::versions::are_same;
+
 /// Returns the history of a tag. A frozen tag may have no record.
 ///
 /// # Errors
@@ -16,9 +18,36 @@ pub(crate) fn read_history(
     settings: &TagSettings,
 ) -> Result<TagHistory, ReadError> {
     let links = Links::of(state, repository)?;
-    history(record, settings, |digest| {
+    let mut history = history(record, settings, |digest| {
         Ok(links.may_serve(digest)? && completeness::is_complete_in(state, repository, digest)?)
-    })
+    })?;
+    history.versions = join_same(state, history.versions)?;
+    Ok(history)
+}
+
+/// Joins neighbours that are one version. The version has the newest digest, and the date of the oldest. The current version
+/// has its newest digest throughout, so that a rollback sees when the tag first served it.
+fn join_same(state: &impl Read, versions: Vec<TagVersion>) -> Result<Vec<TagVersion>, ReadError> {
+    let is_same = |one: &TagVersion, other: &TagVersion| match (one.digest.parse(), other.digest.parse()) {
+        (Ok(one), Ok(other)) => are_same(state, &one, &other),
+        _ => Ok(false),
+    };
+    let mut joined: Vec<TagVersion> = Vec::new();
+    for older in versions {
+        let since_ms = older.since_ms;
+        if let Some(newer) = joined.last_mut()
+            && is_same(newer, &older)?
+        {
+            newer.since_ms = since_ms;
+        } else if let Some(current) = joined.first().cloned()
+            && is_same(&current, &older)?
+        {
+            joined.push(TagVersion { since_ms, ..current });
+        } else {
+            joined.push(older);
+        }
+    }
+    Ok(joined)
 }
 
 fn history(

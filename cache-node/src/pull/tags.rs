@@ -115,7 +115,7 @@ impl Tags {
             repository,
             tag,
             settings: &settings,
-            policy: if cached.as_ref().is_some_and(|cached| cached.record.is_from_mirror()) {
+            policy: if cached.as_ref().is_some_and(CachedTag::is_provisional) {
                 Freshness::Always
             } else {
                 self.policy(repository, tag, &settings)

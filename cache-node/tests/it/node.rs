@@ -219,6 +219,8 @@ async fn policy_never_sends_no_further_requests_to_the_source() {
     source.push(&old);
     let node = Node::start(&source, "freshness.default = \"never\"").await;
     node.cache(&old).await;
+    // The policy applies once the tag is promoted, just after its image is complete.
+    let_shared_answers_expire().await;
     source.push(&new);
     source.forget_requests();
     let pulled = node.pull(&old, "1").run().await.unwrap();

@@ -99,9 +99,10 @@ impl Reports {
             read_history(&state, &reference.repository, tag, &settings)
         });
         let history = history.transpose()?;
-        let is_held_back = history
-            .as_ref()
-            .is_some_and(|history| history.frozen || history.held_back.is_some());
+        let is_frozen = history.as_ref().is_some_and(|history| history.frozen);
+        let is_held_back = is_frozen || history.as_ref().is_some_and(|history| history.held_back.is_some());
+        let is_unconfirmed = tag.is_some_and(TagRecord::is_from_mirror)
+            || stale_since_ms.is_some_and(|since| Some(since) >= checked_at_ms);
         let blobs = manifests.iter().flat_map(|manifest| &manifest.blobs);
         let blobs: BTreeSet<Digest> = blobs.filter_map(|blob| blob.digest.parse().ok()).collect();
         let exchanged = |digest| self.parts.swarms.exchanged(&(reference.repository.clone(), digest));
@@ -115,8 +116,7 @@ impl Reports {
             source_digest: last_answer
                 .filter(|answer| answer.digest != *digest && !is_held_back)
                 .map(|answer| answer.digest.to_string()),
-            stale: tag.is_some_and(TagRecord::is_from_mirror)
-                || stale_since_ms.is_some_and(|since| Some(since) >= checked_at_ms),
+            stale: is_unconfirmed && !is_frozen,
             desired: desired.is_some(),
             pinned: desired.is_some_and(|desired| desired.retain),
             removed: usage.is_some_and(|usage| usage.released_at_s.is_some()),

@@ -3,7 +3,7 @@
 use meta::{ChildReference, Platform, Read, ReadError, view};
 
 /// The operating system that BuildKit sets for attestations.
-const UNKNOWN: &str = "unknown";
+pub(crate) const UNKNOWN: &str = "unknown";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not os/architecture[/variant]")]
@@ -27,7 +27,7 @@ pub(crate) fn parse(text: &str) -> Result<Platform, PlatformError> {
 }
 
 /// Returns the platforms that images are cached for.
-pub(super) fn wanted(state: &impl Read) -> Result<Vec<Platform>, ReadError> {
+pub(crate) fn wanted(state: &impl Read) -> Result<Vec<Platform>, ReadError> {
     let mut platforms = view::wanted(state)?.platforms;
     if platforms.is_empty() {
         platforms.push(own());

@@ -40,7 +40,7 @@ pub(super) fn image_state(facts: &Facts<'_>) -> ImageState {
     let is_cached = matches!(phase, ImagePhase::Complete | ImagePhase::Ready);
     let tag = facts.resolved.tag.as_ref();
     let only_copy = facts.only_copy.map(|only_copy| only_copy_report(only_copy).reason);
-    let stale = only_copy.is_some() || tag.is_some_and(TagRecord::is_stale);
+    let stale = only_copy.is_some() || (!facts.history.frozen && tag.is_some_and(TagRecord::is_stale));
     let mut history = facts.history.clone();
     if let Some(current) = history.versions.first_mut().filter(|current| {
         facts

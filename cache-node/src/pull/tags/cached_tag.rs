@@ -31,6 +31,12 @@ pub(super) struct CachedTag {
 }
 
 impl CachedTag {
+    /// Whether every pull checks the tag, whatever its policy. A mirror's image may be old, and an index that was never
+    /// complete may have been published before its platforms.
+    pub(super) fn is_provisional(&self) -> bool {
+        self.record.is_from_mirror() || self.record.serving.is_none()
+    }
+
     /// Whether a client, perhaps this one, has already received a newer image.
     pub(super) fn is_outdated(&self, request: RequestScope) -> bool {
         let candidate = self.record.candidate.as_ref().filter(|_| !self.is_held_back);

@@ -170,7 +170,7 @@ impl Listing {
             complete: completeness::is_complete_in(state, repository, &entry.digest)?,
             size_bytes: blobs.iter().map(|blob| blob.size).fold(0, u64::saturating_add),
             platforms,
-            stale: tag.is_some_and(meta::TagRecord::is_stale),
+            stale: !frozen && tag.is_some_and(meta::TagRecord::is_stale),
             desired: desired.is_some(),
             private: is_private(state, repository)?,
             removed: entry.usage.is_some_and(|usage| usage.released_at_s.is_some()),

@@ -13,6 +13,8 @@ use tokio::time::{Instant, timeout};
 
 use super::{Completion, LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, REQUESTS_AT_ONCE_MAX, RETRY_AFTER};
 use crate::images::completion::plan::{lacking_children, served_platforms};
+use crate::images::desired::platforms;
+use crate::images::versions::entries_to_keep;
 use crate::request::RequestScope;
 use crate::worker::Worker;
 
@@ -20,6 +22,8 @@ use crate::worker::Worker;
 const CANDIDATE_RECORDED_WITHIN: Duration = Duration::from_secs(60);
 /// How long a tag waits for the configuration of its old image to be read. After that, the old image counts as broken.
 const CONFIG_READ_WITHIN: Duration = Duration::from_mins(10);
+/// How long a client may take to request a platform of an index. A client that already has the image requests none.
+const PLATFORM_REQUESTED_WITHIN: Duration = Duration::from_secs(15);
 
 /// A tag that is to serve `candidate`.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -39,12 +43,11 @@ impl Completion {
         } = key;
         let now = Instant::now();
         let state = self.parts.metadata.local();
-        let record = view::tag_by_name(&state, repository, tag)?;
-        let settings = view::tag_settings(&state, repository, tag)?;
-        let is_held_back = record.as_ref().is_some_and(|record| settings.holds_back(record));
-        let (serving, recorded) = record.map_or((None, None), |record| (record.serving, record.candidate));
-        if recorded.as_ref() != Some(candidate) {
-            if serving.as_ref() == Some(candidate) || self.tags.age(key, now) >= Some(CANDIDATE_RECORDED_WITHIN) {
+        let record = view::tag_by_name(&state, repository, tag)?.unwrap_or_default();
+        let is_held_back = view::tag_settings(&state, repository, tag)?.holds_back(&record);
+        let serving = record.serving.as_ref();
+        if record.candidate.as_ref() != Some(candidate) {
+            if serving == Some(candidate) || self.tags.age(key, now) >= Some(CANDIDATE_RECORDED_WITHIN) {
                 self.tags.remove(key);
             } else {
                 self.tags.wait(key, Vec::new(), now + Self::INTERVAL);
@@ -60,13 +63,19 @@ impl Completion {
                 self.tags.wait(key, vec![candidate.clone()], now + RETRY_AFTER);
                 return Ok(());
             }
+            Some(index)
+                if !index.references.children.is_empty()
+                    && completeness::requested_children_in(&state, repository, &index)?.is_empty() =>
+            {
+                return self.request_platforms(key, serving, is_held_back);
+            }
             _ => {
                 self.tags.wait(key, vec![candidate.clone()], now + LOOK_AGAIN_AFTER);
                 return Ok(());
             }
         };
         if let Some(serving) = serving.filter(|_| !children.is_empty()) {
-            let platforms = self.platforms_of(repository, &serving).await?;
+            let platforms = self.platforms_of(repository, serving).await?;
             if platforms.is_none() && self.tags.age(key, now) < Some(CONFIG_READ_WITHIN) {
                 self.tags.wait(key, Vec::new(), Instant::now() + RETRY_AFTER);
                 return Ok(());
@@ -83,12 +92,13 @@ impl Completion {
             self.tags.remove(key);
             return Ok(());
         }
+        let n_kept = entries_to_keep(&state, &record, candidate, self.parts.versions_kept)?;
         let promote = PromoteTag {
             repository: repository.clone(),
             tag: tag.clone(),
             candidate: candidate.clone(),
             children,
-            versions_kept: view::last_collection(&state)?.map(|_| self.parts.versions_kept),
+            versions_kept: view::last_collection(&state)?.map(|_| n_kept),
         };
         if self.propose(Command::PromoteTag(promote)).await {
             tracing::info!(%repository, %tag, "tag serves a new image");
@@ -96,6 +106,34 @@ impl Completion {
         } else {
             self.tags.wait(key, Vec::new(), now + PROPOSE_AGAIN_AFTER);
         }
+        Ok(())
+    }
+
+    /// Fetches platforms of an index from which no client requests any: the platforms that the tag is `serving`, or else
+    /// the cluster's. No client has received an index that `is_held_back`.
+    fn request_platforms(
+        &mut self,
+        key: &PendingTag,
+        serving: Option<&Digest>,
+        is_held_back: bool,
+    ) -> Result<(), ReadError> {
+        let (state, now) = (self.parts.metadata.local(), Instant::now());
+        let mut pause = PLATFORM_REQUESTED_WITHIN.saturating_sub(self.tags.age(key, now).unwrap_or_default());
+        if is_held_back || pause.is_zero() {
+            let served = serving.map(|serving| served_platforms(&state, &key.repository, serving));
+            let wanted = match served.transpose()? {
+                Some(served) if !served.is_empty() => served,
+                _ => platforms::wanted(&state)?,
+            };
+            let lacking = lacking_children(&state, &key.repository, &key.candidate, &wanted)?;
+            pause = if lacking.is_empty() {
+                LOOK_AGAIN_AFTER
+            } else {
+                RETRY_AFTER
+            };
+            self.fetch_manifests(key, lacking);
+        }
+        self.tags.wait(key, vec![key.candidate.clone()], now + pause);
         Ok(())
     }
 
