@@ -200,7 +200,7 @@ impl Api {
             AnyVerb::Freeze if value.is_empty() => self.freeze(&tag()?, History::current).await,
             AnyVerb::Freeze => self.freeze(&tag()?, |history| history.version(value)).await,
             AnyVerb::Rollback => self.freeze(&tag()?, History::previous).await,
-            AnyVerb::Unfreeze => Ok(tag()?.unfreeze(rules).await?),
+            AnyVerb::Unfreeze => self.unfreeze(&tag()?).await,
             AnyVerb::CoolDown => {
                 let edit = Edit {
                     cool_down: Some(value.to_owned()),
@@ -228,6 +228,16 @@ impl Api {
         Ok(tag
             .freeze(self.actions.rules(), choose(&history).map_err(conflict)?)
             .await?)
+    }
+
+    async fn unfreeze(&self, tag: &TaggedImage) -> Result<String, ApiError> {
+        // A tag can be frozen although the cache does not know it.
+        if let Ok(details) = self.monitor.image(tag.reference()).await
+            && let Ok(history) = History::new(tag, details.explanation.history)
+        {
+            history.check_unfreeze().map_err(conflict)?;
+        }
+        Ok(tag.unfreeze(self.actions.rules()).await?)
     }
 
     async fn change_image(&self, verb: Verb, image: &ImageReference) -> Result<String, ApiError> {

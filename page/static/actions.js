@@ -2,8 +2,9 @@
 
 import { act, link, messageOf } from "./api.js";
 import { byId } from "./dom.js";
+import { shortDigest } from "./format.js";
 
-/** How long the notice of a success stays. A failure stays until it is clicked, or until the next action. */
+/** How long the notice of a success stays. A failure or an instruction stays until a click, or the next action. */
 const NOTICE_MS = 8000;
 
 /** @type {Record<string, string>} */
@@ -19,6 +20,7 @@ export function listenForActions(refresh) {
   const coolDown = byId("cool-down", HTMLDialogElement);
   const coolDownImage = byId("cool-down-image", HTMLElement);
   const coolDownDuration = byId("cool-down-duration", HTMLInputElement);
+  const move = byId("move", HTMLDialogElement);
   /**
    * @param {string} verb
    * @param {string} image
@@ -27,8 +29,10 @@ export function listenForActions(refresh) {
   const perform = async (verb, image, value) => {
     announce("busy", `Asking the cache to ${WORDS[verb] ?? verb} ${image}…`);
     try {
-      announce("good", (await act(verb, image, value)).message);
-      noticeTimer = setTimeout(() => announce("", ""), NOTICE_MS);
+      const { message } = await act(verb, image, value);
+      const hasInstruction = message.includes("\n");
+      announce(hasInstruction ? "warn" : "good", message);
+      if (!hasInstruction) noticeTimer = setTimeout(() => announce("", ""), NOTICE_MS);
       return true;
     } catch (error) {
       announce("bad", messageOf(error));
@@ -50,6 +54,14 @@ export function listenForActions(refresh) {
     } else if (verb === "remove" && image && button.ariaDisabled !== "true") {
       removeImage.textContent = image;
       remove.showModal();
+    } else if ((verb === "freeze" || verb === "unfreeze") && image) {
+      byId("move-image", HTMLElement).textContent = image;
+      byId("move-effect", HTMLElement).textContent = value
+        ? `Pulls get ${shortDigest(value)} until you unfreeze the tag.`
+        : "Pulls follow the registry again, even if it still has an image that was rolled back.";
+      byId("move-submit", HTMLElement).textContent = button.textContent;
+      move.onsubmit = () => perform(verb, image, value);
+      move.showModal();
     } else if (verb && image) perform(verb, image, value);
   });
   warm.addEventListener("submit", async () => {
@@ -64,14 +76,14 @@ export function listenForActions(refresh) {
     perform("cool_down", coolDownImage.textContent ?? "", coolDownDuration.value),
   );
   addEventListener("hashchange", () => {
-    for (const dialog of [warm, remove, coolDown]) dialog.close();
+    for (const dialog of [warm, remove, coolDown, move]) dialog.close();
   });
   notice.addEventListener("click", () => getSelection()?.isCollapsed && announce("", ""));
   document.addEventListener("keydown", (event) => event.key === "Escape" && announce("", ""));
 }
 
 /**
- * @param {"busy" | "good" | "bad" | ""} kind
+ * @param {"busy" | "good" | "warn" | "bad" | ""} kind
  * @param {string} text
  */
 function announce(kind, text) {

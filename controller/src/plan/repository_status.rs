@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Resource;
-use proto::tag_rules::CONDITION_APPLIED;
+use proto::tag_rules::{CONDITION_APPLIED, ONLY_FOR_PULLS};
 
 use super::View;
 use super::action::Action;
@@ -108,7 +108,7 @@ fn rules_applied(
     }
     let (sent, problems) = (&view.state.sent_rules, tag_problems(&object.spec));
     let is_applied = view.state.repositories.is_synced() && sent.is_applied(object, wanted);
-    let (reason, message) = match &sent.error {
+    let (reason, mut message) = match &sent.error {
         _ if is_applied && problems.is_empty() => ("Applied", String::new()),
         _ if is_applied => ("InvalidSpec", format!("the other settings apply: {}", join(&problems))),
         Some(error) => ("NotAccepted", error.clone()),
@@ -120,6 +120,10 @@ fn rules_applied(
                 .cloned();
         }
     };
+    if is_applied && !view.policy.rewrites {
+        let separator = if message.is_empty() { "" } else { "; " };
+        message.extend([separator, ONLY_FOR_PULLS]);
+    }
     let finding = Finding {
         kind: CONDITION_APPLIED,
         holds: Some(reason == "Applied"),

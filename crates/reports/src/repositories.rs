@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use proto::object_names::object_name;
-use proto::tag_rules::{CONDITION_APPLIED, Edit, WrittenRule};
+use proto::tag_rules::{CONDITION_APPLIED, Edit, ONLY_FOR_PULLS, WrittenRule};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::condition::Condition;
 use crate::error::{ApiReason, ReportError};
-use crate::tags::RuleStore;
+use crate::tags::{Clients, RuleStore};
 
 /// How long the controllers and the cache nodes may take to apply a change. It covers an election of either.
 const APPLIED_WITHIN: Duration = Duration::from_secs(20);
@@ -100,6 +100,17 @@ impl RuleStore for Repositories {
             }
         }
         Ok(is_changed)
+    }
+
+    async fn clients(&self) -> Clients {
+        let is_only_for_pulls = |condition: &Condition| condition.message.contains(ONLY_FOR_PULLS);
+        match self.0.list().await {
+            Ok(objects) if !objects.iter().filter_map(Repository::condition).any(is_only_for_pulls) => {
+                Clients::RewrittenPods
+            }
+            // An error must not hide that the edit has succeeded, and the advice for mirror mode works in every mode.
+            _ => Clients::PodsBehindMirror,
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::fmt::{self, Write};
 use async_trait::async_trait;
 use oci::{ImageReference, ManifestReference, Repository, Tag};
 use proto::report::{TagHistory, TagVersion};
-use proto::tag_rules::{Edit, WrittenRule};
+use proto::tag_rules::{Edit, ONLY_FOR_PULLS, WrittenRule};
 use serde::Serialize;
 
 use crate::error::ReportError;
@@ -22,6 +22,21 @@ pub trait RuleStore: Send + Sync {
     async fn rules(&self, repository: &Repository) -> Result<Vec<WrittenRule>, ReportError>;
     /// Changes the rules of a repository, and waits until the cache nodes have them. Returns whether anything changed.
     async fn edit(&self, repository: &Repository, edit: &Edit) -> Result<bool, ReportError>;
+    /// Returns who pulls through the cache. It is called after an edit.
+    async fn clients(&self) -> Clients {
+        Clients::Other
+    }
+}
+
+/// Who pulls through the cache, which decides how far a freeze reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clients {
+    /// Pods, to which the webhook adds the frozen digest.
+    RewrittenPods,
+    /// Pods that name only the tag, so that their nodes may not pull at all.
+    PodsBehindMirror,
+    /// Clients outside Kubernetes.
+    Other,
 }
 
 /// A tag of a repository.
@@ -68,21 +83,43 @@ impl TaggedImage {
     /// If the rules cannot be changed, as for all methods that change them.
     pub async fn freeze(&self, store: &dyn RuleStore, digest: &str) -> Result<String, ReportError> {
         let is_changed = self.set_frozen_at(store, digest).await?;
-        let digest = short_digest(digest);
-        Ok(if is_changed {
-            format!("is frozen at {digest}: new pods and pulls get that image, and running pods are not restarted")
-        } else {
-            format!("is already frozen at {digest}")
-        })
+        let state = if is_changed { "is frozen" } else { "is already frozen" };
+        let effect = self.effect_of_freeze(store.clients().await, digest);
+        Ok(format!("{state} at {}{effect}", short_digest(digest)))
+    }
+
+    fn effect_of_freeze(&self, clients: Clients, digest: &str) -> String {
+        match clients {
+            Clients::RewrittenPods => {
+                ": new pods and pulls get that image, and running pods are not restarted".to_owned()
+            }
+            Clients::PodsBehindMirror => format!(
+                ", but only for pulls: {ONLY_FOR_PULLS}. To reach all pods of a workload, run\n  \
+                 kubectl set image deployment/NAME CONTAINER={}@{digest}",
+                self.reference()
+            ),
+            Clients::Other => ": pulls get that image, so pull the tag again wherever it is in use".to_owned(),
+        }
     }
 
     /// Ends the freeze of the tag.
     pub async fn unfreeze(&self, store: &dyn RuleStore) -> Result<String, ReportError> {
-        Ok(if self.set_frozen_at(store, "").await? {
-            "follows its source registry again: check that the image there is good, or freeze the tag again".to_owned()
-        } else {
-            "was not frozen".to_owned()
-        })
+        if !self.set_frozen_at(store, "").await? {
+            return Ok("was not frozen".to_owned());
+        }
+        let result = "follows its source registry again: check that the image there is good, or freeze the tag again";
+        let way_out = match store.clients().await {
+            Clients::Other => return Ok(result.to_owned()),
+            Clients::RewrittenPods => format!(
+                "run\n  kubectl kuik warm {0}@DIGEST && kubectl kuik freeze {0}@DIGEST",
+                self.reference()
+            ),
+            Clients::PodsBehindMirror => "name the digest in the workload".to_owned(),
+        };
+        Ok(format!(
+            "{result}.\nA node that has a rolled-back image under this tag starts it again, unless the pod has \
+             imagePullPolicy: Always. To give all pods the repaired image, {way_out}"
+        ))
     }
 
     async fn set_frozen_at(&self, store: &dyn RuleStore, digest: &str) -> Result<bool, ReportError> {
@@ -126,12 +163,27 @@ impl History {
         let why = match previous {
             // A repeated command must not go back further.
             _ if self.history.frozen => "is already frozen",
+            _ if self.history.held_back.is_some() => "does not serve its newest image, which is in its cool-down",
             None if versions.len() > 1 => "has already returned to its oldest image",
             _ => return self.cached(previous),
         };
         Err(ReportError::new(format!(
             "{image} {why}: to choose another image from kuik history, run kuik freeze {image} --at DIGEST"
         )))
+    }
+
+    /// Fails if the end of the freeze would return the tag to its old image for a whole cool-down, since a tag moves only to
+    /// a cached image.
+    pub fn check_unfreeze(&self) -> Result<(), ReportError> {
+        let (image, history) = (&self.image, &self.history);
+        let has_old_image = history.versions.iter().any(|version| version.cached);
+        if history.frozen && history.cool_down.is_some() && has_old_image && self.current().is_err() {
+            return Err(ReportError::new(format!(
+                "{image} would return to its old image, because the frozen image is not completely cached: run kuik warm \
+                 {image} first, or kuik freeze {image} --at DIGEST with a cached image from kuik history"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the digest of the version that begins with `prefix`. The image that is held back need not be cached,
@@ -284,5 +336,29 @@ mod tests {
         assert_eq!(history.version("sha256:0c").unwrap(), "sha256:0c");
         assert_eq!(history.version("sha256:0a").unwrap(), "sha256:0a");
         assert!(history.version("sha256:1").is_err() && history.version("sha256:0").is_err());
+    }
+
+    #[test]
+    fn freeze_during_a_cool_down_ends_only_at_a_cached_image() {
+        for (letters, cool_down, may_end) in [
+            ("Ba", Some("1d"), false),
+            ("ba", Some("1d"), true),
+            ("BA", Some("1d"), true),
+            ("Ba", None, true),
+        ] {
+            let mut frozen = history(letters);
+            (frozen.history.frozen, frozen.history.cool_down) = (true, cool_down.map(str::to_owned));
+            assert_eq!(frozen.check_unfreeze().is_ok(), may_end, "{letters} {cool_down:?}");
+        }
+    }
+
+    #[test]
+    fn freeze_in_mirror_mode_promises_no_pods_and_prints_the_way_out() {
+        let image = TaggedImage::of(&"reg.test/app:1".parse().unwrap()).unwrap();
+        let text = image.effect_of_freeze(Clients::PodsBehindMirror, "sha256:0a");
+        assert!(
+            !text.contains("new pods") && text.ends_with("CONTAINER=reg.test/app:1@sha256:0a"),
+            "{text}"
+        );
     }
 }

@@ -13,6 +13,8 @@ use crate::units::{parse_duration, parse_go_duration};
 pub const RULES_MAX: usize = 100;
 /// The condition of a Repository that says whether the cache nodes have its rules.
 pub const CONDITION_APPLIED: &str = "TagRulesApplied";
+/// Part of that condition's message while no pod is rewritten.
+pub const ONLY_FOR_PULLS: &str = "in mirror mode, a node that has another image under a tag still starts that image";
 /// Longest freshness policy, in bytes.
 pub const FRESHNESS_BYTES_MAX: usize = 64;
 

@@ -155,6 +155,12 @@ pub(crate) async fn restore(arguments: Restore<BackupArguments>) -> Result<Ended
         present.display()
     );
     console::print(&text).map_err(Failure::failed)?;
+    // On Kubernetes, the controllers set the rules again.
+    if arguments.force && !cluster.is_on_kubernetes() {
+        eprintln!(
+            "note: the backup's rules replace all freezes and cool-downs; only restore --force of the saved state brings them back"
+        );
+    }
     // The copy has the same position in the file as the node's input.
     let sent = input
         .try_clone()

@@ -76,6 +76,10 @@ pub(crate) async fn rollback(TagArguments { image, cluster }: TagArguments) -> R
 
 pub(crate) async fn unfreeze(TagArguments { image, cluster }: TagArguments) -> Result<Ended, Failure> {
     report(&cluster, image, async |image| {
+        // A tag can be frozen although the cache does not know it.
+        if let Ok(history) = history_of(&cluster, image).await {
+            history.check_unfreeze()?;
+        }
         image.unfreeze(&*rule_store::of(&cluster)?).await
     })
     .await

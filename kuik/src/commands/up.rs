@@ -5,6 +5,7 @@
 //! in order.
 
 pub(crate) mod args;
+mod first_node;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -92,7 +93,7 @@ pub(crate) async fn run(arguments: UpArguments) -> Result<Ended, Failure> {
         page.serve(running, shutdown.tasks(Phase::Serve));
     }
     let console = Console::new();
-    let mut children = start(&prepared, &arguments, &shutdown, &console);
+    let mut children = start(&prepared, &arguments, &shutdown, &console).await;
     let forming = form(&mut prepared, &mut children, arguments.force, &shutdown, &console);
     let formed = shutdown.begun_token().run_until_cancelled_owned(forming).await;
     console.clear_spinner();
@@ -292,8 +293,8 @@ async fn wait_for_orphans(before: &Cluster, data: &DataDir) {
     let _elapsed = tokio::time::timeout(GRACE_DEFAULT, ended).await;
 }
 
-/// Starts all processes. The proxy depends on the nodes, so it stops first.
-fn start(prepared: &Prepared, arguments: &UpArguments, shutdown: &Shutdown, console: &Console) -> Children {
+/// Starts all processes. The proxy depends on the nodes, so it starts last and stops first.
+async fn start(prepared: &Prepared, arguments: &UpArguments, shutdown: &Shutdown, console: &Console) -> Children {
     let restart = if arguments.no_restart {
         Restart::Never
     } else {
@@ -314,6 +315,10 @@ fn start(prepared: &Prepared, arguments: &UpArguments, shutdown: &Shutdown, cons
         supervisor::start(command, restart, shutdown.tasks(Phase::Work), console)
     };
     let nodes = prepared.cluster.nodes.iter().map(node).collect();
+    shutdown
+        .begun_token()
+        .run_until_cancelled(first_node::wait(&prepared.cluster, console))
+        .await;
     let proxy = command(PROXY_NAME, &prepared.binaries.proxy);
     let proxy = supervisor::start(proxy, restart, shutdown.tasks(Phase::Serve), console);
     Children { nodes, proxy }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DIR/lock               locked by the running `kuik up`; contains its process id
+//! DIR/rules.lock         locked while a command changes the rules for tags
 //! DIR/cluster.toml       nodes of the cluster and their addresses (cluster.rs)
 //! DIR/removed-nodes.toml addresses of removed nodes
 //! DIR/copies             the last value of `--copies`, if it was ever given
@@ -88,6 +89,19 @@ impl DataDir {
             },
             TryLockError::Error(source) => io_error("lock", &path, source),
         })
+    }
+
+    /// Takes the lock for changes of the rules for tags. `None` while another command has it.
+    pub(crate) fn try_lock_rules(&self) -> Result<Option<DataDirLock>, DataDirError> {
+        let path = self.root.join("rules.lock");
+        // A lock needs no write access, and root may have created the file.
+        let file = File::open(&path).or_else(|_| File::create(&path));
+        let file = file.map_err(|source| io_error("create", &path, source))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(DataDirLock { _file: file })),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(source)) => Err(io_error("lock", &path, source)),
+        }
     }
 
     pub(crate) fn root(&self) -> &Path {

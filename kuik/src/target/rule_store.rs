@@ -11,17 +11,21 @@ use proto::v1::{GetTagRulesRequest, RepositoryRules, SetTagRulesRequest};
 use reports::ReportError;
 use reports::repositories::Repositories;
 use reports::tags::RuleStore;
+use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::args::ClusterArguments;
 use crate::local::cluster::Cluster;
 use crate::local::control::Control;
-use crate::local::data_dir::DataDir;
+use crate::local::data_dir::{DataDir, DataDirLock};
 use crate::target::kubectl::Kubectl;
 
 /// Timeout of a call to one node. It covers an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change waits for other changes. It covers their calls during an election.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the rules of the cluster that `arguments` select.
 pub(crate) fn of(arguments: &ClusterArguments) -> Result<Arc<dyn RuleStore>, ReportError> {
@@ -38,6 +42,20 @@ pub(crate) fn of(arguments: &ClusterArguments) -> Result<Arc<dyn RuleStore>, Rep
 pub(crate) struct LocalRules(pub(crate) DataDir);
 
 impl LocalRules {
+    /// Waits for other changes: each replaces all rules of its repository, and would undo a simultaneous one.
+    async fn lock(&self) -> Result<DataDirLock, ReportError> {
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        while Instant::now() < deadline {
+            if let Some(lock) = self.0.try_lock_rules().map_err(ReportError::new)? {
+                return Ok(lock);
+            }
+            sleep(LOCK_POLL_INTERVAL).await;
+        }
+        Err(ReportError::new(
+            "nothing changed, because another command is still changing rules: try again",
+        ))
+    }
+
     /// The nodes may have changed since the last call.
     fn control(&self) -> Result<Control, ReportError> {
         let cluster = Cluster::load_existing(&self.0).map_err(ReportError::new)?;
@@ -58,6 +76,8 @@ impl RuleStore for LocalRules {
     }
 
     async fn edit(&self, repository: &Repository, edit: &Edit) -> Result<bool, ReportError> {
+        let control = self.control()?;
+        let _lock = self.lock().await?;
         let before = self.rules(repository).await?;
         let rules = edit.apply(&before).map_err(ReportError::new)?;
         let is_changed = rules != before;
@@ -69,7 +89,7 @@ impl RuleStore for LocalRules {
             replace: false,
         };
         let set = |mut node: ControlClient<Channel>| async move { node.set_tag_rules(request.clone()).await };
-        let reply = self.control()?.call_any(CALL_TIMEOUT, set).await;
+        let reply = control.call_any(CALL_TIMEOUT, set).await;
         reply.map(|_| is_changed).map_err(|status| failure(&status))
     }
 }

@@ -17,7 +17,7 @@ export function history(image, tag) {
   const [current] = tag.versions;
   // As for `kuik rollback`: the image that was served before the current image was first served.
   const previous = tag.versions[tag.versions.map(({ digest }) => digest).lastIndexOf(current?.digest ?? "") + 1];
-  const canRollBack = previous?.cached && !tag.frozen;
+  const canRollBack = previous?.cached && !tag.frozen && !tag.held_back;
   const buttons = h(
     "div.buttons",
     null,
@@ -64,7 +64,7 @@ function rules({ frozen, cool_down: coolDown, freshness, held_back: heldBack }) 
   const leftMs = heldBack?.until_ms && heldBack.until_ms - Date.now();
   const when = leftMs && (leftMs > 0 ? `in ${duration(leftMs)}` : "at the next check");
   const sentences = [
-    frozen && "New pods and pulls get the frozen image. Running pods are not restarted.",
+    frozen && "Pulls and new rewritten pods get the frozen image. Running pods are not restarted.",
     coolDown && `The cool-down is ${coolDown}.`,
     when && `The new image is served if its registry still has it ${when}.`,
     freshness && `The freshness policy is “${freshness}”.`,

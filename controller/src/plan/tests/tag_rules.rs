@@ -77,3 +77,21 @@ fn no_list_is_sent_until_all_repositories_are_known() {
     state.apply(Change::Repository(WatchEvent::ListEnds));
     assert_eq!(state.tag_rules(), Some([].into()));
 }
+
+#[test]
+fn condition_says_in_mirror_mode_that_nodes_keep_their_images() {
+    let mut cluster = with_rules(&json!([{"match": "*", "coolDown": "1d"}]));
+    let accepted = cluster.0.tag_rules();
+    assert_eq!(
+        condition(&mut cluster, SentRules { accepted, error: None }).unwrap().1,
+        ""
+    );
+    let mirror_mode = Policy {
+        rewrites: false,
+        ..policy()
+    };
+    let Some(Action::RepositoryStatus { status, .. }) = plan_all(&cluster.0, &mirror_mode, now()).actions.pop() else {
+        panic!("no status");
+    };
+    assert_eq!(status.conditions[1].message, proto::tag_rules::ONLY_FOR_PULLS);
+}

@@ -1,6 +1,8 @@
 //! A popular tag is replaced by a bad image, and restored later: with a rollback, and with a cool-down.
 
-use std::thread::sleep;
+mod indexes;
+
+use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use e2e::{http, wait};
@@ -9,7 +11,7 @@ use serde_json::Value;
 use testkit::{Image, On, image};
 use tokio::time::Instant;
 
-use crate::faults::world::{CHECK_EXPIRED, RECOVERY_MAX, World, manifest_url};
+use crate::faults::world::{CHECK_EXPIRED, RECOVERY_MAX, World, manifest_url, name};
 
 const SCANNER: &str = "registry.test/tools/scanner:latest";
 
@@ -199,4 +201,50 @@ fn freshness_of_a_tag_comes_before_that_of_the_configuration() {
     let rules = world.say(&["tag-rule", "registry.test/tools/scanner:l*", "--remove"]);
     assert!(rules.contains("has no rules"), "{rules}");
     world.assert_all_serve(&new);
+}
+
+#[test]
+fn simultaneous_freezes_of_one_repository_all_last() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let images = ["a", "b", "c", "d", "e", "f"].map(|tag| image("tools/scanner").tag(tag).layer(tag).build());
+    for image in &images {
+        world.source.push(image);
+        world.cache(image);
+    }
+    scope(|scope| {
+        for image in &images {
+            scope.spawn(|| world.say(&["freeze", &name(image)]));
+        }
+    });
+    assert_eq!(world.say(&["images"]).matches("frozen").count(), images.len());
+}
+
+#[test]
+#[ignore = "long: 20 s"]
+fn rollback_ignores_a_restored_version_and_holds_during_a_restart() {
+    let mut world = World::start(|cluster, _| cluster.nodes(1));
+    let backup = world.cluster.data().with_file_name("backup");
+    world.say(&["gc"]);
+    for seed in 1..=4 {
+        world.publish(&version(seed));
+        world.assert_pulls(&version(seed));
+        world.wait_served(&version(seed));
+        if seed == 1 {
+            world.say(&["backup", backup.to_str().unwrap()]);
+        }
+    }
+    world.say(&["restore", backup.to_str().unwrap()]);
+    world.say(&["rollback", SCANNER]);
+    world.assert_all_serve(&version(3));
+
+    let url = manifest_url(world.cluster.proxy_url(), &version(3));
+    scope(|scope| {
+        let restart = scope.spawn(|| world.cluster.restart().unwrap());
+        while !restart.is_finished() {
+            if let Ok(manifest) = http::get_bytes(&url) {
+                assert_eq!(Digest::sha256(&manifest), *version(3).root());
+            }
+            sleep(Duration::from_millis(5));
+        }
+    });
 }

@@ -129,12 +129,18 @@ fn tag_is_rolled_back_and_its_loss_is_shown() {
     }
     browser.open(&format!("{}/#/image?name={NGINX}", world.cluster.page_url()));
     browser.choose("Roll back");
+    browser.expect(&[&format!("Pulls get {} until", short(&good))]);
+    browser.save_screenshot(&std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("rollback.png"));
+    world.assert_pulls(&bad);
+    browser.choose("Roll back");
     browser.expect(&["is frozen at", &format!("{} Frozen", short(&good))]);
     world.assert_pulls(&good);
 
     browser.choose("Cool-down…");
     browser.press(&format!("3d{}", Key::Enter));
     browser.expect(&["has a cool-down of 3d"]);
+    browser.choose("Unfreeze");
+    browser.expect(&["Pulls follow the registry again"]);
     browser.choose("Unfreeze");
     browser.expect(&["follows its source registry again"]);
     browser.choose("Check now");
