@@ -52,6 +52,19 @@ impl Plan {
         }
         plan
     }
+
+    /// Skips the steps that may take all replicas of a blob, during which real pulls depend on their source registries.
+    pub fn keep_replicas(&mut self, install: &Install, reason: &str) {
+        let takes_replicas = |step: &mut Step| match step {
+            Step::Majority => may_lose_all_replicas(install, install.n_cache_nodes / 2 + 1),
+            _ => *step == Step::All,
+        };
+        self.skipped.extend(
+            self.steps
+                .extract_if(.., takes_replicas)
+                .map(|step| step.skipped(reason)),
+        );
+    }
 }
 
 impl Step {

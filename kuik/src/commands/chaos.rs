@@ -60,6 +60,9 @@ pub(crate) struct ChaosArguments {
     /// Only undo what a drill that was killed has left behind
     #[arg(long, conflicts_with = "dry_run")]
     clean: bool,
+    /// Kill all cache nodes even if real pulls would then fail, or get an image that a rule holds back
+    #[arg(long)]
+    force: bool,
     /// HTML file for the report
     #[arg(long, value_name = "FILE", default_value = "kuik-drill.html")]
     report: PathBuf,
@@ -219,7 +222,13 @@ impl<'a> Drill<'a> {
             return self.publish(&report);
         }
         let samples = images::choose(self.cluster, &self.catalog, &self.arguments.image).await?;
-        let plan = Plan::new(&self.install, &self.arguments.optional_steps());
+        let mut plan = Plan::new(&self.install, &self.arguments.optional_steps());
+        let failing = self.cluster.status().await.map_err(Failure::failed)?.sources;
+        if !self.arguments.force
+            && let Some(reason) = images::why_cache_is_needed(&self.catalog, &failing)
+        {
+            plan.keep_replicas(&self.install, &format!("{reason}; --force accepts that"));
+        }
         check_writable(&self.arguments.report)?;
         let preview = Preview::new(self.heading(site, &samples), &plan, &self.install);
         if self.arguments.dry_run {

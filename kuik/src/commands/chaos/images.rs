@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use daemon::runtime::{Failure, one_line};
 use drill::finding::Finding;
+use meta::Lookup;
 use oci::{ImageReference, rewritten};
+use proto::report::SourceTrouble;
 use reports::explain::{PlatformFilter, explain_replicas};
 use reports::images::{self, Catalog, IMAGES_MAX, ImageRow};
 use reports::text::count;
@@ -45,9 +47,16 @@ pub(super) async fn choose(
     let mut rows: Vec<&ImageRow> = catalog
         .rows
         .iter()
-        .filter(|row| wanted.is_empty() && is_usable(row))
+        .filter(|row| wanted.is_empty() && is_usable(row) && !is_attachment(row))
         .collect();
-    rows.sort_by_key(|row| (row.pods.unwrap_or(0) == 0, row.image.size_bytes));
+    // Signatures that are referrers have no tag.
+    rows.sort_by_key(|row| {
+        (
+            row.pods.unwrap_or(0) == 0,
+            row.image.tag.is_empty(),
+            row.image.size_bytes,
+        )
+    });
     for row in rows.into_iter().take(EXAMINED_MAX) {
         if samples.len() < SAMPLES_MAX {
             samples.extend(sample(cluster, row).await);
@@ -64,6 +73,38 @@ pub(super) async fn choose(
 
 fn is_usable(row: &ImageRow) -> bool {
     row.image.complete && !row.image.private && !row.image.removed
+}
+
+/// Whether a row is the signature or attestation of another image, by its tag.
+fn is_attachment(row: &ImageRow) -> bool {
+    row.image
+        .tag
+        .parse()
+        .is_ok_and(|tag| Lookup::subject_of(&tag).is_some())
+}
+
+/// Returns what would happen to real pulls while no cache node serves, unless the source registries can replace the cache.
+pub(super) fn why_cache_is_needed(catalog: &Catalog, failing: &[SourceTrouble]) -> Option<String> {
+    let mut served = catalog
+        .rows
+        .iter()
+        .filter(|row| row.image.complete && !row.image.removed);
+    served.find_map(|row| {
+        let is_its_source = |source: &SourceTrouble| match &source.repository {
+            Some(repository) => *repository == row.image.repository,
+            None => source.registry == row.registry(),
+        };
+        let effect = if row.image.only_copy.is_some() {
+            "fail, because the cache has the only copy"
+        } else if failing.iter().any(is_its_source) {
+            "fail, because its registry does"
+        } else if row.image.frozen || row.image.cooling_down {
+            "get the image that a rule holds back"
+        } else {
+            return None;
+        };
+        Some(format!("pulls of {} would {effect}", row.name))
+    })
 }
 
 async fn sample(cluster: &Cluster, row: &ImageRow) -> Option<Sample> {

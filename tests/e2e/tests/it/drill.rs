@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::Output;
 
-use e2e::http;
+use e2e::{http, wait};
 use proto::node_http::URGENCY_HEADER;
 use serde_json::{Value, json};
 use testkit::{Image, On, image};
 
-use crate::faults::world::{World, blob_url, manifest_url};
+use crate::faults::world::{RECOVERY_MAX, World, blob_url, manifest_url, name};
 use crate::page::scene;
 
 fn cached(world: &World) -> Image {
@@ -77,6 +77,36 @@ fn drill_fails_and_stops_if_a_cache_node_does_not_come_back() {
     assert_eq!(code, 3);
     assert!(output.contains("has not recovered from \"lose a follower\" within 15 s: node-"));
     assert!(!output.contains("lose the leader"));
+}
+
+#[test]
+#[ignore = "long: 20 s"]
+fn drill_pulls_no_signature_and_leaves_a_cache_node_if_real_pulls_need_one() {
+    let mut world = World::start(|cluster, _| cluster.restart(true));
+    let app = cached(&world);
+    let tag = format!("{}.sig", app.root().as_str().replace(':', "-"));
+    let signature = image("library/app").tag(&tag).layer("signed").build();
+    world.source.push(&signature);
+    world.cache(&signature);
+    let file = world.cluster.data().with_file_name("drill.html");
+    let plan =
+        |world: &World, options: &[&str]| drill(world, &file, &[&["--dry-run", "--output=json"], options].concat()).1;
+    let kills_all = |plan: &str| plan.contains("until a cache node is back");
+    let usual = plan(&world, &[]);
+    assert!(kills_all(&usual) && usual.contains(&name(&app)) && !usual.contains(".sig"));
+
+    world.say(&["freeze", &name(&app)]);
+    let frozen = plan(&world, &[]);
+    assert!(!kills_all(&frozen) && frozen.contains("a rule holds back"));
+    assert!(kills_all(&plan(&world, &["--force"])));
+
+    world.say(&["unfreeze", &name(&app)]);
+    world.stop_source();
+    let knows_outage = || {
+        world.assert_pulls(&app);
+        Ok(plan(&world, &[]).contains("because its registry does").then_some(()))
+    };
+    wait::until(RECOVERY_MAX, "the outage in the plan", knows_outage).unwrap();
 }
 
 #[test]

@@ -149,7 +149,13 @@ fn start(cluster: &Cluster, name: &str, options: &[&str]) -> Result<Recording> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/drill");
     std::fs::create_dir_all(&directory)?;
     let report = format!("--report={}/{name}.html", directory.display());
-    cluster.start_kuik(&[&["chaos", "--yes", "--output=json", "--timeout=3m", &report], options].concat())
+    cluster.start_kuik(
+        &[
+            &["chaos", "--yes", "--force", "--output=json", "--timeout=3m", &report],
+            options,
+        ]
+        .concat(),
+    )
 }
 
 /// Runs a drill, and returns its exit code and its report.
