@@ -45,7 +45,10 @@ impl FromStr for ImageArgument {
 /// # Errors
 /// The message with its causes, which clap would not print.
 pub fn parse_name(text: &str) -> Result<ImageReference, String> {
-    match text.parse()? {
+    if text.trim().contains([',', '\n']) {
+        return Err("give each image as an argument of its own".to_owned());
+    }
+    match text.strip_prefix("oci://").unwrap_or(text).parse()? {
         ImageArgument::Image(image) => Ok(image),
         ImageArgument::Digest(_) | ImageArgument::ShortDigest(_) => {
             Err("a digest alone is not enough: write NAME:TAG or NAME@DIGEST".to_owned())

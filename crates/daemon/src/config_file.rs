@@ -81,7 +81,10 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigFileError> {
 }
 
 /// Decodes a file. TOML is UTF-8, but Windows tools also write UTF-16, and mark it with the first two bytes.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Mistake> {
+///
+/// # Errors
+/// The line of a character in another encoding.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Mistake> {
     let utf16 = |from: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].as_chunks().0.iter().map(|unit| from(*unit)).collect();
         Cow::Owned(String::from_utf16_lossy(&units))

@@ -1,10 +1,10 @@
-//! Client of the admin ports of cache nodes and proxy: one small GET per connection, with a timeout.
+//! Client of the admin ports of cache nodes and proxy: one small request per connection, with a timeout.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
+use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -72,6 +72,12 @@ pub async fn fetch(timeout: Duration, server: SocketAddr, path: &str, accept: &s
     }
 }
 
+/// Whether a `HEAD` request for `path` gets 404.
+pub async fn is_missing(timeout: Duration, server: SocketAddr, path: &str) -> bool {
+    let response = tokio::time::timeout(timeout, exchange(Method::HEAD, server, path, ANY_TYPE)).await;
+    matches!(response, Ok(Ok((StatusCode::NOT_FOUND, _))))
+}
+
 /// Returns `path` with an image as the value of its last parameter, which `path` ends with.
 pub(crate) fn with_image(path: &str, image: &str) -> String {
     format!("{path}={}", utf8_percent_encode(image, NON_ALPHANUMERIC))
@@ -83,7 +89,7 @@ async fn get(
     path: &str,
     accept: &str,
 ) -> Result<(StatusCode, Bytes), RequestError> {
-    match tokio::time::timeout(timeout, exchange(admin, path, accept)).await {
+    match tokio::time::timeout(timeout, exchange(Method::GET, admin, path, accept)).await {
         Ok(exchanged) => exchanged.map_err(|error| RequestError::Unreachable(error.to_string())),
         Err(_elapsed) => Err(RequestError::Unreachable(format!("no response in {timeout:?}"))),
     }
@@ -91,10 +97,17 @@ async fn get(
 
 type ExchangeError = Box<dyn std::error::Error + Send + Sync>;
 
-async fn exchange(admin: SocketAddr, path: &str, accept: &str) -> Result<(StatusCode, Bytes), ExchangeError> {
+async fn exchange(
+    method: Method,
+    admin: SocketAddr,
+    path: &str,
+    accept: &str,
+) -> Result<(StatusCode, Bytes), ExchangeError> {
     let stream = TcpStream::connect(admin).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let request = Request::get(path)
+    let request = Request::builder()
+        .method(method)
+        .uri(path)
         .header(header::HOST, admin.to_string())
         .header(header::ACCEPT, accept)
         .header(header::CONNECTION, "close")

@@ -3,26 +3,30 @@
 //! On one machine it pulls their manifests through the proxy, after which the cache nodes fetch the blobs. On Kubernetes it
 //! creates CachedImages. Nothing has to be undone if it is interrupted.
 
+mod image_list;
+
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use admin_commands::Images;
 use clap::Args;
+use daemon::backoff::Backoff;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::Ended;
 use futures::{StreamExt, stream};
 use indicatif::MultiProgress;
 use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use proto::report::NodeStatus;
+use proto::report::{NodeStatus, RATE_LIMIT_EXCEEDED};
 use proto::units::size;
 use reports::cached_images::{CachedImage, CachedImages};
 use reports::client::{self, RequestError};
-use reports::explain::{PlatformFilter, explain_replicas};
+use reports::explain::{Explanation, PlatformFilter, explain_replicas};
 use reports::{ReportError, proxy_name};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::image_list::ImageList;
 use crate::args::{ClusterArguments, duration};
 use crate::output::console::{self, Console};
 use crate::target::kubectl::Kubectl;
@@ -37,6 +41,11 @@ const CHECK_MIN: Duration = Duration::from_secs(10);
 const STATUS_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of images that are waited for concurrently. The cache fetches only a few at a time anyway.
 const CONCURRENT_MAX: usize = 8;
+/// How often the source registry is asked whether it has a blob that is still missing, and the timeout of that request.
+const BLOB_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Retries after a rate limit: enough for a limit per second or minute, whereas one of hours is reported.
+const RETRIES_MAX: u32 = 5;
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
 #[derive(Debug, Args)]
 pub(crate) struct WarmArguments {
@@ -44,7 +53,9 @@ pub(crate) struct WarmArguments {
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration)]
     timeout: Duration,
     #[command(flatten)]
-    images: Images<ClusterArguments>,
+    list: ImageList,
+    #[command(flatten)]
+    cluster: ClusterArguments,
 }
 
 /// Why an image is not cached.
@@ -61,10 +72,8 @@ pub(crate) enum WarmError {
 }
 
 pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
-    let Images {
-        images,
-        target: cluster,
-    } = arguments.images;
+    let images = arguments.list.read().map_err(Failure::bad_start)?;
+    let cluster = arguments.cluster;
     if !cluster.is_on_kubernetes() {
         let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
         // If the cluster is not running, the error of this request says how to start it.
@@ -246,8 +255,19 @@ async fn wait_cached(
 }
 
 async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), WarmError> {
-    let exact = request_image(cluster, &image).await?;
-    wait_for_blobs(cluster, &image, &exact).await
+    let attempt = || async {
+        let exact = request_image(cluster, &image).await?;
+        wait_for_blobs(cluster, &image, &exact).await
+    };
+    for n_failures in 1..=RETRIES_MAX {
+        match attempt().await {
+            Err(WarmError::Proxy(RequestError::Refused(why))) if why.contains(RATE_LIMIT_EXCEEDED) => {
+                sleep(BACKOFF.jittered_pause(n_failures, fastrand::f64())).await;
+            }
+            result => return result,
+        }
+    }
+    attempt().await
 }
 
 /// Requests the manifest or index of an image, after which the nodes fetch its blobs. Returns the image by digest,
@@ -276,6 +296,7 @@ pub(crate) async fn wait_for_blobs(
     exact: &ImageReference,
 ) -> Result<(), WarmError> {
     let platform = PlatformFilter::of_this_machine();
+    let mut checked_at = Instant::now();
     loop {
         let explained = explain_replicas(cluster, exact, &platform).await?;
         if explained.cached && explain_replicas(cluster, image, &platform).await?.cached {
@@ -289,8 +310,39 @@ pub(crate) async fn wait_for_blobs(
             request_manifest(cluster, image, &manifest.digest).await?;
         }
         check_size(cluster, exact).await?;
+        if checked_at.elapsed() >= BLOB_CHECK_INTERVAL {
+            check_missing_blob(cluster, &image.repository, &explained).await?;
+            checked_at = Instant::now();
+        }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns an error if the source registry has lost the first blob that is not cached yet.
+async fn check_missing_blob(
+    cluster: &RunningCluster,
+    repository: &Repository,
+    image: &Explanation,
+) -> Result<(), WarmError> {
+    let needed = || image.manifests.iter().filter(|manifest| manifest.asked);
+    let missing = needed()
+        .flat_map(|manifest| &manifest.blobs)
+        .find(|blob| blob.held_by.is_empty());
+    let Some(blob) = missing else { return Ok(()) };
+    let path = proxy_path(repository, &format!("blobs/{}", blob.digest));
+    if client::is_missing(BLOB_CHECK_INTERVAL, proxy(cluster)?, &path).await {
+        let why = format!(
+            "{} no longer has {}, a part of this image",
+            repository.host, blob.digest
+        );
+        return Err(WarmError::Failed(why));
+    }
+    Ok(())
+}
+
+fn proxy(cluster: &RunningCluster) -> Result<SocketAddr, WarmError> {
+    let address = cluster.nodes().proxy().first().copied();
+    address.ok_or_else(|| WarmError::Failed("the proxy has no address".to_owned()))
 }
 
 /// Requests a tag or digest in the repository of `image`, and returns the manifest's digest.
@@ -299,24 +351,22 @@ async fn request_manifest(
     image: &ImageReference,
     reference: &str,
 ) -> Result<Digest, WarmError> {
-    let proxy = cluster.nodes().proxy().first();
-    let proxy = proxy.ok_or_else(|| WarmError::Failed("the proxy has no address".to_owned()))?;
-    let path = manifest_path(&image.repository, reference);
+    let path = proxy_path(&image.repository, &format!("manifests/{reference}"));
     Ok(Digest::sha256(
-        &client::fetch(MANIFEST_TIMEOUT, *proxy, &path, upstream::ACCEPT_ANY).await?,
+        &client::fetch(MANIFEST_TIMEOUT, proxy(cluster)?, &path, upstream::ACCEPT_ANY).await?,
     ))
 }
 
-/// Returns the path of a manifest at the proxy. The proxy waits only seconds for a request that names its registry in
+/// Returns the path of a resource at the proxy. The proxy waits only seconds for a request that names its registry in
 /// `?ns=`, so that form is only for hosts that a path cannot name unambiguously.
-fn manifest_path(repository: &Repository, reference: &str) -> String {
+fn proxy_path(repository: &Repository, resource: &str) -> String {
     let is_plain = |name: RepositoryName| {
         let read = Repository::from_path(&name, None, |_| false);
         Repository::host_with_port(&name).is_none() && read.is_ok_and(|read| read == *repository)
     };
     if repository.to_string().parse().is_ok_and(is_plain) {
-        return format!("/v2/{repository}/manifests/{reference}");
+        return format!("/v2/{repository}/{resource}");
     }
     let host = utf8_percent_encode(repository.host.as_str(), NON_ALPHANUMERIC);
-    format!("/v2/{}/manifests/{reference}?ns={host}", repository.name)
+    format!("/v2/{}/{resource}?ns={host}", repository.name)
 }

@@ -107,11 +107,17 @@ fn explain_manifests(
 ) -> Vec<ManifestExplained> {
     // An image without an index is pulled on every platform.
     let single = !newest.manifests.iter().any(|manifest| manifest.is_index);
+    // Runtimes take an entry without a platform if no entry names theirs.
+    let mut platforms = newest
+        .manifests
+        .iter()
+        .filter_map(|manifest| manifest.platform.as_deref());
+    let is_named = platforms.any(|platform| requested.matches(platform));
     let is_asked = |manifest: &ManifestHeld| match &manifest.platform {
         _ if single || manifest.is_index => true,
         _ if *requested == PlatformFilter::Pulled => manifest.here,
         Some(platform) => requested.matches(platform),
-        None => *requested == PlatformFilter::All,
+        None => *requested == PlatformFilter::All || !is_named,
     };
     let explain = |manifest: &ManifestHeld| explain_manifest(manifest, is_asked(manifest), reports);
     newest.manifests.iter().map(explain).collect()

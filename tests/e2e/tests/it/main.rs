@@ -34,3 +34,4 @@ mod stop_together;
 mod tag_rules;
 mod terminal;
 mod turnover;
+mod warm;

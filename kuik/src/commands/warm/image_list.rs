@@ -1,0 +1,116 @@
+//! The images of `kuik warm`, from its arguments and from lists in files.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use admin_commands::parse_name;
+use clap::Args;
+use daemon::config_file::{Mistake, decode};
+use daemon::small_file;
+use oci::ImageReference;
+
+/// An argument with one of these endings is taken for a mistake if there is such a file.
+const LIST_ENDINGS: [&str; 6] = [".txt", ".list", ".lst", ".csv", ".yaml", ".yml"];
+/// The first line of a column from a spreadsheet or from kubectl, or of a list in YAML.
+const HEADINGS: [&str; 3] = ["image", "images", "images:"];
+
+#[derive(Debug, Args)]
+pub(super) struct ImageList {
+    /// Images as in a pod's spec, such as nginx:1.27
+    #[arg(value_name = "IMAGE", value_parser = parse_argument, required_unless_present = "file")]
+    images: Vec<ImageReference>,
+    /// File with a list of images and # comments, or - for standard input (repeatable)
+    #[arg(long, short, value_name = "FILE")]
+    file: Vec<PathBuf>,
+}
+
+impl ImageList {
+    /// Returns each image once. A mistake in a file is an error before any image is fetched.
+    pub(super) fn read(self) -> Result<Vec<ImageReference>, String> {
+        let mut images = self.images;
+        for file in &self.file {
+            let path = if file == Path::new("-") {
+                Path::new("/dev/stdin")
+            } else {
+                file
+            };
+            let name = path.display();
+            let bytes = small_file::read(path).map_err(|error| format!("cannot read {name}: {error}"))?;
+            let listed = parse_list(&bytes).map_err(|mistake| format!("{name}, {mistake}"))?;
+            if listed.is_empty() {
+                return Err(format!("{name} names no image"));
+            }
+            images.extend(listed);
+        }
+        let mut seen = BTreeSet::new();
+        images.retain(|image| seen.insert(image.canonical()));
+        Ok(images)
+    }
+}
+
+fn parse_argument(text: &str) -> Result<ImageReference, String> {
+    let is_list = LIST_ENDINGS.iter().any(|ending| text.ends_with(ending)) && Path::new(text).is_file();
+    if is_list || text == "-" || text.starts_with('#') {
+        return Err("to read a list of images, use --file FILE, or --file - for standard input".to_owned());
+    }
+    parse_name(text)
+}
+
+fn parse_list(bytes: &[u8]) -> Result<Vec<ImageReference>, Mistake> {
+    let text = decode(bytes)?.replace("\r\n", "\n");
+    let mut images = Vec::new();
+    for (line, content) in (1..).zip(text.split(['\n', '\r'])) {
+        let is_heading = |word: &str| HEADINGS.iter().any(|heading| word.eq_ignore_ascii_case(heading));
+        if images.is_empty() && words(content).any(is_heading) {
+            if words(content).count() > 1 {
+                let reason = "has several columns: keep only one, with complete names".to_owned();
+                return Err(Mistake { line, reason });
+            }
+            continue;
+        }
+        for word in words(content) {
+            images.push(parse_name(word).map_err(|reason| Mistake { line, reason })?);
+        }
+    }
+    Ok(images)
+}
+
+/// Returns the words of a line, without its comment, quotes, separators and the dashes of YAML.
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    let content = line.split('#').next().unwrap_or_default();
+    let words = content.split(|letter: char| letter.is_whitespace() || ",;\"'\u{feff}".contains(letter));
+    words.filter(|word| !word.trim_matches('-').is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_read_as_editors_spreadsheets_and_kubectl_write_them() {
+        let expected = ["a.test/app:1", "b.test:5000/db"].map(|name| parse_name(name).unwrap());
+        for text in [
+            "a.test/app:1\nb.test:5000/db",
+            "\u{feff}# Release 7\r\n\r\n  a.test/app:1  # web\r\n\tb.test:5000/db\r\n",
+            "# one\ra.test/app:1\rb.test:5000/db\r",
+            "a.test/app:1 b.test:5000/db",
+            "IMAGE\na.test/app:1,b.test:5000/db\n",
+            "\"Image\";\n\"a.test/app:1\";\n\"b.test:5000/db\";\n",
+            "---\nimages:\n  - docker://a.test/app:1\n  - 'oci://b.test:5000/db'\n",
+        ] {
+            let utf16: Vec<u8> = format!("\u{feff}{text}")
+                .encode_utf16()
+                .flat_map(u16::to_le_bytes)
+                .collect();
+            for bytes in [text.as_bytes(), &utf16] {
+                assert_eq!(parse_list(bytes).unwrap(), expected, "{text:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn mistake_names_its_line() {
+        assert_eq!(parse_list(b"a.test/app\r\n\r\na.test/App\r\n").unwrap_err().line, 3);
+        assert_eq!(parse_list(b"image,tag\na.test/app,1").unwrap_err().line, 1);
+    }
+}
