@@ -79,6 +79,13 @@ impl Mirrors {
         self.unused.retain(|at| at.is_of_prefix);
     }
 
+    /// Sends no credentials to the mirrors.
+    pub(super) fn make_anonymous(&mut self) {
+        for at in &mut self.unused {
+            at.client.identity = Identity::Anonymous;
+        }
+    }
+
     /// Returns the first success, and does not use its mirror again. The next mirror is tried when the one before has
     /// failed or is silent. `target` is the request to the source.
     pub(super) async fn first<T, F>(

@@ -35,6 +35,10 @@ impl MirroredClient {
         if mirrors.is_empty() {
             return None;
         }
+        // A repository that has become private looks like an outage of logins, and a mirror's login may open it.
+        if matches!(refusal, UpstreamError::Denied { .. }) {
+            mirrors.make_anonymous();
+        }
         if let Ok(Some(outage)) = timeout(CHECK_TIMEOUT, self.outage(repository, refusal)).await {
             return Some(outage);
         }

@@ -111,3 +111,28 @@ async fn a_mirror_has_the_tls_settings_of_its_own_host() {
         );
     }
 }
+
+#[tokio::test]
+async fn login_of_a_mirror_does_not_open_a_repository_that_has_become_private() {
+    for (status, is_delivered) in [(401, false), (403, false), (404, true), (503, true)] {
+        let source = Server::start(move |_| reply(status)).await;
+        let mirror = Server::start(|request| match request.header("authorization") {
+            Some(_) => manifest(),
+            None => reply(401).header("www-authenticate", "Basic realm=\"r\""),
+        })
+        .await;
+        let mut config = settings(&source.url(), &[mirror.url()]).load().unwrap();
+        let host = mirror.address.to_string().parse().unwrap();
+        config.credentials.add(host, "", login("mirror"));
+        let policy = Policy {
+            is_public: true,
+            ..Policy::default()
+        };
+        let client = RegistryClient::of(config).with_mirrors(Arc::new(policy));
+        // The client remembers the mirror's login from here on.
+        assert!(client.is_at_mirror(&app(), &tag("1")).await);
+
+        let fetched = client.get_manifest(&app(), &tag("1")).await;
+        assert_eq!(fetched.is_ok(), is_delivered, "{status}");
+    }
+}
