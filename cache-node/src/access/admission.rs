@@ -144,7 +144,7 @@ impl Admissions {
             let query = self.query_source(facts, &image.repository, &reference);
             let answer = async { timeout(SOURCE_TIMEOUT, query).await.unwrap_or(SourceAnswer::NoAnswer) };
             if matches!(facts.access, KnownAccess::Unknown | KnownAccess::Public) && !facts.is_cached {
-                mirrors::source_or_mirror(&self.parts.sources, image, answer).await
+                mirrors::source_or_mirror(&self.parts.sources, image, facts.access, answer).await
             } else {
                 answer.await
             }

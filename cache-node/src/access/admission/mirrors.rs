@@ -7,7 +7,7 @@ use oci::ImageReference;
 use tokio::time::{Instant, timeout_at};
 
 use super::SOURCE_TIMEOUT;
-use super::decision::SourceAnswer;
+use super::decision::{KnownAccess, SourceAnswer};
 use crate::sources::Sources;
 
 /// Returns the answer of the `source`, which takes [`SOURCE_TIMEOUT`] at most. If a mirror can replace that
@@ -15,12 +15,14 @@ use crate::sources::Sources;
 pub(super) async fn source_or_mirror(
     sources: &Sources,
     image: &ImageReference,
+    access: KnownAccess,
     source: impl Future<Output = SourceAnswer>,
 ) -> SourceAnswer {
     let (started, reference) = (Instant::now(), image.manifest());
     let at_mirror = async {
         let request = sources.is_at_mirror(&image.repository, &reference);
-        timeout_at(started + SOURCE_TIMEOUT, request).await.unwrap_or(false)
+        // A public image is admitted anyway if its source fails.
+        access != KnownAccess::Public && timeout_at(started + SOURCE_TIMEOUT, request).await.unwrap_or(false)
     };
     let (mut source, mut at_mirror) = (pin!(source), pin!(at_mirror));
     // If the source hangs, no time is left after its timeout. So the mirrors get the second half of that time.
