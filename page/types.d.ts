@@ -43,6 +43,7 @@ export interface Prefetch {
 export interface Status {
   environment: "machine" | "kubernetes";
   quorum: boolean;
+  proxies?: { ready?: number; wanted?: number; error?: string };
   failure_tolerance: number | null;
   shared_machine?: { machine: string };
   backlog?: { work: string; left: number; detail: string };
@@ -96,7 +97,7 @@ export interface TrafficDocument {
   not_counted: string[];
 }
 
-export type Outlook = "fails" | "bypassed" | "older" | "one_replica" | "served";
+export type Outlook = "fails" | "bypassed" | "unknown" | "older" | "one_replica" | "served";
 export type Tally = Record<Outlook | "images" | "only_copies" | "pods_at_risk", number>;
 
 interface Image {

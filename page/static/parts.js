@@ -12,6 +12,7 @@ import { count, duration, number, sentence, shortDigest, size } from "./format.j
 export const OUTLOOKS = {
   fails: ["Would fail", "bad"],
   bypassed: ["Bypassed", "bad"],
+  unknown: ["Unknown", "warn"],
   older: ["Older image", "warn"],
   one_replica: ["One replica", "warn"],
   served: ["Served", "good"],
@@ -202,8 +203,11 @@ export function problems(status) {
   const down = status.nodes.filter((node) => !node.status).map((node) => node.name);
   const degraded = status.nodes.filter((node) => node.state === "degraded").length;
   const storeProblem = status.object_store?.problem;
+  const { ready, wanted = 0 } = status.proxies ?? {};
   /** @type {[unknown, Tone, string, string][]} */
   const all = [
+    [ready === 0, "bad", "No proxy is ready.", "No pull reaches the cache."],
+    [ready && ready < wanted, "warn", `${ready} of ${wanted} proxies are ready.`, "The cache serves only their nodes."],
     [!status.quorum, "bad", "No quorum.", "Cached images are served, but no new ones are recorded."],
     [down.length, "warn", `${count(down.length, "cache node")} down:`, `${down.join(", ")}.`],
     [storeProblem, "warn", "Object store:", sentence(storeProblem?.message ?? "")],

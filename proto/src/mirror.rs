@@ -9,8 +9,11 @@ pub const REPORT_PATH: &str = "/mirror";
 /// The start of a probe's repository name, in any registry. No such image exists: a proxy only notes that it was asked.
 pub const PROBE_PREFIX: &str = "kuik-preflight/";
 
-/// Annotation of the proxies' DaemonSet with their admin port. It is set unless the mode is `rewrite`.
+/// Annotation of the proxies' DaemonSet and pods with their admin port. It is set unless the mode is `rewrite`.
 pub const ANNOTATION_ADMIN_PORT: &str = "kuik.enix.io/mirror-report-port";
+
+/// The reason of a [`SkippedHost`] that the user wants to be pulled directly.
+pub const SKIPPED_ON_PURPOSE: &str = "mirror.skip names it";
 
 /// The state of mirror mode on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use metrics::gauge;
 use oci::rewritten::is_on_node;
 use oci::{Repository, RepositoryName, SourceHost};
-use proto::mirror::{FilesReport, MirrorReport, PROBE_PREFIX, SkippedHost};
+use proto::mirror::{FilesReport, MirrorReport, PROBE_PREFIX, SKIPPED_ON_PURPOSE, SkippedHost};
 use tokio::time::sleep;
 
 use crate::swarm::Swarms;
@@ -68,7 +68,7 @@ impl MirrorMode {
         let probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
         let mut files = files.and_then(|text| serde_json::from_slice::<FilesReport>(&text).ok());
         for host in &self.skip {
-            let (host, reason) = (host.to_string(), "mirror.skip names it".to_owned());
+            let (host, reason) = (host.to_string(), SKIPPED_ON_PURPOSE.to_owned());
             let skipped = &mut files.get_or_insert_default().skipped;
             skipped.retain(|other| other.host != host);
             skipped.push(SkippedHost { host, reason });

@@ -15,8 +15,9 @@ use crate::answer::Answer;
 use crate::cached_images::{Api, CachedImages};
 use crate::client::{self, ASK_TIMEOUT, RequestError};
 use crate::error::ReportError;
+use crate::platform::PlatformFilter;
 use crate::prefetches::Prefetch;
-use crate::status::{self, ClusterStatus};
+use crate::status::{self, ClusterStatus, Proxies};
 use crate::text::Environment;
 
 /// Timeout of a request that may go through the API server of a remote cluster.
@@ -42,6 +43,11 @@ pub trait Nodes: Send + Sync {
 
     /// Adds what the nodes do not know about themselves, such as their machines.
     async fn complete(&self, _status: &mut ClusterStatus) {}
+
+    /// Counts the proxies. `None` if the caller does not look for them.
+    async fn proxies(&self) -> Option<Proxies> {
+        None
+    }
 
     /// Returns the addresses of the proxy on this machine, with which users may begin the name of an image.
     fn proxy(&self) -> &[SocketAddr] {
@@ -104,6 +110,11 @@ impl Cluster {
         }
     }
 
+    /// Returns the platform that clients need. `None` on Kubernetes, where the controllers check the nodes' platforms.
+    pub(crate) fn platform(&self) -> Option<PlatformFilter> {
+        self.api.is_none().then(PlatformFilter::of_this_machine)
+    }
+
     pub fn nodes(&self) -> &dyn Nodes {
         &*self.nodes
     }
@@ -118,7 +129,9 @@ impl Cluster {
     /// # Errors
     /// If no node responds.
     pub async fn status(&self) -> Result<ClusterStatus, ReportError> {
-        let mut status = status::merge(self.ask("/status").await?);
+        let (answers, proxies) = tokio::join!(self.ask("/status"), self.nodes.proxies());
+        let mut status = status::merge(answers?);
+        status.proxies = proxies;
         status.environment = self.environment();
         self.nodes.complete(&mut status).await;
         Ok(status)

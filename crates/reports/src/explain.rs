@@ -7,7 +7,7 @@
 pub mod digest;
 mod merge;
 mod near;
-mod platform;
+mod outlook;
 mod view;
 
 use oci::{ImageReference, ManifestReference, Repository};
@@ -20,9 +20,10 @@ use crate::client::with_image;
 use crate::cluster::Cluster;
 use crate::error::ReportError;
 use crate::images::{self, Catalog};
+pub use crate::platform::{PlatformError, PlatformFilter};
 use crate::proxy_name;
 use crate::text::Environment;
-pub use platform::{PlatformError, PlatformFilter};
+pub use outlook::WithOutlook;
 
 /// Similar names are searched among this many images.
 const SEARCHED_MAX: usize = 10_000;

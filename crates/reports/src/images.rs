@@ -5,7 +5,6 @@
 //! images, which the nodes do not report.
 
 mod catalog;
-mod outlook;
 mod query;
 mod view;
 
@@ -20,10 +19,11 @@ use crate::cached_images::CachedImages;
 use crate::client::with_image;
 use crate::cluster::Cluster;
 use crate::error::ReportError;
+pub use crate::outlook::{Cause, Facts, Outlook, Risk};
+use crate::platform::PlatformFilter;
+use crate::status::Proxies;
 use crate::text::Environment;
 pub use catalog::{Catalog, ImageRow, Tally};
-pub(crate) use outlook::Facts;
-pub use outlook::Outlook;
 pub(crate) use query::DIGEST_CHARS_MIN;
 pub use query::{Filter, Query, Sort};
 pub use view::Images;
@@ -61,6 +61,9 @@ pub(crate) struct Listing {
     nodes: Vec<String>,
     unreachable: Vec<String>,
     environment: Environment,
+    pub(crate) proxies: Option<Proxies>,
+    /// The platform that clients need, if the list has to check it.
+    platform: Option<PlatformFilter>,
     replicas_wanted: Option<u32>,
     failed: BTreeMap<String, String>,
     damaged: BTreeSet<String>,
@@ -74,9 +77,12 @@ pub(crate) struct Listing {
 impl Listing {
     /// Asks all nodes how new their metadata is, and for the problems that only one node may know.
     pub(crate) async fn begin(cluster: &Cluster) -> Result<Self, ReportError> {
+        let (answers, proxies) = tokio::join!(cluster.ask("/images?limit=0"), cluster.nodes().proxies());
         Ok(Self {
             environment: cluster.environment(),
-            ..Self::of(cluster.ask("/images?limit=0").await?)
+            proxies,
+            platform: cluster.platform(),
+            ..Self::of(answers?)
         })
     }
 

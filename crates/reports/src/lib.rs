@@ -27,6 +27,8 @@ mod error;
 pub mod explain;
 pub mod images;
 pub mod monitor;
+mod outlook;
+mod platform;
 pub mod prefetches;
 pub mod preflight;
 pub mod proxy_name;

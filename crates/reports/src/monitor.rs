@@ -19,6 +19,7 @@ use crate::cluster::Cluster;
 use crate::error::ReportError;
 use crate::images::{Catalog, Listing};
 use crate::sources::{self, Source};
+use crate::status::Proxies;
 use crate::text::now_ms;
 use crate::traffic;
 pub use details::{ImageDetails, ObjectDetails};
@@ -64,6 +65,7 @@ pub struct Snapshot {
     /// Why the CachedImages could not be listed. The list then has the last known pods and private images, if any.
     objects_error: Option<String>,
     objects: Option<Arc<CachedImages>>,
+    proxies: Option<Proxies>,
 }
 
 impl Monitor {
@@ -176,6 +178,7 @@ impl Monitor {
         let (objects, listing) = tokio::join!(self.list_objects(), Listing::begin(&self.cluster));
         let (objects_error, objects) = (objects.as_ref().err().cloned(), objects.unwrap_or(objects_before));
         let snapshot = |listing: Listing, is_loading| Snapshot {
+            proxies: listing.proxies.clone(),
             catalog: listing.into_catalog(objects.as_deref()),
             is_loading,
             listed_at_ms,
@@ -205,15 +208,18 @@ impl Monitor {
 }
 
 impl Snapshot {
-    /// Returns why the list may lack images that would break, if so.
+    /// Returns why more pulls may fail than the list says, if so.
     pub fn caveat(&self) -> Option<String> {
+        let is_cut = self.catalog.is_truncated && !self.is_loading;
+        let cut = || is_cut.then(|| format!("only the first {} images are listed", self.catalog.rows.len()));
+        self.caveat_of_each_image().or_else(cut)
+    }
+
+    fn caveat_of_each_image(&self) -> Option<String> {
         match &self.objects_error {
             Some(error) if self.objects.is_some() => Some(format!("pods and private images may be outdated: {error}")),
             Some(error) => Some(format!("pods and private images are missing: {error}")),
-            None if self.catalog.is_truncated && !self.is_loading => {
-                Some(format!("only the first {} images are listed", self.catalog.rows.len()))
-            }
-            None => None,
+            None => self.proxies.as_ref()?.caveat(),
         }
     }
 }

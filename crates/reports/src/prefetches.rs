@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::condition::Condition;
 use crate::text::{Table, list as joined};
 
+/// The reason of a Prefetch whose nodes have all layers, but not under the names that pods use. No retry changes that.
+pub const REASON_LAYERS_ONLY: &str = "LayersOnly";
+
 /// A Prefetch. It is read from the Kubernetes object, and written as a report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Object")]

@@ -1,12 +1,13 @@
 //! The output of `kubectl kuik preflight`: whether each node's container runtime uses kuik as its mirror, and what to do
 //! if not. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
-use proto::mirror::{MirrorReport, SkippedHost};
+use proto::mirror::{MirrorReport, SKIPPED_ON_PURPOSE, SkippedHost};
 use serde::{Deserialize, Serialize};
 
+use crate::cached_images::CachedImage;
 use crate::text::{Table, count, fold};
 
 /// Number of nodes that a note names.
@@ -21,7 +22,7 @@ pub enum Verdict {
     NotWritten,
     /// The runtime pulled an image without asking the proxy.
     Ignored,
-    /// The registry that was checked bypasses the mirror.
+    /// The registry that was checked, or one with images in use, bypasses the mirror.
     Skipped,
     /// The check itself failed.
     Unknown,
@@ -126,6 +127,32 @@ impl NodeCheck {
         }
     }
 
+    /// Fails the check if a registry bypasses the mirror by accident, and is `in_use`; `None` if that is unknown.
+    fn require(&mut self, in_use: Option<&BTreeSet<String>>) {
+        let by_accident = self
+            .skipped
+            .iter()
+            .filter(|skipped| skipped.reason != SKIPPED_ON_PURPOSE);
+        let hosts = by_accident.map(|skipped| skipped.host.as_str());
+        let hosts: Vec<&str> = hosts
+            .filter(|host| in_use.is_none_or(|all| all.contains(*host)))
+            .collect();
+        if self.verdict != Verdict::Works || hosts.is_empty() {
+            return;
+        }
+        let hosts = hosts.join(", ");
+        (self.verdict, self.detail) = match in_use {
+            Some(_) => (
+                Verdict::Skipped,
+                format!("images of {hosts} are in use, and would fail in an outage; to accept that, set mirror.skip"),
+            ),
+            None => (
+                Verdict::Unknown,
+                format!("images of {hosts} may be in use: that shows only with permission to list CachedImages"),
+            ),
+        };
+    }
+
     fn notes(&self) -> impl Iterator<Item = String> {
         let skipped = self.skipped.iter();
         let skipped = skipped.map(|skipped| format!("{} bypasses the cache: {}", skipped.host, skipped.reason));
@@ -141,6 +168,21 @@ impl Preflight {
     pub fn new(mut nodes: Vec<NodeCheck>) -> Self {
         nodes.sort_by(|one, other| (one.verdict, &one.node).cmp(&(other.verdict, &other.node)));
         Self { nodes }
+    }
+
+    /// Also requires the mirror for the registries of the `objects` that are in use; `None` if they cannot be listed.
+    pub fn for_images(mut nodes: Vec<NodeCheck>, objects: Option<&[CachedImage]>) -> Self {
+        let in_use: Option<BTreeSet<String>> = objects.map(|objects| {
+            let images = objects
+                .iter()
+                .filter(|object| !object.is_unused())
+                .filter_map(CachedImage::image);
+            images.map(|image| image.repository.host.to_string()).collect()
+        });
+        for check in &mut nodes {
+            check.require(in_use.as_ref());
+        }
+        Self::new(nodes)
     }
 
     /// Whether the mirror works on all nodes.
@@ -248,6 +290,25 @@ mod tests {
             "works on 1 of 3 nodes",
         ] {
             assert!(text.contains(part), "{part}: {text}");
+        }
+    }
+
+    #[test]
+    fn registry_in_use_must_not_bypass_the_mirror_by_accident() {
+        let objects = json!([
+            {"spec": {"sourceImage": "used.test/app"}},
+            {"spec": {"sourceImage": "unused.test/app"}, "status": {"unusedSince": "2026-01-01T00:00:00Z"}},
+        ]);
+        let objects: Vec<CachedImage> = serde_json::from_value(objects).unwrap();
+        for (host, reason, objects, expected) in [
+            ("used.test", "it has a directory", Some(&objects[..]), Verdict::Skipped),
+            ("used.test", SKIPPED_ON_PURPOSE, Some(&objects[..]), Verdict::Works),
+            ("unused.test", "it has a directory", Some(&objects[..]), Verdict::Works),
+            ("unused.test", "it has a directory", None, Verdict::Unknown),
+        ] {
+            let report = json!({"probes": ["probe"], "files": {"skipped": [{"host": host, "reason": reason}]}});
+            let preflight = Preflight::for_images(vec![check("a", "v1.34.0", report)], objects);
+            assert_eq!(preflight.nodes[0].verdict, expected, "{preflight}");
         }
     }
 }

@@ -4,6 +4,7 @@
 mod backlog;
 mod jobs;
 mod object_store;
+mod proxies;
 mod stopping;
 mod view;
 
@@ -20,6 +21,7 @@ use crate::answer::{Answer, is_latest_epoch};
 use crate::text::Environment;
 pub use backlog::Backlog;
 pub use object_store::text as object_store_text;
+pub use proxies::Proxies;
 pub use stopping::MayStop;
 pub use view::role as role_name;
 
@@ -36,6 +38,9 @@ pub struct ClusterStatus {
     pub learners: Vec<u64>,
     #[serde(rename = "copies")]
     pub replicas: ReplicaStatus,
+    /// `None` if the caller does not look for proxies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxies: Option<Proxies>,
     /// The object store, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub object_store: Option<ObjectStoreStatus>,
@@ -168,6 +173,7 @@ pub fn merge(answers: Vec<Answer<NodeStatus>>) -> ClusterStatus {
         desired_images: newest.map_or(0, |status| status.desired_images),
         failure_tolerance: newest.and_then(|status| failure_tolerance(status, &statuses, answers.len())),
         shared_machine: None,
+        proxies: None,
         backlog: None,
         fills: fills(&answers),
         warnings: warnings(&statuses),

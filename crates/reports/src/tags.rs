@@ -91,7 +91,9 @@ impl TaggedImage {
     fn effect_of_freeze(&self, clients: Clients, digest: &str) -> String {
         match clients {
             Clients::RewrittenPods => {
-                ": new pods and pulls get that image, and running pods are not restarted".to_owned()
+                ": new pods and pulls get that image, unless they bypass the cache (see kubectl kuik explain); \
+                 running pods are not restarted"
+                    .to_owned()
             }
             Clients::PodsBehindMirror => format!(
                 ", but only for pulls: {ONLY_FOR_PULLS}. To reach all pods of a workload, run\n  \

@@ -4,9 +4,12 @@ use admin_commands::ImageArgument;
 use clap::Args;
 use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::Ended;
+use reports::Cluster;
+use reports::cached_images::{CachedImage, CachedImages};
 use reports::explain::digest::{self, FindError};
 use reports::explain::{Coverage, Explanation, PlatformFilter, explain};
 use reports::proxy_name;
+use reports::status::Proxies;
 
 use crate::args::{ClusterArguments, QueryArguments};
 use crate::target::installation::Installation;
@@ -37,8 +40,8 @@ pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
         Some(text) => text.parse().map_err(Failure::bad_start)?,
         None => platform_of_clients(&arguments.query.cluster).await,
     };
-    let explained = match ask(arguments.image, &arguments.query.cluster, &platform).await {
-        Ok(explained) => explained,
+    let (explained, object, proxies) = match ask(arguments.image, &arguments.query.cluster, &platform).await {
+        Ok(found) => found,
         Err(error) => {
             let code = match error {
                 FindError::Ask(_) if arguments.exit_code => EXIT_NO_RESPONSE,
@@ -49,7 +52,10 @@ pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
             return Err(Failure::ExitCode(code));
         }
     };
-    let done = query::print(&explained, arguments.query.output)?;
+    let done = query::print(
+        &explained.with_outlook(object.as_ref(), proxies.as_ref()),
+        arguments.query.output,
+    )?;
     match explained.coverage() {
         Coverage::Part if arguments.exit_code => Err(Failure::ExitCode(EXIT_PARTLY_CACHED)),
         Coverage::Nothing if arguments.exit_code => Err(Failure::ExitCode(EXIT_NOT_CACHED)),
@@ -61,16 +67,26 @@ async fn ask(
     image: ImageArgument,
     cluster: &ClusterArguments,
     platform: &PlatformFilter,
-) -> Result<Explanation, FindError> {
+) -> Result<(Explanation, Option<CachedImage>, Option<Proxies>), FindError> {
     let cluster = RunningCluster::find(cluster).await?;
-    let objects = cluster.cached_images().await;
-    let objects = objects.as_ref();
+    let (objects, proxies) = tokio::join!(cluster.cached_images(), cluster.nodes().proxies());
+    let explained = explain_argument(image, &cluster, objects.as_ref(), platform).await?;
+    let object = objects.and_then(|objects| objects.of(&explained.image.parse().ok()?).pop());
+    Ok((explained, object, proxies))
+}
+
+async fn explain_argument(
+    image: ImageArgument,
+    cluster: &Cluster,
+    objects: Option<&CachedImages>,
+    platform: &PlatformFilter,
+) -> Result<Explanation, FindError> {
     let image = match image {
         ImageArgument::Image(image) => proxy_name::without_proxy(image, cluster.nodes().proxy()),
-        ImageArgument::Digest(digest) => return Ok(digest::explain(&cluster, objects, &digest, platform).await?),
-        ImageArgument::ShortDigest(prefix) => digest::find(&cluster, objects, &prefix).await?,
+        ImageArgument::Digest(digest) => return Ok(digest::explain(cluster, objects, &digest, platform).await?),
+        ImageArgument::ShortDigest(prefix) => digest::find(cluster, objects, &prefix).await?,
     };
-    Ok(explain(&cluster, objects, image, platform).await?)
+    Ok(explain(cluster, objects, image, platform).await?)
 }
 
 /// Returns the platform of the machines that pull through the cache.

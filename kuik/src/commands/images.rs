@@ -50,5 +50,8 @@ pub(crate) async fn run(arguments: ImagesArguments) -> Result<Ended, Failure> {
         reverse: arguments.reverse,
     };
     let (catalog, limit) = (catalog.map_err(Failure::failed)?, arguments.limit.unwrap_or(usize::MAX));
+    if let Some(caveat) = cluster.nodes().proxies().await.and_then(|proxies| proxies.caveat()) {
+        console.note(&format!("warning: {caveat}"));
+    }
     query::print(&Images::select(&catalog, &selection, limit), arguments.query.output)
 }

@@ -12,6 +12,7 @@ use futures::{StreamExt, stream};
 use oci::SourceHost;
 use proto::mirror::{MirrorReport, PROBE_PREFIX, REPORT_PATH};
 use proto::pod::LABEL_CACHING_POLICY;
+use reports::cached_images::Api;
 use reports::preflight::{NodeCheck, Preflight, Verdict};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -89,7 +90,8 @@ pub(crate) async fn run(PreflightArguments { nodes, registry, query }: Preflight
     probe
         .delete_pods(&["--selector", &format!("{LABEL}={}", probe.id)])
         .await?;
-    let preflight = Preflight::new(checks.ok_or_else(|| Failure::failed("interrupted"))?);
+    let checks = checks.ok_or_else(|| Failure::failed("interrupted"))?;
+    let preflight = Preflight::for_images(checks, Api::list(&probe.kubectl).await.ok().as_deref());
     let done = query::print(&preflight, query.output)?;
     if preflight.has_passed() {
         Ok(done)

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use daemon::runtime::Failure;
+use daemon::runtime::{Failure, one_line};
 use daemon::shutdown::{Ended, Phase, Shutdown};
+use reports::ReportError;
+use reports::status::{ClusterStatus, MemberState, Proxies};
 use tokio::time::{Instant, sleep};
 
 use crate::args::{ClusterArguments, QueryArguments, duration};
@@ -15,6 +17,10 @@ use crate::target::query::{self, RunningCluster};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The nodes begin their work within a second or two of a change, so an empty backlog counts only after this long.
 const SETTLED_AFTER: Duration = Duration::from_secs(4);
+/// The codes of `--exit-code`. 1 and 2 mean the same as for all commands.
+const EXIT_DEGRADED: u8 = 3;
+const EXIT_DOWN: u8 = 4;
+const EXIT_NO_RESPONSE: u8 = 5;
 
 /// The arguments of `kuik status`.
 #[derive(Debug, Args)]
@@ -24,6 +30,10 @@ pub(crate) struct StatusArguments {
     /// List all background jobs of the cache nodes, not only the failing jobs
     #[arg(long)]
     jobs: bool,
+    /// Exit with 3 unless all cache nodes are ok and all proxies are ready, 4 without a quorum or any ready proxy, and 5 if
+    /// the cluster does not respond
+    #[arg(long)]
+    exit_code: bool,
     /// First wait, with a progress bar, until all nodes have their replicas and all blobs are moved
     #[arg(long)]
     wait: bool,
@@ -36,18 +46,41 @@ pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
     if arguments.wait {
         wait_until_settled(&arguments.query.cluster, arguments.timeout).await?;
     }
-    let running = RunningCluster::find(&arguments.query.cluster)
-        .await
-        .map_err(Failure::failed)?;
-    let mut status = running.status().await.map_err(Failure::failed)?;
+    let mut status = match ask(&arguments.query.cluster).await {
+        Ok(status) => status,
+        Err(error) if arguments.exit_code => {
+            eprintln!("error: {}", one_line(&error));
+            return Err(Failure::ExitCode(EXIT_NO_RESPONSE));
+        }
+        Err(error) => return Err(Failure::failed(error)),
+    };
     status.lists_all_jobs = arguments.jobs;
+    let done = query::print(&status, arguments.query.output)?;
+    match exit_code(&status) {
+        Some(code) if arguments.exit_code => Err(Failure::ExitCode(code)),
+        _ => Ok(done),
+    }
+}
+
+async fn ask(arguments: &ClusterArguments) -> Result<ClusterStatus, ReportError> {
+    let running = RunningCluster::find(arguments).await?;
+    let mut status = running.status().await?;
     if let Some((cluster, _)) = running.local() {
         // The nodes do not report their process ids. Both lists are in the order of ordinals.
         for (member, node) in status.nodes.iter_mut().zip(&cluster.nodes) {
             member.pid = PortOwner::of(node.listen.admin.port()).child_pid();
         }
     }
-    query::print(&status, arguments.query.output)
+    Ok(status)
+}
+
+fn exit_code(status: &ClusterStatus) -> Option<u8> {
+    let proxies = status.proxies.as_ref();
+    if !status.quorum || proxies.is_some_and(Proxies::are_down) {
+        return Some(EXIT_DOWN);
+    }
+    let are_nodes_ok = status.nodes.iter().all(|node| node.state == MemberState::Ok);
+    (!are_nodes_ok || proxies.and_then(Proxies::caveat).is_some()).then_some(EXIT_DEGRADED)
 }
 
 /// Shows the progress of the cluster's backlog until there is none.

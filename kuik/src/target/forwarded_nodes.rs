@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use daemon::task::TaskSet;
 use futures::future::join_all;
 use reports::client::RequestError;
-use reports::status::ClusterStatus;
+use reports::status::{ClusterStatus, Proxies};
 use reports::{Node, Nodes, ReportError};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
@@ -35,6 +35,8 @@ struct State {
     forwards: BTreeMap<String, Result<Forward, RequestError>>,
     /// Read when a status first needs them. `None` if the caller may not get pods.
     machines: Arc<OnceCell<Option<Machines>>>,
+    /// Also read when they are first needed.
+    proxies: Arc<OnceCell<Proxies>>,
 }
 
 /// The name of each pod, and its machine.
@@ -46,6 +48,7 @@ impl ForwardedNodes {
             installation: installation.clone(),
             forwards: BTreeMap::new(),
             machines: Arc::default(),
+            proxies: Arc::default(),
         };
         let nodes = Self {
             arguments,
@@ -105,11 +108,15 @@ impl ForwardedNodes {
             .iter()
             .filter(lacks_forward)
             .map(|pod| async { (pod.clone(), installation.forward_to(pod, &self.arguments).await) });
-        // An open view must never wait for the API server, so it gets the machines in advance.
+        // An open view must never wait for the API server, so it gets the machines and the proxies in advance.
         let machines = Arc::new(OnceCell::new());
+        let proxies = Arc::new(OnceCell::new());
         let reading = async {
             if self.arguments.is_quiet {
-                machines.get_or_init(|| installation.machines(&self.arguments)).await;
+                tokio::join!(
+                    machines.get_or_init(|| installation.machines(&self.arguments)),
+                    proxies.get_or_init(|| installation.proxies(&self.arguments)),
+                );
             }
         };
         let (opened, ()) = tokio::join!(join_all(opening), reading);
@@ -117,6 +124,7 @@ impl ForwardedNodes {
         state.forwards.extend(opened);
         state.forwards.retain(|pod, _| installation.pods.contains(pod));
         (state.installation, state.machines) = (installation, machines);
+        state.proxies = proxies;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -136,6 +144,17 @@ impl Nodes for ForwardedNodes {
             })
         };
         Ok(state.installation.pods.iter().filter_map(node).collect())
+    }
+
+    async fn proxies(&self) -> Option<Proxies> {
+        let installation = self.installation();
+        let proxies = Arc::clone(&self.lock().proxies);
+        Some(
+            proxies
+                .get_or_init(|| installation.proxies(&self.arguments))
+                .await
+                .clone(),
+        )
     }
 
     /// Adds the machines of the pods, and the chart's warning about their volumes.

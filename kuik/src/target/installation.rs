@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use daemon::runtime::one_line;
 use proto::chart::ANNOTATION_NO_VOLUMES;
 use reports::client::RequestError;
+use reports::status::Proxies;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::kubectl::{Kubectl, KubectlError};
 use super::objects::{Metadata, Workload};
 use super::port_forward::{Forward, forward};
+use super::proxies::find_daemon_set;
 use crate::args::ClusterArguments;
 
 /// Timeout for facts that a command can do without.
@@ -127,6 +130,17 @@ impl Installation {
         let rows = text.lines().filter_map(|line| line.split_once(' '));
         let machines = rows.map(|(pod, machine)| (pod.to_owned(), machine.trim().to_owned()));
         Some(machines.filter(|(_, machine)| machine != "<none>").collect())
+    }
+
+    /// Counts the proxies by the status of their DaemonSet.
+    pub(crate) async fn proxies(&self, arguments: &ClusterArguments) -> Proxies {
+        let kubectl = Kubectl::new(arguments).quiet();
+        let error = match timeout(OPTIONAL_TIMEOUT, find_daemon_set(&kubectl, self)).await {
+            Ok(Ok(set)) => return set.unwrap_or_default().count_proxies(),
+            Ok(Err(error)) => one_line(&error),
+            Err(_elapsed) => "the API server has not responded in time".to_owned(),
+        };
+        Proxies::Unknown { error }
     }
 
     /// Forwards the admin port of a cache node.

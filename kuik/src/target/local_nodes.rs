@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use async_trait::async_trait;
 use proto::prepared_restore;
-use reports::client::RequestError;
-use reports::status::ClusterStatus;
+use reports::client::{self, RequestError};
+use reports::status::{ClusterStatus, Proxies};
 use reports::{Node, Nodes, ReportError};
 
 use crate::local::cluster::{Cluster, NodeAddresses};
@@ -47,6 +47,12 @@ impl Nodes for LocalNodes {
         status
             .warnings
             .extend(std::fs::read_to_string(self.data.refused_file()));
+    }
+
+    async fn proxies(&self) -> Option<Proxies> {
+        let admin = Cluster::load_existing(&self.data).map_or(self.cluster.proxy.admin, |current| current.proxy.admin);
+        let ready = client::readiness(admin).await.is_ok().into();
+        Some(Proxies::Counted { ready, wanted: 1 })
     }
 
     fn proxy(&self) -> &[SocketAddr] {

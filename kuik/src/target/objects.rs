@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use reports::preflight::Platform;
+use reports::status::Proxies;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -98,6 +99,8 @@ struct WorkloadStatus {
     current_revision: String,
     update_revision: String,
     updated_replicas: usize,
+    number_ready: u32,
+    desired_number_scheduled: u32,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -211,6 +214,14 @@ impl Workload {
     /// Returns the reference with which Kubernetes deletes an object together with this workload.
     pub(crate) fn owner_reference(&self) -> Value {
         json!({"apiVersion": "apps/v1", "kind": self.kind, "name": self.metadata.name, "uid": self.metadata.uid})
+    }
+
+    /// Counts the pods of the proxies' DaemonSet.
+    pub(crate) fn count_proxies(&self) -> Proxies {
+        Proxies::Counted {
+            ready: self.status.number_ready,
+            wanted: self.status.desired_number_scheduled,
+        }
     }
 
     /// Whether a StatefulSet has pods of an earlier revision.

@@ -54,14 +54,21 @@ impl Proxies {
 
 /// Returns the DaemonSet of an installation's proxies.
 pub(crate) async fn daemon_set(kubectl: &Kubectl, installation: &Installation) -> Result<Workload, Failure> {
+    let daemon_set = find_daemon_set(kubectl, installation).await?;
+    daemon_set.ok_or_else(|| Failure::failed("the installation has no DaemonSet of proxies"))
+}
+
+pub(super) async fn find_daemon_set(
+    kubectl: &Kubectl,
+    installation: &Installation,
+) -> Result<Option<Workload>, KubectlError> {
     let listed = kubectl.list(None, &["daemonsets", "--selector", SELECTOR]).await?;
     let name = installation
         .pods
         .first()
         .and_then(|pod| pod.strip_suffix("-registry-0"));
     let is_own = |set: &Workload| name.is_none_or(|name| set.metadata.name == format!("{name}-proxy"));
-    let daemon_set = listed.into_iter().rfind(is_own);
-    daemon_set.ok_or_else(|| Failure::failed("the installation has no DaemonSet of proxies"))
+    Ok(listed.into_iter().rfind(is_own))
 }
 
 /// Returns the Linux nodes that match `node_selector`, with the ready proxies of `daemon_set`.

@@ -16,6 +16,7 @@ const ORIGINS = { upstream: "source registry", store: "object store" };
 const VERDICTS = {
   fails: "pulls would fail",
   bypassed: "some pulls would fail",
+  unknown: "new pods might not get it",
   older: "pulls would get an older image",
   one_replica: "pulls would depend on one node",
   served: "it would still be served",

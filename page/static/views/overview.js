@@ -71,9 +71,10 @@ function outlook({ summary, images, total, loading, caveat, listed_at_ms: listed
   ];
   if (loading) [verdict, tone] = [`Checking… ${all} so far`, "plain"];
   else if (atRisk > 0) [verdict, tone] = [`${number(atRisk)} of ${all} would break`, "bad"];
-  else if (caveat) [verdict, tone] = [`The ${all} in this list would be served`, "warn"];
+  else if (summary.unknown > 0) [verdict, tone] = [`Unknown for ${number(summary.unknown)} of ${all}`, "warn"];
+  else if (caveat) [verdict, tone] = [`${all} cached, but some pulls may fail`, "warn"];
   else if (summary.images === 0) [verdict, tone] = ["Nothing is cached yet", "plain"];
-  const kinds = /** @type {const} */ (["served", "one_replica", "older", "bypassed", "fails"]).filter(
+  const kinds = /** @type {const} */ (["served", "one_replica", "older", "unknown", "bypassed", "fails"]).filter(
     (kind) => summary[kind] > 0,
   );
   const legend = kinds.map((kind) =>

@@ -56,6 +56,7 @@ export async function sources(parameters) {
 export function risk({ registry, images }, isLoading) {
   const atRisk = images.fails + images.bypassed;
   if (isLoading) return "checking…";
+  if (atRisk === 0 && images.unknown > 0) return `unknown for ${count(images.unknown, "image")}`;
   if (atRisk === 0) return images.images > 0 ? `${count(images.images, "image")} served` : "–";
   const href = link("images", { registry, only: "at-risk" });
   return h("a.at-risk", { href }, `${number(atRisk)} of ${count(images.images, "image")} would break`);

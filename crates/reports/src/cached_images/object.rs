@@ -11,6 +11,7 @@ use proto::shortage::NO_SPACE;
 use serde::{Deserialize, Serialize};
 
 use crate::condition::Condition;
+use crate::outlook::{Cause, Outlook, Risk};
 use crate::proxy_name;
 use crate::tags::STAYS_FROZEN;
 
@@ -172,7 +173,7 @@ impl CachedImage {
         self.spec.retain == Some(true)
     }
 
-    pub(super) fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.status.unused_since.is_some()
     }
 
@@ -187,6 +188,16 @@ impl CachedImage {
 
     pub fn not_rewritten(&self) -> &NotRewritten {
         &self.status.not_rewritten
+    }
+
+    /// Returns what the controllers know against new pods getting the image. The cache nodes know lesser risks sooner.
+    pub(crate) fn risks(&self) -> Vec<Risk> {
+        let reported = self.condition(Outlook::CONDITION).and_then(|condition| {
+            let cause = Cause::ALL.iter().find(|cause| cause.name() == condition.reason)?;
+            (cause.outlook() <= Outlook::Unknown).then(|| cause.because(&condition.message))
+        });
+        let direct_pods = Risk::of_direct_pods(self.not_rewritten().count);
+        direct_pods.into_iter().chain(reported).collect()
     }
 
     /// Whether a check at the source registry is pending.

@@ -3,7 +3,7 @@
 use oci::{Digest, ImageReference, Repository};
 use proto::report::Image;
 
-use super::platform::PlatformFilter;
+use super::PlatformFilter;
 use super::{Explanation, explain_replicas};
 use crate::cached_images::CachedImages;
 use crate::cluster::Cluster;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use oci::Repository;
 use proto::report::{ExplainReport, ManifestHeld, NodeStatus, SourceTrouble};
 
-use super::platform::PlatformFilter;
+use super::PlatformFilter;
 use super::{BlobExplained, BlobOnNode, Explanation, ManifestExplained};
 use crate::answer::{Answer, is_latest_epoch};
 use crate::status;

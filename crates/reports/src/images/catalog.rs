@@ -7,8 +7,9 @@ use oci::ImageReference;
 use proto::report::Image;
 use serde::Serialize;
 
-use super::{Facts, Listing, Outlook};
+use super::{Facts, Listing, Outlook, Risk};
 use crate::cached_images::{CachedImage, CachedImages};
+use crate::status::Proxies;
 use crate::text::Environment;
 
 /// All images of a cluster at one time.
@@ -53,6 +54,7 @@ pub struct Tally {
     /// The numbers of images by [`Outlook`].
     pub fails: u64,
     pub bypassed: u64,
+    pub unknown: u64,
     pub older: u64,
     pub one_replica: u64,
     pub served: u64,
@@ -144,20 +146,25 @@ impl Listing {
         // Without controllers only pins are desired, and nodes of earlier releases report no more than that.
         let is_desired_by_pin = image.desired && self.environment == Environment::Machine;
         image.pinned |= object.map_or(is_desired_by_pin, |object| object.is_retained());
+        let mut path = object.map_or_else(Vec::new, |object| object.risks());
+        path.extend(self.proxies.as_ref().and_then(Proxies::risk));
+        if let Some(needed) = &self.platform {
+            path.extend(Risk::of_platforms(&image.platforms, needed));
+        }
         let facts = Facts {
             is_known: !image.digest.is_empty(),
             is_complete: image.complete,
             is_lost,
             error: self.failed.get(&name).map(String::as_str),
             is_outdated: image.outdated,
-            direct_pods: object.map_or(0, |object| object.not_rewritten().count),
+            path,
             replicas: image.replicas,
             replicas_wanted: self.replicas_wanted,
         };
         let (outlook, outlook_reason) = facts.outlook();
         ImageRow {
             pods: objects.map(|_| object.map_or(0, |object| object.used_by().count)),
-            direct_pods: facts.direct_pods,
+            direct_pods: object.map_or(0, |object| object.not_rewritten().count),
             name,
             image,
             outlook,
@@ -203,12 +210,14 @@ impl Tally {
             images: 1,
             fails: is(Outlook::Fails),
             bypassed: is(Outlook::Bypassed),
+            unknown: is(Outlook::Unknown),
             older: is(Outlook::Older),
             one_replica: is(Outlook::OneReplica),
             served: is(Outlook::Served),
             only_copies: u64::from(row.image.only_copy.is_some()),
             pods_at_risk: match row.outlook {
                 Outlook::Fails => row.pods.unwrap_or(0),
+                Outlook::Bypassed if row.direct_pods == 0 => row.pods.unwrap_or(0),
                 _ => row.direct_pods,
             },
         }
@@ -225,6 +234,7 @@ impl AddAssign for Tally {
         self.images += other.images;
         self.fails += other.fails;
         self.bypassed += other.bypassed;
+        self.unknown += other.unknown;
         self.older += other.older;
         self.one_replica += other.one_replica;
         self.served += other.served;

@@ -277,3 +277,33 @@ fn image_is_found_however_it_is_written() {
         assert_eq!(names(&catalog, &query), ["docker.io/library/nginx:1.27"], "{query:?}");
     }
 }
+
+#[test]
+fn cached_image_is_not_served_unless_pulls_reach_it() {
+    for case @ (ready, platform, reason, expected) in [
+        (3, "linux/amd64", "Served", Outlook::Served),
+        (0, "linux/amd64", "Served", Outlook::Fails),
+        (3, "linux/arm64", "Served", Outlook::Fails),
+        (3, "linux/amd64", "MirrorBypassed", Outlook::Bypassed),
+        (3, "linux/amd64", "MirrorUnconfirmed", Outlook::Unknown),
+        (3, "linux/amd64", "OneReplica", Outlook::Served),
+    ] {
+        let mut listing = Listing {
+            proxies: Some(Proxies::Counted { ready, wanted: 3 }),
+            platform: platform.parse().ok(),
+            ..Listing::default()
+        };
+        listing.add(page(vec![image("a.test/app:1")]));
+        let status = json!({"conditions": [{"type": "ServedInOutage", "reason": reason, "message": "the cause"}]});
+        let catalog = listing.join(Some(&[serde_json::from_value(object("a.test/app:1", status)).unwrap()]));
+        assert_eq!(catalog.rows[0].outlook, expected, "{case:?}");
+        let text = Images::select(&catalog, &Query::default(), 1).to_string();
+        assert!(
+            catalog.rows[0]
+                .outlook_reason
+                .iter()
+                .all(|reason| text.contains(reason)),
+            "{text}"
+        );
+    }
+}

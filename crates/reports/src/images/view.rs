@@ -1,6 +1,6 @@
 //! The output of `kuik images`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
 use serde::Serialize;
@@ -99,6 +99,14 @@ impl fmt::Display for Images<'_> {
         }
         for (image, error) in &self.failed {
             writeln!(text, "{image} is desired, but cannot be fetched: {error}")?;
+        }
+        // The table says why an incomplete image would fail.
+        let complete = self.rows.iter().filter(|row| row.image.complete);
+        let reasons: BTreeSet<_> = complete
+            .filter_map(|row| Some((row.outlook, row.outlook_reason.as_ref()?)))
+            .collect();
+        for (outlook, reason) in reasons {
+            writeln!(text, "{}: {reason}", outlook.label())?;
         }
         if self.rows.iter().any(|row| row.image.only_copy.is_some()) {
             writeln!(

@@ -13,7 +13,7 @@ use crate::error::ReportError;
 use crate::explain::{Explanation, PlatformFilter, explain_known};
 use crate::images::{Facts, Outlook};
 use crate::tags::STAYS_FROZEN;
-use crate::text::{Environment, OBJECT_STORE, advice};
+use crate::text::{Environment, advice};
 use crate::{proxy_name, removals};
 
 /// After this, the CachedImage from the list is good enough.
@@ -82,37 +82,21 @@ impl Monitor {
         }
         explanation.suggest(&image, &snapshot.catalog);
         let error = snapshot.catalog.failed.get(&image.canonical());
-        let caveat = snapshot.caveat().filter(|_| snapshot.objects_error.is_some());
-        let details = ImageDetails::new(explanation, object.as_ref(), error.map(String::as_str));
+        let mut facts = explanation.facts(object.as_ref(), snapshot.proxies.as_ref());
+        facts.error = facts.error.or(error.map(String::as_str));
+        if let Some(needed) = self.cluster.platform() {
+            facts.path.extend(explanation.platform_risk(&needed));
+        }
+        let caveat = snapshot.caveat_of_each_image();
+        let details = ImageDetails::new(explanation, object.as_ref(), facts);
         Ok(ImageDetails { caveat, ..details })
     }
 }
 
 impl ImageDetails {
-    fn new(mut explanation: Explanation, object: Option<&CachedImage>, error: Option<&str>) -> Self {
-        let manifests = explanation.manifests.iter().filter(|manifest| manifest.asked);
-        let blobs: BTreeMap<_, _> = manifests
-            .flat_map(|manifest| &manifest.blobs)
-            .map(|blob| (&blob.digest, blob))
-            .collect();
-        let on_nodes = blobs
-            .values()
-            .filter(|blob| !blob.held_by.iter().any(|name| name == OBJECT_STORE));
-        let replicas = on_nodes
-            .map(|blob| u32::try_from(blob.held_by.len()).unwrap_or(u32::MAX))
-            .min();
-        let private = object.and_then(CachedImage::replicas).filter(|_| blobs.is_empty());
-        let facts = Facts {
-            is_known: explanation.is_known(),
-            is_complete: explanation.cached,
-            is_lost: !explanation.cached && !explanation.unreachable.is_empty(),
-            error: object.and_then(CachedImage::error).or(error),
-            is_outdated: explanation.source_digest.is_some()
-                || object.is_some_and(|object| !object.is_current() && explanation.private),
-            direct_pods: object.map_or(0, |object| object.not_rewritten().count),
-            replicas: replicas.or(private.map(|(replicas, _)| replicas)),
-            replicas_wanted: explanation.copies_per_blob.or(private.map(|(_, wanted)| wanted)),
-        };
+    fn new(mut explanation: Explanation, object: Option<&CachedImage>, facts: Facts<'_>) -> Self {
+        let blobs: BTreeMap<_, _> = explanation.blobs().map(|blob| (&blob.digest, blob)).collect();
+        let error = facts.error;
         let (outlook, outlook_reason) = facts.outlook();
         let size_bytes = blobs.values().map(|blob| blob.size_bytes).fold(0, u64::saturating_add);
         explanation.pinned = match object {

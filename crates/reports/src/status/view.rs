@@ -31,6 +31,9 @@ impl fmt::Display for ClusterStatus {
         let desired = self.desired_images;
         let images = if desired == 1 { "image" } else { "images" };
         writeln!(f, "replicas      {}, {desired} {images} desired", self.replicas_text())?;
+        if let Some(proxies) = &self.proxies {
+            writeln!(f, "proxies       {proxies}")?;
+        }
         if let Some(report) = &self.object_store {
             writeln!(f, "object store  {}", object_store::text(report))?;
         }

@@ -10,7 +10,7 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 use reports::monitor::ImageDetails;
-use reports::status::ClusterStatus;
+use reports::status::{ClusterStatus, Proxies};
 use reports::text::count;
 
 use super::controls::{Controls, View};
@@ -72,6 +72,7 @@ fn health(status: &ClusterStatus) -> Span<'static> {
     let n_up = status.nodes.iter().filter(|node| node.status.is_some()).count();
     let nodes = format!("{n_up} of {} up", count(status.nodes.len() as u64, "node"));
     match status.failure_tolerance {
+        _ if status.proxies.as_ref().is_some_and(Proxies::are_down) => format!("{nodes}, no proxy").red().bold(),
         _ if !status.quorum => format!("{nodes}, no quorum").red().bold(),
         Some(tolerance @ 1..) => format!("{nodes}, can lose {tolerance}").green(),
         Some(0) => format!("{nodes}, cannot lose one").yellow(),

@@ -3,7 +3,7 @@
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize};
-use ratatui::text::Line;
+use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Sparkline};
 use reports::images::{Filter, Query, Sort};
 use reports::monitor::Snapshot;
@@ -19,7 +19,7 @@ const NAMED_MAX: usize = 5;
 const CHART_LINES: u16 = 4;
 
 pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, data: &Data) {
-    let risks = risks(&data.images);
+    let risks = risks(&data.images, area.width.into());
     let n_lines = u16::try_from(risks.len()).unwrap_or(u16::MAX);
     let heights = [n_lines + 1, 2, CHART_LINES, 2].map(Constraint::Length);
     let [top, savings, chart, axis, rest] =
@@ -55,13 +55,14 @@ pub(super) fn draw(frame: &mut Frame<'_>, area: Rect, data: &Data) {
     frame.render_widget(Paragraph::new(activity(&data.status)), rest);
 }
 
-fn risks(images: &Snapshot) -> Vec<Line<'static>> {
+fn risks(images: &Snapshot, width: usize) -> Vec<Line<'static>> {
     let tally = images.catalog.tally();
     let all = count(tally.images, "image");
     let verdict = match tally.at_risk() {
         _ if images.is_loading => format!("checking, {all} so far").into(),
         _ if tally.images == 0 => "nothing is cached yet".into(),
-        0 if images.caveat().is_some() => format!("the {all} in this list would be served").yellow(),
+        0 if tally.unknown > 0 => format!("unknown for {} of {all}", tally.unknown).yellow(),
+        0 if images.caveat().is_some() => format!("{all} cached, but some pulls may fail").yellow(),
         0 => format!("all would be served, {all}").green(),
         n_at_risk if tally.pods_at_risk == 0 => format!("{n_at_risk} of {all} would break").red(),
         n_at_risk => format!(
@@ -80,11 +81,17 @@ fn risks(images: &Snapshot) -> Vec<Line<'static>> {
     let (total, rows) = images.catalog.select(&query, 0, NAMED_MAX);
     for row in rows {
         let reason = row.outlook_reason.as_deref().unwrap_or_default();
-        lines.push(Line::from(vec![
+        let name = Line::from(vec![
             "  ".into(),
             outlook(row.outlook),
-            format!("  {}: {reason}", row.name).into(),
-        ]));
+            format!("  {}: ", row.name).into(),
+        ]);
+        let reason = Span::from(reason.to_owned());
+        if name.width() + reason.width() <= width {
+            lines.push(name + reason);
+        } else {
+            lines.extend([name, Line::from("    ") + reason]);
+        }
     }
     if total > NAMED_MAX {
         lines.push(format!("  and {} more: press 2", total - NAMED_MAX).dim().into());

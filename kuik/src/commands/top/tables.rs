@@ -120,7 +120,10 @@ pub(super) fn draw_sources(frame: &mut Frame<'_>, area: Rect, data: &Data) {
                 (None, remaining) => Some(format!("{} of {} left", remaining?, limit.limit?)),
             });
         let at_risk = source.images.at_risk();
-        let risk = format!("{at_risk} of {}", source.images.images);
+        let risk = match source.images.unknown {
+            n_unknown if at_risk == 0 && n_unknown > 0 => format!("{n_unknown} unknown"),
+            _ => format!("{at_risk} of {}", source.images.images),
+        };
         [
             source.registry.clone().into(),
             match source.state {
@@ -149,7 +152,7 @@ pub(super) fn draw_sources(frame: &mut Frame<'_>, area: Rect, data: &Data) {
 pub(super) fn outlook(outlook: Outlook) -> Span<'static> {
     match outlook {
         Outlook::Fails | Outlook::Bypassed => outlook.label().red(),
-        Outlook::Older | Outlook::OneReplica => outlook.label().yellow(),
+        Outlook::Unknown | Outlook::Older | Outlook::OneReplica => outlook.label().yellow(),
         Outlook::Served => outlook.label().green(),
     }
 }

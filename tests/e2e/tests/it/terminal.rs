@@ -189,3 +189,26 @@ fn scripts_get_exit_codes_filters_and_one_frame() {
     assert_eq!(exit_code(&world.cluster, &["explain", "--exit-code", NGINX]), 5);
     assert_eq!(exit_code(&world.cluster, &["status", "--wait", "--timeout", "1s"]), 1);
 }
+
+#[test]
+fn no_view_is_green_without_the_proxy() {
+    let world = World::start(|builder, _| builder.nodes(1).restart(false));
+    let nginx = sized(NGINX, 1, 1);
+    world.source.push(&nginx);
+    world.cache(&nginx);
+    let run = |arguments: &[&str]| world.cluster.kuik_output(arguments).unwrap();
+    let exits_with = |code| Ok((run(&["status", "--exit-code"]).status.code() == Some(code)).then_some(()));
+    wait::until(DEADLINE, "a healthy cluster", || exits_with(0)).unwrap();
+
+    world.cluster.kill_proxy().unwrap();
+
+    wait::until(DEADLINE, "the end of the proxy", || exits_with(4)).unwrap();
+    for command in [&["status"][..], &["images"], &["top"], &["explain", NGINX]] {
+        let output = run(command);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(
+            output.status.success() && (text.contains("no proxy") || text.contains("0 of 1 ready")),
+            "{text}"
+        );
+    }
+}

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use crate::full::{CACHED, READY, RUNNING, pods_of};
 
-/// The nodes have directories for these registries, and for that of kuik's own image.
-const PREPEND: &str = "mirror.prepend={source.kuik.test,private.kuik.test}";
+/// The nodes have directories for these registries. The skipped registry has kuik's own image.
+pub(super) const PREPEND: &str = "mirror.prepend={source.kuik.test,private.kuik.test},mirror.skip={system.kuik.test}";
 /// Lists the runtime's configuration. The kubelet creates `/etc/docker` for the mount, and nothing can remove it.
 const LIST_FILES: &str = "find /etc/containerd /etc/docker -mindepth 1 -printf '%p %y %m %u\\n' -type f -exec sha256sum {} \\; \
                           2>/dev/null | sort";
@@ -29,7 +29,7 @@ fn files(fixture: &Fixture) -> Result<Vec<String>> {
 }
 
 /// Waits until the preflight passes, and returns its checks.
-fn preflight(cluster: &Cluster) -> Result<Vec<Value>> {
+pub(super) fn preflight(cluster: &Cluster) -> Result<Vec<Value>> {
     let run = || Ok(Some(cluster.kubectl_kuik(&["preflight", "--output=json"])?));
     let report: Value = serde_json::from_str(&wait::until(RUNNING, "the preflight to pass", run)?.0)?;
     report["nodes"].as_array().cloned().context("no nodes")
