@@ -13,7 +13,7 @@ use proto::object_names::object_name;
 use proto::prefetch::{
     IMAGES_MAX, PHASE_DISABLED, PHASE_INCOMPLETE, PHASE_INVALID_SPEC, PHASE_PULLING, REASON_NO_NODES, REASON_PREFETCHED,
 };
-use reports::prefetches::Prefetch;
+use reports::prefetches::{Prefetch, REASON_LAYERS_ONLY};
 use reports::{ApiReason, ReportError};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -162,8 +162,10 @@ async fn create(kubectl: &Kubectl, mut object: Value, is_temporary: bool) -> Res
     if is_temporary {
         // Its deletion must not take away the Prefetch of another command.
         object["metadata"] = json!({"generateName": format!("{name}-")});
-    } else if delete(kubectl, &name).await? {
-        eprintln!("note: Prefetch {name} is replaced, without any changes made to it");
+    } else if let Some(existing) = kubectl.find(None, PREFETCHES, &name).await? {
+        object = renewed(&existing, &object).map_err(Failure::failed)?;
+        delete(kubectl, &name).await?;
+        eprintln!("note: Prefetch {name} exists: it keeps its settings, and its tags are checked again");
     }
     match kubectl.create::<Prefetch>(&object).await {
         Ok(created) => Ok(created.name),
@@ -171,6 +173,41 @@ async fn create(kubectl: &Kubectl, mut object: Value, is_temporary: bool) -> Res
         Err(error) if error.reason() == Some(ApiReason::AlreadyExists) => Ok(name),
         Err(error) => Err(Failure::failed(error)),
     }
+}
+
+/// Returns the replacement of an `existing` Prefetch, which keeps what users have edited.
+fn renewed(existing: &Value, requested: &Value) -> Result<Value, String> {
+    let name = requested["metadata"]["name"].as_str().unwrap_or_default();
+    let refuse = |why| {
+        Err(format!(
+            "Prefetch {name} {why}: change that with kubectl edit prefetch {name}, or delete it"
+        ))
+    };
+    let spec = &existing["spec"];
+    if spec["paused"] == true {
+        return refuse("is paused");
+    }
+    if ["images", "nodeSelector"]
+        .iter()
+        .any(|field| spec[field] != requested["spec"][field])
+    {
+        return refuse("was edited to select other images or nodes");
+    }
+    if existing["status"]["phase"] == PHASE_INVALID_SPEC {
+        return refuse("has an invalid setting");
+    }
+    let mut object = requested.clone();
+    for (field, value) in spec.as_object().into_iter().flatten() {
+        if object["spec"][field].is_null() {
+            object["spec"][field] = value.clone();
+        }
+    }
+    for field in ["labels", "annotations"] {
+        if let Some(values) = existing["metadata"].get(field) {
+            object["metadata"][field] = values.clone();
+        }
+    }
+    Ok(object)
 }
 
 /// Whether the controllers do nothing for the Prefetch.
@@ -218,7 +255,9 @@ async fn watch(
             ("", _) => began.elapsed() >= STATUS_TIMEOUT,
             (PHASE_DISABLED, _) => is_stuck,
             (PHASE_PULLING | PHASE_INCOMPLETE, Some(timeout)) => {
-                is_stuck || began.elapsed() >= timeout || prefetch.reason == REASON_NO_NODES
+                is_stuck
+                    || began.elapsed() >= timeout
+                    || [REASON_NO_NODES, REASON_LAYERS_ONLY].contains(&prefetch.reason.as_str())
             }
             _ => true,
         };
@@ -270,5 +309,22 @@ mod tests {
         assert_ne!(plain, name(&["b.test/team/web_app:V1.2"], None));
         assert_ne!(plain, name(&["a.test/team/web_app:V1.2"], selector::parse("a=b").ok()));
         assert_eq!(parse_written("nginx").unwrap(), "nginx");
+    }
+
+    #[test]
+    fn repeated_command_undoes_no_edit() {
+        let requested = object(&["nginx".to_owned()], None);
+        for (field, value, refusal) in [
+            ("nodesAtOnce", json!(1), None),
+            ("paused", json!(true), Some("is paused")),
+            ("nodeSelector", json!({"matchLabels": {"a": "b"}}), Some("was edited")),
+        ] {
+            let mut existing = requested.clone();
+            existing["spec"][field] = value;
+            match refusal {
+                None => assert_eq!(renewed(&existing, &requested).unwrap(), existing),
+                Some(why) => assert!(renewed(&existing, &requested).unwrap_err().contains(why)),
+            }
+        }
     }
 }
