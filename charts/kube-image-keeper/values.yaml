@@ -176,8 +176,8 @@ zones:
 prefetch:
   # -- Executes Prefetch objects, which pull images onto nodes before pods need them (docs/guides/prefetch.md). Allows the controllers to create and delete pods in the release's namespace
   enabled: false
-  # -- Nodes that pull at the same time, over all Prefetches
-  nodesAtOnce: 20
+  # -- Nodes that pull at the same time, over all Prefetches; if null, 20, or 300 with peer exchange
+  nodesAtOnce: null
   # -- Tolerations of prefetch pods; the default tolerates all taints, as a Prefetch selects its nodes
   tolerations: [{operator: Exists}]
   # -- Priority class of prefetch pods; if empty, the chart creates one below the default priority

@@ -27,6 +27,7 @@ pub mod crd;
 mod image;
 mod kubernetes;
 mod metrics;
+mod mirror_reports;
 mod node_disk;
 mod page;
 pub mod pki;

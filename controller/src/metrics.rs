@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use metrics::{counter, gauge, histogram};
 use proto::report::OnlyCopyReason;
+use reports::images::{Cause, Outlook};
 
 use crate::image::Image;
 use crate::kubernetes::events::Notice;
@@ -15,6 +16,7 @@ use crate::state::prefetch::Ended;
 const CERTIFICATE_END: &str = "kube_image_keeper_controller_certificate_not_after_timestamp";
 const CACHED_IMAGES: &str = "kube_image_keeper_controller_cached_images";
 const REPOSITORIES: &str = "kube_image_keeper_controller_repositories";
+const IMAGES_IN_USE: &str = "kube_image_keeper_controller_images_in_use";
 const ONLY_COPIES: &str = "kube_image_keeper_controller_only_copies";
 const ACTIONS_FAILED: &str = "kube_image_keeper_controller_actions_failed_total";
 const CONTAINERS: &str = "kube_image_keeper_controller_containers_with_cached_image";
@@ -156,6 +158,22 @@ pub(crate) fn state(state: &State) {
     containers(state);
     repositories(state);
     only_copies(state);
+    outlooks(state);
+}
+
+/// Counts the images that are in use or retained, by the reason of their outlook.
+fn outlooks(state: &State) {
+    let statuses = state.images.iter().filter_map(|(_, object)| object.status.as_ref());
+    let in_use = statuses.filter(|status| status.unused_since.is_none());
+    let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+    for condition in in_use.flat_map(|status| &status.conditions) {
+        if condition.type_ == Outlook::CONDITION {
+            *counts.entry(&condition.reason).or_default() += 1;
+        }
+    }
+    for reason in Cause::ALL.iter().map(|cause| cause.name()).chain([Cause::NONE]) {
+        gauge!(IMAGES_IN_USE, "reason" => reason).set(counts.get(reason).copied().unwrap_or(0));
+    }
 }
 
 /// Counts the images that are in use or retained, and that their source registries no longer provide.

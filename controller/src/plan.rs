@@ -96,6 +96,7 @@ struct View<'a> {
     demands: grants::Demands,
     /// CachedImages by image. Users may create several for one image.
     objects: BTreeMap<Image, Vec<&'a CachedImage>>,
+    has_ready_proxy: bool,
     now: Timestamp,
 }
 
@@ -123,6 +124,7 @@ impl<'a> View<'a> {
         }
         Self {
             usage,
+            has_ready_proxy: state.pods.ready_proxies().next().is_some(),
             demands: grants::demands(state, policy, &touched.grants),
             state,
             policy,

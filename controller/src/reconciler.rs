@@ -10,6 +10,7 @@ mod removals;
 mod schedule;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -68,6 +69,8 @@ pub(crate) struct Reconciler {
     bootstrap: Option<Bootstrap>,
     /// The install whose zones are followed, and the zones once they are known.
     zones: Option<(Install, watch::Sender<Option<SetZonesRequest>>)>,
+    /// Where the proxies report on their mirrors, once all pods are known.
+    mirror_reports: watch::Sender<Option<Vec<SocketAddr>>>,
     /// The rules for tags, once all Repositories are known.
     tag_rules: watch::Sender<Option<RuleList>>,
     /// The API server's clock. Images expire only while it agrees with the clock of this machine.
@@ -105,6 +108,7 @@ impl Reconciler {
             bad_object_reports: BadObjectReports::default(),
             bootstrap: None,
             zones: None,
+            mirror_reports: watch::Sender::default(),
             tag_rules: watch::Sender::default(),
             server_clock: ServerClock::default(),
         }
@@ -113,6 +117,7 @@ impl Reconciler {
     /// Executes Prefetches, on at most `nodes_at_once` nodes at the same time.
     pub(crate) fn enable_prefetching(&mut self, nodes_at_once: usize) {
         self.state.prefetches.is_enabled = true;
+        self.state.prefetches.is_mirror_mode = !self.policy.rewrites;
         self.prefetching.nodes_at_once = nodes_at_once;
     }
 
@@ -128,6 +133,11 @@ impl Reconciler {
         let (zones, receiver) = watch::channel(None);
         self.zones = Some((install, zones));
         receiver
+    }
+
+    /// Returns a receiver for the addresses at which the proxies report on their mirrors.
+    pub(crate) fn follow_mirror_reports(&self) -> watch::Receiver<Option<Vec<SocketAddr>>> {
+        self.mirror_reports.subscribe()
     }
 
     /// Returns a receiver for the unused images.
@@ -231,6 +241,7 @@ impl Reconciler {
             if let Some((install, zones)) = &self.zones {
                 publish(zones, self.state.zones(install));
             }
+            publish(&self.mirror_reports, self.state.pods.mirror_reports());
             self.offers.send_replace(self.state.offer(now));
             self.last_scan = Some(Instant::now());
         }

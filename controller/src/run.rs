@@ -20,6 +20,7 @@ use crate::kubernetes::lease::Election;
 use crate::kubernetes::pod::Proxies;
 use crate::kubernetes::server_clock::ServerClock;
 use crate::metrics;
+use crate::mirror_reports;
 use crate::pki::{Keeper, password};
 use crate::plan::Policy;
 use crate::reconciler::Reconciler;
@@ -108,6 +109,10 @@ fn start_work(config: Config, client: Client, server_clock: ServerClock, tasks: 
             "bootstrap-images",
             bootstrap::keep_sending(cache_nodes.clone(), images),
         );
+    }
+    if !config.rewrites {
+        let asking = mirror_reports::keep_asking(reconciler.follow_mirror_reports(), changes_tx.clone());
+        spawn(tasks, "mirror-reports", asking);
     }
     let zones = zones::keep_sending(cache_nodes.clone(), reconciler.follow_zones(config.install));
     spawn(tasks, "zones", zones);

@@ -8,6 +8,7 @@ mod failed_pulls;
 mod grants;
 mod image_states;
 mod interner;
+mod mirrors;
 mod node_access;
 mod not_rewritten;
 mod offers;
@@ -30,6 +31,7 @@ use proto::access_rules::AccessRules;
 use proto::v1::{ChangeDesiredRequest, ImageChanges, OfferImagesReply, PlaceRequest};
 
 use crate::crd::{CachedImage, Prefetch, Repository};
+use crate::image::Image;
 use crate::kubernetes::node::NodeFacts;
 use crate::kubernetes::pod::{PodFacts, PodKey};
 use crate::kubernetes::prefetch_pod::PrefetchPod;
@@ -40,6 +42,7 @@ pub(crate) use cached_images::{CachedImages, image_of, is_deleting};
 pub(crate) use failed_pulls::{FailedPulls, THROUGH_A_READY_PROXY};
 pub(crate) use grants::{GRANT_KEPT_FOR, Grant, GrantKey, GrantList, GrantResult, Grants, SecretName};
 pub(crate) use image_states::ImageStates;
+pub(crate) use mirrors::{MirrorSurvey, Mirrors};
 pub(crate) use node_access::NodeAccessSync;
 pub(crate) use offers::Approvals;
 pub(crate) use platforms::Platforms;
@@ -66,6 +69,8 @@ pub(crate) struct State {
     pub(crate) sent_rules: SentRules,
     pub(crate) access_rules: Arc<AccessRules>,
     pub(crate) proxies: ProxyReadiness,
+    /// `None` until the proxies have been asked, which happens only in mirror mode.
+    pub(crate) mirrors: Option<Mirrors>,
     pub(crate) failed_pulls: FailedPulls,
     /// Objects with a pod template, whether or not they have pods at the moment.
     pub(crate) workloads: Workloads,
@@ -107,6 +112,8 @@ pub(crate) enum Change {
     CacheStateUnknown,
     /// No cache node responds. The next states of images end that.
     CacheUnreachable,
+    /// The proxies have reported on their mirrors.
+    Mirrors(Mirrors),
     /// The access rules of the configuration.
     AccessRules(Arc<AccessRules>),
 }
@@ -126,6 +133,7 @@ impl Change {
             | Self::PrefetchPod(_)
             | Self::ImageStates(_)
             | Self::SentRules(_)
+            | Self::Mirrors(_)
             | Self::Approvals(_)
             | Self::CacheStateUnknown
             | Self::CacheUnreachable
@@ -150,6 +158,7 @@ impl State {
             sent_rules: SentRules::default(),
             access_rules: Arc::default(),
             proxies: ProxyReadiness::default(),
+            mirrors: None,
             failed_pulls: FailedPulls::default(),
             workloads: Workloads::default(),
             prefetches: prefetch::Prefetches::default(),
@@ -190,6 +199,12 @@ impl State {
         self.access_rules.admit(namespace, repository) || self.grants.is_granted(&GrantKey::new(namespace, repository))
     }
 
+    /// Whether only namespaces with access may use `image`.
+    pub(crate) fn is_private(&self, image: &Image) -> bool {
+        self.image_states.get(image).is_some_and(|cached| cached.private)
+            || self.access_rules.rule_for(image.repository()).is_some()
+    }
+
     fn apply_change(&mut self, change: Change) -> bool {
         let touched = &mut self.touched;
         match change {
@@ -205,6 +220,11 @@ impl State {
                 return self.pods.apply(event, touched);
             }
             Change::Approvals(reply) => self.approvals.replace(reply, touched),
+            // The regular scan brings the CachedImages up to date.
+            Change::Mirrors(mirrors) => {
+                self.mirrors = Some(mirrors);
+                return false;
+            }
             Change::Node(event) => return self.platforms.apply(event),
             Change::NodeZone(event) => {
                 self.node_zones.apply(event, |_, _, _| ());

@@ -42,6 +42,8 @@ struct WatchSettings {
     stop: CancellationToken,
     /// Whether the resource may be unknown to the API server or forbidden, so that a failure is no warning.
     is_optional: bool,
+    /// Whether a missing CRD counts as an empty list. Otherwise all work that needs the list waits for the CRD.
+    may_lack_crd: bool,
 }
 
 /// Watches all kinds of objects until `tasks` stop; each watch is renewed after `renew_after`. `prefetches` says
@@ -60,6 +62,7 @@ pub(crate) fn start(
         changes: changes.clone(),
         stop: tasks.stop_token(),
         is_optional: false,
+        may_lack_crd: false,
     };
     let run = |name, watch| tasks.spawn_critical(name, watch);
     let images = settings.clone().follow(all::<CachedImage>(client), image);
@@ -72,6 +75,7 @@ pub(crate) fn start(
     // Without prefetching, Prefetches are only told so, and their CRD need not be installed.
     let of_prefetches = WatchSettings {
         is_optional: !prefetches,
+        may_lack_crd: true,
         ..settings.clone()
     };
     run(
@@ -125,7 +129,15 @@ impl WatchSettings {
             }
         }));
         while let Some(Some(event)) = self.stop.run_until_cancelled(events.next()).await {
-            let Ok(event) = event else { continue };
+            let event = match event {
+                Ok(event) => event,
+                Err(watcher::Error::InitialListFailed(kube::Error::Api(status)))
+                    if self.may_lack_crd && status.code == 404 =>
+                {
+                    Event::InitDone
+                }
+                Err(_) => continue,
+            };
             let changes = to_changes(event).into_iter();
             for change in changes {
                 if self.changes.send(change).await.is_err() {

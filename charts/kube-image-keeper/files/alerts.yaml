@@ -156,6 +156,14 @@
       annotations:
         summary: Nodes pull without the cache
         description: "kuik is not the mirror of the container runtime on {{ $value }} nodes. kubectl kuik preflight names the nodes and the cause."
+    - alert: KubeImageKeeperImagesUnprotected
+      expr: max by (namespace, reason) (kube_image_keeper_controller_images_in_use{reason=~"NoProxy|MirrorBypassed|NoGrant"}) > 0
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: Cached images would not reach new pods in an outage
+        description: "Pulls of {{ $value }} images in use do not reach the cache ({{ $labels.reason }}). kubectl kuik images --only at-risk lists them with the cause."
     - alert: KubeImageKeeperPeersUnreachable
       expr: count by (namespace) (increase(kube_image_keeper_proxy_peer_pauses_total[1h]) > 0)
       for: 5m

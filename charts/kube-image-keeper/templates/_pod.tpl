@@ -4,6 +4,9 @@
 {{- $values := index .root.Values .component -}}
 annotations:
   checksum/config: {{ include "kuik.checksum" . }}
+  {{- if and (eq .component "proxy") (include "kuik.mirror" .root | fromJson) }}
+  kuik.enix.io/mirror-report-port: {{ include "kuik.metricsPort" .root | quote }}
+  {{- end }}
   {{- /* Autoscalers may remove a cache node's Kubernetes node only if the cache node's data is on a volume. */}}
   {{- $autoscalers := dict }}
   {{- if and (eq .component "registry") (include "kuik.persistent" .root) }}

@@ -70,6 +70,11 @@ rules:
   - apiGroups: [kuik.enix.io]
     resources: [prefetches]
     verbs: [list]
+  {{- /* To count the ready proxies, which may be in another namespace. */}}
+  - apiGroups: [apps]
+    resources: [daemonsets]
+    resourceNames: [{{ include "kuik.fullname" .root }}-proxy]
+    verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

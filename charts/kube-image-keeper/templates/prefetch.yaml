@@ -25,7 +25,7 @@ template:
   spec:
     automountServiceAccountToken: false
     enableServiceLinks: false
-    priorityClassName: {{ $prefetch.priorityClassName | default $name }}
+    priorityClassName: {{ $prefetch.priorityClassName | default (printf "%s-low" $name) }}
     {{- with concat ($prefetch.tolerations | default list) (.Values.global.tolerations | default list) }}
     tolerations:
       {{- toYaml . | nindent 6 }}
@@ -46,11 +46,12 @@ template:
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
-  name: {{ $name }}
+  name: {{ $name }}-low
   labels:
     {{- include "kuik.labels" $it | nindent 4 }}
 description: Prefetch pods of kube-image-keeper give way to all other pods.
-value: -1
+{{- /* The Cluster Autoscaler ignores pods below -10. The value of a class cannot change, so another value needs another name. */}}
+value: -11
 preemptionPolicy: Never
 {{- end }}
 {{- end }}

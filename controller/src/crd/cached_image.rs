@@ -37,6 +37,12 @@ use serde::{Deserialize, Serialize};
         type_ = "string",
         json_path = r#".status.conditions[?(@.type=="OnlyCopy")].reason"#,
         priority = 1
+    ),
+    printcolumn(
+        name = "In outage",
+        type_ = "string",
+        json_path = r#".status.conditions[?(@.type=="ServedInOutage")].reason"#,
+        priority = 1
     )
 )]
 #[serde(rename_all = "camelCase")]
@@ -100,7 +106,7 @@ pub struct CachedImageStatus {
     /// The history and the rules of the tag. Absent if the tag has never moved and has no rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<TagStatus>,
-    /// Conditions of the types Ready, Cached and UpToDate, and OnlyCopy while that is true.
+    /// Conditions of the types Ready, Cached, UpToDate and ServedInOutage, and OnlyCopy while that is true.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

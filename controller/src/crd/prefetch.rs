@@ -55,7 +55,7 @@ pub struct PrefetchSpec {
     /// keep the image that they have for a tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_interval: Option<String>,
-    /// Number of nodes that pull at the same time; 5 if absent.
+    /// Number of nodes that pull at the same time. If absent, 5 at first, and then as many as have the images.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100))]
     pub nodes_at_once: Option<i64>,
@@ -154,5 +154,10 @@ pub(super) fn add_rules(definition: &mut CustomResourceDefinition) {
         definition,
         "has(self.images) && size(self.images) > 0 || has(self.workloads)",
         "name at least one image in images, or set workloads",
+    );
+    super::add_rule(
+        definition,
+        "!has(self.refreshInterval) || duration(self.refreshInterval) == duration('0s') || duration(self.refreshInterval) >= duration('30s')",
+        "refreshInterval must be 0s or at least 30s, in units up to h",
     );
 }

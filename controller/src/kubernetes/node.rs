@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use jiff::Timestamp;
 use kube::ResourceExt;
-use oci::rewritten::{name_end, strip};
+use oci::rewritten::name_end;
 use serde::Deserialize;
 
 use super::labels::Labels;
@@ -17,6 +17,8 @@ const CONTROL_PLANE_TAINTS: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
 ];
+/// Autoscalers taint a node that they drain, and do not cordon it.
+const DRAIN_TAINTS: [&str; 2] = ["karpenter.sh/disrupted", "ToBeDeletedByClusterAutoscaler"];
 
 pub(crate) type Node = PartialObject<Spec, Status>;
 
@@ -59,7 +61,7 @@ pub(crate) struct NodeFacts {
     pub(crate) is_cordoned: bool,
     /// Whether a taint reserves the node for the control plane.
     pub(crate) is_control_plane: bool,
-    /// The images in the node's status that were pulled through the proxy, in order.
+    /// The images in the node's status, in order.
     listed: Box<[Fingerprint]>,
     /// Whether the node may have images that its status does not list.
     pub(crate) is_list_partial: bool,
@@ -84,14 +86,20 @@ impl NodeFacts {
         let images = status.and_then(|status| status.images.as_deref()).unwrap_or_default();
         let mut listed: Vec<Fingerprint> = images.iter().flat_map(fingerprints).collect();
         listed.sort_unstable();
-        let mut taints = node.spec.taints.iter().flatten();
+        let has_taint = |keys: &[&str]| {
+            node.spec
+                .taints
+                .iter()
+                .flatten()
+                .any(|taint| keys.contains(&taint.key.as_str()))
+        };
         Self {
             uid: node.uid().unwrap_or_default().into(),
             created_at: node.creation_timestamp().map(|created| created.0),
             labels: Labels::of(node.labels()),
             is_ready: conditions.any(|condition| condition.kind == "Ready" && condition.status == "True"),
-            is_cordoned: node.spec.unschedulable == Some(true),
-            is_control_plane: taints.any(|taint| CONTROL_PLANE_TAINTS.contains(&taint.key.as_str())),
+            is_cordoned: node.spec.unschedulable == Some(true) || has_taint(&DRAIN_TAINTS),
+            is_control_plane: has_taint(&CONTROL_PLANE_TAINTS),
             listed: listed.into(),
             // A kubelet can be told to list no images.
             is_list_partial: images.is_empty() || images.len() >= LISTED_IMAGES_MAX,
@@ -106,7 +114,7 @@ impl NodeFacts {
 
 /// Pairs each name of an image with the digests that the image has in the same repository.
 fn fingerprints(image: &NodeImage) -> impl Iterator<Item = Fingerprint> {
-    let names = || image.names.iter().flatten().filter(|name| strip(name).is_some());
+    let names = || image.names.iter().flatten();
     names().flat_map(move |name| {
         let digests = names().filter_map(|other| other.strip_prefix(&name[..name_end(name)])?.strip_prefix('@'));
         digests.map(|digest| Fingerprint::of(name, digest))

@@ -4,10 +4,12 @@ mod not_rewritten;
 pub(super) mod object;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use kube::discovery::ApiResource;
 use oci::rewritten::Origin;
+use proto::mirror::ANNOTATION_ADMIN_PORT;
 use proto::pod::{ANNOTATION_FALLBACK, ANNOTATION_RESTORED, ImageField, original_image_key};
 
 use super::prefetch_pod;
@@ -75,6 +77,8 @@ pub(crate) struct PodFacts {
     /// Whether it is a proxy of kuik, and whether it is a ready one.
     pub(crate) is_proxy: bool,
     pub(crate) is_ready_proxy: bool,
+    /// Where a proxy reports on its mirror. Boxed, because few pods have one.
+    pub(crate) mirror_report: Option<Box<SocketAddr>>,
     pub(crate) images: Vec<PodImage>,
     /// Why original images were restored before, by container.
     pub(crate) restored: BTreeMap<String, String>,
@@ -96,6 +100,7 @@ impl PodFacts {
             is_ours,
             is_proxy,
             is_ready_proxy,
+            mirror_report,
             images,
             restored,
             fallbacks,
@@ -104,7 +109,7 @@ impl PodFacts {
         (uid, node, secret_refs) == (&other.uid, &other.node, &other.secret_refs)
             && (finished, is_ours, is_ready_proxy) == (&other.finished, &other.is_ours, &other.is_ready_proxy)
             && (images, restored, finalizers) == (&other.images, &other.restored, &other.finalizers)
-            && (fallbacks, is_proxy) == (&other.fallbacks, &other.is_proxy)
+            && (fallbacks, is_proxy, mirror_report) == (&other.fallbacks, &other.is_proxy, &other.mirror_report)
     }
 
     /// Returns the images that the pod does not pull through the cache, each with the reason of its first container.
@@ -267,12 +272,25 @@ pub(crate) fn reduce(pod: &Pod, proxies: &Proxies) -> Option<(PodKey, PodFacts)>
         is_ours: is_beside_proxies || *key.namespace == *proxies.release_namespace,
         is_proxy,
         is_ready_proxy: is_proxy && is_ready(status) && metadata.deletion_timestamp.is_none(),
+        mirror_report: if is_proxy { mirror_report(pod) } else { None },
         images: images(pod, proxies.port),
         restored: reasons(pod, ANNOTATION_RESTORED),
         fallbacks: reasons(pod, ANNOTATION_FALLBACK),
         finalizers: if of_v1 { finalizers } else { Vec::new() },
     };
     Some((key, facts))
+}
+
+fn mirror_report(pod: &Pod) -> Option<Box<SocketAddr>> {
+    let port = pod
+        .metadata
+        .annotations
+        .as_ref()?
+        .get(ANNOTATION_ADMIN_PORT)?
+        .parse()
+        .ok()?;
+    let address = pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok()?;
+    Some(Box::new(SocketAddr::new(address, port)))
 }
 
 fn is_ready(status: Option<&PodStatus>) -> bool {

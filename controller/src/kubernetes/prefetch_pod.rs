@@ -46,7 +46,7 @@ pub(crate) enum PullPolicy {
 /// One image of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Step {
-    /// The image's name on the node, which begins with the proxy's address.
+    /// The image's name on the node.
     pub(crate) name: String,
     /// The digest that the cache served when the pod was created.
     pub(crate) digest: String,

@@ -71,6 +71,8 @@ pub(crate) struct Template {
     /// The template's images, with the names that the user wrote. Boxed, because each node of a B-tree reserves space
     /// for eleven keys.
     pub(crate) images: BTreeMap<Box<Image>, String>,
+    /// The images of containers with the pull policy `Never`, as the user wrote them.
+    pub(crate) never_pulled: Vec<String>,
     /// The labels of the workload itself.
     pub(crate) labels: Labels,
     pub(crate) pull_secrets: Vec<String>,
@@ -110,8 +112,10 @@ struct PodSpec {
 }
 
 #[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Container {
     image: Option<String>,
+    image_pull_policy: Option<String>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -176,6 +180,11 @@ fn has_ended(kind: WorkloadKind, status: Option<&Status>) -> bool {
 }
 
 fn remembered(spec: PodSpec, labels: Labels, proxy_port: u16) -> Template {
+    let containers = spec.init_containers.iter().chain(&spec.containers).flatten();
+    let never_pulled = containers
+        .filter(|container| container.image_pull_policy.as_deref() == Some("Never"))
+        .filter_map(|container| container.image.clone())
+        .collect();
     let containers = spec.init_containers.into_iter().chain(spec.containers).flatten();
     let volumes = spec.volumes.into_iter().flatten().filter_map(|volume| volume.image);
     let written = containers
@@ -189,6 +198,7 @@ fn remembered(spec: PodSpec, labels: Labels, proxy_port: u16) -> Template {
     });
     Template {
         images: named.collect(),
+        never_pulled,
         labels,
         pull_secrets: spec
             .image_pull_secrets

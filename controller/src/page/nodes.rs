@@ -10,10 +10,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use daemon::readiness::Readiness;
+use daemon::readiness::{Gate, Readiness};
 use daemon::task::TaskSet;
 use futures::StreamExt;
-use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::apps::v1::{DaemonSet, StatefulSet};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kube::runtime::WatchStreamExt;
 use kube::runtime::reflector::{self, Store};
@@ -21,7 +21,7 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use proto::chart::ANNOTATION_NO_VOLUMES;
 use reports::client::RequestError;
-use reports::status::ClusterStatus;
+use reports::status::{ClusterStatus, Proxies};
 use reports::{Node, Nodes, ReportError};
 use serde::de::DeserializeOwned;
 
@@ -36,6 +36,7 @@ pub(super) struct WatchedNodes {
     name: ObjectName,
     sets: Store<StatefulSet>,
     slices: Store<EndpointSlice>,
+    proxies: Store<DaemonSet>,
 }
 
 /// A pod of the StatefulSet that has an address.
@@ -52,10 +53,14 @@ impl WatchedNodes {
         let of_service = config().labels(&format!("kubernetes.io/service-name={}-peers", name.name));
         let sets = Api::namespaced(client.clone(), &name.namespace);
         let slices = Api::namespaced(client.clone(), &name.namespace);
+        let release = name.name.strip_suffix("-registry").unwrap_or(&name.name);
+        let of_proxies = config().fields(&format!("metadata.name={release}-proxy"));
         Self {
+            // The page also works with the permissions of an earlier release, which do not cover this watch.
+            proxies: follow("watch-proxies", Api::all(client.clone()), of_proxies, None, tasks),
             name: name.clone(),
-            sets: follow("watch-stateful-set", sets, of_set, readiness, tasks),
-            slices: follow("watch-endpoints", slices, of_service, readiness, tasks),
+            sets: follow("watch-stateful-set", sets, of_set, Some(readiness), tasks),
+            slices: follow("watch-endpoints", slices, of_service, Some(readiness), tasks),
         }
     }
 }
@@ -68,6 +73,19 @@ impl Nodes for WatchedNodes {
             || format!("StatefulSet {name} is not found: check it with kubectl -n {namespace} get statefulsets");
         let set = self.sets.state().pop().ok_or_else(|| ReportError::new(missing()))?;
         Ok(nodes(&set, &pods(&self.slices.state())))
+    }
+
+    async fn proxies(&self) -> Option<Proxies> {
+        let sets = self.proxies.state();
+        let [set] = sets.as_slice() else {
+            let error = "the page cannot find their DaemonSet".to_owned();
+            return Some(Proxies::Unknown { error });
+        };
+        let status = set.status.clone().unwrap_or_default();
+        Some(Proxies::Counted {
+            ready: status.number_ready.unsigned_abs(),
+            wanted: status.desired_number_scheduled.unsigned_abs(),
+        })
     }
 
     async fn complete(&self, status: &mut ClusterStatus) {
@@ -122,18 +140,20 @@ fn follow<K>(
     name: &'static str,
     api: Api<K>,
     config: watcher::Config,
-    readiness: &Readiness,
+    readiness: Option<&Readiness>,
     tasks: &TaskSet,
 ) -> Store<K>
 where
     K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
 {
-    let ((store, writer), gate, stop) = (reflector::store(), readiness.gate(name), tasks.stop_token());
+    let (store, writer) = reflector::store();
+    let gate = readiness.map(|readiness| readiness.gate(name));
+    let stop = tasks.stop_token();
     tasks.spawn_critical(name, async move {
         let mut events = pin!(watcher(api, config).default_backoff().reflect(writer));
         while let Some(Some(event)) = stop.run_until_cancelled(events.next()).await {
             match event {
-                Ok(Event::InitDone) => gate.open(),
+                Ok(Event::InitDone) => gate.iter().for_each(Gate::open),
                 Ok(_) => {}
                 Err(error) => {
                     let error = daemon::runtime::one_line(&error);

@@ -1,5 +1,6 @@
 //! The status of a CachedImage: the state of its image in the cache, its users and its expiry.
 
+mod outlook;
 mod source;
 
 use std::collections::BTreeSet;
@@ -9,6 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{Resource, ResourceExt};
 use proto::v1::{ImagePhase, ImageState};
+use reports::images::{Cause, Outlook};
 
 use super::View;
 use super::action::Action;
@@ -58,6 +60,17 @@ fn one(view: &View<'_>, image: &Image, object: &CachedImage) -> Option<Action> {
         let findings = findings(image, view.state.image_states.get(image), &after);
         after.conditions = conditions(findings, &before, object, view.now);
     }
+    let outlook = match outlook::finding(view, image, &after) {
+        Some(finding) => Some(condition(
+            finding,
+            &before.conditions,
+            object.meta().generation,
+            view.now,
+        )),
+        None => before.conditions.iter().find(|one| is_outlook(one)).cloned(),
+    };
+    after.conditions.retain(|one| !is_outlook(one));
+    after.conditions.extend(outlook);
     after.is_cached.get_or_insert(false);
     let is_current = view.state.image_states.is_synced();
     if is_current || is_deleting(object) || after.phase.is_none() {
@@ -299,12 +312,16 @@ fn can_wait(before: &CachedImageStatus, after: &CachedImageStatus) -> bool {
     !worth_writing(before, &after) || is_about_other_pods(before, &after)
 }
 
+fn is_outlook(condition: &Condition) -> bool {
+    condition.type_ == Outlook::CONDITION
+}
+
 /// Whether only the pods that use the image changed.
 fn is_about_other_pods(before: &CachedImageStatus, after: &CachedImageStatus) -> bool {
     let (Some(users_before), Some(users_after)) = (&before.used_by, &after.used_by) else {
         return false;
     };
-    let with_pods_of_before = CachedImageStatus {
+    let mut with_pods_of_before = CachedImageStatus {
         used_by: Some(UsedBy {
             pods: users_before.pods.clone(),
             count: users_before.count,
@@ -313,6 +330,14 @@ fn is_about_other_pods(before: &CachedImageStatus, after: &CachedImageStatus) ->
         not_rewritten: before.not_rewritten.clone(),
         ..after.clone()
     };
+    // Short-lived pods may change the outlook all the time. A warning is written at once, but its end can wait.
+    let is_of_pods = |one: &&Condition| is_outlook(one) && one.reason == Cause::NotRewritten.name();
+    let mut conditions = with_pods_of_before.conditions.iter_mut();
+    if let Some(warning) = before.conditions.iter().find(is_of_pods)
+        && let Some(served) = conditions.find(|one| is_outlook(one) && one.status == "True")
+    {
+        served.clone_from(warning);
+    }
     users_before.count > 0 && users_after.count > 0 && !worth_writing(before, &with_pods_of_before)
 }
 

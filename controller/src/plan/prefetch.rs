@@ -47,7 +47,7 @@ pub(crate) fn plan(state: &State, nodes_at_once: usize, now: Timestamp) -> Prefe
     for view in &views {
         let survey = survey::survey(view, &nodes, &mut plan.pairs);
         plan.is_in_progress |= survey.is_in_progress;
-        with_work.extend(survey.has_work.then_some(view));
+        with_work.extend(survey.has_work.then(|| (view, pods::pace(view, &survey))));
         plan.actions.extend(status::of_active(view, survey));
         plan.actions.extend(refresh(view));
     }
@@ -71,8 +71,8 @@ pub(super) fn private_repositories<'a>(state: &'a State, node: &'a str) -> impl 
             .iter()
             .filter_map(|step| prefetches.image_of(&task.prefetch, &step.name))
     });
-    let private = images
-        .filter(|(wanted, image)| lack::is_private(state, &image.image) && state.may_prefetch(wanted, &image.image));
+    let private =
+        images.filter(|(wanted, image)| state.is_private(&image.image) && state.may_prefetch(wanted, &image.image));
     private.map(|(_, image)| image.image.repository().to_string())
 }
 

@@ -214,6 +214,7 @@ mod granting;
 mod node_access;
 mod not_rewritten;
 mod objects;
+mod outlook;
 mod own_image;
 mod prefetch;
 mod restoring;

@@ -69,9 +69,10 @@ pub(crate) fn usage(
 /// Adds the images of a repository that Prefetches list.
 pub(super) fn add_prefetched(prefetches: &Prefetches, repository: &str, usage: &mut BTreeMap<Image, ImageUse>) {
     for (image, users) in prefetches.by_image().of_repository(repository) {
-        let settings = users.keys.iter().filter_map(|name| prefetches.settings(name));
-        let mut listed = settings.flat_map(|settings| &settings.images);
-        let Some((_, written)) = listed.find(|(listed, _)| listed == image) else {
+        // Not the parsed settings: an invalid edit must not let the valid images of a Prefetch expire.
+        let objects = users.keys.iter().filter_map(|name| prefetches.object(name));
+        let mut listed = objects.flat_map(|object| &object.spec.images);
+        let Some(written) = listed.find(|written| Image::parse(written).is_ok_and(|listed| listed == *image)) else {
             continue;
         };
         let used = usage.entry(image.clone()).or_insert_with(|| ImageUse {

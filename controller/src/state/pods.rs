@@ -2,6 +2,7 @@
 //! of all pods takes a second in a large cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use super::by_image::ByImage;
 use super::interner::Interner;
@@ -97,6 +98,17 @@ impl Pods {
     pub(crate) fn on_node(&self, node: &str) -> impl Iterator<Item = (&PodKey, &PodFacts)> {
         let keys = self.index.by_node.get(node).into_iter().flatten();
         self.known(keys)
+    }
+
+    pub(crate) fn ready_proxies(&self) -> impl Iterator<Item = &PodFacts> {
+        let proxies = self.known(self.index.proxies.values().flatten());
+        proxies.map(|(_, pod)| pod).filter(|pod| pod.is_ready_proxy)
+    }
+
+    /// Returns where the ready proxies report on their mirrors; `None` until all pods are known.
+    pub(crate) fn mirror_reports(&self) -> Option<Vec<SocketAddr>> {
+        let addresses = self.ready_proxies().filter_map(|pod| pod.mirror_report.as_deref());
+        self.is_synced().then(|| addresses.copied().collect())
     }
 
     /// Whether a proxy of a node is ready.

@@ -30,10 +30,17 @@ pub(crate) use settings::Settings;
 pub(crate) use starting_pods::StartingPods;
 pub(crate) use wanted::{Target, Wanted, WantedImage};
 
+/// Maximum number of Prefetches that are executed. Each plan visits every node for each of them.
+pub(crate) const PREFETCHES_MAX: usize = 200;
+
 #[derive(Debug, Default)]
 pub(crate) struct Prefetches {
     /// Whether Prefetches are executed. Otherwise only their objects are watched.
     pub(crate) is_enabled: bool,
+    /// Whether pods name their images without the proxy.
+    pub(crate) is_mirror_mode: bool,
+    /// The newest valid Prefetches beyond [`PREFETCHES_MAX`].
+    pub(crate) excess: BTreeSet<String>,
     objects: Store<String, Prefetch>,
     /// The parsed specification of each object that is not being deleted.
     settings: BTreeMap<String, Result<Arc<Settings>, Vec<Problem>>>,
@@ -92,6 +99,7 @@ impl Prefetches {
                 touched.repositories.insert(image.repository().to_string());
             }
             let Some(after) = after else { return };
+            self.nodes.values_mut().for_each(|node| node.n_full_checks = 0);
             for image in kept(after) {
                 self.by_image.insert(&image, name, 1);
                 touched.repositories.insert(image.repository().to_string());
@@ -142,6 +150,14 @@ impl Prefetches {
     pub(crate) fn objects(&self) -> impl Iterator<Item = (&Prefetch, &Result<Arc<Settings>, Vec<Problem>>)> {
         let settings = self.settings.iter();
         settings.filter_map(|(name, settings)| Some((self.objects.get(name)?, settings)))
+    }
+
+    fn find_excess(&mut self) {
+        let valid = self.objects().filter(|(_, settings)| settings.is_ok());
+        let by_age: BTreeSet<_> = valid
+            .map(|(object, _)| (object.creation_timestamp(), object.name_any()))
+            .collect();
+        self.excess = by_age.into_iter().skip(PREFETCHES_MAX).map(|(_, name)| name).collect();
     }
 
     pub(crate) fn object(&self, name: &str) -> Option<&Prefetch> {
@@ -210,10 +226,14 @@ impl State {
         prefetches.has_changed = false;
         let is_known =
             prefetches.objects.is_synced() && prefetches.node_facts.is_synced() && prefetches.pods.is_synced();
-        if !is_known || !self.is_synced() {
+        let lacks_mirrors = prefetches.is_mirror_mode && self.mirrors.is_none();
+        if !is_known || lacks_mirrors || !self.is_synced() {
             return;
         }
-        if self.prefetches.must_resolve(now) {
+        if self.prefetches.must_resolve(now)
+            || !self.prefetches.targets.iter().all(|target| self.is_named_right(target))
+        {
+            self.prefetches.find_excess();
             let resolved = self.resolve_prefetches(ignored_namespaces);
             self.prefetches.replace_wanted(resolved, now);
         }

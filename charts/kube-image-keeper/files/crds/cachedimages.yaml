@@ -49,6 +49,10 @@ spec:
       name: Only copy
       priority: 1
       type: string
+    - jsonPath: .status.conditions[?(@.type=="ServedInOutage")].reason
+      name: In outage
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -86,7 +90,7 @@ spec:
                 nullable: true
                 type: boolean
               conditions:
-                description: Conditions of the types Ready, Cached and UpToDate, and OnlyCopy while that is true.
+                description: Conditions of the types Ready, Cached, UpToDate and ServedInOutage, and OnlyCopy while that is true.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:

@@ -87,7 +87,7 @@ spec:
                     type: object
                 type: object
               nodesAtOnce:
-                description: Number of nodes that pull at the same time; 5 if absent.
+                description: Number of nodes that pull at the same time. If absent, 5 at first, and then as many as have the images.
                 format: int64
                 maximum: 100.0
                 minimum: 1.0
@@ -148,6 +148,8 @@ spec:
             x-kubernetes-validations:
             - message: name at least one image in images, or set workloads
               rule: has(self.images) && size(self.images) > 0 || has(self.workloads)
+            - message: refreshInterval must be 0s or at least 30s, in units up to h
+              rule: '!has(self.refreshInterval) || duration(self.refreshInterval) == duration(''0s'') || duration(self.refreshInterval) >= duration(''30s'')'
           status:
             description: Which nodes have which images.
             nullable: true

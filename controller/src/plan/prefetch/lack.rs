@@ -8,6 +8,7 @@ use proto::v1::{ImagePhase, ImageState};
 
 use crate::crd::Prefetch;
 use crate::image::Image;
+use crate::kubernetes::pod::PodKey;
 use crate::kubernetes::prefetch_pod::{PrefetchPod, PullPolicy};
 use crate::node_disk::NodeDisk;
 use crate::plan::image_status::is_cached;
@@ -29,7 +30,7 @@ pub(super) struct NodeView<'a> {
     pub(super) pod: Option<&'a PrefetchPod>,
     /// The target that this pod is pulling.
     pulling: Option<usize>,
-    has_starting_pods: bool,
+    starting_pod: Option<&'a PodKey>,
 }
 
 /// A valid Prefetch, and the state of its images in the cache.
@@ -58,6 +59,7 @@ pub(super) struct ImageView<'a> {
 #[derive(Clone, Copy)]
 pub(super) enum Lack<'a> {
     Because(Reason, &'a str),
+    GivesWayTo(&'a PodKey),
     NoRoom { disk: NodeDisk, bytes: u64 },
 }
 
@@ -65,6 +67,7 @@ impl Lack<'_> {
     pub(super) fn reason(self) -> Reason {
         match self {
             Self::Because(reason, _) => reason,
+            Self::GivesWayTo(_) => Reason::Queued,
             Self::NoRoom { .. } => Reason::NoRoom,
         }
     }
@@ -85,7 +88,7 @@ impl<'a> NodeView<'a> {
                 is_proxy_ready: state.pods.is_proxy_ready(name),
                 pod,
                 pulling: pulling.and_then(|pod| prefetches.position(&pod.pending().next()?.name)),
-                has_starting_pods: prefetches.starting_pods.n_images_on(name) > 0,
+                starting_pod: prefetches.starting_pods.on(name),
             }
         };
         prefetches.nodes().iter().map(view).collect()
@@ -96,7 +99,7 @@ impl<'a> NodeView<'a> {
         let is_due =
             self.state.next_turn <= now && self.state.pod_failure.iter().all(|failure| failure.retry_at <= now);
         self.pod.is_none()
-            && !self.has_starting_pods
+            && self.starting_pod.is_none()
             && self.state.facts.is_ready
             && self.is_proxy_ready == Some(true)
             && is_due
@@ -163,7 +166,7 @@ impl<'a> PrefetchView<'a> {
             _ if node.pulling == Some(target) => because(Reason::Pulling, "the node is pulling it"),
             (Some(_), _) => because(Reason::Queued, "the node is busy with other images"),
             (None, Some(refusal)) => because(refusal.reason, &refusal.message),
-            (None, None) if node.has_starting_pods => because(Reason::Queued, "pods are starting on the node"),
+            (None, None) if node.starting_pod.is_some() => node.starting_pod.map(Lack::GivesWayTo),
             (None, None) => because(Reason::Queued, "the node waits for its turn"),
         }
     }
@@ -239,11 +242,6 @@ pub(super) fn may_be_unlisted(node: &NodeView<'_>, target: usize) -> bool {
     node.state.presence(target) == Presence::Unknown && node.state.facts.is_list_partial
 }
 
-pub(super) fn is_private(state: &State, image: &Image) -> bool {
-    state.image_states.get(image).is_some_and(|cached| cached.private)
-        || state.access_rules.rule_for(image.repository()).is_some()
-}
-
 /// Returns why the cache cannot serve an image to prefetch pods.
 pub(super) fn obstacle(
     state: &State,
@@ -253,7 +251,7 @@ pub(super) fn obstacle(
     if state.image_states.is_unreachable {
         return Some((Reason::NotCached, "no cache node responds".to_owned()));
     }
-    if is_private(state, image) && !state.may_prefetch(wanted, image) {
+    if state.is_private(image) && !state.may_prefetch(wanted, image) {
         let message = "the image is private, and no namespace that needs it has access: give its pods a pull secret, \
                        or set pullSecretNames and pullSecretsNamespace in its Repository";
         return Some((Reason::NoGrant, message.to_owned()));

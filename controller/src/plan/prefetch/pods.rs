@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use jiff::SignedDuration;
-
 use super::lack::{NodeView, PrefetchView, may_be_unlisted, obstacle};
+use super::survey::Survey;
 use crate::kubernetes::prefetch_pod::{PrefetchPod, PullPolicy, Step, Task};
 use crate::plan::action::{Action, PrefetchAction};
 use crate::state::State;
@@ -12,8 +11,10 @@ use crate::state::prefetch::Presence;
 
 /// Maximum number of images in one pod.
 const STEPS_MAX: usize = 20;
-/// How long the figures of a full disk decide alone. After that, a pod checks the disk again.
-const DISK_VALID_FOR: SignedDuration = SignedDuration::from_mins(10);
+/// The number of nodes with which a Prefetch begins, unless it sets its own.
+const FIRST_NODES: usize = 5;
+/// Maximum number of pods that one plan creates, so that their creation ends within the deadline of an action.
+const NEW_PODS_MAX: usize = 50;
 
 /// Returns the actions that delete the pods which are over, or should stop.
 pub(in crate::plan) fn deletions(state: &State) -> Vec<Action> {
@@ -69,16 +70,32 @@ fn must_stop(state: &State, pod: &PrefetchPod) -> bool {
     delays_a_pod || !pod.pending().all(can_pull)
 }
 
-/// Returns the tasks for new pods. The Prefetches take turns, and so do the nodes.
-pub(super) fn tasks(views: &[&PrefetchView<'_>], nodes: &[NodeView<'_>], nodes_at_once: usize) -> Vec<Task> {
-    let Some(now) = views.first().map(|view| view.now) else {
+/// Returns how many nodes may pull for a Prefetch at once. By default, as many as have its images: those nodes can serve
+/// their peers, and a Prefetch whose pulls fail stays slow.
+pub(super) fn pace(view: &PrefetchView<'_>, survey: &Survey) -> usize {
+    let available = view
+        .images
+        .iter()
+        .zip(&survey.images)
+        .filter(|(image, _)| image.obstacle.is_none());
+    let n_done = available
+        .filter_map(|(_, status)| usize::try_from(status.nodes).ok())
+        .min();
+    view.wanted
+        .settings
+        .nodes_at_once
+        .unwrap_or(FIRST_NODES.max(n_done.unwrap_or(0)))
+}
+
+/// Returns the tasks for new pods, given each Prefetch with its [`pace`]. The Prefetches take turns, and so do the nodes.
+pub(super) fn tasks(views: &[(&PrefetchView<'_>, usize)], nodes: &[NodeView<'_>], nodes_at_once: usize) -> Vec<Task> {
+    let Some(now) = views.first().map(|(view, _)| view.now) else {
         return Vec::new();
     };
     let running: Vec<&PrefetchPod> = nodes.iter().filter_map(|node| node.pod).collect();
-    let n_free = nodes_at_once.saturating_sub(running.len());
+    let n_free = nodes_at_once.saturating_sub(running.len()).min(NEW_PODS_MAX);
     let mut free: Vec<&NodeView<'_>> = nodes.iter().filter(|node| n_free > 0 && node.is_free(now)).collect();
     free.sort_by_key(|node| node.state.next_turn);
-    let may_create = |view: &&&PrefetchView<'_>| view.refusal.is_none_or(|refusal| refusal.retry_at <= now);
     let queue = |view: &&'_ PrefetchView<'_>| {
         running
             .iter()
@@ -87,13 +104,13 @@ pub(super) fn tasks(views: &[&PrefetchView<'_>], nodes: &[NodeView<'_>], nodes_a
     };
     let mut queues: Vec<_> = views
         .iter()
-        .filter(may_create)
-        .map(|view| (queue(view), *view, free.iter()))
+        .filter(|(view, _)| view.refusal.is_none_or(|refusal| refusal.retry_at <= now))
+        .map(|(view, pace)| (queue(view), *pace, *view, free.iter()))
         .collect();
     let (mut tasks, mut taken) = (Vec::new(), BTreeSet::new());
     while tasks.len() < n_free {
-        queues.retain(|(n_pods, view, nodes)| *n_pods < view.wanted.settings.nodes_at_once && nodes.len() > 0);
-        let Some((n_pods, view, nodes)) = queues.iter_mut().min_by_key(|(n_pods, ..)| *n_pods) else {
+        queues.retain(|(n_pods, pace, _, nodes)| n_pods < pace && nodes.len() > 0);
+        let Some((n_pods, _, view, nodes)) = queues.iter_mut().min_by_key(|(n_pods, ..)| *n_pods) else {
             break;
         };
         let mut candidates = nodes.filter(|node| view.selects(node) && !taken.contains(node.name));
@@ -109,10 +126,7 @@ pub(super) fn tasks(views: &[&PrefetchView<'_>], nodes: &[NodeView<'_>], nodes_a
 /// Returns what a node should do next for a Prefetch: pull the images that fit, or else check whether it has others.
 fn task(view: &PrefetchView<'_>, node: &NodeView<'_>) -> Option<Task> {
     let settings = &view.wanted.settings;
-    let disk = node
-        .state
-        .full_disk
-        .filter(|(_, at)| view.now.duration_since(*at).abs() < DISK_VALID_FOR);
+    let disk = node.state.recent_full_disk(view.now);
     let (mut pulls, mut checks, mut bytes) = (Vec::new(), Vec::new(), 0_u64);
     // A pod ends at its first failure, so images that have failed come last, the most recent failure at the end.
     let mut images: Vec<_> = view.images.iter().collect();
@@ -142,7 +156,7 @@ fn task(view: &PrefetchView<'_>, node: &NodeView<'_>) -> Option<Task> {
             }
             more => bytes.saturating_add(more),
         };
-        if disk.is_none_or(|(disk, _)| disk.fits(total, settings.max_disk_percent)) {
+        if disk.is_none_or(|disk| disk.fits(total, settings.max_disk_percent)) {
             pulls.extend(missing());
             bytes = total;
         } else {

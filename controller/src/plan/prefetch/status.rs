@@ -8,16 +8,18 @@ use proto::prefetch::{
     IMAGES_MAX, PHASE_DISABLED, PHASE_INCOMPLETE, PHASE_INVALID_SPEC, PHASE_PAUSED, PHASE_PULLING, PHASE_READY,
     REASON_NO_NODES, REASON_PREFETCHED,
 };
+use reports::prefetches::REASON_LAYERS_ONLY;
 use reports::text::count;
 
 use super::lack::PrefetchView;
 use super::survey::Survey;
-use crate::crd::{Prefetch, PrefetchStatus};
+use crate::crd::{Prefetch, PrefetchStatus, PrefetchedImage};
+use crate::image::Image;
 use crate::kubernetes::events::Notice;
 use crate::plan::action::{Action, PrefetchAction};
 use crate::plan::condition::{Finding, condition};
 use crate::state::State;
-use crate::state::prefetch::Reason;
+use crate::state::prefetch::{PREFETCHES_MAX, Reason};
 
 /// Maximum number of invalid fields in a message.
 const PROBLEMS_NAMED_MAX: usize = 5;
@@ -90,6 +92,10 @@ pub(super) fn of_inactive(state: &State, now: Timestamp) -> impl Iterator<Item =
                 let message = "prefetching is off: upgrade the Helm release with --set prefetch.enabled=true";
                 (PHASE_DISABLED, PHASE_DISABLED, message.to_owned())
             }
+            Ok(_) if state.prefetches.excess.contains(&object.name_any()) => {
+                let message = format!("only the oldest {PREFETCHES_MAX} Prefetches are executed: delete or merge some");
+                (PHASE_INCOMPLETE, "TooManyPrefetches", message)
+            }
             // The status of a previous leader stays until this leader knows better.
             Ok(_) if state.is_synced() || is_current => return None,
             Ok(_) => (
@@ -99,12 +105,24 @@ pub(super) fn of_inactive(state: &State, now: Timestamp) -> impl Iterator<Item =
             ),
         };
         let notices = (phase != PHASE_PULLING).then(|| Notice::warning(reason, &message));
-        write(
-            object,
-            base(object, phase, reason, message, now),
-            notices.into_iter().collect(),
-        )
+        let mut status = base(object, phase, reason, message, now);
+        if phase == PHASE_INVALID_SPEC && state.prefetches.is_enabled {
+            // The webhook needs them while the cache is down.
+            let images = object.status.iter().flat_map(|before| &before.images);
+            status.images = images.filter(|image| is_still_served(state, image)).cloned().collect();
+        }
+        write(object, status, notices.into_iter().collect())
     })
+}
+
+/// Whether the cache still serves an image to all namespaces as an earlier status says, as far as is known.
+fn is_still_served(state: &State, before: &PrefetchedImage) -> bool {
+    let Ok(image) = Image::parse(&before.image) else {
+        return false;
+    };
+    let cached = state.image_states.get(&image);
+    !state.is_private(&image)
+        && cached.is_none_or(|cached| cached.frozen == before.frozen && Some(&cached.digest) == before.digest.as_ref())
 }
 
 /// Returns the phase, and the reason and the message of the condition Ready.
@@ -133,6 +151,12 @@ fn verdict(view: &PrefetchView<'_>, survey: &Survey) -> (&'static str, &'static 
             );
             ("TooManyImages", message)
         }
+        None if view.state.prefetches.is_mirror_mode && !view.wanted.images.iter().all(|one| view.state.keeps_name(&one.image)) => (
+            REASON_LAYERS_ONLY,
+            "all nodes have all layers, but in mirror mode a pod does not find an image that is private or bypasses the \
+             mirror: it pulls the manifest, or starts the image that its node had before; set mode to both"
+                .to_owned(),
+        ),
         None => (REASON_PREFETCHED, "all nodes have all images".to_owned()),
     };
     let phase = match reason {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::lack::{Lack, NodeView, PrefetchView, is_private};
+use super::lack::{Lack, NodeView, PrefetchView};
 use crate::crd::{MissingOnNode, PrefetchedImage};
 use crate::state::prefetch::{Presence, Reason};
 
@@ -95,7 +95,7 @@ pub(super) fn survey(view: &PrefetchView<'_>, nodes: &[NodeView<'_>], pairs: &mu
             .map(|at| &view.state.prefetches.targets()[*at]);
         if let Some(cached) = view.state.image_states.get(&image.wanted.image) {
             (status.stale, status.frozen) = (cached.stale, cached.frozen);
-            status.public = !cached.digest.is_empty() && !is_private(view.state, &image.wanted.image);
+            status.public = !cached.digest.is_empty() && !view.state.is_private(&image.wanted.image);
         }
         status.image.clone_from(&image.wanted.written);
         status.digest = target
@@ -134,6 +134,7 @@ impl Pairs {
 fn message(view: &PrefetchView<'_>, lack: Lack<'_>) -> String {
     match lack {
         Lack::Because(_, message) => message.to_owned(),
+        Lack::GivesWayTo(pod) => format!("the pod {pod} is starting on the node"),
         Lack::NoRoom { disk, bytes } => disk.shortage(bytes, view.wanted.settings.max_disk_percent),
     }
 }

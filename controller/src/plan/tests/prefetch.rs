@@ -2,6 +2,8 @@
 
 mod failures;
 mod knowledge;
+mod mirror_mode;
+mod pace;
 mod world;
 
 use serde_json::json;
@@ -74,6 +76,9 @@ fn invalid_edit_of_a_prefetch_keeps_its_valid_images() {
     world.apply("p", json!({"images": [A]}));
     world.apply("p", json!({"images": [A, "No Image"], "refreshInterval": "soon"}));
     assert_eq!(world.state.prefetches.by_image().iter().count(), 1);
+    assert!(world.status("p").images[0].public);
+    let is_kept = |action: &Action| matches!(action, Action::ChangeDesired(request) if request.put.len() == 1);
+    assert!(plan_all(&world.state, &policy(), now()).actions.iter().any(is_kept));
     world.apply("p", json!({"images": ["No Image"]}));
     assert_eq!(world.state.prefetches.by_image().iter().count(), 0);
 }
@@ -106,7 +111,7 @@ fn prefetching_gives_way_to_starting_pods_but_not_forever() {
     assert_eq!(world.pods(), "n1: a b c", "the kubelet's queue lets one image pass");
     world.start_pod("n1", &["a.test/x", "a.test/y"]);
     assert_eq!(world.pods(), "");
-    world.wait(11 * 60);
+    world.wait(60);
     assert_eq!(world.pods(), "n0: a b c; n1: a b c");
 }
 
@@ -191,7 +196,10 @@ fn workloads_are_selected_and_each_spelling_is_pulled() {
 
 #[test]
 fn without_a_selector_only_nodes_that_run_pods_are_selected() {
-    let mut world = World::new(4);
+    let mut world = World::new(5);
+    world.change_node("n4", |node| {
+        node["spec"]["taints"] = json!([{"key": "karpenter.sh/disrupted"}])
+    });
     world.change_node("n0", |node| {
         node["spec"]["taints"] = json!([{"key": "node-role.kubernetes.io/control-plane"}])
     });
@@ -361,4 +369,14 @@ fn prefetch_pod_is_no_user_of_its_images_and_never_gets_the_original_image() {
     };
     let pod = serde_json::from_value(world.pod_on("n0").clone()).unwrap();
     assert_eq!(crate::kubernetes::pod::reduce(&pod, &proxies), None);
+}
+
+#[test]
+fn image_that_a_workload_never_pulls_is_not_prefetched() {
+    let mut world = World::new(1);
+    world.add_workload("shop/web", "web", &[A]);
+    world.pull_policy = "Never";
+    world.add_workload("shop/preloaded", "web", &[B]);
+    world.apply("p", json!({"workloads": {}}));
+    assert_eq!(world.pods(), "n0: a");
 }

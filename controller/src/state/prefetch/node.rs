@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use super::wanted::{Target, Wanted, position};
 use crate::kubernetes::node::{LABEL_OS, NodeFacts};
@@ -20,8 +20,11 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_se
 const CHECK_SECONDS: i64 = 24 * 60 * 60;
 /// Maximum length of the message of a failure. A status may have a thousand of them.
 const MESSAGE_BYTES_MAX: usize = 400;
-/// The figures of a full disk are dropped after this time, unless a pod renews them.
-const DISK_KEPT_FOR: SignedDuration = SignedDuration::from_hours(1);
+/// The pauses between the checks of a disk that stays full. Each check is a pod, which keeps an autoscaler from removing
+/// an idle node.
+const DISK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(10 * 60), Duration::from_secs(24 * 60 * 60));
+/// The figures of a full disk are dropped this long after a check was due, unless a pod renews them.
+const DISK_KEPT_FOR: Duration = Duration::from_secs(60 * 60);
 
 /// Whether a node has an image. One byte, because a large cluster has a million pairs of a node and an image.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -81,6 +84,8 @@ pub(crate) struct NodeState {
     pub(crate) pod_failure: Option<Failure>,
     /// The disk and the time of its last check, once images did not fit.
     pub(crate) full_disk: Option<(NodeDisk, Timestamp)>,
+    /// How often the disk was found too full since the last change of a Prefetch.
+    pub(super) n_full_checks: u32,
     /// The earliest time for the next pod. Nodes with an earlier time are served first.
     pub(crate) next_turn: Timestamp,
     /// Number of the current period between two checks.
@@ -154,12 +159,19 @@ impl NodeState {
             pull_failures: BTreeMap::new(),
             pod_failure: None,
             full_disk: None,
+            n_full_checks: 0,
             next_turn: Timestamp::MIN,
             check_period: None,
         };
         node.select(wanted);
         node.read_list(targets);
         node
+    }
+
+    /// Returns the figures of a full disk, until a pod should check the disk again.
+    pub(crate) fn recent_full_disk(&self, now: Timestamp) -> Option<NodeDisk> {
+        let (disk, at) = self.full_disk?;
+        (now.duration_since(at).unsigned_abs() < DISK_BACKOFF.pause(self.n_full_checks)).then_some(disk)
     }
 
     pub(crate) fn presence(&self, target: usize) -> Presence {
@@ -238,8 +250,13 @@ impl NodeState {
 
     /// Lets old knowledge expire. Each node has its own time of day for that, whenever the controller was started.
     pub(super) fn expire(&mut self, name: &str, now: Timestamp) {
-        self.full_disk
-            .take_if(|(_, at)| now.duration_since(*at).abs() >= DISK_KEPT_FOR);
+        let kept_for = DISK_BACKOFF.pause(self.n_full_checks) + DISK_KEPT_FOR;
+        if self
+            .full_disk
+            .is_some_and(|(_, at)| now.duration_since(at).unsigned_abs() >= kept_for)
+        {
+            (self.full_disk, self.n_full_checks) = (None, 0);
+        }
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         let offset = hasher.finish().cast_signed().rem_euclid(CHECK_SECONDS);

@@ -125,7 +125,10 @@ impl Run {
         {
             Some(PodProblem::Unschedulable(message)) => fail_pod(node, Reason::NoPodSlot, message, now),
             Some(PodProblem::Failed(message)) => fail_pod(node, Reason::PodFailed, message, now),
-            Some(PodProblem::NoRoom) => node.pod_failure = None,
+            Some(PodProblem::NoRoom) => {
+                node.pod_failure = None;
+                node.n_full_checks = node.n_full_checks.saturating_add(1);
+            }
             None => {}
         }
         if self.is_gone {

@@ -15,7 +15,6 @@ use crate::kubernetes::labels;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// More frequent checks would only burden the source registries.
 const REFRESH_INTERVAL_MIN: Duration = Duration::from_secs(30);
-const NODES_AT_ONCE: usize = 5;
 /// By default, a kubelet begins to remove unused images at 85 % and stops at 80 %. Below that, it never removes what a
 /// Prefetch would pull again.
 const MAX_DISK_PERCENT: u8 = 75;
@@ -29,7 +28,8 @@ pub(crate) struct Settings {
     pub(crate) node_selector: Option<LabelSelector>,
     /// `None` if nodes keep the image that they have for a tag.
     pub(crate) refresh_interval: Option<Duration>,
-    pub(crate) nodes_at_once: usize,
+    /// `None` if the number grows with the progress.
+    pub(crate) nodes_at_once: Option<usize>,
     pub(crate) max_disk_percent: u8,
     pub(crate) is_paused: bool,
 }
@@ -90,10 +90,7 @@ impl Settings {
             workloads: spec.workloads.clone(),
             node_selector: spec.node_selector.clone(),
             refresh_interval,
-            nodes_at_once: spec
-                .nodes_at_once
-                .and_then(|n| n.try_into().ok())
-                .unwrap_or(NODES_AT_ONCE),
+            nodes_at_once: spec.nodes_at_once.and_then(|n| n.try_into().ok()),
             max_disk_percent: spec
                 .max_disk_percent
                 .and_then(|n| n.try_into().ok())

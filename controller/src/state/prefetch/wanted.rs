@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
+use oci::{ReferenceError, rewritten};
 use proto::prefetch::IMAGES_MAX;
 
 use super::{Prefetches, Settings};
@@ -93,6 +94,9 @@ impl State {
         let (mut all, mut names) = Resolved::default();
         for (name, settings) in &self.prefetches.settings {
             let Ok(settings) = settings else { continue };
+            if self.prefetches.excess.contains(name) {
+                continue;
+            }
             let listed = settings.images.iter().map(|(image, written)| (image, written));
             let selected = settings
                 .workloads
@@ -101,7 +105,7 @@ impl State {
             let (mut images, mut seen) = (Vec::new(), BTreeSet::new());
             for (image, written) in listed.chain(selected) {
                 // Pods pull an image directly if its name cannot be rewritten.
-                let Ok(name) = image.name_on_node(written, self.proxy_port) else {
+                let Ok(name) = self.name_on_node(image, written) else {
                     continue;
                 };
                 if seen.insert(image) && images.len() < IMAGES_MAX {
@@ -122,7 +126,12 @@ impl State {
             });
         }
         // A name stays after its pods have ended, because the next pods will have it too.
-        for target in &self.prefetches.targets {
+        for target in self
+            .prefetches
+            .targets
+            .iter()
+            .filter(|target| self.is_named_right(target))
+        {
             names
                 .get_mut(&target.image)
                 .map(|names| names.insert(target.name.to_string()));
@@ -130,11 +139,33 @@ impl State {
         for (image, names) in &mut names {
             for written in self.spellings(image, ignored) {
                 if names.len() < NAMES_MAX {
-                    names.extend(image.name_on_node(written, self.proxy_port));
+                    names.extend(self.name_on_node(image, written));
                 }
             }
         }
         (all, names)
+    }
+
+    /// Whether nodes get an image under its original name. By that name, every namespace could start a private image,
+    /// and every node would download an image that bypasses the mirror from its registry.
+    pub(crate) fn keeps_name(&self, image: &Image) -> bool {
+        let host = image.repository().host.as_str();
+        let risk = self.mirrors.as_ref().and_then(|mirrors| mirrors.risk(host, false));
+        let is_bypassed = risk.is_some_and(|risk| risk.cause.outlook().is_at_risk());
+        self.prefetches.is_mirror_mode && !is_bypassed && !self.is_private(image)
+    }
+
+    fn name_on_node(&self, image: &Image, written: &str) -> Result<String, ReferenceError> {
+        if self.keeps_name(image) {
+            Ok(image.to_string())
+        } else {
+            image.name_on_node(written, self.proxy_port)
+        }
+    }
+
+    /// Returns false once a target needs its other name, as when its image has turned out private.
+    pub(super) fn is_named_right(&self, target: &Target) -> bool {
+        rewritten::strip(&target.name).is_none() == self.keeps_name(&target.image)
     }
 
     /// Returns the images of the selected workloads with their spellings, in order.
@@ -142,7 +173,13 @@ impl State {
         let workloads = self.workloads.iter();
         let selected =
             workloads.filter(|(key, template)| !ignored.contains(&key.namespace) && selects(selector, key, template));
-        let images = selected.flat_map(|(_, template)| &template.images);
+        // From Kubernetes 1.35, a pull under another name keeps a pod with `Never` from its preloaded image.
+        let images = selected.flat_map(|(_, template)| {
+            template
+                .images
+                .iter()
+                .filter(|(_, written)| !template.never_pulled.contains(written))
+        });
         images.map(|(image, written)| (&**image, written)).collect()
     }
 

@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 103] = [
+pub const HELP: [(&str, &str); 104] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -45,6 +45,10 @@ pub const HELP: [(&str, &str); 103] = [
     (
         "kube_image_keeper_controller_image_removed_from_cache_total",
         "Images removed from the cache",
+    ),
+    (
+        "kube_image_keeper_controller_images_in_use",
+        "Images in use, by the reason of their condition ServedInOutage",
     ),
     (
         "kube_image_keeper_controller_is_leader",

@@ -315,6 +315,24 @@ tests:
       - alertname: KubeImageKeeperMirrorNotWritten
         eval_time: 17m
         exp_alerts: []
+  - name: a registry that bypasses the mirror by accident
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_controller_images_in_use{namespace="kuik",pod="controllers-a",reason="MirrorBypassed"}'
+        values: 9x40
+    alert_rule_test:
+      - alertname: KubeImageKeeperImagesUnprotected
+        eval_time: 30m
+        exp_alerts: [{exp_labels: {severity: warning, namespace: kuik, reason: MirrorBypassed}}]
+  - name: a registry that bypasses the mirror on purpose
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_controller_images_in_use{namespace="kuik",pod="controllers-a",reason="MirrorSkipped"}'
+        values: 9x40
+    alert_rule_test:
+      - alertname: KubeImageKeeperImagesUnprotected
+        eval_time: 30m
+        exp_alerts: []
   - name: a firewall between the nodes
     interval: 1m
     input_series:

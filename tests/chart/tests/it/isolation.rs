@@ -280,6 +280,7 @@ fn web_page_may_only_change_its_own_resources_and_find_the_cache_nodes() {
         "* kuik.enix.io/cachedimages/status : patch",
         "* kuik.enix.io/repositories : get,list,create,patch",
         "* kuik.enix.io/prefetches : list",
+        "* apps/daemonsets F-proxy: list,watch",
         "kuik-system apps/statefulsets F-registry: list,watch",
         "kuik-system discovery.k8s.io/endpointslices : list,watch",
     ];

@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::chart;
 
 const NAME: &str = "kuik-kube-image-keeper-prefetch";
+const CLASS: &str = "kuik-kube-image-keeper-prefetch-low";
 
 #[test]
 #[ignore = "needs Helm"]
@@ -26,13 +27,20 @@ fn prefetch_pods_need_no_rights_and_give_way_to_other_pods() {
     assert_eq!(pod["tolerations"], json!([{"operator": "Exists"}]));
     assert_eq!(pod["containers"][0]["imagePullPolicy"], "IfNotPresent");
     assert_eq!(
-        (&pod["priorityClassName"], &objects.get("PriorityClass", NAME)["value"]),
-        (&json!(NAME), &json!(-1))
+        (&pod["priorityClassName"], &objects.get("PriorityClass", CLASS)["value"]),
+        (&json!(CLASS), &json!(-11))
     );
     assert!(
         objects
             .configuration_text("controller.toml")
             .contains("prefetch = { nodes_at_once = 20 }")
+    );
+
+    let with_peers = chart().set("prefetch.enabled=true,peers.enabled=true").render();
+    assert!(
+        with_peers
+            .configuration_text("controller.toml")
+            .contains("nodes_at_once = 300 ")
     );
 
     let own_class = chart()

@@ -184,9 +184,9 @@ fn full_disk_gets_the_images_that_fit_and_is_checked_again_later() {
     );
     let message = "the disk is 66 % full; 12.0 GiB more would make 78 %, and maxDiskPercent is 75";
     assert_eq!(world.status("p").images[1].missing[0].message, message);
-    for (used, summary) in [(70, "Incomplete 0/1 NoRoom"), (50, "Ready 1/1 Prefetched")] {
+    for (pause, used, summary) in [(600, 70, "Incomplete 0/1 NoRoom"), (1200, 50, "Ready 1/1 Prefetched")] {
         world.used_gibibytes = used;
-        world.wait(500);
+        world.wait(pause - 100);
         assert_eq!(world.pods(), "");
         world.wait(101);
         world.pull_all();

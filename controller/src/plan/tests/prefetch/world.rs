@@ -37,6 +37,8 @@ pub(super) struct World {
     pub(super) used_gibibytes: u64,
     /// The API server's answer to new pods.
     pub(super) refusal: Option<&'static str>,
+    /// The pull policy of new workloads.
+    pub(super) pull_policy: &'static str,
     pub(super) n_pods_created: usize,
     /// The reasons of all events, and the Prefetches of all refreshes.
     pub(super) events: Vec<&'static str>,
@@ -53,6 +55,7 @@ impl World {
             nodes_at_once: 20,
             used_gibibytes: 10,
             refusal: None,
+            pull_policy: "IfNotPresent",
             n_pods_created: 0,
             events: Vec::new(),
             refreshes: Vec::new(),
@@ -175,15 +178,20 @@ impl World {
             images: images.iter().map(waiting).collect(),
             ..PodFacts::default()
         };
-        self.state
-            .apply(Change::Pod(WatchEvent::Changed(PodKey::new("n", node), pod)));
+        self.state.apply(Change::Pod(WatchEvent::Changed(
+            PodKey::new("n", &format!("{node}-{}", self.now.duration_since(now()).as_secs())),
+            pod,
+        )));
         self.settle();
     }
 
     /// Adds a Deployment, named `namespace/name`, with the label `tier`.
     pub(super) fn add_workload(&mut self, name: &str, tier: &str, images: &[&str]) {
         let (namespace, name) = name.split_once('/').unwrap();
-        let containers: Vec<Value> = images.iter().map(|image| json!({"image": image})).collect();
+        let containers: Vec<Value> = images
+            .iter()
+            .map(|image| json!({"image": image, "imagePullPolicy": self.pull_policy}))
+            .collect();
         let metadata = json!({"namespace": namespace, "name": name, "labels": {"tier": tier}});
         let object = json!({"metadata": metadata, "spec": {"template": {"spec": {"containers": containers}}}});
         let (key, template) = workload::reduce(WorkloadKind::Deployment, serde_json::from_value(object).unwrap(), 7439);

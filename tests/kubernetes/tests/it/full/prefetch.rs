@@ -111,6 +111,9 @@ fn odd_images(fixture: &Fixture) -> Result<String> {
         apply(fixture, "empty", json!({})).is_err()
             && apply(fixture, "many", json!({"images": [bare], "nodesAtOnce": 0})).is_err()
     );
+    for interval in ["1d", "10s"] {
+        ensure!(apply(fixture, "often", json!({"images": [bare], "refreshInterval": interval})).is_err());
+    }
     apply(
         fixture,
         "odd",
