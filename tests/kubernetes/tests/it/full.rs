@@ -21,6 +21,7 @@ mod mirrors;
 mod nodes;
 pub(crate) mod object_store;
 mod only_copies;
+mod outlook;
 mod page;
 mod prefetch;
 mod private;
