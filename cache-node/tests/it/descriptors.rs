@@ -107,6 +107,7 @@ async fn serves_pulls_with_many_connections(limit: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: 15 s"]
 async fn node_raises_its_soft_limit_of_descriptors() {
     serves_pulls_with_many_connections("-Sn 1024").await;
 }

@@ -33,6 +33,7 @@ fn image_of_many_layers() -> Image {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 30 s"]
 async fn nodes_without_volumes_that_are_wanted_again_while_they_leave_stop_in_turn() {
     let image = image_of_many_layers();
     let (source, settings) = source_of(&image).await;

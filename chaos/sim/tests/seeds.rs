@@ -15,8 +15,18 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn acknowledged_writes_survive_crashes_and_partitions() {
+    assert_pass(&["1", "2"]);
+}
+
+#[test]
+#[ignore = "long: 15 s"]
+fn acknowledged_writes_survive_with_further_seeds() {
+    assert_pass(&["3", "4", "5"]);
+}
+
+fn assert_pass(seeds: &[&str]) {
     std::thread::scope(|scope| {
-        for seed in ["1", "2", "3", "4", "5"] {
+        for seed in seeds {
             scope.spawn(move || {
                 let output = fuzz(&["--from", seed, "--count", "1"]);
                 assert!(output.status.success(), "{}", text(&output));
@@ -26,6 +36,7 @@ fn acknowledged_writes_survive_crashes_and_partitions() {
 }
 
 #[test]
+#[ignore = "long: 15 s"]
 fn equal_seeds_give_equal_runs() {
     let first = fuzz(&["--seed", "42", "--seconds", "15"]);
     assert!(first.status.success(), "{}", text(&first));

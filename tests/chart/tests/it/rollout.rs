@@ -64,7 +64,7 @@ fn rolling(partition: usize) -> Value {
 
 /// Kubernetes replaces the cache node with the highest ordinal first, even if another one is down.
 #[test]
-#[ignore = "needs Helm"]
+#[ignore = "long: 25 s, needs Helm"]
 fn upgrade_does_not_stop_a_node_that_the_quorum_needs() {
     const DOWN: bool = false;
     const READY: bool = true;

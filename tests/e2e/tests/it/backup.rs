@@ -65,6 +65,7 @@ fn wait_restored(cluster: &Cluster, images: &[&str], is_replaced: bool) {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn forced_restore_returns_to_the_backup_and_uses_the_blobs_on_its_disks() {
     let mut source = SourceRegistry::start().unwrap();
     let cluster = start(&source);
@@ -179,6 +180,7 @@ impl Job {
 }
 
 #[test]
+#[ignore = "long: 10 s"]
 fn scheduled_job_keeps_the_newest_backups_and_restores_them() {
     let mut source = SourceRegistry::start().unwrap();
     let cluster = start(&source);

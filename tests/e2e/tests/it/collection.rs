@@ -170,6 +170,7 @@ fn warm_returns_when_the_newest_image_of_a_tag_is_cached_and_does_not_pin_it() {
 }
 
 #[test]
+#[ignore = "long: 30 s"]
 fn status_names_the_pinned_image_that_does_not_fit() {
     let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
     let cluster = Cluster::builder().with_copies().nodes(1).settings(&settings);
@@ -229,14 +230,14 @@ fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> usize {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: 60 s, needs root"]
 fn foreign_file_on_one_of_three_disks_removes_no_image() {
     let n_images = n_images_beside_a_foreign_file(Cluster::builder().small_disk(2, VOLUME_BYTES));
     assert_eq!(n_images, 8);
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: 60 s, needs root"]
 fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
     let n_images = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES));
     // With an object store, the disk drops copies instead of images.

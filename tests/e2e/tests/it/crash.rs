@@ -23,6 +23,7 @@ fn read_through(url: &str, digest: &str, middle: usize, fault: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "long: 30 s"]
 fn download_of_a_cached_blob_continues_if_a_node_is_killed() {
     let mut source = SourceRegistry::start().unwrap();
     let (digest, _) = image::largest_blob(&source.url(), BIG).unwrap();

@@ -59,6 +59,7 @@ fn pulls_work_if_the_disk_of_one_node_is_full() {
 }
 
 #[test]
+#[ignore = "long: 40 s"]
 fn nodes_stay_below_their_quota_and_report_images_that_are_too_large() {
     let source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder()

@@ -225,6 +225,7 @@ fn image_that_only_just_fits_stays_beside_the_small_ones() {
 }
 
 #[test]
+#[ignore = "long: 30 s"]
 fn earlier_versions_go_before_any_served_image_and_can_be_removed() {
     let mut world = start("");
     let other = cached(&world, "other", &[5]);

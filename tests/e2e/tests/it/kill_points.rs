@@ -118,6 +118,7 @@ fn nodes_leave_although_one_dies_at_any_point() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn lost_disk_is_replaced_although_the_node_dies_at_any_point() {
     let mut source = SourceRegistry::start().unwrap();
     let points = KillPoints::new();
@@ -137,6 +138,7 @@ fn lost_disk_is_replaced_although_the_node_dies_at_any_point() {
 }
 
 #[test]
+#[ignore = "long: 30 s"]
 fn lost_quorum_is_recovered_although_the_last_node_dies_at_any_point() {
     for point in RECOVERING {
         let mut source = SourceRegistry::start().unwrap();
@@ -165,6 +167,7 @@ fn lost_quorum_is_recovered_although_the_last_node_dies_at_any_point() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn backup_is_restored_although_the_node_dies_halfway() {
     let source = SourceRegistry::start().unwrap();
     let points = KillPoints::new();

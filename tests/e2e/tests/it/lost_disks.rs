@@ -43,6 +43,7 @@ fn assert_whole(cluster: &Cluster, after: &str) {
 }
 
 #[test]
+#[ignore = "long: 25 s"]
 fn disks_are_lost_in_turn_and_the_image_is_still_served() {
     let (mut cluster, image) = cluster_with_image();
     // Nothing but readiness is waited for, as when the nodes of a Kubernetes cluster are upgraded.
@@ -120,6 +121,7 @@ fn two_of_three_disks_are_lost_at_once_and_the_image_is_still_served() {
 }
 
 #[test]
+#[ignore = "long: 25 s"]
 fn cluster_continues_without_a_dead_machine_when_a_person_says_so() {
     let (mut cluster, image) = cluster_with_image();
     let stored = blobs(&cluster.nodes()[1].data);

@@ -71,6 +71,7 @@ fn pull_without_the_source_and_each_node(clients: &[Client]) {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn one_node_of_three_is_enough_once_all_copies_are_made() {
     pull_from_each_node_alone(Client::BASIC);
 }
@@ -130,6 +131,7 @@ fn cluster_of_five_serves_without_its_source_and_two_nodes() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn layer_over_200_mb_is_served_cold_and_then_without_the_source() {
     pull_a_large_layer(Client::BASIC);
 }

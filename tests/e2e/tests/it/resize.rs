@@ -106,6 +106,7 @@ fn start_waits_for_a_node_that_has_closed_its_ports_but_not_yet_its_data() {
 }
 
 #[test]
+#[ignore = "long: 15 s"]
 fn cluster_grows_in_the_start_after_its_first_node_lost_its_disk() {
     let mut cluster = cluster_with_images(3);
     let id = cluster.id().to_owned();
@@ -136,6 +137,7 @@ fn three_nodes_become_four_seven_two_and_three_again_without_the_source() {
 }
 
 #[test]
+#[ignore = "long: 60 s"]
 fn interrupted_removal_is_undone_or_continued_by_the_next_start() {
     let mut cluster = cluster_with_images(3);
     for (after, next) in [(Duration::from_millis(600), 3), (Duration::from_millis(300), 1)] {

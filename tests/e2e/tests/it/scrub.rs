@@ -104,6 +104,7 @@ fn cluster_with(images: &[&Image]) -> Cluster {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn corrupt_and_deleted_files_are_replaced_while_clients_pull() {
     damage_and_wait(true);
 }

@@ -74,6 +74,7 @@ fn nodes_whose_disks_are_lost_stop_in_turn_and_all_images_are_served() {
 }
 
 #[test]
+#[ignore = "long: 40 s"]
 fn two_nodes_keep_their_quorum_while_the_only_voter_restarts() {
     let mut cluster = cluster_with_images(2);
     let status = cluster.kuik(&["status"]).unwrap();

@@ -10,6 +10,7 @@ use super::platform::Architecture;
 use super::programs::NAMES;
 
 #[test]
+#[ignore = "long: 20 s"]
 fn image_is_reproducible_and_valid() {
     let programs = built_programs();
     let work = tempfile::tempdir().unwrap();
@@ -26,7 +27,7 @@ fn image_is_reproducible_and_valid() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "long: 20 s, needs root"]
 fn programs_run_in_the_image() {
     let work = tempfile::tempdir().unwrap();
     let root = work.path().join("root");

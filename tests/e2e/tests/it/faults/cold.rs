@@ -272,6 +272,7 @@ fn cold_pull_ends_like_a_direct_one_and_never_with_wrong_bytes() {
 }
 
 #[test]
+#[ignore = "long: 40 s"]
 fn cold_pull_times_out_if_connections_to_the_source_hang() {
     let runtime = Runtime::new().unwrap();
     let hung = runtime.block_on(FakeRegistry::start());

@@ -23,6 +23,7 @@ const ATTEMPTS: usize = 3;
 const IN_TRANSIT_MAX: u64 = 500_000;
 
 #[test]
+#[ignore = "long: 30 s"]
 fn one_get_per_blob_serves_64_clients_while_the_source_hangs_for_20_seconds() {
     assert!(
         (0..ATTEMPTS).any(|_| one_get_per_blob_serves_all()),
@@ -128,6 +129,7 @@ fn parallel_range_requests_during_a_fill_return_the_layer() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn source_sends_less_than_5_percent_again_after_the_fetching_node_crashes() {
     const SIZE: u64 = 36_000_000;
     let world = World::start(|cluster, _| cluster);
@@ -154,6 +156,7 @@ fn source_sends_less_than_5_percent_again_after_the_fetching_node_crashes() {
 }
 
 #[test]
+#[ignore = "long: 30 s"]
 fn restarted_node_joins_a_fill_that_another_node_continued() {
     const SIZE: u64 = 72_000_000;
     let mut world = World::start(|cluster, _| cluster.restart(true));

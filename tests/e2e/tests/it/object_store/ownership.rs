@@ -30,7 +30,7 @@ fn images_outlive_all_disks() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 25 s, needs an object store"]
 fn restored_backup_gets_its_deleted_objects_back_without_a_pull() {
     let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let (image, directory) = (world.cache(1, MIB), tempfile::tempdir().unwrap());
@@ -51,7 +51,7 @@ fn restored_backup_gets_its_deleted_objects_back_without_a_pull() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 35 s, needs an object store"]
 fn second_cluster_and_wrong_prefix_change_nothing() {
     let mut world = World::start();
     let image = world.cache(1, MIB);

@@ -73,7 +73,7 @@ fn large_layer_is_read_in_several_ranges_if_the_store_limits_each_connection() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 60 s, needs an object store"]
 fn cache_holds_more_than_its_disk() {
     let world = World::start_with(|cluster, store| {
         let settings = format!("{}[storage]\nquota_bytes = {}\n", store.settings(PREFIX), 192 * MIB);
@@ -94,7 +94,7 @@ fn cache_holds_more_than_its_disk() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 35 s, needs an object store"]
 fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
     let mut world = World::start_with(|cluster, _| cluster);
     let images = [world.cache(1, 6 * MIB), world.cache(2, 1000)];
@@ -136,7 +136,7 @@ fn existing_cluster_moves_its_blobs_only_on_request_and_both_ways() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 45 s, needs an object store"]
 fn objects_of_removed_images_and_of_killed_uploads_are_deleted() {
     let points = tempfile::tempdir().unwrap();
     let mut world = World::start_with(|cluster, store| {
@@ -165,7 +165,7 @@ fn objects_of_removed_images_and_of_killed_uploads_are_deleted() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 25 s, needs an object store"]
 fn orphans_are_deleted_and_missing_objects_are_found_without_a_pull() {
     let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     // The first hour is that of the digests that begin with 00.

@@ -114,7 +114,7 @@ fn broken_connections_and_one_unreadable_object_fail_no_other_pull() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 30 s, needs an object store"]
 fn missing_objects_are_found_although_the_store_refuses_to_delete() {
     let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let (kept, removed) = (world.cache(1, 1000), world.cache(2, 1000));
@@ -141,7 +141,7 @@ fn missing_objects_are_found_although_the_store_refuses_to_delete() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "long: 30 s, needs an object store"]
 fn each_refusal_and_lie_is_named_and_loses_nothing() {
     let mut world = World::start_with(|cluster, store| cluster.nodes(1).settings(&store.settings(PREFIX)));
     let mut images = Vec::new();
