@@ -8,6 +8,7 @@ mod changed_replicas;
 mod checksum;
 pub(crate) mod disk;
 mod error;
+mod extents;
 pub(crate) mod generations;
 pub(crate) mod local;
 #[cfg(test)]
@@ -205,7 +206,15 @@ pub(crate) trait BlobWriter: Send {
     /// [`into_verifier`](Self::into_verifier) and existing readers can still be used.
     async fn append(&mut self, batch: Vec<Bytes>) -> Result<(), WriteError>;
 
-    /// Returns a reader of the bytes written so far. It still works after the writer is dropped.
+    /// As [`append`](Self::append), for bytes that were just read from the [`SparseBlob`] and need no second write.
+    async fn append_written(&mut self, batch: Vec<Bytes>) -> Result<(), WriteError> {
+        self.append(batch).await
+    }
+
+    /// Returns the part of the blob after the appended bytes. The written bytes keep their space until it is dropped too.
+    fn sparse(&self) -> Arc<dyn SparseBlob>;
+
+    /// Returns a reader of the bytes appended so far. It still works after the writer is dropped.
     fn partial(&self) -> Arc<dyn BlobReader>;
 
     /// Compares the hash with the digest. Only a verified blob can be committed.
@@ -216,6 +225,24 @@ pub(crate) trait BlobWriter: Send {
 
     /// Stops storing and returns the hash of every byte passed to `append`, including a call that failed.
     fn into_verifier(self: Box<Self>) -> Verifier;
+}
+
+/// The part of an unfinished blob after its appended bytes, which may be written in any order. These bytes become part
+/// of the blob only when they are read again and appended, so the digest covers them.
+#[async_trait]
+pub(crate) trait SparseBlob: Send + Sync {
+    /// Writes `bytes` at `offset`, but stops before the first byte that is written or appended already. Returns the number
+    /// of bytes written.
+    ///
+    /// # Errors
+    /// [`WriteError`]. The blob can still be appended.
+    async fn write(&self, offset: u64, bytes: Bytes) -> Result<usize, WriteError>;
+
+    /// Returns the written parts in ascending order. No two of them touch.
+    fn extents(&self) -> Vec<Range<u64>>;
+
+    /// Returns the checked bytes of `range` up to the first gap; `None` if its first byte is missing or cannot be read.
+    async fn read(&self, range: Range<u64>) -> Option<Bytes>;
 }
 
 /// Bytes that match their digest, not committed yet. Dropping it removes them.

@@ -5,15 +5,20 @@
 //! continues with the next one after the last byte received. No response is complete before the digest is verified. On
 //! a mismatch every response ends early and nothing is stored. With a full disk the blob is still streamed.
 //!
+//! Parallel [`ranges`] speed up a large blob, and serve the clients that request only a part of it.
+//!
 //! The caller decides which sources are used ([`SourcePlan`]) and which clients may read the blob. Repositories share a
 //! fill only if each of them may have the blob. Otherwise a repository gets an exclusive fill ([`Sharing`]).
 
 mod admission;
+mod bandwidth;
 mod buffers;
 mod deliveries;
 mod download;
 mod flight;
+mod hosts;
 mod plans;
+mod ranges;
 mod reader;
 mod response;
 mod slots;
@@ -34,15 +39,17 @@ use upstream::Timeouts;
 
 use self::deliveries::Deliveries;
 use self::flight::Flight;
+use self::hosts::Hosts;
 use self::slots::Slots;
 use self::task::FillTask;
 use crate::blob_store::generations::Generations;
 use crate::blob_store::{BlobStat, BlobStore};
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
 
+pub(crate) use bandwidth::Bandwidth;
 pub(crate) use reader::FillReader;
 pub(crate) use slots::Class;
-pub(crate) use source::{Source, SourceFailure, SourceName, SourcePlan, SourceStream};
+pub(crate) use source::{RangeSource, Source, SourceFailure, SourceName, SourcePlan, SourceStream};
 
 /// Limit of remembered failures, see [`FillLimits::not_found_cached_for`].
 const REMEMBERED_MAX: usize = 1024;
@@ -192,6 +199,7 @@ struct Shared {
     tasks: TaskSet,
     limits: FillLimits,
     slots: Slots,
+    hosts: Hosts,
     large_buffers: Arc<Semaphore>,
     commits: Semaphore,
     flights: Mutex<HashMap<FillKey, Arc<Flight>>>,
@@ -207,6 +215,7 @@ impl Fills {
         tasks: TaskSet,
         limits: FillLimits,
     ) -> Self {
+        ranges::init_metrics();
         let shared = Shared {
             admission: admission::Admission::new(tasks.clone()),
             store,
@@ -215,6 +224,7 @@ impl Fills {
             tasks,
             limits,
             slots: Slots::new(limits.fills_max),
+            hosts: Hosts::default(),
             large_buffers: Arc::new(Semaphore::new(buffers::LARGE_MAX)),
             commits: Semaphore::new(COMMITS_MAX),
             flights: Mutex::default(),

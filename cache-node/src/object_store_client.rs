@@ -10,21 +10,18 @@ mod error;
 mod google_key;
 mod health;
 mod layout;
-mod read_ahead;
 mod renewal;
 mod upload;
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStoreExt};
 use proto::object_store::{ObjectStoreSettings, StoreUrl};
-use tokio::time::Instant;
 use upstream::UpstreamConfig;
 
 use crate::cloud::Transport;
@@ -35,7 +32,6 @@ pub use error::BucketError;
 pub(crate) use error::ErrorKind;
 pub(crate) use health::{Activity, Health};
 pub(crate) use layout::Layout;
-use read_ahead::{FirstResponse, ReadAhead};
 use upload::Budget;
 
 /// Bytes of an object in order. The stream ends after an error.
@@ -47,7 +43,6 @@ pub(crate) struct Bucket {
     transport: Transport,
     connected: Mutex<Connected>,
     budget: Budget,
-    read_ahead: ReadAhead,
     pub(crate) layout: Layout,
     pub(crate) health: Health,
 }
@@ -71,7 +66,6 @@ impl Bucket {
             settings,
             transport,
             budget: Budget::default(),
-            read_ahead: ReadAhead::default(),
             health: Health::default(),
         }
     }
@@ -114,26 +108,11 @@ impl Bucket {
         }
     }
 
-    /// As [`open`](Self::open), for an object that never changes. It may be read in several concurrent ranges.
-    pub(crate) async fn open_with_read_ahead(
-        self: &Arc<Self>,
-        path: &Path,
-        offset: u64,
-    ) -> Result<Option<(u64, ObjectStream)>, BucketError> {
-        let requested_at = Instant::now();
-        let Some((size_bytes, content)) = self.open(path, offset).await? else {
-            return Ok(None);
-        };
-        let first = FirstResponse {
-            content,
-            range: offset..size_bytes,
-            latency: requested_at.elapsed(),
-        };
-        let object = StoredObject {
-            bucket: Arc::clone(self),
-            path: path.clone(),
-        };
-        Ok(Some((size_bytes, self.read_ahead.read(Arc::new(object), first))))
+    /// Returns a range of an object; `None` if there is no such object.
+    pub(crate) async fn open_range(&self, path: &Path, range: Range<u64>) -> Result<Option<ObjectStream>, BucketError> {
+        let options = GetOptions::new().with_range(Some(range));
+        let object = found(self.client()?.call(|api| api.get_opts(path, options)).await)?;
+        Ok(object.map(|object| object.into_stream().err_into().boxed()))
     }
 
     /// Returns the length of an object; `None` if there is none. Some object stores say the same for a bucket that does
@@ -204,26 +183,6 @@ impl Bucket {
             }
             Err(error) => stream::iter([Err(error)]).boxed(),
         }
-    }
-}
-
-/// An object that is being read.
-struct StoredObject {
-    bucket: Arc<Bucket>,
-    path: Path,
-}
-
-#[async_trait]
-impl read_ahead::Object for StoredObject {
-    async fn open(&self, range: Range<u64>) -> Result<ObjectStream, BucketError> {
-        let options = GetOptions::new().with_range(Some(range));
-        let client = self.bucket.client()?;
-        let object = found(client.call(|api| api.get_opts(&self.path, options)).await)?;
-        // An object that was deleted meanwhile ends early. An error would count against the whole object store.
-        Ok(object.map_or_else(
-            || stream::empty().boxed(),
-            |object| object.into_stream().err_into().boxed(),
-        ))
     }
 }
 

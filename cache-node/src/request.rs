@@ -80,7 +80,7 @@ impl RequestScope {
     }
 
     /// Whether the request is for the rest of a blob whose response has broken off.
-    pub(crate) fn is_resumed(&self) -> bool {
+    fn is_resumed(&self) -> bool {
         self.urgency == Urgency::Resumed
     }
 

@@ -14,9 +14,10 @@ use proto::report::BlobCount;
 
 use super::changed_replicas::ChangedReplicas;
 use super::checksum::{ChunkSum, GrowingSums};
+use super::extents::Extents;
 use super::{
-    BlobKey, BlobReader, BlobStat, BlobStore, BlobWriter, ByteStream, CHUNK_BYTES, ReadError, Space, StoreError,
-    VerifiedBlob, WriteError,
+    BlobKey, BlobReader, BlobStat, BlobStore, BlobWriter, ByteStream, CHUNK_BYTES, ReadError, Space, SparseBlob,
+    StoreError, VerifiedBlob, WriteError,
 };
 
 /// A [`BlobStore`] without a disk. Cheap to clone.
@@ -124,6 +125,7 @@ impl BlobStore for MemoryBlobStore {
             store: self.clone(),
             key: key.clone(),
             content: Arc::default(),
+            sparse: Arc::default(),
             verifier,
         }))
     }
@@ -242,7 +244,38 @@ struct MemoryWriter {
     store: MemoryBlobStore,
     key: BlobKey,
     content: Arc<Mutex<Content>>,
+    sparse: Arc<SparseMemory>,
     verifier: Verifier,
+}
+
+/// The extents, and the bytes of each write by its offset.
+#[derive(Default)]
+struct SparseMemory(Mutex<(Extents, BTreeMap<u64, Bytes>)>);
+
+#[async_trait]
+impl SparseBlob for SparseMemory {
+    async fn write(&self, offset: u64, mut bytes: Bytes) -> Result<usize, WriteError> {
+        let (extents, writes) = &mut *self.0.lock().unwrap();
+        bytes.truncate(extents.fitting(offset, &bytes).len());
+        extents.insert(offset, &bytes);
+        if !bytes.is_empty() {
+            writes.insert(offset, bytes.clone());
+        }
+        Ok(bytes.len())
+    }
+
+    fn extents(&self) -> Vec<Range<u64>> {
+        self.0.lock().unwrap().0.all()
+    }
+
+    async fn read(&self, range: Range<u64>) -> Option<Bytes> {
+        let (extents, writes) = &*self.0.lock().unwrap();
+        let blocks = extents.blocks(&range)?;
+        let first = *writes.range(..=range.start).next_back()?.0;
+        let end = blocks.range.end.min(range.end);
+        let pieces: Vec<&[u8]> = writes.range(first..end).map(|(_, bytes)| &bytes[..]).collect();
+        Some(Bytes::from(pieces.concat()).slice((range.start - first) as usize..(end - first) as usize))
+    }
 }
 
 impl MemoryWriter {
@@ -260,12 +293,17 @@ impl BlobWriter for MemoryWriter {
         let more: u64 = batch.iter().map(|bytes| bytes.len() as u64).sum();
         let stored = self.content().bytes.len() as u64;
         self.store.lock().check_space(stored + more)?;
+        self.sparse.0.lock().unwrap().0.note_appended(stored + more);
         let mut content = self.content();
         for bytes in &batch {
             content.bytes.extend_from_slice(bytes);
             content.sums().add(bytes);
         }
         Ok(())
+    }
+
+    fn sparse(&self) -> Arc<dyn SparseBlob> {
+        Arc::<SparseMemory>::clone(&self.sparse)
     }
 
     fn partial(&self) -> Arc<dyn BlobReader> {

@@ -36,6 +36,7 @@ pub(crate) async fn run<H: Harness>(new: impl AsyncFn() -> H) {
     unknown_digest_algorithms_are_refused(&new().await).await;
     any_range_can_be_read(&new().await).await;
     unfinished_blobs_can_be_read(&new().await).await;
+    parts_are_written_in_any_order_and_never_replaced(&new().await).await;
     open_readers_survive_a_delete(&new().await).await;
     list_is_paged_in_key_order(&new().await).await;
     newest_generation_is_found(&new().await).await;
@@ -179,6 +180,34 @@ async fn unfinished_blobs_can_be_read(harness: &impl Harness) {
     let after: Vec<Bytes> = partial.read(0..content.len() as u64).try_collect().await.unwrap();
     assert!(after.concat() == content, "readable after its writer was dropped");
     assert_eq!(store.find(&key.digest).await.unwrap(), None);
+}
+
+async fn parts_are_written_in_any_order_and_never_replaced(harness: &impl Harness) {
+    let (store, content) = (harness.store(), content(5000));
+    let key = key_of(&content, 1);
+    let mut writer = store.begin_write(&key, None).await.unwrap();
+    let sparse = writer.sparse();
+    assert_eq!(sparse.write(3000, content.slice(3000..4000)).await.unwrap(), 1000);
+    assert_eq!(sparse.write(1000, content.slice(1000..)).await.unwrap(), 2000);
+    assert_eq!(sparse.read(999..2000).await, None);
+    writer.append(vec![content.slice(..1500)]).await.unwrap();
+    for offset in [0, 1499, 1500, 3999] {
+        assert_eq!(sparse.write(offset, Bytes::from("wrong")).await.unwrap(), 0);
+    }
+    assert_eq!(sparse.extents().first(), Some(&(1500..4000)));
+    let written = sparse.read(1500..5000).await.unwrap();
+    writer.append_written(vec![written]).await.unwrap();
+    writer.append(vec![content.slice(4000..)]).await.unwrap();
+    writer.verify().unwrap().commit().await.unwrap();
+    let stored: Vec<Bytes> = store
+        .open(&key)
+        .await
+        .unwrap()
+        .read(0..5000)
+        .try_collect()
+        .await
+        .unwrap();
+    assert!(stored.concat() == content);
 }
 
 async fn open_readers_survive_a_delete(harness: &impl Harness) {

@@ -1,21 +1,43 @@
-//! The download from one source. If it hangs and another client arrives, the rest is requested again, and the response
-//! that delivers first is kept ([`SharedWait`]).
+//! The download from one source: a response with the whole rest of the blob, and the [`Ranges`] beside it.
+//!
+//! If that response hangs and another client arrives, the rest is requested again, and the response that delivers first is
+//! kept ([`SharedWait`]). A response that ranges have overtaken stays open, unread. If the ranges end, it competes with a
+//! new request in the same way, so the blob can arrive even if the source accepts no further request.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use daemon::backoff::Backoff;
 use futures::FutureExt;
 use futures::future::Fuse;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use upstream::SharedWait;
 
-use super::FillLimits;
 use super::buffers::Buffers;
 use super::flight::Flight;
+use super::hosts::{Connection, Host};
+use super::ranges::{Forwarder, NextFrom, Permits, Ranges};
 use super::response::SourceResponse;
 use super::source::Source;
+use super::{FillLimits, Shared};
 use crate::error::PullError;
+
+/// The pauses between the attempts to replace an overtaken response.
+const REPLACE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
 
 /// The bytes that one source sends to a fill.
 pub(super) struct Download<'a> {
+    rest: Rest<'a>,
+    ranges: Ranges<'a>,
+    host: Arc<Host>,
+    _connection: Connection,
+    /// The bytes of the last batch, until they are counted against the bandwidth.
+    uncounted_bytes: u64,
+}
+
+/// The request for the whole rest of the blob.
+struct Rest<'a> {
     source: &'a dyn Source,
     flight: &'a Flight,
     limits: &'a FillLimits,
@@ -25,56 +47,167 @@ pub(super) struct Download<'a> {
     wait: Option<SharedWait>,
 }
 
-/// The next part of a response.
+/// The next part of a download.
 pub(super) enum Received {
     /// The headers, with the length of the complete blob if the source reports it.
     Headers(Option<u64>),
-    /// The next bytes; empty at the end. If this response replaced a hanging response, also the length that it reports.
+    /// The next bytes; empty at the end. If this response replaced another response, also the length that it reports.
     Batch(Vec<Bytes>, Option<u64>),
+    /// The next bytes, which a range has written to the blob's file.
+    Written(Bytes),
 }
 
 impl<'a> Download<'a> {
-    pub(super) fn new(source: &'a dyn Source, flight: &'a Flight, limits: &'a FillLimits) -> Self {
+    /// Waits until the source may get another connection.
+    pub(super) async fn start(source: &'a dyn Source, flight: &'a Arc<Flight>, shared: &'a Shared) -> Self {
+        let host = shared.hosts.get(source.host());
+        if host.has_sent_wrong_ranges() {
+            flight.give_up_sparse();
+        }
+        let permits = Permits::new(source, shared.slots.clone(), Arc::clone(&host));
+        flight.set_forwarder(Forwarder::new(source, permits.clone()));
         Self {
-            source,
-            flight,
-            limits,
-            response: None,
-            wait: None,
+            _connection: connect(&host, source, flight).await,
+            rest: Rest {
+                source,
+                flight,
+                limits: &shared.limits,
+                response: None,
+                wait: None,
+            },
+            ranges: Ranges::new(source, flight, &shared.limits, permits),
+            host,
+            uncounted_bytes: 0,
+        }
+    }
+
+    /// Waits until the bandwidth limit of the source allows the last batch, or a client waits for the blob.
+    pub(super) async fn wait_for_bandwidth(&mut self) {
+        let Rest { source, flight, .. } = self.rest;
+        let n_bytes = std::mem::take(&mut self.uncounted_bytes);
+        if n_bytes > 0
+            && let Some(rate) = source.download_limits().background_bytes_per_second
+        {
+            self.host.background.pass(n_bytes, rate, || flight.has_client()).await;
         }
     }
 
     /// Waits for the headers, or for the bytes after those that the fill has received.
     ///
     /// # Errors
-    /// The failure of the request in use. The failure of a hedged request is ignored.
+    /// The failure of the request for the rest. The failures of ranges and hedged requests are ignored.
     pub(super) async fn next(&mut self) -> Result<Received, PullError> {
+        let began_at = Instant::now();
+        loop {
+            let progress = self.rest.response.as_ref().map(|response| response.progress);
+            let from = self.ranges.update(progress);
+            // Large batches would leave each of many throttled downloads silent for long.
+            let buffers = if self.ranges.is_throttled() {
+                Buffers::SMALL
+            } else {
+                self.rest.flight.buffers()
+            };
+            let received = match from {
+                NextFrom::Disk => read_written(self.rest.flight).await.map(Received::Written),
+                NextFrom::Range => {
+                    self.ranges.run_while(from, progress).await;
+                    None
+                }
+                NextFrom::Response | NextFrom::NewResponse => tokio::select! {
+                    biased;
+                    received = self.rest.next(buffers, from == NextFrom::NewResponse) => received?,
+                    () = self.ranges.run_while(from, progress) => None,
+                },
+            };
+            let Some(received) = received else { continue };
+            if let Received::Batch(batch, _) = &received {
+                self.uncounted_bytes = batch.iter().map(|piece| piece.len() as u64).sum();
+            }
+            if !matches!(received, Received::Headers(_)) {
+                self.rest.wait = None;
+            }
+            self.ranges.note_wait(began_at.elapsed());
+            return Ok(received);
+        }
+    }
+}
+
+impl Rest<'_> {
+    /// Returns `None` if an overtaken response has ended: a source may close a connection that is not read.
+    async fn next(&mut self, buffers: Buffers, is_overtaken: bool) -> Result<Option<Received>, PullError> {
         let (source, flight, limits) = (self.source, self.flight, self.limits);
+        // The short timeouts of other sources would expire while their response is not read.
+        if is_overtaken && !source.may_wait_for_registry() {
+            self.response = None;
+            return Ok(None);
+        }
+        let offset = flight.received_bytes();
         let wait = self.wait.get_or_insert_with(|| SharedWait::since(Instant::now()));
         let response = &mut self.response;
         let first = async {
-            match response {
-                Some(response) => {
-                    Ok::<_, PullError>(Received::Batch(response.next_batch(flight.buffers()).await?, None))
+            let Some(current) = response else {
+                let opened = SourceResponse::open(source, offset, limits).await?;
+                return Ok(Some(Received::Headers(response.insert(opened).total)));
+            };
+            match current.batch_at(offset, buffers).await {
+                Err(_) if is_overtaken => {
+                    *response = None;
+                    Ok(None)
                 }
-                None => {
-                    let opened = SourceResponse::open(source, flight.received_bytes(), limits).await?;
-                    Ok(Received::Headers(response.insert(opened).total))
-                }
+                batch => Ok(Some(Received::Batch(batch?, None))),
             }
         };
-        let received = tokio::select! {
+        let (response, batch) = tokio::select! {
             biased;
-            received = first => received?,
-            (response, batch) = repeat(source, flight, limits, wait) => {
-                tracing::debug!(digest = %flight.key.digest, source = %source.name(), "hanging download replaced");
-                Received::Batch(batch, self.response.insert(response).total)
-            }
+            received = first => return received,
+            delivered = replace(source, offset, limits), if is_overtaken => delivered,
+            delivered = repeat(source, flight, limits, wait) => delivered,
         };
-        if matches!(received, Received::Batch(..)) {
-            self.wait = None;
+        tracing::debug!(digest = %flight.key.digest, source = %source.name(), is_overtaken, "download replaced");
+        Ok(Some(Received::Batch(batch, self.response.insert(response).total)))
+    }
+}
+
+/// Waits until `host` may get another connection. A client does not wait, since a direct pull would open one too.
+async fn connect(host: &Host, source: &dyn Source, flight: &Flight) -> Connection {
+    let (mut connections, mut readers) = (host.connection_changes(), flight.reader_changes());
+    loop {
+        let max = if flight.has_client() {
+            None
+        } else {
+            source.download_limits().connections_max
+        };
+        if let Some(connection) = host.try_connect(max) {
+            return connection;
         }
-        Ok(received)
+        tokio::select! {
+            _ = connections.changed() => {}
+            _ = readers.changed() => {}
+        }
+    }
+}
+
+/// Reads the fill's next bytes from the blob's file. If the disk fails, the source has to send them again.
+async fn read_written(flight: &Flight) -> Option<Bytes> {
+    let start = flight.received_bytes();
+    let end = (start + 1).next_multiple_of(flight.buffers().batch as u64);
+    let bytes = flight.sparse()?.read(start..end).await;
+    if bytes.is_none() {
+        tracing::warn!(digest = %flight.key.digest, "ranges not read back from the disk, downloading them again");
+        flight.give_up_sparse();
+    }
+    bytes
+}
+
+/// Requests the bytes from `offset` on, until a response has some.
+async fn replace<'a>(source: &'a dyn Source, offset: u64, limits: &FillLimits) -> (SourceResponse<'a>, Vec<Bytes>) {
+    let mut pause = REPLACE_BACKOFF.first;
+    loop {
+        if let Some(delivered) = first_batch(source, offset, limits).await {
+            return delivered;
+        }
+        sleep(pause).await;
+        pause = REPLACE_BACKOFF.next(pause);
     }
 }
 
@@ -110,6 +243,6 @@ async fn first_batch<'a>(
     limits: &FillLimits,
 ) -> Option<(SourceResponse<'a>, Vec<Bytes>)> {
     let mut response = SourceResponse::open(source, offset, limits).await.ok()?;
-    let batch = response.next_batch(Buffers::SMALL).await.ok()?;
+    let batch = response.batch_at(offset, Buffers::SMALL).await.ok()?;
     (!batch.is_empty()).then_some((response, batch))
 }

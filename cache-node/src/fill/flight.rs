@@ -2,6 +2,7 @@
 //!
 //! Each change takes a short lock and then wakes waiting tasks. No method here waits.
 
+mod sparse;
 mod state;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,14 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use oci::Repository;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::state::{Phase, Position, State};
 use super::buffers::Buffers;
 use super::window::Window;
 use super::{FillKey, FillPlan, FillStatus, SourceName};
-use crate::blob_store::BlobReader;
+use crate::blob_store::{BlobReader, BlobWriter};
 use crate::error::PullError;
 use crate::fill::lagged;
 
@@ -32,6 +33,7 @@ pub(super) struct Flight {
     changed: watch::Sender<()>,
     readers_changed: watch::Sender<()>,
     client_arrived: watch::Sender<()>,
+    ranges_changed: Notify,
 }
 
 /// Whether the window has space for more bytes, while the blob cannot be stored.
@@ -50,6 +52,7 @@ impl Flight {
             changed: watch::Sender::new(()),
             readers_changed: watch::Sender::new(()),
             client_arrived: watch::Sender::new(()),
+            ranges_changed: Notify::new(),
         }
     }
 
@@ -71,7 +74,15 @@ impl Flight {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let result = change(&mut self.lock());
+        let mut state = self.lock();
+        let result = change(&mut state);
+        let is_receiving = matches!(state.phase, Phase::Receiving);
+        for reader in state.readers.values() {
+            if !is_receiving || reader.next <= state.window.end() {
+                reader.wakeup.notify_one();
+            }
+        }
+        drop(state);
         self.changed.send_replace(());
         result
     }
@@ -163,14 +174,16 @@ impl Flight {
         self.lock().window.end()
     }
 
-    pub(super) fn set_stored(&self, stored: Option<Arc<dyn BlobReader>>) {
+    pub(super) fn set_stored(&self, writer: Option<&dyn BlobWriter>) {
         let mut state = self.lock();
-        state.is_storing = stored.is_some();
-        state.stored = stored;
+        state.is_storing = writer.is_some();
+        state.stored = writer.map(BlobWriter::partial);
+        state.sparse = writer.map(BlobWriter::sparse);
     }
 
     pub(super) fn set_not_stored(&self) {
         self.lock().is_storing = false;
+        self.give_up_sparse();
     }
 
     pub(super) fn receive(&self, batch: &[Bytes]) {
@@ -216,6 +229,10 @@ impl Flight {
         !self.lock().readers.is_empty()
     }
 
+    pub(super) fn has_client(&self) -> bool {
+        self.lock().readers.values().any(|reader| reader.is_client)
+    }
+
     /// Waits until the fill has no readers.
     pub(super) async fn abandoned(&self) {
         let mut readers = self.reader_changes();
@@ -230,6 +247,7 @@ impl Flight {
         if unseen {
             state.window = Window::default();
             state.stored = None;
+            state.sparse = None;
             state.total = state.announced;
         }
         unseen
@@ -243,6 +261,7 @@ impl Flight {
     pub(super) fn verified(&self) {
         self.change(|state| {
             state.total = Some(state.window.end());
+            state.sparse = None;
             state.phase = Phase::Verified;
         });
     }
@@ -271,6 +290,7 @@ impl Flight {
         self.change(|state| {
             state.window = Window::default();
             state.stored = None;
+            state.sparse = None;
             let at = Instant::now();
             state.phase = Phase::Failed { error, at };
         });
@@ -294,15 +314,20 @@ impl Flight {
         self.client_arrived.send_replace(());
     }
 
-    /// Returns how long the fill needs to reach `offset`, at its rate so far.
-    pub(super) fn time_until(&self, offset: u64) -> Duration {
-        let state = self.lock();
-        let received = state.window.end();
-        if matches!(state.phase, Phase::Verified) || offset <= received {
-            return Duration::ZERO;
+    pub(super) fn mark_as_client(&self, reader: u64) {
+        if let Some(position) = self.lock().readers.get_mut(&reader) {
+            position.is_client = true;
         }
-        let seconds = self.started.elapsed().as_secs_f64() * (offset - received) as f64 / received as f64;
-        Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
+        self.readers_changed.send_replace(());
+    }
+
+    /// Returns what is notified whenever the reader may be able to continue.
+    pub(super) fn wakeup(&self, reader: u64) -> Arc<Notify> {
+        let state = self.lock();
+        let position = state.readers.get(&reader);
+        position
+            .map(|position| Arc::clone(&position.wakeup))
+            .unwrap_or_default()
     }
 
     /// Updates the position of a reader.

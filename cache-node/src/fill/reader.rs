@@ -1,30 +1,34 @@
 //! A reader attached to a fill.
 
+use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use daemon::runtime::one_line;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use oci::Repository;
+use tokio::sync::Notify;
 
 use super::flight::{Flight, NextBytes};
 use crate::blob_store::ByteStream;
 use crate::error::PullError;
 use crate::fill::stopped;
 
+/// Limit of one read from a range that has arrived early. A slow client keeps two in memory.
+const SPARSE_READ_BYTES: u64 = 128 << 10;
+
 /// Bytes of a fill in order. If the fill ends early, the last item is an error.
 pub(crate) type FillStream = BoxStream<'static, Result<Bytes, PullError>>;
 
 /// A reader of a blob that is being fetched. Dropping it does not affect the fill.
 ///
-/// Guarantee: no byte of the blob's last 64 KiB is returned before the digest of the complete blob is verified. A range
-/// that ends before them is returned unverified: it has no digest of its own, and its client should not have to wait
-/// for the rest of the blob.
+/// Guarantee: [`FillReader::read`] returns no byte of the blob's last 64 KiB before the digest of the complete blob is
+/// verified.
 pub(crate) struct FillReader {
     registration: Registration,
     repository: Option<Repository>,
+    is_client: bool,
 }
 
 /// Registers a reader with its flight until dropped.
@@ -39,7 +43,14 @@ impl FillReader {
         Self {
             registration,
             repository,
+            is_client: false,
         }
+    }
+
+    /// Notes that a client waits for this reader, which lifts the limits for background downloads.
+    pub(crate) fn mark_as_client(&mut self) {
+        self.is_client = true;
+        self.registration.flight.mark_as_client(self.registration.id);
     }
 
     /// Waits until a first byte can be read, or the blob turns out to be empty. Returns the length of the blob, if
@@ -53,21 +64,47 @@ impl FillReader {
         wait_for(flight, || flight.first_byte(self.repository.as_ref())).await
     }
 
-    /// Returns how long the fill needs to reach `offset`, at its rate so far.
-    pub(crate) fn time_until(&self, offset: u64) -> Duration {
-        self.registration.flight.time_until(offset)
-    }
-
     /// Streams the blob from `start` on, up to `end` (exclusive) or its last byte, as bytes arrive.
     pub(crate) fn read(self, start: u64, end: Option<u64>) -> FillStream {
-        self.registration.flight.set_position(self.registration.id, start);
+        stream::try_unfold(self.cursor(start, end), Cursor::step).boxed()
+    }
+
+    /// Streams a range. For a client, the fill fetches it before the bytes in front of it, and it is not verified: it has
+    /// no digest of its own (ADR 4).
+    pub(crate) fn read_range(self, range: Range<u64>) -> FillStream {
+        if !self.is_client || range.start == 0 {
+            return self.read(range.start, Some(range.end));
+        }
+        let (flight, id) = (Arc::clone(&self.registration.flight), self.registration.id);
         let cursor = Cursor {
+            reads_sparse: true,
+            ..self.cursor(range.start, Some(range.end))
+        };
+        flight.want_until(id, range.end);
+        let mut shared = stream::try_unfold(cursor, Cursor::step).boxed();
+        let Some((forwarder, total)) = flight.forwarder_for(range.start) else {
+            return shared;
+        };
+        let sooner = async move {
+            tokio::select! {
+                Some(forwarded) = forwarder.open(range, total) => forwarded,
+                first = shared.next() => stream::iter(first).chain(shared).boxed(),
+            }
+        };
+        stream::once(sooner).flatten().boxed()
+    }
+
+    fn cursor(self, start: u64, end: Option<u64>) -> Cursor {
+        let Registration { flight, id } = &self.registration;
+        flight.set_position(*id, start);
+        Cursor {
+            wakeup: flight.wakeup(*id),
             reader: self,
             next: start,
             end: end.map(|end| end.max(start)),
             stored: None,
-        };
-        stream::try_unfold(cursor, Cursor::step).boxed()
+            reads_sparse: false,
+        }
     }
 }
 
@@ -93,11 +130,12 @@ struct Cursor {
     next: u64,
     end: Option<u64>,
     stored: Option<ByteStream>,
+    reads_sparse: bool,
+    wakeup: Arc<Notify>,
 }
 
 impl Cursor {
     async fn step(mut self) -> Result<Option<(Bytes, Self)>, PullError> {
-        let mut changes = self.reader.registration.flight.changes();
         loop {
             if let Some(bytes) = self.next_stored().await? {
                 return Ok(Some((bytes, self)));
@@ -109,7 +147,10 @@ impl Cursor {
                 }
                 NextBytes::Stored(stored, end) => self.stored = Some(stored.read(self.next..end)),
                 NextBytes::End => return Ok(None),
-                NextBytes::Wait => changes.changed().await.map_err(|_| stopped())?,
+                NextBytes::Wait => match self.next_sparse().await {
+                    Some(bytes) => return Ok(Some((bytes, self))),
+                    None => self.wakeup.notified().await,
+                },
             }
         }
     }
@@ -128,10 +169,21 @@ impl Cursor {
         Ok(bytes)
     }
 
+    async fn next_sparse(&mut self) -> Option<Bytes> {
+        if !self.reads_sparse {
+            return None;
+        }
+        let end = self.end?.min((self.next + 1).next_multiple_of(SPARSE_READ_BYTES));
+        let bytes = self.reader.registration.flight.sparse()?.read(self.next..end).await?;
+        self.advance(&bytes);
+        Some(bytes)
+    }
+
     fn next_bytes(&self) -> Result<NextBytes, PullError> {
         let FillReader {
             registration,
             repository,
+            ..
         } = &self.reader;
         registration
             .flight

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures::stream::{BoxStream, Fuse};
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, timeout};
@@ -26,6 +26,18 @@ pub(super) struct SourceResponse<'a> {
     pending_error: Option<PullError>,
     /// Length of the complete blob, as reported by the source.
     pub(super) total: Option<u64>,
+    pub(super) progress: Progress,
+}
+
+/// How far a response has come.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Progress {
+    pub(super) requested_at: Instant,
+    /// The time from the request to the response.
+    pub(super) latency: Duration,
+    /// The offsets of its first byte and of its next byte.
+    pub(super) start: u64,
+    pub(super) next: u64,
 }
 
 impl<'a> SourceResponse<'a> {
@@ -46,11 +58,34 @@ impl<'a> SourceResponse<'a> {
             read_limit,
             pending_error: None,
             total,
+            progress: Progress {
+                requested_at,
+                latency: requested_at.elapsed(),
+                start: offset,
+                next: offset,
+            },
         })
     }
 
+    /// As [`next_batch`](Self::next_batch), but skips the bytes before `offset`. Cancel safe.
+    pub(super) async fn batch_at(&mut self, offset: u64, buffers: Buffers) -> Result<Vec<Bytes>, PullError> {
+        loop {
+            let mut batch = self.next_batch(buffers).await?;
+            let is_end = batch.is_empty();
+            batch.retain_mut(|piece| {
+                let skipped_bytes = offset.saturating_sub(self.progress.next).min(piece.len() as u64);
+                self.progress.next += piece.len() as u64;
+                piece.advance(skipped_bytes as usize);
+                !piece.is_empty()
+            });
+            if is_end || !batch.is_empty() {
+                return Ok(batch);
+            }
+        }
+    }
+
     /// Returns the next bytes, at least one and not much more than a batch. Empty at the end of the stream.
-    pub(super) async fn next_batch(&mut self, buffers: Buffers) -> Result<Vec<Bytes>, PullError> {
+    async fn next_batch(&mut self, buffers: Buffers) -> Result<Vec<Bytes>, PullError> {
         if let Some(error) = self.pending_error.take() {
             return Err(error);
         }

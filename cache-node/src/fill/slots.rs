@@ -107,6 +107,32 @@ impl Slots {
         Some(Slot { slots, id, has_turn })
     }
 
+    /// Takes a slot for one more connection of a running fill. It leaves an eighth of the slots to new fills, or three
+    /// quarters unless a client needs the connection.
+    pub(super) fn try_take(&self, class: Class, is_needed: bool) -> Option<Slot> {
+        let (sender, has_turn) = watch::channel(false);
+        let fill = Fill {
+            class,
+            awaits: None,
+            has_turn: sender,
+        };
+        let mut table = self.lock();
+        let counts = &mut table.counts;
+        let is_spare = if is_needed {
+            counts.n_free(class) > counts.max / 8
+        } else {
+            counts.by_class.iter().sum::<usize>() < counts.max / 4
+        };
+        if !is_spare || !counts.try_start(&fill) {
+            return None;
+        }
+        table.n_ever += 1;
+        let id = table.n_ever;
+        table.running.insert(id, fill);
+        let slots = self.clone();
+        Some(Slot { slots, id, has_turn })
+    }
+
     pub(super) fn n_queued(&self) -> usize {
         self.lock().queued.len()
     }
@@ -226,6 +252,16 @@ mod tests {
         downloads.pop();
         assert_eq!(n_running(&queued), 1);
         drop(queued);
+        assert_eq!(slots.n_queued(), 0);
+    }
+
+    #[test]
+    fn ranges_leave_slots_to_new_fills() {
+        let slots = Slots::new(256);
+        let take_all = |is_needed| Vec::from_iter(std::iter::from_fn(|| slots.try_take(Class::Download, is_needed)));
+        let (prefetches, needed) = (take_all(false), take_all(true));
+        assert_eq!((prefetches.len(), needed.len()), (64, 128));
+        let _fills = request(&slots, Class::Download, 32);
         assert_eq!(slots.n_queued(), 0);
     }
 }

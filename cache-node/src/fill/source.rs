@@ -1,11 +1,14 @@
 //! Ports of a fill: a source of its bytes, and a plan that selects the next source.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use upstream::ReadLimit;
+use oci::SourceHost;
+use upstream::{DownloadLimits, ReadLimit};
 
 use super::Class;
 use crate::error::PullError;
@@ -58,6 +61,34 @@ pub(crate) trait Source: Send + Sync {
 
     /// Is called if the blob does not match its digest after the last bytes came from this source.
     fn note_wrong_bytes(&self) {}
+
+    /// Returns the same source for requests of ranges; `None` if it should get only one request at a time.
+    fn ranges(&self) -> Option<Arc<dyn RangeSource>> {
+        None
+    }
+
+    /// Whether it may now get requests for ranges that no client has asked for.
+    fn allows_prefetches(&self) -> bool {
+        true
+    }
+
+    /// The source registry, if this is one. All fills from that host share the [limits](Self::download_limits).
+    fn host(&self) -> Option<&SourceHost> {
+        None
+    }
+
+    /// Returns the current limits, which may change during a download.
+    fn download_limits(&self) -> DownloadLimits {
+        DownloadLimits::default()
+    }
+}
+
+/// A [`Source`] that sends ranges of the blob.
+#[async_trait]
+pub(crate) trait RangeSource: Send + Sync {
+    /// Requests a range without retries. The stream must start at the range's first byte, and may continue after its
+    /// last byte. A source that would have to skip bytes returns an error instead.
+    async fn open_range(&self, range: Range<u64>) -> Result<SourceStream, PullError>;
 }
 
 /// A response of a source.

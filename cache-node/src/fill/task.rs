@@ -41,6 +41,14 @@ struct Share {
     large_buffers: Option<OwnedSemaphorePermit>,
 }
 
+/// How a fill has gone so far, with all its sources.
+#[derive(Default)]
+struct Course {
+    /// See [`SourceFailure::silent_for`].
+    silent_for: Duration,
+    has_used_ranges: bool,
+}
+
 /// The result of a successful fill.
 enum Outcome {
     Committed(BlobStat),
@@ -178,12 +186,12 @@ impl FillTask {
     async fn fetch(&self, plans: &mut Plans, share: &mut Share) -> Result<Option<Box<dyn VerifiedBlob>>, PullError> {
         let mut source = plans.next(None)?;
         let mut writer = self.start_writing().await?;
-        let mut silent_for = Duration::ZERO;
+        let mut course = Course::default();
         loop {
             let name = source.name();
             self.flight.set_source(name);
-            let error = match self.receive_from(&*source, &mut writer, &mut silent_for, share).await? {
-                Ok(()) => match writer.verify().inspect_err(|_| source.note_wrong_bytes()) {
+            let error = match self.receive_from(&*source, &mut writer, &mut course, share).await? {
+                Ok(()) => match writer.verify().inspect_err(|_| self.blame(&*source, &course)) {
                     Ok(verified) => return Ok(verified),
                     Err(error) if !self.flight.restart() => return Err(error),
                     Err(error) => {
@@ -196,9 +204,20 @@ impl FillTask {
             tracing::debug!(digest = %self.flight.key.digest, source = %name, %error, "fill source failed, trying the next one");
             source = plans.next(Some(&SourceFailure {
                 received_bytes: self.flight.received_bytes(),
-                silent_for,
+                silent_for: course.silent_for,
                 error,
             }))?;
+        }
+    }
+
+    /// Notes that the blob does not match its digest.
+    fn blame(&self, source: &dyn Source, course: &Course) {
+        source.note_wrong_bytes();
+        if course.has_used_ranges
+            && let Some(host) = source.host()
+        {
+            tracing::warn!(digest = %self.flight.key.digest, %host, "wrong bytes, parallel ranges suspended for this registry");
+            self.shared.hosts.get(Some(host)).note_wrong_ranges();
         }
     }
 
@@ -218,7 +237,7 @@ impl FillTask {
             );
             match begun.await.unwrap_or(Err(WriteError::Busy)) {
                 Ok(writer) => {
-                    self.flight.set_stored(Some(writer.partial()));
+                    self.flight.set_stored(Some(&*writer));
                     return Ok(FillWriter::Storing(writer));
                 }
                 Err(error) => self.warn_not_stored(&error),
@@ -233,17 +252,20 @@ impl FillTask {
         &self,
         source: &dyn Source,
         writer: &mut FillWriter,
-        silent_for: &mut Duration,
+        course: &mut Course,
         share: &mut Share,
     ) -> Result<Result<(), PullError>, PullError> {
         let flight = &self.flight;
-        let mut download = Download::new(source, flight, &self.shared.limits);
+        let mut download = Download::start(source, flight, &self.shared).await;
         loop {
             // Count only the time spent on the source, not on slow readers.
             let requested_at = Instant::now();
             let next = download.next().await;
-            *silent_for += requested_at.elapsed();
+            course.silent_for += requested_at.elapsed();
+            let is_written = matches!(next, Ok(Received::Written(_)));
+            course.has_used_ranges |= is_written;
             let (batch, reported) = match next {
+                Ok(Received::Written(bytes)) => (Some(vec![bytes]), None),
                 Ok(Received::Headers(reported)) => (None, reported),
                 Ok(Received::Batch(batch, reported)) => (Some(batch), reported),
                 Err(error) => return Ok(Err(error)),
@@ -255,7 +277,7 @@ impl FillTask {
             match batch {
                 Some(batch) if batch.is_empty() => return Ok(self.ended_at(received, total, source)),
                 Some(batch) => {
-                    *silent_for = Duration::ZERO;
+                    course.silent_for = Duration::ZERO;
                     if received == 0 {
                         share.slot.note_first_byte();
                     }
@@ -263,10 +285,11 @@ impl FillTask {
                     // Drop bytes beyond the announced length. The digest verifies the rest.
                     let batch = truncate(batch, total.map_or(u64::MAX, |total| total - received));
                     flight.receive(&batch);
-                    self.write(writer, batch).await?;
+                    self.write(writer, batch, is_written).await?;
                 }
                 None => {}
             }
+            download.wait_for_bandwidth().await;
             if total == Some(flight.received_bytes()) {
                 return Ok(Ok(()));
             }
@@ -300,8 +323,8 @@ impl FillTask {
         }
     }
 
-    async fn write(&self, writer: &mut FillWriter, batch: Vec<Bytes>) -> Result<(), PullError> {
-        match writer.append(batch).await {
+    async fn write(&self, writer: &mut FillWriter, batch: Vec<Bytes>, is_written: bool) -> Result<(), PullError> {
+        match writer.append(batch, is_written).await {
             AppendOutcome::Stored => self.flight.trim(),
             AppendOutcome::Hashed => self.wait_for_window_space().await?,
             AppendOutcome::StoppedStoring(error) => {

@@ -3,6 +3,8 @@
 mod faults;
 mod kit;
 mod properties;
+mod ranges;
+mod registry;
 mod unstored;
 
 use std::time::Duration;
@@ -165,16 +167,6 @@ async fn range_that_starts_beyond_the_end_is_an_error() {
     assert!(error.to_string().contains("ends at 100 bytes"), "{error}");
     let reader = kit.attach(&content, [Script::of(&content).rest()]).unwrap();
     assert_eq!(read_all(reader.read(100, None)).await.unwrap(), b"");
-}
-
-#[tokio::test(start_paused = true)]
-async fn wait_for_an_offset_is_estimated_from_the_rate_so_far() {
-    let kit = Kit::new();
-    let content = content(MIB);
-    let script = Script::of(&content).sleep(1).send(1000).sleep(60).rest();
-    let mut reader = kit.attach(&content, [script]).unwrap();
-    reader.first_byte().await.unwrap();
-    assert_eq!([1000, 4000].map(|offset| reader.time_until(offset).as_secs()), [0, 3]);
 }
 
 #[tokio::test(start_paused = true)]

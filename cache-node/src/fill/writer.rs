@@ -25,9 +25,10 @@ pub(super) enum AppendOutcome {
 }
 
 impl FillWriter {
-    pub(super) async fn append(&mut self, batch: Vec<Bytes>) -> AppendOutcome {
+    /// `is_written` says that the batch was read from its place in the blob's file.
+    pub(super) async fn append(&mut self, batch: Vec<Bytes>, is_written: bool) -> AppendOutcome {
         match std::mem::replace(self, Self::Ended) {
-            Self::Storing(mut blob) => match blob.append(batch).await {
+            Self::Storing(mut blob) => match store(&mut *blob, batch, is_written).await {
                 Ok(()) => {
                     *self = Self::Storing(blob);
                     AppendOutcome::Stored
@@ -64,6 +65,14 @@ impl FillWriter {
                 .map_err(|mismatch| PullError::Corrupt(mismatch.to_string())),
             Self::Ended => Err(stopped()),
         }
+    }
+}
+
+async fn store(blob: &mut dyn BlobWriter, batch: Vec<Bytes>, is_written: bool) -> Result<(), WriteError> {
+    if is_written {
+        blob.append_written(batch).await
+    } else {
+        blob.append(batch).await
     }
 }
 

@@ -44,6 +44,11 @@ pub(crate) fn chunk_start(offset: u64) -> u64 {
     offset - offset % CHUNK_BYTES as u64
 }
 
+/// Returns where a read must end, if the object is that long, so that the bytes before `end` can be verified.
+pub(crate) fn chunk_end(end: u64) -> u64 {
+    end.next_multiple_of(CHUNK_BYTES as u64)
+}
+
 /// Returns the bytes from `offset` on, each chunk only after it is verified. `content` begins at [`chunk_start`].
 pub(crate) fn verified(content: ObjectStream, sums: Arc<[u32]>, offset: u64) -> ObjectStream {
     let reader = ChunkReader {

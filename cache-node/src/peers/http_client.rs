@@ -5,7 +5,7 @@ use http::Method;
 use node_client::{NodeBlob, NodeCall, NodeClient, is_node_down};
 use oci::{Digest, ManifestReference, RawManifest, Repository};
 use proto::node_http::{NodeFailure, Notes};
-use upstream::UpstreamError;
+use upstream::{BlobPart, UpstreamError};
 
 use super::{Ordinal, Peers};
 use crate::error::PullError;
@@ -41,19 +41,19 @@ impl Peers {
         }
     }
 
-    /// Opens a blob at `offset`.
+    /// Opens a part of a blob.
     pub(crate) async fn blob(
         &self,
         peer: Ordinal,
         (repository, digest): (&Repository, &Digest),
-        offset: u64,
+        part: BlobPart,
         (hop, urgency): (Hops, Urgency),
     ) -> Result<NodeBlob, PullError> {
         let view = self.view();
         let address = view.peer(peer).ok_or_else(|| unknown(peer))?;
         let call = NodeCall { hop, cache_index: None };
         let http = self.http_with(urgency);
-        let blob = http.get_blob(&address.registry, repository, digest, offset, &call);
+        let blob = http.get_blob(&address.registry, repository, digest, part, &call);
         blob.await.map_err(|error| self.failed(peer, error))
     }
 

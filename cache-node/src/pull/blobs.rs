@@ -14,7 +14,6 @@ mod fill_sources;
 mod misses;
 mod object_source;
 mod priority;
-mod range_request;
 mod recorded;
 mod spare_space;
 mod stored;
@@ -25,7 +24,6 @@ use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
 use oci::{Digest, Repository};
 use raft::MetaHandle;
-use tokio::sync::Semaphore;
 
 use crate::blob_store::BlobStore;
 use crate::blob_store::generations::Generations;
@@ -40,14 +38,13 @@ use crate::sources::Sources;
 use crate::sources::downloads::{Downloader, Portion};
 
 use announce::Announcer;
-use answer::{FillAnswer, PeerReplica, StoredAnswer};
+use answer::{PeerReplica, StoredAnswer};
 pub(crate) use background_fetch::FetchOutcome;
 use claims::Claims;
 pub(crate) use copy_rate::CopyRate;
 use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts, may_relay};
 use misses::Misses;
 use priority::Priority;
-use range_request::{RANGE_REQUESTS_MAX, RangeRequest};
 use recorded::RecordedBlob;
 use spare_space::SpareSpace;
 
@@ -82,7 +79,6 @@ pub(crate) struct Blobs {
     announcer: Announcer,
     claims: Claims,
     priority: Priority,
-    range_request_slots: Arc<Semaphore>,
     /// Locked while a background fill starts.
     background_start: Mutex<()>,
     pub(crate) misses: Misses,
@@ -97,7 +93,6 @@ impl Blobs {
             announcer,
             claims: Claims::default(),
             priority: Priority::default(),
-            range_request_slots: Arc::new(Semaphore::new(RANGE_REQUESTS_MAX)),
             background_start: Mutex::default(),
             misses: Misses::default(),
             spare_space: SpareSpace::default(),
@@ -140,9 +135,7 @@ impl Blobs {
         if request.needs_proof() && self.sharing(repository, digest)? == Sharing::Exclusive {
             request.allow_miss()?;
             let fill = self.fetch_exclusively((repository, digest), &self.recorded(digest)?, None, request)?;
-            return self
-                .answer_from(fill, (repository, digest), Source::Upstream, request)
-                .await;
+            return answer::of_fill(fill, digest, Source::Upstream, request).await;
         }
         let stat = self.find(digest).await;
         if request.needs_proof() && stat.is_some() {
@@ -198,7 +191,7 @@ impl Blobs {
             Source::Upstream
         };
         let fill = self.fetch((repository, digest), recorded, None, request)?;
-        let answer = self.answer_from(fill, (repository, digest), source, request).await?;
+        let answer = answer::of_fill(fill, digest, source, request).await?;
         // A repository claims the blob that its source has begun to send.
         if self
             .fill_status(digest)
@@ -207,32 +200,6 @@ impl Blobs {
             self.claims.insert(repository, digest);
         }
         Ok(answer)
-    }
-
-    async fn answer_from(
-        &self,
-        mut fill: FillReader,
-        (repository, digest): (&Repository, &Digest),
-        source: Source,
-        request: RequestScope,
-    ) -> Result<BlobAnswer, PullError> {
-        // The length may be known earlier. But a client with another mirror to try must learn in time that this node
-        // cannot get the blob.
-        let size = fill.first_byte().await?;
-        // Another node's replica arrives at the speed of the local network, so its ranges need no separate requests.
-        let range_request = (request.may_ask_owner() && source == Source::Upstream).then(|| RangeRequest {
-            sources: Arc::clone(&self.parts.sources),
-            slots: Arc::clone(&self.range_request_slots),
-            repository: repository.clone(),
-            digest: digest.clone(),
-            is_resumed: request.is_resumed(),
-        });
-        Ok(BlobAnswer {
-            digest: digest.clone(),
-            size,
-            notes: Notes::from_source(source),
-            reader: Box::new(FillAnswer::new(fill, range_request)),
-        })
     }
 
     /// Answers a `HEAD` request for a blob of `repository`, without fetching the blob.

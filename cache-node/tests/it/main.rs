@@ -21,6 +21,7 @@ mod leaving;
 mod listings;
 mod mirrors;
 mod node;
+mod ranges;
 mod rate_limits;
 mod reload;
 mod reports;

@@ -15,7 +15,7 @@ rootCertificateAuthorities: {secretName: corporate-authorities, keys: [root.pem,
 upstream:
   credentialsSecret: corporate-registries
   hosts:
-    docker.io: {url: "https://mirror.corp/", realms: [login.corp]}
+    docker.io: {url: "https://mirror.corp/", realms: [login.corp], connections_max: 8, background_bytes_per_second: 50000000}
     ghcr.io: {insecure: true, mirrors: ["https://harbor.corp/ghcr"]}
 access:
   rules:

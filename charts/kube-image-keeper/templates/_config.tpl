@@ -62,6 +62,7 @@ nodes = [
 {{- end -}}
 {{- range $host, $rule := $hosts }}
 [upstream.hosts.{{ toJson $host }}]
+{{- if $.IsForEarlierVersion }}{{ $rule = omit $rule "connections_max" "background_bytes_per_second" }}{{ end }}
 {{- range $key, $value := $rule }}
 {{ $key }} = {{ toJson $value }}
 {{- end }}

@@ -114,6 +114,7 @@ impl Builder {
         let listener = TcpListener::bind(self.address.unwrap_or_else(free)).await?;
         let mut registry = FakeRegistry {
             address: listener.local_addr()?,
+            content_address: None,
             shared,
             running: JoinSet::new(),
         };
@@ -125,6 +126,7 @@ impl Builder {
 /// A running fake registry. Dropping it closes all its connections.
 pub struct FakeRegistry {
     address: SocketAddr,
+    content_address: Option<SocketAddr>,
     shared: Arc<Shared>,
     running: JoinSet<()>,
 }
@@ -153,6 +155,11 @@ impl FakeRegistry {
     /// Returns the address on which the registry listens. It stays the same while the registry is stopped.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns the address to which it redirects requests for blobs, if it does.
+    pub fn content_address(&self) -> Option<SocketAddr> {
+        self.content_address
     }
 
     /// Returns the base URL, without a trailing slash.
@@ -189,6 +196,11 @@ impl FakeRegistry {
     /// Adds a fault for the requests that match `on`, until the handle lifts it. The newest matching fault applies.
     pub fn fault(&self, on: On, fault: Fault) -> FaultHandle {
         self.shared.faults.add(on, fault)
+    }
+
+    /// Refuses ranges with an end, so that each download has one connection, and its bytes can be counted exactly.
+    pub fn refuse_parallel_ranges(&self) {
+        self.fault(On::blobs().ranges(), Fault::Status(501));
     }
 
     /// Lifts all faults.
@@ -257,6 +269,7 @@ impl FakeRegistry {
             None
         };
         let content_address = content.as_ref().map(TcpListener::local_addr).transpose()?;
+        self.content_address = content_address;
         let main = BoundListener {
             shared: Arc::clone(&self.shared),
             listener,

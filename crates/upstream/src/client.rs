@@ -31,7 +31,7 @@ use crate::address::origin::Origin;
 use crate::auth::Authenticator;
 use crate::client::retry::Verdict;
 use crate::config::credential_state::Access;
-use crate::config::{BaseUrl, ConfigError, Mirror, Timeouts, UpstreamConfig};
+use crate::config::{BaseUrl, ConfigError, DownloadLimits, Mirror, Timeouts, UpstreamConfig};
 use crate::connector::Connector;
 use crate::error::explanation::Diagnosis;
 use crate::error::{Phase, Shown, Target, UpstreamError};
@@ -277,6 +277,12 @@ impl RegistryClient {
             Some(rule) => rule.unusable.is_none().then(|| rule.url.origin().to_string()),
             None => Some(BaseUrl::default_of(host).origin().to_string()),
         }
+    }
+
+    /// Returns the limits that are currently configured for downloads from `host`.
+    pub fn download_limits(&self, host: &SourceHost) -> DownloadLimits {
+        let config = self.shared.config();
+        config.rule(host).map(|rule| rule.download_limits).unwrap_or_default()
     }
 
     /// Returns the currently configured hosts.

@@ -19,6 +19,7 @@ mod timeouts;
 use crate::tls::ClientIdentity;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,6 +86,16 @@ pub struct HostRule {
     pub missing_identity: Option<String>,
     /// Why the rule is invalid. No request is sent to this host then.
     pub unusable: Option<String>,
+    pub download_limits: DownloadLimits,
+}
+
+/// The limits for the blobs that one cache node downloads from a source host.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DownloadLimits {
+    /// See [`RawHostRule::connections_max`].
+    pub connections_max: Option<NonZeroUsize>,
+    /// See [`RawHostRule::background_bytes_per_second`].
+    pub background_bytes_per_second: Option<NonZeroU64>,
 }
 
 impl HostRule {
@@ -113,6 +124,7 @@ impl HostRule {
             missing_roots: Vec::new(),
             missing_identity: None,
             unusable: None,
+            download_limits: DownloadLimits::default(),
         }
     }
 }

@@ -13,6 +13,7 @@ pub mod image;
 pub mod imitation;
 pub mod isolation;
 mod observe;
+pub mod parallel;
 mod process;
 mod relay;
 mod release;

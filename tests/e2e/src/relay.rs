@@ -14,7 +14,7 @@ use anyhow::{Context, Result};
 use tokio::time::Instant;
 
 pub use pace::ConnectionLimit;
-use pace::Pace;
+use pace::{Pace, SLACK};
 
 /// Small enough for a steady flow at the rates that the tests use.
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -188,8 +188,8 @@ impl Shared {
             return Duration::ZERO;
         };
         let now = Instant::now();
-        state.free_at = state.free_at.max(now) + Duration::from_nanos(bytes * 1_000_000_000 / rate.max(1));
-        state.free_at - now
+        state.free_at = state.free_at.max(now - SLACK) + Duration::from_nanos(bytes * 1_000_000_000 / rate.max(1));
+        state.free_at.saturating_duration_since(now)
     }
 }
 

@@ -136,7 +136,7 @@ impl Reservation {
         }
     }
 
-    /// Records that the first `bytes` of the blob are written.
+    /// Records that `bytes` of the blob are written.
     pub(super) fn wrote(&mut self, bytes: u64) {
         let newly = bytes.min(self.bytes).saturating_sub(self.written);
         self.budget.usage.wrote(newly);

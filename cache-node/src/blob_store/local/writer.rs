@@ -1,7 +1,9 @@
 //! Writes a blob to a temporary file, adds a checksum file, and renames both into place.
 
+mod sparse;
+
 use std::fs::{self, File};
-use std::io::{self, IoSlice, Write};
+use std::io::{self, IoSlice, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,7 +21,8 @@ use super::layout::sync_directory;
 use super::reader::{BlobFile, OpenBlob};
 use super::writeback::Writeback;
 use crate::blob_store::checksum::{ChunkSums, GrowingSums};
-use crate::blob_store::{BlobKey, BlobReader, BlobStat, BlobWriter, VerifiedBlob, WriteError};
+use crate::blob_store::extents::Extents;
+use crate::blob_store::{BlobKey, BlobReader, BlobStat, BlobWriter, SparseBlob, VerifiedBlob, WriteError};
 
 /// Slices per write call. The kernel accepts at most 1024.
 const SLICES_MAX: usize = 256;
@@ -49,7 +52,8 @@ struct PartialFile {
     file: Arc<BlobFile>,
     sums: Arc<Mutex<GrowingSums>>,
     hash: Arc<SharedHash>,
-    // Locked for a complete append; nothing else waits for it.
+    extents: Mutex<Extents>,
+    // Locked for a complete write, so that writes cannot overlap. No reader waits for it.
     reservation: Mutex<Option<Reservation>>,
 }
 
@@ -95,11 +99,8 @@ impl LocalWriter {
         // The write waits for this thread, or hashes the batch itself if the thread has not started.
         drop(spawn_blocking(move || hash.update_once(&batch, end)));
     }
-}
 
-#[async_trait]
-impl BlobWriter for LocalWriter {
-    async fn append(&mut self, batch: Vec<Bytes>) -> Result<(), WriteError> {
+    async fn extend(&mut self, batch: Vec<Bytes>, is_written: bool) -> Result<(), WriteError> {
         let batch_bytes = batch.iter().map(|bytes| bytes.len() as u64).sum::<u64>();
         self.appended_bytes += batch_bytes;
         // After a timeout it is unknown whether the batch was hashed.
@@ -113,7 +114,7 @@ impl BlobWriter for LocalWriter {
         }
         let (partial_file, end) = (Arc::clone(&self.partial_file), self.appended_bytes);
         let append = move || {
-            let written = partial_file.write(&batch, end);
+            let written = partial_file.append(&batch, end, is_written);
             partial_file.hash.update_once(&batch, end);
             written
         };
@@ -128,6 +129,21 @@ impl BlobWriter for LocalWriter {
         self.writeback
             .appended(&self.partial_file.temporary.path, end - batch_bytes..end);
         Ok(())
+    }
+}
+
+#[async_trait]
+impl BlobWriter for LocalWriter {
+    async fn append(&mut self, batch: Vec<Bytes>) -> Result<(), WriteError> {
+        self.extend(batch, false).await
+    }
+
+    async fn append_written(&mut self, batch: Vec<Bytes>) -> Result<(), WriteError> {
+        self.extend(batch, true).await
+    }
+
+    fn sparse(&self) -> Arc<dyn SparseBlob> {
+        Arc::new(sparse::SparseFile::new(Arc::clone(&self.partial_file)))
     }
 
     fn partial(&self) -> Arc<dyn BlobReader> {
@@ -195,23 +211,31 @@ impl PartialFile {
             file: Arc::new(file),
             sums,
             hash: Arc::new(SharedHash(Mutex::new(Hash { verifier, bytes: 0 }))),
+            extents: Mutex::default(),
             reservation: Mutex::new(Some(reservation)),
         })
     }
 
-    /// Writes the next batch, which ends at byte `end`.
-    fn write(&self, batch: &[Bytes], end: u64) -> Result<(), WriteError> {
+    /// Appends the next batch, which ends at byte `end`.
+    fn append(&self, batch: &[Bytes], end: u64, is_written: bool) -> Result<(), WriteError> {
         let mut reservation = self.reservation();
+        self.extents().note_appended(end);
+        let written_bytes = self.extents().written_bytes();
         if let Some(reservation) = &mut *reservation {
-            reservation.grow_to(self.shared.layout.root(), end)?;
+            reservation.grow_to(self.shared.layout.root(), written_bytes)?;
         }
-        write_all(self.file.file(), batch).map_err(|error| self.error("write", error))?;
+        let written = if is_written {
+            self.file.file().seek(SeekFrom::Start(end)).map(drop)
+        } else {
+            write_all(self.file.file(), batch)
+        };
+        written.map_err(|error| self.error("write", error))?;
         // Only after the write, as readers may read every chunk with a checksum.
         for bytes in batch {
             self.sums().add(bytes);
         }
         if let Some(reservation) = &mut *reservation {
-            reservation.wrote(end);
+            reservation.wrote(written_bytes);
         }
         Ok(())
     }
@@ -266,6 +290,10 @@ impl PartialFile {
 
     fn reservation(&self) -> MutexGuard<'_, Option<Reservation>> {
         self.reservation.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn extents(&self) -> MutexGuard<'_, Extents> {
+        self.extents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn sums(&self) -> MutexGuard<'_, GrowingSums> {

@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use oci::Repository;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::blob_store::BlobReader;
+use crate::blob_store::{BlobReader, SparseBlob};
 use crate::error::PullError;
 use crate::fill::buffers::Buffers;
 use crate::fill::lagged;
+use crate::fill::ranges::Forwarder;
 use crate::fill::window::Window;
 use crate::fill::{FillPlan, SourceName};
 
@@ -29,6 +31,8 @@ pub(super) struct State {
     pub(super) buffers: Buffers,
     /// Reads the part of the blob that is already in the blob store.
     pub(super) stored: Option<Arc<dyn BlobReader>>,
+    /// The ranges that have arrived ahead of `window`; `None` if ranges cannot be stored.
+    pub(super) sparse: Option<Arc<dyn SparseBlob>>,
     /// Bytes are being stored, so `window` only needs the bytes that cannot be read from disk yet.
     pub(super) is_storing: bool,
     pub(super) phase: Phase,
@@ -40,6 +44,7 @@ pub(super) struct State {
     pub(super) repositories: Vec<Repository>,
     pub(super) repository: Option<Repository>,
     pub(super) source: Option<SourceName>,
+    pub(super) forwarder: Option<Forwarder>,
 }
 
 pub(super) enum Phase {
@@ -54,10 +59,16 @@ pub(super) enum Phase {
     },
 }
 
-#[derive(Clone, Copy)]
+#[derive(Default)]
 pub(super) struct Position {
     pub(super) next: u64,
     pub(super) lagged: bool,
+    /// Whether a client waits for the bytes, and not only another replica.
+    pub(super) is_client: bool,
+    /// The end of the reader's range, if that range is to be fetched first.
+    pub(super) wanted_until: Option<u64>,
+    /// Wakes only this reader: a hundred ranges may be waiting for other bytes.
+    pub(super) wakeup: Arc<Notify>,
 }
 
 /// The next bytes for a reader.
@@ -78,6 +89,7 @@ impl State {
             window: Window::default(),
             buffers: Buffers::SMALL,
             stored: None,
+            sparse: None,
             is_storing: true,
             phase: Phase::Receiving,
             failures: Vec::new(),
@@ -87,6 +99,7 @@ impl State {
             plans: VecDeque::from([plan]),
             repository: None,
             source: None,
+            forwarder: None,
         }
     }
 
@@ -103,7 +116,7 @@ impl State {
     pub(super) fn add_reader(&mut self) -> u64 {
         let id = self.n_readers_ever;
         self.n_readers_ever += 1;
-        self.readers.insert(id, Position { next: 0, lagged: false });
+        self.readers.insert(id, Position::default());
         id
     }
 

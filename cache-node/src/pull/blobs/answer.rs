@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use daemon::runtime::one_line;
-use distribution::{BlobReader, BlobStream};
+use distribution::{BlobAnswer, BlobReader, BlobStream, Notes, Source};
 use futures::{StreamExt, TryStreamExt, stream};
 use oci::{ByteRange, Digest, Repository};
 
 use super::Blobs;
-use super::range_request::RangeRequest;
 use crate::blob_store;
 use crate::error::{PullError, RequestedObject};
 use crate::fill::FillReader;
+use crate::request::RequestScope;
 
 /// A blob on this node's disk. If the disk fails, the rest is read from another node.
 pub(super) struct StoredAnswer {
@@ -40,10 +40,27 @@ struct StoredStream {
 }
 
 /// A blob that is being fetched.
-pub(super) struct FillAnswer {
-    fill: FillReader,
-    /// `None` if range requests must wait for the fill.
-    range_request: Option<RangeRequest>,
+struct FillAnswer(FillReader);
+
+/// Answers a request from a fill, once that has its first byte.
+pub(super) async fn of_fill(
+    mut fill: FillReader,
+    digest: &Digest,
+    source: Source,
+    request: RequestScope,
+) -> Result<BlobAnswer, PullError> {
+    if request.has_client() {
+        fill.mark_as_client();
+    }
+    // The length may be known earlier. But a client with another mirror to try must learn in time that this node cannot
+    // get the blob.
+    let size = fill.first_byte().await?;
+    Ok(BlobAnswer {
+        digest: digest.clone(),
+        size,
+        notes: Notes::from_source(source),
+        reader: Box::new(FillAnswer(fill)),
+    })
 }
 
 impl StoredAnswer {
@@ -95,32 +112,18 @@ impl PeerReplica {
             .blobs
             .fetch_copy(&self.repository, &self.digest)
             .map_err(to_io_error)?;
-        Ok(read_range(fill, range.start, Some(range.end)))
-    }
-}
-
-impl FillAnswer {
-    pub(super) fn new(fill: FillReader, range_request: Option<RangeRequest>) -> Self {
-        Self { fill, range_request }
+        Ok(fill.read(range.start, Some(range.end)).map_err(to_io_error).boxed())
     }
 }
 
 impl BlobReader for FillAnswer {
     fn read(self: Box<Self>, range: Option<ByteRange>) -> BlobStream {
-        let Some(range) = range else {
-            return read_range(self.fill, 0, None);
+        let bytes = match range {
+            Some(range) => self.0.read_range(range.start()..range.end_exclusive()),
+            None => self.0.read(0, None),
         };
-        let fill_wait = self.fill.time_until(range.start());
-        let fill = read_range(self.fill, range.start(), Some(range.end_exclusive()));
-        match self.range_request {
-            Some(request) => request.race(fill, fill_wait, range),
-            None => fill,
-        }
+        bytes.map_err(to_io_error).boxed()
     }
-}
-
-fn read_range(fill: FillReader, start: u64, end: Option<u64>) -> BlobStream {
-    fill.read(start, end).map_err(to_io_error).boxed()
 }
 
 fn to_io_error(error: PullError) -> io::Error {

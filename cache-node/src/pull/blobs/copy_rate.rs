@@ -4,79 +4,38 @@
 //! allowance, so a small cache is copied at full speed.
 
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use oci::Digest;
-use tokio::time::{Instant, sleep};
 
 use crate::error::PullError;
-use crate::fill::Fills;
+use crate::fill::{Bandwidth, Fills};
 
 /// The burst allowance: unused bandwidth accumulates for at most this long.
 const SAVED_MAX: Duration = Duration::from_secs(10);
-/// How often a throttled transfer checks whether a client now wants the blob.
-const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The bandwidth that all transfers share.
 pub(crate) struct CopyRate {
     bytes_per_second: NonZeroU64,
-    /// The time until which the bytes so far have used up the bandwidth; `None` before the first byte.
-    used_until: Mutex<Option<Instant>>,
+    bandwidth: Bandwidth,
 }
 
 impl CopyRate {
     pub(crate) fn new(bytes_per_second: NonZeroU64) -> Self {
         Self {
             bytes_per_second,
-            used_until: Mutex::default(),
+            bandwidth: Bandwidth::new(SAVED_MAX),
         }
     }
 
-    /// Waits until the rate allows `n_bytes` more, or a client waits for them. Bytes that a client waits for do not
-    /// count against the rate, because they would delay the next transfers.
     async fn pass(&self, n_bytes: usize, client_waits: impl Fn() -> bool) {
-        if client_waits() {
-            return;
-        }
-        let reserved = Reserved {
-            rate: self,
-            pass_at: self.reserve(n_bytes as u64, Instant::now()),
-        };
-        loop {
-            let left = reserved.pass_at.saturating_duration_since(Instant::now());
-            if left.is_zero() || client_waits() {
-                return;
-            }
-            sleep(left.min(CHECK_INTERVAL)).await;
-        }
-    }
-
-    /// Returns when `n_bytes` may pass.
-    fn reserve(&self, n_bytes: u64, now: Instant) -> Instant {
-        let duration = Duration::from_secs_f64(n_bytes as f64 / self.bytes_per_second.get() as f64);
-        let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
-        let earliest = now.checked_sub(SAVED_MAX).unwrap_or(now);
-        let pass_at = used_until.map_or(earliest, |until| until.max(earliest)) + duration;
-        *used_until = Some(pass_at);
-        pass_at
-    }
-}
-
-/// A reservation of bandwidth until `pass_at`. Dropping it earlier releases the unused part.
-struct Reserved<'rate> {
-    rate: &'rate CopyRate,
-    pass_at: Instant,
-}
-
-impl Drop for Reserved<'_> {
-    fn drop(&mut self) {
-        let left = self.pass_at.saturating_duration_since(Instant::now());
-        let mut used_until = self.rate.used_until.lock().unwrap_or_else(PoisonError::into_inner);
-        *used_until = used_until.and_then(|until| until.checked_sub(left));
+        self.bandwidth
+            .pass(n_bytes as u64, self.bytes_per_second, client_waits)
+            .await;
     }
 }
 
@@ -113,6 +72,8 @@ impl LimitedCopy {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
 
     const RATE: NonZeroU64 = NonZeroU64::new(1_000_000).unwrap();

@@ -1,5 +1,6 @@
 //! The sources of a fill: other cache nodes and the source registry.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,16 +8,20 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use oci::{Digest, Repository};
-use upstream::{Timeouts, UpstreamError};
+use oci::{Digest, Repository, SourceHost};
+use tokio::time::sleep;
+use upstream::{BlobPart, BlobStream, DownloadLimits, Timeouts, UpstreamError};
 
 use super::copy_rate::LimitedCopy;
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
-use crate::fill::{FillLimits, Fills, Source, SourceName, SourceStream};
+use crate::fill::{FillLimits, Fills, RangeSource, Source, SourceName, SourceStream};
 use crate::peers::{Ordinal, Owner, Peers};
 use crate::request::{Hops, Urgency};
 use crate::sources::Sources;
 use crate::sources::downloads::Downloader;
+
+/// How often a silent background request checks whether a client now waits for its blob.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 type SourceBytes = BoxStream<'static, Result<Bytes, PullError>>;
 
@@ -37,6 +42,7 @@ pub(super) struct PeerSource {
 }
 
 /// The source registry, and its mirrors.
+#[derive(Clone)]
 pub(super) struct UpstreamSource {
     pub(super) sources: Arc<Sources>,
     pub(super) limits: FillLimits,
@@ -50,9 +56,23 @@ impl PeerSource {
         fills.any(|fill| fill.n_readers > 0)
     }
 
-    async fn request(&self, offset: u64, urgency: Urgency) -> Result<SourceStream, PullError> {
+    /// Waits for a step of a background request, which the other node may delay. Returns `None` once a client waits.
+    async fn unless_client<T>(&self, step: impl Future<Output = T>) -> Option<T> {
+        let client = async {
+            while !self.has_client() {
+                sleep(CLIENT_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = client => None,
+            result = step => Some(result),
+        }
+    }
+
+    async fn request(&self, part: BlobPart, urgency: Urgency) -> Result<SourceStream, PullError> {
         let blob = (&self.repository, &self.digest);
-        let response = self.peers.blob(self.peer, blob, offset, (self.hop, urgency)).await?;
+        let response = self.peers.blob(self.peer, blob, part, (self.hop, urgency)).await?;
         Ok(SourceStream {
             total: response.blob.total_bytes,
             read_limit: response.blob.stream.connection(),
@@ -63,16 +83,18 @@ impl PeerSource {
     /// Returns the bytes of a background request, which [yields](super::priority) to the clients of the other node. Once
     /// a client of this node waits for the blob, the rest is requested again without that mark.
     fn renewed_for_client(self, bytes: SourceBytes, offset: u64) -> SourceBytes {
-        let next = |(mut bytes, offset, source): (SourceBytes, u64, Option<Self>)| async move {
-            let source = match source {
-                Some(source) if source.has_client() => {
-                    drop(bytes);
-                    bytes = source.request(offset, Urgency::Needed).await?.stream;
-                    None
+        let next = |(mut bytes, offset, mut source): (SourceBytes, u64, Option<Self>)| async move {
+            let chunk = loop {
+                let Some(background) = &source else {
+                    break bytes.try_next().await?;
+                };
+                if let Some(chunk) = background.unless_client(bytes.try_next()).await {
+                    break chunk?;
                 }
-                source => source,
+                drop(bytes);
+                bytes = background.request(offset.into(), Urgency::Needed).await?.stream;
+                source = None;
             };
-            let chunk = bytes.try_next().await?;
             let offset = offset + chunk.as_ref().map_or(0, Bytes::len) as u64;
             Ok(chunk.map(|chunk| (chunk, (bytes, offset, source))))
         };
@@ -88,13 +110,22 @@ impl Source for PeerSource {
 
     async fn open(&self, offset: u64) -> Result<SourceStream, PullError> {
         let digest = &self.digest;
-        let is_copy = self.hop == Hops::Peer && !self.has_client();
-        let urgency = if is_copy { Urgency::Background } else { Urgency::Needed };
+        let copy = match self.hop {
+            Hops::Peer => {
+                let request = self.request(offset.into(), Urgency::Background);
+                self.unless_client(request).await.transpose()?
+            }
+            _ => None,
+        };
+        let is_copy = copy.is_some();
         let SourceStream {
             total,
             stream,
             read_limit,
-        } = self.request(offset, urgency).await?;
+        } = match copy {
+            Some(copy) => copy,
+            None => self.request(offset.into(), Urgency::Needed).await?,
+        };
         // A copy with a rate limit repairs a replica, and belongs to no pull.
         if offset == 0
             && self.limit.is_none()
@@ -120,6 +151,26 @@ impl Source for PeerSource {
     fn may_wait_for_registry(&self) -> bool {
         self.hop == Hops::Peer
     }
+
+    fn ranges(&self) -> Option<Arc<dyn RangeSource>> {
+        // A replica arrives at the speed of the local network.
+        if !self.may_wait_for_registry() {
+            return None;
+        }
+        Some(Arc::new(self.clone()))
+    }
+
+    /// The owner prefetches from the source registry itself.
+    fn allows_prefetches(&self) -> bool {
+        false
+    }
+}
+
+#[async_trait]
+impl RangeSource for PeerSource {
+    async fn open_range(&self, range: Range<u64>) -> Result<SourceStream, PullError> {
+        self.request(range.into(), Urgency::Needed).await
+    }
 }
 
 #[async_trait]
@@ -140,11 +191,7 @@ impl Source for UpstreamSource {
         if offset == 0 {
             self.sources.downloads().note(&self.digest, Downloader::ThisNode);
         }
-        Ok(SourceStream {
-            total: response.total_bytes,
-            read_limit: response.stream.connection(),
-            stream: response.stream.map_err(PullError::from).boxed(),
-        })
+        Ok(of_registry(response))
     }
 
     fn retry_after(&self) -> Option<Duration> {
@@ -157,6 +204,42 @@ impl Source for UpstreamSource {
 
     fn note_wrong_bytes(&self) {
         self.sources.note_wrong_bytes(&self.digest);
+    }
+
+    fn ranges(&self) -> Option<Arc<dyn RangeSource>> {
+        Some(Arc::new(self.clone()))
+    }
+
+    /// While the source registry fails, the blob comes from a mirror.
+    fn allows_prefetches(&self) -> bool {
+        !self.sources.is_limiting(&self.repository) && self.sources.client().last_failure(&self.repository).is_none()
+    }
+
+    fn host(&self) -> Option<&SourceHost> {
+        Some(&self.repository.host)
+    }
+
+    fn download_limits(&self) -> DownloadLimits {
+        self.sources.client().download_limits(&self.repository.host)
+    }
+}
+
+#[async_trait]
+impl RangeSource for UpstreamSource {
+    async fn open_range(&self, range: Range<u64>) -> Result<SourceStream, PullError> {
+        let response = self
+            .sources
+            .client()
+            .try_blob_range(&self.repository, &self.digest, range);
+        Ok(of_registry(response.await?))
+    }
+}
+
+fn of_registry(response: BlobStream) -> SourceStream {
+    SourceStream {
+        total: response.total_bytes,
+        read_limit: response.stream.connection(),
+        stream: response.stream.map_err(PullError::from).boxed(),
     }
 }
 

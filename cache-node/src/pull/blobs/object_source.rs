@@ -1,5 +1,6 @@
 //! The object store as the source of a fill. Its timeout is short, since the source registry may be faster.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::copy_rate::LimitedCopy;
 use crate::error::PullError;
-use crate::fill::{Source, SourceName, SourceStream};
+use crate::fill::{RangeSource, Source, SourceName, SourceStream};
 use crate::object_store_client::{Activity, Bucket, BucketError, ErrorKind, ObjectStream, checksums};
 
 /// Timeout for each checksummed chunk from the object store, chosen so that no pull waits for three seconds.
@@ -91,11 +92,7 @@ impl ObjectSource {
     /// Requests the bytes from `offset` on. `None` if there is no object of the right length.
     async fn request(&self, offset: u64) -> Result<Option<ObjectStream>, BucketError> {
         let path = self.bucket.layout.blob(&self.object);
-        let opened = if self.limit.is_none() && self.last_resort_after.is_none() {
-            self.bucket.open_with_read_ahead(&path, offset).await?
-        } else {
-            self.bucket.open(&path, offset).await?
-        };
+        let opened = self.bucket.open(&path, offset).await?;
         Ok(opened.and_then(|(size_bytes, content)| (size_bytes == self.size_bytes).then_some(content)))
     }
 }
@@ -129,7 +126,7 @@ impl Download {
                 end => return end,
             }
         };
-        counter!("kube_image_keeper_node_store_read_bytes_total").increment(piece.len() as u64);
+        count_read(&piece);
         let chunk_start = checksums::chunk_start(self.offset);
         self.offset += piece.len() as u64;
         if self.source.last_resort_after.is_some() || checksums::chunk_start(self.offset) > chunk_start {
@@ -139,8 +136,6 @@ impl Download {
     }
 
     async fn resume(&mut self) -> Result<(), BucketError> {
-        // Dropping the old response frees the memory that its ranges use.
-        self.content = stream::empty().boxed();
         let content = self.allowance.wait(self.source.request(self.offset)).await?;
         self.content =
             content.ok_or_else(|| BucketError::new(ErrorKind::Corrupt, "an object vanished during a read"))?;
@@ -189,6 +184,44 @@ impl Source for ObjectSource {
     fn note_wrong_bytes(&self) {
         self.bucket.health.note_bad(&self.object);
     }
+
+    fn ranges(&self) -> Option<Arc<dyn RangeSource>> {
+        if self.limit.is_some() || self.last_resort_after.is_some() {
+            return None;
+        }
+        Some(Arc::new(self.clone()))
+    }
+}
+
+/// The failure of a range does not count against the object store. If it persists, the request that replaces the ranges
+/// reports it.
+#[async_trait]
+impl RangeSource for ObjectSource {
+    async fn open_range(&self, range: Range<u64>) -> Result<SourceStream, PullError> {
+        let failed = |problem: BucketError| PullError::unavailable(problem.to_string());
+        let requested = match self.sums {
+            Some(_) => checksums::chunk_start(range.start)..checksums::chunk_end(range.end).min(self.size_bytes),
+            None => range.clone(),
+        };
+        let opened = self
+            .bucket
+            .open_range(&self.bucket.layout.blob(&self.object), requested)
+            .await;
+        let content = opened.map_err(failed)?.ok_or(PullError::NotFound)?;
+        let mut content = content.inspect_ok(count_read).boxed();
+        if let Some(sums) = self.sums.clone() {
+            content = checksums::verified(content, sums, range.start);
+        }
+        Ok(SourceStream {
+            total: Some(self.size_bytes),
+            stream: content.map_err(failed).boxed(),
+            read_limit: None,
+        })
+    }
+}
+
+fn count_read(piece: &Bytes) {
+    counter!("kube_image_keeper_node_store_read_bytes_total").increment(piece.len() as u64);
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 105] = [
+pub const HELP: [(&str, &str); 106] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -186,6 +186,10 @@ pub const HELP: [(&str, &str); 105] = [
     (
         "kube_image_keeper_node_problems",
         "Current problems of this cache node by kind: disk, lag, peer, quorum, room, source, state, store",
+    ),
+    (
+        "kube_image_keeper_node_range_requests_total",
+        "Parallel ranges that downloads have requested, by outcome: complete, refused, broken or stalled",
     ),
     (
         "kube_image_keeper_node_rate_limit_blocked",

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use http::Method;
+use http::header::RANGE;
 use oci::{Digest, ManifestReference, RepositoryName};
 use tokio_util::sync::CancellationToken;
 
@@ -16,6 +17,7 @@ pub struct On {
     pattern: Pattern,
     method: Option<Method>,
     repository: Option<RepositoryName>,
+    only_ranges: bool,
     times: u64,
 }
 
@@ -35,6 +37,7 @@ impl On {
             pattern,
             method: None,
             repository: None,
+            only_ranges: false,
             times: u64::MAX,
         }
     }
@@ -87,6 +90,12 @@ impl On {
         self
     }
 
+    /// Restricts the filter to requests for a range with an end.
+    pub fn ranges(mut self) -> Self {
+        self.only_ranges = true;
+        self
+    }
+
     /// Restricts a fault to the first `times` matching requests. Has no effect on counts.
     pub fn times(mut self, times: u64) -> Self {
         self.times = times;
@@ -103,6 +112,7 @@ impl On {
             (Pattern::One(wanted), route) => wanted == route,
         };
         route
+            && (!self.only_ranges || request.header(RANGE).is_some_and(|range| !range.ends_with('-')))
             && self.method.as_ref().is_none_or(|method| *method == request.method)
             && self
                 .repository
@@ -155,6 +165,8 @@ pub enum Fault {
     StatusWith(u16, Vec<(&'static str, String)>),
     /// Responds with 401 and the challenge of the registry's authentication, or a Basic one if it has none.
     Challenge,
+    /// Sends the whole content, whatever range is requested.
+    IgnoreRange,
     /// Limits the rate of each response.
     Rate {
         /// More than zero.

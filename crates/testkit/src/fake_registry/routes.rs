@@ -37,12 +37,18 @@ impl Routes for FakeRoutes {
         true
     }
 
-    async fn handle(&self, head: Parts, _body: Incoming, client: Client) -> Response<Body> {
+    async fn handle(&self, mut head: Parts, _body: Incoming, client: Client) -> Response<Body> {
         let request = Seen::new(&head);
         self.shared.requests.add(request.clone());
         let planned = self.shared.faults.pick(&request);
         if let Some(error) = self.before_headers(planned.as_deref(), &request).await {
             return error;
+        }
+        if planned
+            .as_ref()
+            .is_some_and(|planned| planned.fault == Fault::IgnoreRange)
+        {
+            head.headers.remove(http::header::RANGE);
         }
         let response = self.answer(head, &request, client).await;
         self.distort(response, planned, &request)

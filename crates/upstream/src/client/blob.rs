@@ -1,6 +1,7 @@
 //! Fetches blobs: their size, and their bytes from any offset.
 
 use std::future::ready;
+use std::ops::Range;
 
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
@@ -37,6 +38,12 @@ pub struct BlobPart {
 impl From<u64> for BlobPart {
     fn from(start: u64) -> Self {
         Self { start, end: None }
+    }
+}
+
+impl From<Range<u64>> for BlobPart {
+    fn from(Range { start, end }: Range<u64>) -> Self {
+        Self { start, end: Some(end) }
     }
 }
 
@@ -114,6 +121,36 @@ impl RegistryClient {
             }
         };
         self.retrying(repository, attempt).await
+    }
+
+    /// Fetches a range of a blob for a caller that can do without it: there is one attempt, and its failure is not
+    /// among the [`failures`](Self::failures) of the registry.
+    ///
+    /// # Errors
+    /// As [`get_blob`](Self::get_blob), and also if the source sends anything but this range.
+    pub async fn try_blob_range(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+        range: Range<u64>,
+    ) -> Result<BlobStream, UpstreamError> {
+        let wanted = BlobPart::from(range);
+        let request = request(repository, digest, Method::GET, wanted);
+        let target = request.target();
+        let answer = self.exchange(&request, &target).await?;
+        let Some(part) = found(&answer.response, wanted, &target)? else {
+            return Err(self.failure(answer, &request).await);
+        };
+        if answer.response.status() != StatusCode::PARTIAL_CONTENT || part.skip_bytes > 0 {
+            return Err(UpstreamError::protocol(&target, "it does not send the requested range"));
+        }
+        let timeout = self.timeouts.no_progress;
+        Ok(part.stream(BodyStream::of_registry(
+            answer.response.into_body(),
+            target,
+            timeout,
+            timeout,
+        )))
     }
 }
 

@@ -4,6 +4,7 @@
 //! while the configuration stays the same: only its content is missing, which is reported as a warning.
 
 use std::collections::BTreeMap;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,11 +15,14 @@ use rustls::pki_types::CertificateDer;
 use super::mirror::{MIRRORS_MAX, Mirror};
 use super::raw::RawHostRule;
 use super::shown::without_secrets;
-use super::{BaseUrl, ConfigError, HostRule};
+use super::{BaseUrl, ConfigError, DownloadLimits, HostRule};
 use crate::config::realm::Realm;
 use crate::tls;
 use crate::tls::ClientIdentity;
 use crate::tls::certificates::{CertificateFile, read_key};
+
+/// At a lower rate, sources would close the idle connections. The error message contains this value too.
+const BACKGROUND_RATE_MIN: u64 = 100_000;
 
 /// The loaded rules, and all problems with them.
 #[derive(Default)]
@@ -133,6 +137,7 @@ impl Loaded {
             insecure: written.insecure,
             realms: written.realms.clone(),
             unusable,
+            download_limits: self.download_limits(host, written),
             ..HostRule::at(url)
         };
         self.load_mirrors(host, &written.mirrors, &mut rule);
@@ -180,6 +185,28 @@ impl Loaded {
             }
         }
         rule
+    }
+
+    /// A value that is too low is an error, and counts as the lowest valid value.
+    fn download_limits(&mut self, host: &SourceHost, written: &RawHostRule) -> DownloadLimits {
+        let mut refuse = |key: &str, reason| {
+            let key = format!("hosts.\"{host}\".{key}");
+            self.errors.push(ConfigError::Value { key, reason });
+        };
+        if written.connections_max == Some(0) {
+            refuse("connections_max", "must be at least 1; leave it out for no limit");
+        }
+        let rate = written.background_bytes_per_second;
+        if rate.is_some_and(|rate| rate < BACKGROUND_RATE_MIN) {
+            refuse(
+                "background_bytes_per_second",
+                "must be at least 100000; leave it out for no limit",
+            );
+        }
+        DownloadLimits {
+            connections_max: written.connections_max.and_then(|max| NonZeroUsize::new(max.max(1))),
+            background_bytes_per_second: rate.and_then(|rate| NonZeroU64::new(rate.max(BACKGROUND_RATE_MIN))),
+        }
     }
 
     fn load_mirrors(&mut self, host: &SourceHost, written: &[String], rule: &mut HostRule) {

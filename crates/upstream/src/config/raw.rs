@@ -68,6 +68,13 @@ pub struct RawHostRule {
     pub client_key: Option<PathBuf>,
     /// Token servers in other domains that get its credentials: host, `host:port` or URL.
     pub realms: Vec<String>,
+    /// Limit of each cache node's connections for blobs. A blob that a client waits for always gets one.
+    /// Chart: `upstream.hosts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connections_max: Option<usize>,
+    /// Limit of each cache node's rate for blobs that no client waits for, at least 100000. Chart: `upstream.hosts`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub background_bytes_per_second: Option<u64>,
 }
 
 impl RawUpstreamConfig {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A thread cannot sleep for the microseconds of one chunk, so it may be this far ahead of its rate, or catch up this much.
-const SLACK: Duration = Duration::from_millis(2);
+pub(super) const SLACK: Duration = Duration::from_millis(2);
 
 /// The speed of each connection.
 #[derive(Clone, Copy, Debug)]

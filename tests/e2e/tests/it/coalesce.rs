@@ -80,14 +80,21 @@ impl Cold {
 
 #[test]
 #[ignore = "long: 30 s"]
-fn the_source_sees_one_get_from_64_clients() {
-    let has_one_get = || {
+fn the_source_sees_one_download_from_64_clients() {
+    let has_one_download = || {
         let cold = cold("library/big", 20_000_000);
         cold.download_from_all_nodes("library/big", || {});
-        cold.saw_one_get()
+        // Parallel ranges may overlap with what the sockets of the first request hold.
+        let n_downloads = cold.relay.answer_bytes() as f64 / cold.blob.len() as f64;
+        let is_one = n_downloads < 1.2;
+        assert!(
+            is_one || cold.cluster.n_unresponsive() > cold.n_unresponsive,
+            "{n_downloads}"
+        );
+        is_one
     };
     assert!(
-        (0..ATTEMPTS).any(|_| has_one_get()),
+        (0..ATTEMPTS).any(|_| has_one_download()),
         "a node was unresponsive in each attempt"
     );
 }

@@ -54,6 +54,16 @@ fn unset_values_get_defaults() {
 }
 
 #[test]
+fn download_limits_that_would_stop_all_downloads_are_refused() {
+    for (key, lowest) in [("connections_max", 1), ("background_bytes_per_second", 100_000)] {
+        let with = |value: u64| load(&format!(r#"{{"hosts": {{"registry.test": {{"{key}": {value}}}}}}}"#));
+        assert!(with(lowest).is_ok());
+        let expected = format!("hosts.\"registry.test\".{key} must be at least {lowest}; leave it out for no limit");
+        assert_eq!(with(lowest - 1).unwrap_err(), expected);
+    }
+}
+
+#[test]
 fn files_are_read_once_and_checked() {
     let (directory, rule) = client_certificate();
     let auths = directory.path().join("config.json");

@@ -136,6 +136,7 @@ fn source_sends_less_than_5_percent_again_after_the_fetching_node_crashes() {
     let image = image("library/app").random_layer(SIZE as usize, 1).build();
     let (digest, _) = image.largest_blob();
     world.source.push(&image);
+    world.source.refuse_parallel_ranges();
     world.source.limit_rate(Some(4_000_000));
     world.pull_manifest(&image);
     let url = blob_url(world.cluster.proxy_url(), &image, digest);
@@ -163,6 +164,7 @@ fn restarted_node_joins_a_fill_that_another_node_continued() {
     let image = image("library/app").random_layer(SIZE as usize, 1).build();
     let (digest, _) = image.largest_blob();
     world.source.push(&image);
+    world.source.refuse_parallel_ranges();
     world.source.limit_rate(Some(4_000_000));
     world.pull_manifest(&image);
     let url = blob_url(world.cluster.proxy_url(), &image, digest);
@@ -207,6 +209,7 @@ fn replica_stays_behind_a_slow_client() -> bool {
     let image = image("library/app").random_layer(LAYER_BYTES as usize, 1).build();
     world.source.push(&image);
     world.source.limit_rate(Some(LAYER_BYTES / 3));
+    world.source.refuse_parallel_ranges();
     let (digest, _) = image.largest_blob();
     let ranking = placement::rank(0..3, &placement::digest_key(digest));
     let [owner, asked, idle] = [0, 1, 2].map(|rank| ranking[rank] as usize);

@@ -1,9 +1,10 @@
-//! Ranges, as containerd and podman request them.
+//! Ranges, as containerd, podman and the SOCI snapshotter request them.
 
 use std::io::Read;
 
 use ::http::Method;
 use e2e::http;
+use e2e::parallel::{for_each, pull_in_ranges};
 use testkit::{Fault, On, Stage};
 
 use super::Fixture;
@@ -71,4 +72,34 @@ fn several_ranges_get_only_their_bytes_whether_the_layer_is_cached_or_not() {
     fixture.cache(&image);
     fixture.registry.fault(On::everything(), Fault::Status(503));
     assert_parts();
+}
+
+#[test]
+fn clients_with_parallel_ranges_share_one_download_through_any_node() {
+    let fixture = Fixture::start();
+    let image = fixture.push("team/app", 4 * PART_BYTES, 1);
+    let (digest, layer) = image.largest_blob();
+    // One connection would need 100 s.
+    let bytes_per_second = 40_000;
+    fixture
+        .registry
+        .fault(On::blob(digest), Fault::Rate { bytes_per_second });
+    let (proxy, url) = (fixture.cluster.proxy_url(), fixture.layer_url(&image));
+    let listeners = fixture
+        .cluster
+        .nodes()
+        .iter()
+        .map(|node| node.url.as_str())
+        .chain([proxy; 2]);
+    let began_at = tokio::time::Instant::now();
+
+    for_each(listeners, 5, |listener| {
+        pull_in_ranges(&url.replace(proxy, listener), layer, 40, 20)
+    })
+    .unwrap();
+
+    assert!(began_at.elapsed() < 2 * super::SOON, "{:?}", began_at.elapsed());
+    fixture.cache(&image);
+    let n_downloads = fixture.registry.bytes_sent(digest) as f64 / layer.len() as f64;
+    assert!(n_downloads <= 1.2, "{n_downloads}");
 }

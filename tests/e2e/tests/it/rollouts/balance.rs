@@ -22,6 +22,7 @@ impl Scene {
     fn of(mut world: World) -> Self {
         world.image = testkit::image("library/large").random_layer(LARGE_BYTES, 2).build();
         world.source.push(&world.image);
+        world.source.refuse_parallel_ranges();
         let worker = Worker::start(world.settings(0, None)).unwrap();
         Self { worker, world }
     }
@@ -122,6 +123,8 @@ fn all_nodes_send_a_layer_while_its_only_download_runs() {
             bytes_per_second: 4 << 20,
         },
     );
+    // The newest fault applies.
+    scene.world.source.refuse_parallel_ranges();
     let mut readers = scene.open_until(3);
     assert_eq!(scene.n_replicas(), 0);
     stall.lift();
