@@ -83,6 +83,8 @@ pub enum Kind {
     Starved,
     /// Starts a hundred first pulls at once, from a slow source registry.
     Storm,
+    /// Lets single ranges of a download stall, end early or have a wrong byte.
+    BrokenRanges,
 }
 
 /// The part of the cluster that a kind of fault affects.
@@ -140,7 +142,7 @@ impl Kind {
             Self::Resize => Scope::Highest,
             Self::SourceStopped | Self::SourceUnreachable | Self::SourceLies => Scope::Source,
             Self::StoreLies => Scope::Store,
-            Self::Storm => Scope::Load,
+            Self::Storm | Self::BrokenRanges => Scope::Load,
             Self::PeerDies | Self::PeerHangs | Self::PeerLies => Scope::Peer,
         }
     }
@@ -192,6 +194,7 @@ impl fmt::Display for Kind {
             Self::PeerLies => "peer lies",
             Self::Starved => "starved of CPU",
             Self::Storm => "storm of first pulls",
+            Self::BrokenRanges => "broken ranges",
         })
     }
 }

@@ -137,6 +137,11 @@ impl Source {
             .fault(On::blobs().repository(repository), Fault::Rate { bytes_per_second })
     }
 
+    /// Lets `fault` hit the next range of a blob.
+    pub(crate) fn break_range(&self, digest: &Digest, fault: Fault) -> FaultHandle {
+        self.registry().fault(On::blob(digest).ranges().times(1), fault)
+    }
+
     /// Lets the registry send a wrong byte in each blob, until the fault is lifted.
     pub(crate) fn begin_lying(&self) -> FaultHandle {
         self.registry().fault(On::blobs(), Fault::FlipByte { at: 100 })
