@@ -1,4 +1,4 @@
-//! Measures pulls of uncached images: the delay of the first byte, the time of a large layer, the requests that reach the
+//! Measures pulls of uncached images: the delay of the first byte, the time of a large layer, the downloads from the
 //! source, and the bytes that are fetched again when a node crashes.
 
 use std::io::Read;
@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::{Cluster, ConnectionLimit, Relay, http, wait};
+use e2e::{Cluster, Relay, http, wait};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -21,10 +21,7 @@ const SMALL_IMAGES: usize = 16;
 const SMALL_LAYER_BYTES: u64 = 1_000_000;
 /// One image for each round of the first pull, from a source at 1 Gb/s.
 const FIRST_PULL_BYTES: u64 = 250_000_000;
-const FAST_SOURCE: ConnectionLimit = ConnectionLimit {
-    bytes_per_second: 125_000_000,
-    latency: Duration::ZERO,
-};
+const FAST_BYTES_PER_SECOND: u64 = 125_000_000;
 /// One image for many parallel clients, one for the crash of a node.
 const BIG_IMAGES: usize = 2;
 const BIG_LAYER_BYTES: u64 = 200_000_000;
@@ -50,8 +47,8 @@ pub(crate) struct ColdFigures {
     /// Median time of the first pull of a large layer through the proxy, divided by that of direct pulls.
     pub(crate) first_pull_ratio: f64,
     pub(crate) first_pull_rounds: Vec<FirstPull>,
-    /// Number of requests for the blob that the source received in total.
-    pub(crate) source_gets: u32,
+    /// The bytes that the source sent for all clients, divided by the size of the blob.
+    pub(crate) source_downloads: f64,
     /// Bytes that the source sent in addition to the blob's size when the fetching node was killed halfway.
     pub(crate) fetched_twice_percent: f64,
 }
@@ -67,7 +64,7 @@ pub(crate) struct FirstPull {
 pub(crate) fn run(cold: &Cold, rounds: usize) -> Result<ColdFigures> {
     eprintln!("cold: first byte");
     let first_byte_added_milliseconds = first_byte_added(cold, &cold.push(SMALL_LAYER_BYTES, SMALL_IMAGES)?)?;
-    cold.relay.set_connection_limit(FAST_SOURCE);
+    cold.relay.set_rate(Some(FAST_BYTES_PER_SECOND));
     eprintln!("cold: first pull");
     let large = cold.push(FIRST_PULL_BYTES, rounds)?;
     let first_pull_rounds: Vec<_> = large
@@ -78,14 +75,14 @@ pub(crate) fn run(cold: &Cold, rounds: usize) -> Result<ColdFigures> {
     let big = cold.push(BIG_LAYER_BYTES, BIG_IMAGES)?;
     cold.relay.set_rate(Some(SOURCE_BYTES_PER_SECOND));
     eprintln!("cold: {CLIENTS} clients at once");
-    let source_gets = download_from_all_nodes(cold, &big[0])?;
+    let source_downloads = download_from_all_nodes(cold, &big[0])?;
     eprintln!("cold: a node crashes halfway");
     let fetched_twice_percent = kill_midway(cold, &big[1])?;
     Ok(ColdFigures {
         first_byte_added_milliseconds,
         first_pull_ratio: seconds(|pull| pull.kuik_seconds) / seconds(|pull| pull.direct_seconds),
         first_pull_rounds,
-        source_gets,
+        source_downloads,
         fetched_twice_percent,
     })
 }
@@ -109,11 +106,6 @@ impl Cold {
     fn pull_manifest(&self, image: &Image) -> Result<()> {
         let url = format!("{}/manifests/{}", self.base(self.cluster.proxy_url()), image.manifest);
         http::get_bytes(&url).context("pull an uncached manifest").map(drop)
-    }
-
-    fn gets(&self, layer: &Layer) -> usize {
-        let lines = self.relay.requests(&format!("blobs/{}", layer.digest));
-        lines.iter().filter(|line| line.starts_with("GET")).count()
     }
 }
 
@@ -155,7 +147,8 @@ fn first_pull(cold: &Cold, image: &Image) -> Result<FirstPull> {
     })
 }
 
-fn download_from_all_nodes(cold: &Cold, image: &Image) -> Result<u32> {
+fn download_from_all_nodes(cold: &Cold, image: &Image) -> Result<f64> {
+    let before = cold.relay.answer_bytes();
     cold.pull_manifest(image)?;
     let layer = &image.layers[0];
     let nodes = cold.cluster.nodes().iter().map(|node| node.url.as_str());
@@ -174,7 +167,7 @@ fn download_from_all_nodes(cold: &Cold, image: &Image) -> Result<u32> {
             .into_iter()
             .try_for_each(|client| client.join().unwrap_or_else(|_| bail!("a client panicked")))
     })?;
-    u32::try_from(cold.gets(layer)).context("a number of requests")
+    Ok((cold.relay.answer_bytes() - before) as f64 / layer.size_bytes as f64)
 }
 
 fn checked(url: &str, layer: &Layer) -> Result<()> {

@@ -12,6 +12,7 @@ use crate::certificate::Certificate;
 use crate::cold::Cold;
 use crate::connection::{Connection, Method};
 use crate::image::{self, Image, REPOSITORY};
+use crate::throughput::CROWD_BYTES;
 use crate::{distribution, server};
 
 /// The tag of the image.
@@ -75,8 +76,8 @@ impl Contender {
         })
     }
 
-    pub(crate) fn blob_url(&self, image: &Image) -> String {
-        format!("{}/blobs/{}", self.base, image.layers[0].digest)
+    pub(crate) fn blob_url(&self, layer: &image::Layer) -> String {
+        format!("{}/blobs/{}", self.base, layer.digest)
     }
 
     pub(crate) fn manifest_url(&self, image: &Image) -> String {
@@ -136,7 +137,7 @@ impl Contenders {
         let source = SourceRegistry::start_empty()?;
         let mut contenders = Self {
             all: Vec::new(),
-            image: image::push(TAG, &[blob_size_bytes], &source.authority())?,
+            image: image::push(TAG, &[blob_size_bytes, CROWD_BYTES], &source.authority())?,
             cold: None,
             processes: Vec::new(),
             source,

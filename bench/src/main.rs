@@ -4,6 +4,7 @@
 //! and the output shows the medians. Clients and servers share the machine's cores, so only the ratios can be compared
 //! with other machines.
 
+mod caches;
 mod certificate;
 mod cold;
 mod connection;
@@ -11,6 +12,8 @@ mod contender;
 mod controller;
 mod distribution;
 mod expiry;
+mod far;
+mod generated;
 mod image;
 mod machine;
 mod measure;
@@ -29,6 +32,7 @@ mod statistics;
 mod store;
 mod swarm;
 mod throughput;
+mod transfer;
 
 use std::fmt::Display;
 use std::fs::File;
@@ -62,6 +66,8 @@ enum Command {
     Controller(controller::Size),
     /// Benchmark cached pulls while 10,000 images expire
     Expiry(expiry::Plan),
+    /// Benchmark first pulls from a far registry against direct pulls, distribution and zot
+    Far(far::Plan),
     /// Benchmark the replicated metadata against etcd
     Metadata(metadata::Plan),
     /// Benchmark 1 to 9 cache nodes on capped links, and a storm of first pulls; needs root
@@ -81,6 +87,10 @@ fn main() -> Result<()> {
             return report(&controller::run(size)?, Path::new("bench-controller.json"));
         }
         Some(Command::Expiry(plan)) => return report(&expiry::run(plan)?, Path::new("bench-expiry.json")),
+        Some(Command::Far(plan)) => {
+            let figures = scratch::run_with_temporary_files(move || far::run(&plan))?;
+            return report(&figures, Path::new("bench-far.json"));
+        }
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),

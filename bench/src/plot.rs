@@ -2,10 +2,11 @@
 
 use maud::{Markup, html};
 
+use crate::caches::NODES;
 use crate::machine::Machine;
 use crate::measure::Figures;
 use crate::report::Report;
-use crate::runtime_pulls::{NODES, RuntimePulls, Times};
+use crate::runtime_pulls::{RuntimePulls, Times};
 use crate::statistics::median;
 use crate::throughput::CROWD;
 

@@ -4,11 +4,12 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::caches::NODES;
 use crate::cold::ColdFigures;
 use crate::contender::Role;
 use crate::machine::Machine;
 use crate::measure::{Figures, Plan};
-use crate::runtime_pulls::{self, NODES, RuntimePulls};
+use crate::runtime_pulls::{self, RuntimePulls};
 use crate::throughput::CROWD;
 
 /// A performance target: a figure and its limit.
@@ -44,12 +45,13 @@ impl fmt::Display for Report {
                 row.mebibytes_after,
             ]
         })?;
-        let titles = ["GB/s", "CPU s/GiB", "peak MiB", "MiB behind"];
+        let titles = ["GB/s", "CPU s/GiB", "clients' CPU", "peak MiB", "MiB behind"];
         self.table(f, &format!("{CROWD} pulls at once"), titles, |row| {
             let (crowd, memory) = (row.crowd, row.crowd_memory);
             [
                 crowd.gigabytes_per_second,
                 crowd.cpu_seconds_per_gibibyte,
+                crowd.client_cpu_seconds_per_gibibyte,
                 memory.front_mebibytes,
                 memory.behind_mebibytes,
             ]
@@ -166,9 +168,9 @@ fn cold_targets(cold: &ColdFigures) -> [Target; 4] {
             20.0,
         ),
         at_most(
-            "cold: GETs at the source from 64 clients",
-            f64::from(cold.source_gets),
-            1.0,
+            "cold: downloads from the source for 64 clients",
+            cold.source_downloads,
+            1.05,
         ),
         at_most(
             "cold: % fetched twice, fetching node killed halfway",
@@ -233,6 +235,7 @@ mod tests {
         let blob = Throughput {
             gigabytes_per_second: factor,
             cpu_seconds_per_gibibyte: 1.0 / factor,
+            client_cpu_seconds_per_gibibyte: 0.5,
         };
         Figures {
             name: "server",

@@ -3,8 +3,6 @@
 //! Each pull has a new containerd with an empty store. All bytes from a cache are encrypted, as on a real network: kuik
 //! has three cache nodes and a proxy for each containerd, and the other caches listen with TLS.
 
-mod caches;
-
 use std::path::Path;
 use std::{fs, thread};
 
@@ -16,14 +14,13 @@ use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
-use self::caches::{Caches, PullThrough};
+use crate::caches::{Caches, NODES, Product, PullThrough};
+use crate::certificate::Certificate;
 use crate::server::cpu_seconds_of;
 use crate::statistics::median;
 
 const LAYERS: usize = 10;
 const LAYER_BYTES: usize = 8 << 20;
-/// Number of containerds that pull at once.
-pub(crate) const NODES: usize = 8;
 
 /// The pulls through one cache.
 #[derive(Clone, Debug, Serialize)]
@@ -54,7 +51,10 @@ pub(crate) fn run(rounds: usize, with_kuik: bool) -> Result<Vec<RuntimePulls>> {
     let directory = tempfile::tempdir().context("create a directory")?;
     let runtime = Runtime::new().context("start a runtime")?;
     let source = runtime.block_on(FakeRegistry::start());
-    let caches = Caches::start(directory.path(), &source.url(), with_kuik)?;
+    let certificate = Certificate::create(directory.path())?;
+    let mut products = vec![Product::Kuik, Product::Distribution, Product::Zot];
+    products.retain(|product| with_kuik || *product != Product::Kuik);
+    let caches = Caches::start(directory.path(), &source.url(), &products, Some(&certificate))?;
     let mut times = vec![Vec::new(); caches.all.len()];
     for round in 1..=rounds {
         eprintln!("containerd, round {round} of {rounds}");
@@ -108,12 +108,12 @@ fn push_image(source: &FakeRegistry, round: usize) -> String {
     format!("{SOURCE_HOST}/{repository}:latest")
 }
 
-struct Cost {
-    seconds: f64,
+pub(crate) struct Cost {
+    pub(crate) seconds: f64,
     cpu_seconds: f64,
 }
 
-fn pull(cache: &PullThrough, reference: &str, n_nodes: usize, directory: &Path) -> Result<Cost> {
+pub(crate) fn pull(cache: &PullThrough, reference: &str, n_nodes: usize, directory: &Path) -> Result<Cost> {
     let stores = tempfile::tempdir_in(directory).context("create a directory")?;
     let start = |node: usize| {
         let store = stores.path().join(node.to_string());

@@ -4,31 +4,27 @@
 //! uncached layer, and for distribution a push. kuik's first read begins with an empty disk.
 
 mod distribution;
-mod generated;
 mod report;
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::Write;
 use std::num::NonZeroU16;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use e2e::{Cluster, ConnectionLimit, Relay, StoreServer, http, resident_bytes, wait};
-use tokio::time::Instant;
+use e2e::{Cluster, ConnectionLimit, Relay, StoreServer, http, wait};
 
 use self::distribution::Distribution;
-use self::generated::Layer;
-use self::report::{Figures, Round, Transfer};
+use self::report::{Figures, Round};
+use crate::generated::{self, Layer};
 use crate::image::REPOSITORY;
 use crate::scratch;
+use crate::transfer::{Transfer, download, measure, mebibytes, read_all};
 
 const HOST: &str = "bench.test";
 const UPLOAD_DEADLINE: Duration = Duration::from_secs(1800);
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 const CLOUD_LATENCY: Duration = Duration::from_millis(30);
 
 /// The number and size of the layers, and the connection to the store.
@@ -182,51 +178,4 @@ impl Kuik {
         })?;
         Ok([upload, read])
     }
-}
-
-/// Times a transfer, and samples the memory of a process meanwhile.
-#[expect(clippy::cast_precision_loss, reason = "far less than 2^52 bytes")]
-fn measure(pid: u32, layer: &Layer, transfer: impl FnOnce() -> Result<()>) -> Result<Transfer> {
-    // Data of earlier transfers would still be written meanwhile.
-    rustix::fs::sync();
-    let (is_over, began_at) = (AtomicBool::new(false), Instant::now());
-    thread::scope(|scope| {
-        let samples = scope.spawn(|| {
-            let mut peak = mebibytes(pid)?;
-            while !is_over.load(Ordering::Relaxed) {
-                thread::sleep(SAMPLE_INTERVAL);
-                peak = peak.max(mebibytes(pid)?);
-            }
-            anyhow::Ok(peak)
-        });
-        let seconds = transfer().map(|()| began_at.elapsed().as_secs_f64());
-        is_over.store(true, Ordering::Relaxed);
-        Ok(Transfer {
-            megabytes_per_second: layer.size_bytes as f64 / 1e6 / seconds?,
-            peak_mebibytes: samples.join().ok().context("sample the memory")??,
-        })
-    })
-}
-
-#[expect(clippy::cast_precision_loss, reason = "far less than 2^52 bytes")]
-fn mebibytes(pid: u32) -> Result<f64> {
-    Ok(resident_bytes(pid)? as f64 / f64::from(1 << 20))
-}
-
-fn download(url: &str, layer: &Layer) -> Result<()> {
-    let response = http::get(url)?;
-    ensure!(response.status == 200, "{url}: status {}", response.status);
-    read_all(response.body, layer).context(url.to_owned())
-}
-
-/// Reads a layer, and compares each byte.
-fn read_all(mut from: impl Read, layer: &Layer) -> Result<()> {
-    let mut read = Vec::new();
-    Ok(layer.each_block(|block| {
-        read.resize(block.len(), 0);
-        from.read_exact(&mut read)?;
-        (read == block)
-            .then_some(())
-            .ok_or_else(|| io::Error::other("wrong bytes"))
-    })?)
 }

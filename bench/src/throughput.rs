@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{Connection, Method};
 use crate::contender::{Contender, Memory};
-use crate::image::Image;
+use crate::image::{Image, Layer};
 use crate::statistics::median;
 
 /// Number of clients that pull at once.
 pub(crate) const CROWD: usize = 64;
 /// Each of them reads this much: more than the buffers of its sockets hold.
-const CROWD_BYTES: u64 = 32 << 20;
-/// Then they all stall for this long, as a runtime does while it unpacks, so that the server's buffers fill up.
+pub(crate) const CROWD_BYTES: u64 = 32 << 20;
+/// For the memory, they stall for this long within the large blob, as a runtime does while it unpacks, so that the server's buffers fill up.
 const STALL: Duration = Duration::from_millis(500);
 const MEMORY_INTERVAL: Duration = Duration::from_millis(50);
 const DOWNLOAD_DEADLINE: Duration = Duration::from_secs(600);
@@ -26,6 +26,8 @@ const DOWNLOAD_DEADLINE: Duration = Duration::from_secs(600);
 pub(crate) struct Throughput {
     pub(crate) gigabytes_per_second: f64,
     pub(crate) cpu_seconds_per_gibibyte: f64,
+    /// The clients decrypt what a server sends with TLS, which kuik's proxy does for its clients.
+    pub(crate) client_cpu_seconds_per_gibibyte: f64,
 }
 
 impl Throughput {
@@ -35,16 +37,17 @@ impl Throughput {
         Self {
             gigabytes_per_second: of(|sample| sample.gigabytes_per_second),
             cpu_seconds_per_gibibyte: of(|sample| sample.cpu_seconds_per_gibibyte),
+            client_cpu_seconds_per_gibibyte: of(|sample| sample.client_cpu_seconds_per_gibibyte),
         }
     }
 }
 
 /// Downloads the blob once without checking its bytes, which [`verify`] does.
 pub(crate) async fn alone(contender: &Contender, image: &Image) -> Result<Throughput> {
-    Ok(download(contender, image, 1, u64::MAX).await?.0)
+    Ok(download(contender, &image.layers[0], 1, u64::MAX).await?.0)
 }
 
-/// Downloads the start of the blob with [`CROWD`] clients, and also returns the peak of the memory.
+/// Downloads the small blob with [`CROWD`] clients, and also returns the peak of the memory.
 pub(crate) async fn in_crowd(contender: &Contender, image: &Image) -> Result<(Throughput, Memory)> {
     let mut peak = Memory::default();
     let watch = async {
@@ -54,7 +57,9 @@ pub(crate) async fn in_crowd(contender: &Contender, image: &Image) -> Result<(Th
         }
     };
     let pull = async {
-        let (throughput, _connections) = download(contender, image, CROWD, CROWD_BYTES).await?;
+        // A client that stops early leaves megabytes in the sockets of each hop, which cost time and are not counted.
+        let (throughput, _) = download(contender, &image.layers[1], CROWD, u64::MAX).await?;
+        let _stalled = download(contender, &image.layers[0], CROWD, CROWD_BYTES).await?;
         sleep(STALL).await;
         anyhow::Ok(throughput)
     };
@@ -67,12 +72,13 @@ pub(crate) async fn in_crowd(contender: &Contender, image: &Image) -> Result<(Th
 
 async fn download(
     contender: &Contender,
-    image: &Image,
+    layer: &Layer,
     n_clients: usize,
     enough_bytes: u64,
 ) -> Result<(Throughput, Vec<Connection>)> {
-    let url = contender.blob_url(image);
+    let url = contender.blob_url(layer);
     let mut connections = try_join_all((0..n_clients).map(|_| contender.connect(&url, Method::Get))).await?;
+    let own_cpu_before = e2e::cpu_seconds(std::process::id())?;
     let (cpu_before, started) = (contender.cpu_seconds()?, Instant::now());
     let downloads = connections
         .iter_mut()
@@ -80,7 +86,8 @@ async fn download(
     let received = timeout(DOWNLOAD_DEADLINE, try_join_all(downloads)).await?;
     let received = received.with_context(|| format!("download from {}", contender.name))?;
     let (seconds, cpu_seconds) = (started.elapsed().as_secs_f64(), contender.cpu_seconds()? - cpu_before);
-    let expected = image.layers[0].size_bytes.min(enough_bytes);
+    let own_cpu_seconds = e2e::cpu_seconds(std::process::id())? - own_cpu_before;
+    let expected = layer.size_bytes.min(enough_bytes);
     ensure!(
         received.iter().all(|n_bytes| *n_bytes >= expected),
         "{}: a short blob",
@@ -90,16 +97,18 @@ async fn download(
     let throughput = Throughput {
         gigabytes_per_second: bytes / 1e9 / seconds,
         cpu_seconds_per_gibibyte: cpu_seconds / (bytes / f64::from(1 << 30)),
+        client_cpu_seconds_per_gibibyte: own_cpu_seconds / (bytes / f64::from(1 << 30)),
     };
     Ok((throughput, connections))
 }
 
-/// Downloads the blob and the manifest once and verifies them. This also fills the caches.
+/// Downloads the blobs and the manifest once and verifies them. This also fills the caches.
 pub(crate) async fn verify(contender: &Contender, image: &Image) -> Result<()> {
     for (url, digest) in [
         (contender.tag_url(), &image.manifest),
         (contender.manifest_url(image), &image.manifest),
-        (contender.blob_url(image), &image.layers[0].digest),
+        (contender.blob_url(&image.layers[0]), &image.layers[0].digest),
+        (contender.blob_url(&image.layers[1]), &image.layers[1].digest),
     ] {
         let mut verifier = digest.verifier().context("a digest that can be verified")?;
         let mut connection = contender.connect(&url, Method::Get).await?;

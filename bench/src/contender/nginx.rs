@@ -48,6 +48,7 @@ impl Contenders {
         let (root, image) = (self.directory.path().join("www"), &self.image);
         for (kind, name, digest) in [
             ("blobs", image.layers[0].digest.as_str(), &image.layers[0].digest),
+            ("blobs", image.layers[1].digest.as_str(), &image.layers[1].digest),
             ("manifests", image.manifest.as_str(), &image.manifest),
             ("manifests", TAG, &image.manifest),
         ] {

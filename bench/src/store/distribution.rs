@@ -8,8 +8,8 @@ use anyhow::{Context, Result, ensure};
 use e2e::{Process, StoreServer, http};
 use serde_json::json;
 
-use super::generated::Layer;
 use crate::distribution;
+use crate::generated::Layer;
 use crate::image::REPOSITORY;
 
 pub(super) struct Distribution {

@@ -6,14 +6,7 @@ use serde::Serialize;
 
 use crate::report::{at_least, at_most};
 use crate::statistics::median;
-
-/// One transfer of a layer.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(super) struct Transfer {
-    pub(super) megabytes_per_second: f64,
-    /// The most memory of the server meanwhile.
-    pub(super) peak_mebibytes: f64,
-}
+use crate::transfer::Transfer;
 
 /// The transfers of one layer.
 #[derive(Clone, Copy, Debug, Serialize)]

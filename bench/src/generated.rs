@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread;
 
@@ -15,14 +16,14 @@ const CONFIG: &[u8] = br#"{"architecture":"amd64","os":"linux"}"#;
 
 /// A layer: the same block of noise again and again, each time with its number.
 #[derive(Clone, Debug)]
-pub(super) struct Layer {
-    pub(super) digest: Digest,
-    pub(super) size_bytes: u64,
+pub(crate) struct Layer {
+    pub(crate) digest: Digest,
+    pub(crate) size_bytes: u64,
     seed: u64,
 }
 
 impl Layer {
-    pub(super) fn new(mebibytes: u64, seed: u64) -> Result<Self> {
+    pub(crate) fn new(mebibytes: u64, seed: u64) -> Result<Self> {
         let mut layer = Self {
             digest: Digest::sha256(b""),
             size_bytes: mebibytes * BLOCK_BYTES as u64,
@@ -38,17 +39,28 @@ impl Layer {
         Ok(layer)
     }
 
-    pub(super) fn each_block(&self, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        let mut block = vec![0; BLOCK_BYTES];
+    pub(crate) fn each_block(&self, take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        self.each_block_of(0..self.size_bytes, take)
+    }
+
+    fn each_block_of(&self, range: Range<u64>, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let (mut block, length) = (vec![0; BLOCK_BYTES], BLOCK_BYTES as u64);
         fastrand::Rng::with_seed(self.seed).fill(&mut block);
-        (0..self.size_bytes / BLOCK_BYTES as u64).try_for_each(|number| {
+        (range.start / length..range.end.div_ceil(length)).try_for_each(|number| {
             block[..8].copy_from_slice(&number.to_le_bytes());
-            take(&block)
+            let within = |at: u64| at.saturating_sub(number * length).min(length) as usize;
+            take(&block[within(range.start)..within(range.end)])
         })
     }
 
+    /// Returns the range that a line of a request asks for, if it is a `Range` header.
+    fn requested_range(&self, line: &str) -> Option<Range<u64>> {
+        let (first, last) = line.strip_prefix("range: bytes=")?.split_once('-')?;
+        Some(first.parse().ok()?..last.parse().map_or(self.size_bytes, |last: u64| last + 1))
+    }
+
     /// Returns the tag of its image.
-    pub(super) fn tag(&self) -> String {
+    pub(crate) fn tag(&self) -> String {
         format!("layer-{}", self.seed)
     }
 
@@ -66,7 +78,7 @@ impl Layer {
 }
 
 /// Serves an image for each layer until the process ends, and returns the URL.
-pub(super) fn serve(layers: Vec<Layer>) -> Result<String> {
+pub(crate) fn serve(layers: Vec<Layer>) -> Result<String> {
     let (listener, layers) = (
         TcpListener::bind("127.0.0.1:0").context("bind a source")?,
         Arc::new(layers),
@@ -86,6 +98,16 @@ fn respond(mut client: &TcpStream, layers: &[Layer]) -> io::Result<()> {
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
     let request = head.first().map_or("", String::as_str);
     let names = |name: &str| request.contains(&format!("/{name} "));
+    let layer = layers.iter().find(|layer| names(layer.digest.as_str()));
+    if let Some(layer) = layer
+        && let Some(range) = head.iter().find_map(|line| layer.requested_range(line))
+    {
+        let (first, last, total) = (range.start, range.end - 1, layer.size_bytes);
+        write!(client, "HTTP/1.1 206 Partial Content\r\nconnection: close\r\n")?;
+        write!(client, "content-range: bytes {first}-{last}/{total}\r\n")?;
+        write!(client, "content-length: {}\r\n\r\n", range.end - first)?;
+        return layer.each_block_of(range, |block| client.write_all(block));
+    }
     let mut begin = |length: u64, digest: &Digest| {
         let kind = "content-type: application/vnd.oci.image.manifest.v1+json";
         write!(client, "HTTP/1.1 200 OK\r\nconnection: close\r\n{kind}\r\n")?;
@@ -95,7 +117,7 @@ fn respond(mut client: &TcpStream, layers: &[Layer]) -> io::Result<()> {
         )?;
         Ok::<_, io::Error>(request.starts_with("GET").then_some(client))
     };
-    if let Some(layer) = layers.iter().find(|layer| names(layer.digest.as_str())) {
+    if let Some(layer) = layer {
         let body = begin(layer.size_bytes, &layer.digest)?;
         return body.map_or(Ok(()), |mut body| layer.each_block(|block| body.write_all(block)));
     }
