@@ -30,6 +30,10 @@ pub(super) use self::transfer::init_metrics;
 
 /// If fewer bytes are missing, further connections are not worth their requests.
 const LARGE_BYTES_MIN: u64 = 16 << 20;
+/// A rate is measured over at least this many bytes.
+const MEASURED_BYTES_MIN: u64 = 1 << 20;
+/// The least bytes of both a measurement and a range of an object, which arrives in whole checked chunks of 1 MiB.
+const OBJECT_BYTES_MIN: u64 = 4 << 20;
 /// Just enough for one measurement: no other cache node has these bytes if this node fails.
 const PREFETCH_BYTES_MIN: u64 = 768 << 10;
 /// How often the ranges are checked while any run or are wanted.
@@ -203,12 +207,18 @@ impl<'a> Ranges<'a> {
             waited: self.speed.waited,
         };
         let may_grow = coverage.missing_bytes() >= LARGE_BYTES_MIN;
-        let n_connections = self.parallelism.update(sample, self.speed.latency, may_grow);
+        let (measured_min, length_min) = match self.source.name() {
+            SourceName::ObjectStore => (OBJECT_BYTES_MIN, OBJECT_BYTES_MIN),
+            SourceName::Registry | SourceName::Node(_) => (MEASURED_BYTES_MIN, PREFETCH_BYTES_MIN),
+        };
+        let n_connections = self
+            .parallelism
+            .update(sample, self.speed.latency, measured_min, may_grow);
         if n_connections == 1 {
             return;
         }
         let n_prefetches = self.transfers.iter().filter(|transfer| !transfer.is_wanted).count();
-        let length = self.prefetch_bytes(coverage);
+        let length = self.prefetch_bytes(coverage).clamp(length_min, RANGE_BYTES_MAX);
         for _ in n_prefetches + usize::from(coverage.has_response())..n_connections {
             let range = coverage.range_to_prefetch(length);
             if range.and_then(|range| self.start(coverage, range, false)).is_none() {
@@ -225,10 +235,7 @@ impl<'a> Ranges<'a> {
         } else {
             coverage.missing_bytes() / (2 * parallelism::CONNECTIONS_MAX as u64)
         };
-        efficient
-            .max(share)
-            .min(coverage.total / 8)
-            .clamp(PREFETCH_BYTES_MIN, RANGE_BYTES_MAX)
+        efficient.max(share).min(coverage.total / 8)
     }
 
     /// Starts a range, unless a limit of this node or of the source is reached.

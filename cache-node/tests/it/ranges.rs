@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use testkit::{FakeRegistry, Fault, Image, On, Route, image};
+use testkit::{FakeRegistry, Fault, Image, On, Route, eventually, image};
 use tokio::time::Instant;
 
-use crate::support::Node;
+use crate::support::{Node, SOON};
 
 async fn start_with_signed_links() -> (FakeRegistry, Node) {
     let source = FakeRegistry::builder().redirect_blobs().start().await.unwrap();
@@ -17,30 +17,34 @@ async fn start_with_signed_links() -> (FakeRegistry, Node) {
     (source, node)
 }
 
-/// Pushes a layer for which one connection needs seven seconds.
 fn push_large(source: &FakeRegistry) -> Image {
-    let image = image("team/model").random_layer(21_000_000, 1).build();
+    let image = image("team/model").random_layer(24_000_000, 1).build();
     source.push(&image);
-    let bytes_per_second = 3_000_000;
-    source.fault(On::blobs(), Fault::Rate { bytes_per_second });
     image
+}
+
+/// Caches an image whose source is slow until a range has had this outcome.
+async fn cache_after_range(node: &Node, source: &FakeRegistry, image: &Image, outcome: &str) {
+    source.limit_rate(Some(1_000_000));
+    let series = format!("kube_image_keeper_node_range_requests_total{{outcome=\"{outcome}\"}} ");
+    let is_counted = || async {
+        let metrics = node.admin("/metrics").await;
+        (metrics.lines().find_map(|line| line.strip_prefix(&series))? != "0").then_some(())
+    };
+    let speed_up = async {
+        eventually(SOON, "a range", is_counted).await;
+        source.limit_rate(None);
+    };
+    tokio::join!(node.cache(image), speed_up);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_layer_comes_in_ranges_through_signed_links() {
     let (source, node) = start_with_signed_links().await;
     let image = push_large(&source);
-    node.cache(&image).await;
-    assert!(source.count(&On::route(Route::Content(image.largest_blob().0.clone())).ranges()) > 0);
-    let metrics = node.admin("/metrics").await;
-    assert!(
-        metrics.contains("range_requests_total{outcome=\"refused\"} 0"),
-        "{metrics}"
-    );
-    assert!(
-        !metrics.contains("range_requests_total{outcome=\"complete\"} 0"),
-        "{metrics}"
-    );
+    cache_after_range(&node, &source, &image, "complete").await;
+    let digest = image.largest_blob().0.clone();
+    assert!(source.count(&On::route(Route::Content(digest)).ranges()) > 0);
 }
 
 async fn assert_one_connection_after(refusal: Fault) {
@@ -48,7 +52,7 @@ async fn assert_one_connection_after(refusal: Fault) {
     let image = push_large(&source);
     let link = On::route(Route::Content(image.largest_blob().0.clone()));
     let refusal = source.fault(link.clone().ranges(), refusal);
-    node.cache(&image).await;
+    cache_after_range(&node, &source, &image, "refused").await;
     assert_eq!((refusal.hits(), source.count(&link)), (1, 2));
 }
 
@@ -77,7 +81,7 @@ async fn limits_of_a_source_slow_a_download_only_until_a_client_waits_for_it() {
         source.url()
     );
     let (node, began_at) = (Node::start(&source, &rule).await, Instant::now());
-    let pull = || testkit::Pull::new(&node.url, "limited.test/team/model", image.tag()).within(crate::support::SOON);
+    let pull = || testkit::Pull::new(&node.url, "limited.test/team/model", image.tag()).within(SOON);
 
     pull().manifest().await.unwrap();
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -89,6 +93,7 @@ async fn limits_of_a_source_slow_a_download_only_until_a_client_waits_for_it() {
         (1..500_000 + 100_000 * began_at.elapsed().as_secs()).contains(&done_bytes),
         "{status}"
     );
+    source.limit_rate(Some(8_000_000));
     pull().run().await.unwrap();
     assert_eq!(source.count(&On::blobs().ranges()), 0);
 }

@@ -11,9 +11,8 @@ use tokio::time::Instant;
 pub(super) const CONNECTIONS_MAX: usize = 16;
 /// Twice as many connections stay only if the rate grows by this factor.
 const GAIN_MIN: f64 = 1.3;
-/// A rate is measured for at least this time and these bytes, and for three latencies, in which TCP gains speed.
+/// A rate is measured for at least this time, and for three latencies, in which TCP gains speed.
 const MEASURED_TIME_MIN: Duration = Duration::from_millis(100);
-const MEASURED_BYTES_MIN: u64 = 1 << 20;
 /// The pauses before more connections are tried again. The link may have been busy with other downloads.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));
 
@@ -62,15 +61,15 @@ impl Parallelism {
         *self = Self::new(now + RETRY_BACKOFF.max);
     }
 
-    /// Returns the number of connections that the download should have now.
-    pub(super) fn update(&mut self, sample: Sample, latency: Duration, may_grow: bool) -> usize {
+    /// Returns the number of connections that the download should have now. A rate is measured over at least `bytes_min`.
+    pub(super) fn update(&mut self, sample: Sample, latency: Duration, bytes_min: u64, may_grow: bool) -> usize {
         if sample.at < self.measures_from {
             return self.n_connections;
         }
         let first = *self.first_sample.get_or_insert(sample);
         let time = sample.at - first.at;
         let n_bytes = sample.arrived_bytes.saturating_sub(first.arrived_bytes);
-        if time < MEASURED_TIME_MIN.max(3 * latency) || n_bytes < MEASURED_BYTES_MIN {
+        if time < MEASURED_TIME_MIN.max(3 * latency) || n_bytes < bytes_min {
             return self.n_connections;
         }
         self.first_sample = None;

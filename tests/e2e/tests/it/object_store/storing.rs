@@ -55,7 +55,7 @@ fn large_layer_is_read_in_several_ranges_if_the_store_limits_each_connection() {
     world.wait_stored(&[&image]);
     world.stop_source();
     world.store.relay.set_connection_limit(ConnectionLimit {
-        bytes_per_second: 25_000_000,
+        bytes_per_second: 5_000_000,
         latency: Duration::from_millis(5),
     });
     let hex = image.largest_blob().0.as_str().trim_start_matches("sha256:");
