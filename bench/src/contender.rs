@@ -12,7 +12,6 @@ use crate::certificate::Certificate;
 use crate::cold::Cold;
 use crate::connection::{Connection, Method};
 use crate::image::{self, Image, REPOSITORY};
-use crate::throughput::CROWD_BYTES;
 use crate::{distribution, server};
 
 /// The tag of the image.
@@ -137,7 +136,7 @@ impl Contenders {
         let source = SourceRegistry::start_empty()?;
         let mut contenders = Self {
             all: Vec::new(),
-            image: image::push(TAG, &[blob_size_bytes, CROWD_BYTES], &source.authority())?,
+            image: image::push(TAG, &[blob_size_bytes, image::CROWD_BYTES], &source.authority())?,
             cold: None,
             processes: Vec::new(),
             source,

@@ -57,6 +57,8 @@ struct Row {
     seconds: Vec<f64>,
     /// The bytes that the source has sent, divided by the size of the image.
     downloads: Vec<f64>,
+    /// Why a pull has failed. That cache gets no further rounds.
+    failure: Option<String>,
 }
 
 pub(crate) fn run(plan: &Plan) -> Result<Figures> {
@@ -97,6 +99,7 @@ fn measure(work: Work, plan: &Plan) -> Result<Vec<Row>> {
         cache,
         seconds: Vec::new(),
         downloads: Vec::new(),
+        failure: None,
     };
     let mut rows: Vec<Row> = caches.all.iter().map(|cache| row(cache.name)).collect();
     for round in 1..=plan.rounds {
@@ -104,13 +107,21 @@ fn measure(work: Work, plan: &Plan) -> Result<Vec<Row>> {
         let image = work.image(round);
         let image_bytes: usize = image.blobs().values().map(bytes::Bytes::len).sum();
         source.push(&image);
-        for (cache, row) in caches.all.iter().zip(&mut rows) {
+        for (cache, row) in caches
+            .all
+            .iter()
+            .zip(&mut rows)
+            .filter(|(_, row)| row.failure.is_none())
+        {
             caches.wait_idle()?;
             rustix::fs::sync();
             let bytes_before = relay.answer_bytes();
-            let seconds = work.time(cache, &image, directory.path());
-            row.seconds
-                .push(seconds.with_context(|| format!("pull from {}", cache.name))?);
+            match work.time(cache, &image, directory.path()) {
+                Ok(seconds) => row.seconds.push(seconds),
+                // zot closes a request that has waited a minute for its download.
+                Err(error) if cache.name == "zot" => row.failure = Some(format!("{error:#}")),
+                Err(error) => return Err(error.context(format!("pull from {}", cache.name))),
+            }
             row.downloads
                 .push((settled_bytes(&relay) - bytes_before) as f64 / image_bytes as f64);
         }
@@ -153,6 +164,10 @@ impl fmt::Display for Figures {
             writeln!(f, "\n{}\n{:20}seconds  to direct  downloads", rows[0].work, "")?;
             let direct = median(&rows[rows.len() - 1].seconds);
             for row in rows {
+                if let Some(failure) = &row.failure {
+                    writeln!(f, "  {:18}failed: {failure}", row.cache)?;
+                    continue;
+                }
                 let (seconds, downloads) = (median(&row.seconds), median(&row.downloads));
                 writeln!(
                     f,

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 /// The repository of the images on all servers.
 pub(crate) const REPOSITORY: &str = "library/bench";
 
+/// Size of the layer that many clients pull at once: more than the buffers of their sockets hold.
+pub(crate) const CROWD_BYTES: u64 = 32 << 20;
+
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// The digests of an image.

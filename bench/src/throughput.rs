@@ -9,13 +9,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{Connection, Method};
 use crate::contender::{Contender, Memory};
-use crate::image::{Image, Layer};
+use crate::image::{CROWD_BYTES, Image, Layer};
 use crate::statistics::median;
 
 /// Number of clients that pull at once.
 pub(crate) const CROWD: usize = 64;
-/// Each of them reads this much: more than the buffers of its sockets hold.
-pub(crate) const CROWD_BYTES: u64 = 32 << 20;
 /// For the memory, they stall for this long within the large blob, as a runtime does while it unpacks, so that the server's buffers fill up.
 const STALL: Duration = Duration::from_millis(500);
 const MEMORY_INTERVAL: Duration = Duration::from_millis(50);
