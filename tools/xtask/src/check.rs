@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 
 use crate::step::{Step, cargo, output, run};
 use crate::workspace::workspace_root;
-use crate::{chart, deny, layers, links, public_items};
+use crate::{chart, deny, layers, links, public_items, shared_build};
 
 /// Returns the checks that run before the tests. They change no files.
 pub(crate) fn lint() -> Vec<Step> {
@@ -30,6 +30,10 @@ pub(crate) fn lint() -> Vec<Step> {
         Step {
             name: "deny",
             run: deny::check,
+        },
+        Step {
+            name: "shared-build",
+            run: shared_build::check,
         },
         Step {
             name: "chart",

@@ -13,6 +13,7 @@ mod links;
 mod metadata;
 mod module_cycles;
 mod public_items;
+mod shared_build;
 mod step;
 mod testing;
 mod workspace;
@@ -24,7 +25,7 @@ use testing::Group;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  lint     fmt, layers, public-items, links, deny, chart, biome, tsc, shellcheck, clippy
+  lint     fmt, layers, public-items, links, deny, shared-build, chart, biome, tsc, shellcheck, clippy
   fmt | layers | ...                one part of it
   test           the tests that need only Rust and Debian's packages
   test-system    the tests that need root, Kubernetes or an object store
