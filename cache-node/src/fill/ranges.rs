@@ -1,7 +1,7 @@
 //! Fetches ranges of a blob in parallel, ahead of the response that has the whole rest (ADR 47).
 //!
 //! Each range is written to its place in the blob's file, so it needs little memory, and any reader can have it. The ranges
-//! that clients wait for start first. Further ranges are prefetched as long as more connections raise the rate. No failure
+//! that clients wait for start first. Further ranges are read ahead as long as more connections raise the rate. No failure
 //! of a range fails the fill: another range or the response delivers the missing bytes.
 
 mod coverage;
@@ -35,7 +35,7 @@ const MEASURED_BYTES_MIN: u64 = 1 << 20;
 /// The least bytes of both a measurement and a range of an object, which arrives in whole checked chunks of 1 MiB.
 const OBJECT_BYTES_MIN: u64 = 4 << 20;
 /// Just enough for one measurement: no other cache node has these bytes if this node fails.
-const PREFETCH_BYTES_MIN: u64 = 768 << 10;
+const READ_AHEAD_BYTES_MIN: u64 = 768 << 10;
 /// How often the ranges are checked while any run or are wanted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A longer wait for the first response has other causes than the distance, and says nothing about further requests.
@@ -162,7 +162,7 @@ impl<'a> Ranges<'a> {
         self.add_incoming(&mut coverage, response, now);
         if response.next > 0 && !self.failures.is_paused(now) {
             self.start_wanted(&mut coverage, wanted);
-            self.start_prefetches(&mut coverage, now);
+            self.read_ahead(&mut coverage, now);
         }
         coverage.next_from()
     }
@@ -196,8 +196,8 @@ impl<'a> Ranges<'a> {
         }
     }
 
-    fn start_prefetches(&mut self, coverage: &mut Coverage, now: Instant) {
-        if coverage.total < LARGE_BYTES_MIN || !self.source.allows_prefetches() || self.is_throttled() {
+    fn read_ahead(&mut self, coverage: &mut Coverage, now: Instant) {
+        if coverage.total < LARGE_BYTES_MIN || !self.source.allows_read_ahead() || self.is_throttled() {
             self.parallelism.restart();
             return;
         }
@@ -209,7 +209,7 @@ impl<'a> Ranges<'a> {
         let may_grow = coverage.missing_bytes() >= LARGE_BYTES_MIN;
         let (measured_min, length_min) = match self.source.name() {
             SourceName::ObjectStore => (OBJECT_BYTES_MIN, OBJECT_BYTES_MIN),
-            SourceName::Registry | SourceName::Node(_) => (MEASURED_BYTES_MIN, PREFETCH_BYTES_MIN),
+            SourceName::Registry | SourceName::Node(_) => (MEASURED_BYTES_MIN, READ_AHEAD_BYTES_MIN),
         };
         let n_connections = self
             .parallelism
@@ -217,10 +217,10 @@ impl<'a> Ranges<'a> {
         if n_connections == 1 {
             return;
         }
-        let n_prefetches = self.transfers.iter().filter(|transfer| !transfer.is_wanted).count();
-        let length = self.prefetch_bytes(coverage).clamp(length_min, RANGE_BYTES_MAX);
-        for _ in n_prefetches + usize::from(coverage.has_response())..n_connections {
-            let range = coverage.range_to_prefetch(length);
+        let n_ahead = self.transfers.iter().filter(|transfer| !transfer.is_wanted).count();
+        let length = self.read_ahead_bytes(coverage).clamp(length_min, RANGE_BYTES_MAX);
+        for _ in n_ahead + usize::from(coverage.has_response())..n_connections {
+            let range = coverage.range_to_read_ahead(length);
             if range.and_then(|range| self.start(coverage, range, false)).is_none() {
                 return;
             }
@@ -228,7 +228,7 @@ impl<'a> Ranges<'a> {
     }
 
     /// A range should take several times as long as its request, and leave work for the other connections.
-    fn prefetch_bytes(&self, coverage: &Coverage) -> u64 {
+    fn read_ahead_bytes(&self, coverage: &Coverage) -> u64 {
         let efficient = (6.0 * self.speed.latency.as_secs_f64() * self.speed.bytes_per_second) as u64;
         let share = if self.parallelism.is_first_trial() {
             0

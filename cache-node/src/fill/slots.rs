@@ -259,8 +259,8 @@ mod tests {
     fn ranges_leave_slots_to_new_fills() {
         let slots = Slots::new(256);
         let take_all = |is_needed| Vec::from_iter(std::iter::from_fn(|| slots.try_take(Class::Download, is_needed)));
-        let (prefetches, needed) = (take_all(false), take_all(true));
-        assert_eq!((prefetches.len(), needed.len()), (64, 128));
+        let (read_ahead, needed) = (take_all(false), take_all(true));
+        assert_eq!((read_ahead.len(), needed.len()), (64, 128));
         let _fills = request(&slots, Class::Download, 32);
         assert_eq!(slots.n_queued(), 0);
     }

@@ -68,7 +68,7 @@ pub(crate) trait Source: Send + Sync {
     }
 
     /// Whether it may now get requests for ranges that no client has asked for.
-    fn allows_prefetches(&self) -> bool {
+    fn allows_read_ahead(&self) -> bool {
         true
     }
 

@@ -8,9 +8,9 @@ use super::NextFrom;
 
 /// Limit of one range. containerd requests the whole rest of a blob for each part that it needs.
 pub(super) const RANGE_BYTES_MAX: u64 = 32 << 20;
-/// Prefetches stay this close to the hashed bytes, so that they are likely to be read back from the page cache.
+/// Read-ahead stays this close to the hashed bytes, so that it is likely to be read back from the page cache.
 const LEAD_BYTES_MAX: u64 = 512 << 20;
-/// Prefetches near the hashed bytes end at multiples of this, like the checksums of objects and the ranges of most clients.
+/// Read-ahead near the hashed bytes ends at multiples of this, like the checksums of objects and the ranges of most clients.
 const ALIGNMENT: u64 = 1 << 20;
 
 pub(super) struct Coverage {
@@ -102,7 +102,7 @@ impl Coverage {
     }
 
     /// Returns a range of about `length` bytes that no connection is to deliver yet.
-    pub(super) fn range_to_prefetch(&self, length: u64) -> Option<Range<u64>> {
+    pub(super) fn range_to_read_ahead(&self, length: u64) -> Option<Range<u64>> {
         let after = |offset: u64| (offset + length).next_multiple_of(ALIGNMENT);
         let left_to_response = self.response.as_ref().map(|response| after(response.rest.start));
         let mut gaps = self.gaps_from(left_to_response.unwrap_or(self.received_bytes));

@@ -160,8 +160,8 @@ impl Source for PeerSource {
         Some(Arc::new(self.clone()))
     }
 
-    /// The owner prefetches from the source registry itself.
-    fn allows_prefetches(&self) -> bool {
+    /// The owner reads ahead from the source registry itself.
+    fn allows_read_ahead(&self) -> bool {
         false
     }
 }
@@ -211,7 +211,7 @@ impl Source for UpstreamSource {
     }
 
     /// While the source registry fails, the blob comes from a mirror.
-    fn allows_prefetches(&self) -> bool {
+    fn allows_read_ahead(&self) -> bool {
         !self.sources.is_limiting(&self.repository) && self.sources.client().last_failure(&self.repository).is_none()
     }
 
