@@ -16,7 +16,7 @@ use super::buffer_pool::BufferPool;
 use super::index::Index;
 use super::io_breaker::IoBreaker;
 use super::layout::{self, Layout};
-use super::reader::BlobFile;
+use super::reader::{BlobFile, KnownParts};
 use super::writeback::Writeback;
 use crate::blob_store::{BlobKey, StoreError};
 
@@ -35,6 +35,7 @@ pub(super) struct Shared {
     pub(super) read_breaker: Arc<IoBreaker>,
     pub(super) write_breaker: Arc<IoBreaker>,
     pub(super) writeback: Writeback,
+    pub(super) known_parts: KnownParts,
     pub(super) n_quarantined: AtomicU64,
     open_files: Mutex<HashMap<BlobKey, Weak<BlobFile>>>,
     buffer_pool: Mutex<Weak<BufferPool>>,
@@ -57,6 +58,7 @@ impl Shared {
             read_breaker: Arc::default(),
             write_breaker: Arc::default(),
             writeback: Writeback::default(),
+            known_parts: KnownParts::default(),
             n_quarantined: AtomicU64::new(blobs.without_checksums.len() as u64),
             open_files: Mutex::default(),
             n_temporary: AtomicU64::new(0),

@@ -30,6 +30,8 @@ use super::io_breaker;
 use crate::blob_store::checksum::{ChunkSum, ChunkSums, GrowingSums};
 use crate::blob_store::{BlobKey, BlobReader, ByteStream, CHUNK_BYTES, ReadError};
 
+pub(super) use self::span::KnownParts;
+
 /// Read-ahead that is requested after a read from the disk.
 const READ_AHEAD_BYTES: Option<NonZeroU64> = NonZeroU64::new(4 << 20);
 
@@ -181,15 +183,27 @@ impl BlobFile {
     /// Reads a span if the page cache has all of it. Otherwise, and on any error, the caller reads it on a thread that
     /// may block.
     fn read_cached(&self, span: Span) -> Option<Checked> {
-        let read = |bytes: &mut [u8], at| {
-            let n_bytes = preadv2(&self.file, &mut [IoSliceMut::new(bytes)], at, ReadWriteFlags::NOWAIT)?;
-            if n_bytes == bytes.len() {
-                Ok(())
-            } else {
-                Err(io::ErrorKind::WouldBlock.into())
-            }
-        };
-        span.read(self.buffer_pool.get(span.length), read).ok()?
+        let (buffer, known) = (self.buffer_pool.get(span.length), &self.shared.known_parts);
+        if buffer.as_ref().len() < span.length
+            && let Some(parts) = known.get(&self.key, span)
+        {
+            return Some(Checked::Parts(parts));
+        }
+        let checked = span.read(buffer, |bytes, at| self.read_page_cache(bytes, at)).ok()??;
+        if let Checked::Parts(parts) = &checked {
+            known.insert(&self.key, span, parts);
+        }
+        Some(checked)
+    }
+
+    /// Fills `bytes` without blocking, or fails.
+    pub(super) fn read_page_cache(&self, bytes: &mut [u8], at: u64) -> io::Result<()> {
+        let n_bytes = preadv2(&self.file, &mut [IoSliceMut::new(bytes)], at, ReadWriteFlags::NOWAIT)?;
+        if n_bytes == bytes.len() {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::WouldBlock.into())
+        }
     }
 
     fn read_blocking(&self, span: Span) -> Result<Checked, ReadError> {

@@ -252,6 +252,20 @@ async fn ranges_are_read_in_small_parts_while_slow_clients_have_all_large_buffer
 }
 
 #[tokio::test]
+async fn later_reader_of_a_chunk_in_parts_gets_no_byte_that_has_changed_since() {
+    let harness = LocalHarness::new().await;
+    let bytes = content(CHUNK_BYTES as usize);
+    let key = put(&harness.store, &key_of(&bytes, 1), &bytes).await.key;
+    let _occupied = occupy_buffers(&harness.store);
+    let reader = harness.store.open(&key).await.unwrap();
+    let first: Vec<Bytes> = reader.read(0..CHUNK_BYTES).try_collect().await.unwrap();
+    assert!(first.concat() == bytes);
+    harness.flip_data(&key, CHUNK_BYTES / 2);
+    let later = reader.read(CHUNK_BYTES / 2..CHUNK_BYTES).try_next().await;
+    assert!(matches!(later, Err(ReadError::Corrupt { .. })));
+}
+
+#[tokio::test]
 async fn wrong_byte_is_not_returned_if_a_chunk_is_read_in_parts() {
     for flips_after_first_part in [false, true] {
         let harness = LocalHarness::new().await;

@@ -3,22 +3,28 @@
 //! No byte of a chunk may be sent before the whole chunk is checked, but a whole chunk for every slow client would take
 //! too much memory. So a chunk that does not fit its buffer is read twice. The first pass checks the chunk, and notes the
 //! state of the checksum after each part. The second pass reads one part at a time, and checks it against those states.
+//! Further readers of the chunk need only the second pass.
 
 use std::io;
+use std::num::NonZeroUsize;
 use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use daemon::defect::Defect;
+use lru::LruCache;
 
-use crate::blob_store::CHUNK_BYTES;
 use crate::blob_store::checksum::ChunkSum;
 use crate::blob_store::local::buffer_pool::Buffer;
+use crate::blob_store::{BlobKey, CHUNK_BYTES};
 
 /// Bytes per read: few enough that they are still in the CPU's cache when their checksum is computed.
 const STEP_BYTES: usize = 256 << 10;
+/// Limit of chunks with known parts: a GiB of a rollout, in about 600 KiB.
+const KNOWN_CHUNKS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");
 
 /// A chunk or a part of one, with the CRC-32C of the chunk up to its start and up to its end.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Span {
     start: u64,
     pub(super) length: usize,
@@ -31,6 +37,28 @@ pub(super) enum Checked {
     Bytes(Bytes),
     /// The span did not fit the buffer. Each of these parts does.
     Parts(Vec<Span>),
+}
+
+/// The results of the latest first passes.
+#[derive(Debug)]
+pub(in crate::blob_store::local) struct KnownParts(Mutex<LruCache<(BlobKey, Span), Vec<Span>>>);
+
+impl Default for KnownParts {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(KNOWN_CHUNKS_MAX)))
+    }
+}
+
+impl KnownParts {
+    pub(super) fn get(&self, key: &BlobKey, chunk: Span) -> Option<Vec<Span>> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.get(&(key.clone(), chunk)).cloned()
+    }
+
+    pub(super) fn insert(&self, key: &BlobKey, chunk: Span, parts: &[Span]) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.put((key.clone(), chunk), parts.to_vec());
+    }
 }
 
 impl Span {

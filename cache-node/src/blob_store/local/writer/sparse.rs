@@ -46,6 +46,9 @@ impl SparseBlob for SparseFile {
         let file = Arc::clone(&self.partial.file);
         // The allocator would retain freed buffers for each of the many blocking threads.
         let mut content = vec![0; usize::try_from(blocks.range.end - blocks.range.start).ok()?];
+        if file.read_page_cache(&mut content, blocks.range.start).is_ok() {
+            return blocks.checked(content, &range).map(Bytes::from);
+        }
         let read = move || {
             file.file().read_exact_at(&mut content, blocks.range.start).ok()?;
             Some((blocks, content))
