@@ -181,6 +181,8 @@ pub(crate) struct FillStatus {
     pub source: Option<SourceName>,
     pub running_for: Duration,
     pub n_readers: usize,
+    /// Whether a reader is a client, and not only a cache node that makes its replica.
+    pub has_client: bool,
     /// `false` if the blob cannot be stored and is only streamed.
     pub is_storing: bool,
 }

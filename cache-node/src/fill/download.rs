@@ -1,8 +1,8 @@
 //! The download from one source: a response with the whole rest of the blob, and the [`Ranges`] beside it.
 //!
 //! If that response hangs and another client arrives, the rest is requested again, and the response that delivers first is
-//! kept ([`SharedWait`]). A response that ranges have overtaken stays open, unread. If the ranges end, it competes with a
-//! new request in the same way, so the blob can arrive even if the source accepts no further request.
+//! kept ([`SharedWait`]). A response that ranges have overtaken stays open, unread, until a standby replaces it. If the ranges
+//! end, it competes with a new request in the same way, so the blob can arrive even if the source accepts no further request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +101,10 @@ impl<'a> Download<'a> {
         loop {
             let progress = self.rest.response.as_ref().map(|response| response.progress);
             let from = self.ranges.update(progress);
+            if let Some(standby) = self.ranges.take_standby() {
+                self.rest.response = Some(standby);
+                continue;
+            }
             // Large batches would leave each of many throttled downloads silent for long.
             let buffers = if self.ranges.is_throttled() {
                 Buffers::SMALL

@@ -34,6 +34,7 @@ pub(super) struct Flight {
     readers_changed: watch::Sender<()>,
     client_arrived: watch::Sender<()>,
     ranges_changed: Notify,
+    sparse_given_up: Notify,
 }
 
 /// Whether the window has space for more bytes, while the blob cannot be stored.
@@ -53,6 +54,7 @@ impl Flight {
             readers_changed: watch::Sender::new(()),
             client_arrived: watch::Sender::new(()),
             ranges_changed: Notify::new(),
+            sparse_given_up: Notify::new(),
         }
     }
 
@@ -127,6 +129,7 @@ impl Flight {
             source: state.source,
             running_for: self.started.elapsed(),
             n_readers: state.readers.len(),
+            has_client: state.has_client(),
             is_storing: state.is_storing,
         }
     }
@@ -230,7 +233,7 @@ impl Flight {
     }
 
     pub(super) fn has_client(&self) -> bool {
-        self.lock().readers.values().any(|reader| reader.is_client)
+        self.lock().has_client()
     }
 
     /// Waits until the fill has no readers.

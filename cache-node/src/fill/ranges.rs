@@ -3,6 +3,9 @@
 //! Each range is written to its place in the blob's file, so it needs little memory, and any reader can have it. The ranges
 //! that clients wait for start first. Further ranges are read ahead as long as more connections raise the rate. No failure
 //! of a range fails the fill: another range or the response delivers the missing bytes.
+//!
+//! A registry may refuse all new requests from any moment on, which a direct pull would survive. So some ranges request the
+//! whole rest, and stay open as standbys: one of them is always close enough to continue before any reader times out.
 
 mod coverage;
 mod forwarder;
@@ -19,9 +22,9 @@ use tokio::time::{Instant, sleep};
 
 use self::coverage::{Coverage, Incoming, RANGE_BYTES_MAX};
 use self::parallelism::{Parallelism, Sample};
-use self::transfer::{Outcome, Transfer};
+use self::transfer::{Outcome, Standby, Transfer};
 use super::flight::Flight;
-use super::response::Progress;
+use super::response::{Progress, SourceResponse};
 use super::{FillLimits, RangeSource, Source, SourceName};
 
 pub(super) use self::forwarder::Forwarder;
@@ -70,6 +73,9 @@ pub(super) struct Ranges<'a> {
     limits: &'a FillLimits,
     permits: Permits,
     transfers: Vec<Transfer>,
+    standbys: Vec<Standby>,
+    /// The next byte of the response with the whole rest.
+    response_at: u64,
     parallelism: Parallelism,
     speed: Speed,
     failures: Failures,
@@ -107,6 +113,8 @@ impl<'a> Ranges<'a> {
             limits,
             permits,
             transfers: Vec::new(),
+            standbys: Vec::new(),
+            response_at: 0,
             parallelism: Parallelism::new(Instant::now()),
             speed: Speed::default(),
             failures: Failures::default(),
@@ -122,7 +130,18 @@ impl<'a> Ranges<'a> {
         self.source.download_limits().background_bytes_per_second.is_some() && !self.flight.has_client()
     }
 
-    /// Keeps the ranges going until the next byte no longer comes `from` there. Cancel safe.
+    /// Returns a standby that the fill has reached. It replaces the response with the whole rest, which is further behind.
+    pub(super) fn take_standby(&mut self) -> Option<SourceResponse<'a>> {
+        let Standby { response, progress, .. } = self.standbys.swap_remove(self.reached_standby()?);
+        Some(SourceResponse::continuing(self.source, response, progress, self.limits))
+    }
+
+    fn reached_standby(&self) -> Option<usize> {
+        let is_reached = |standby: &Standby| standby.progress.next <= self.flight.received_bytes();
+        self.standbys.iter().position(is_reached)
+    }
+
+    /// Keeps the ranges going until the next byte no longer comes `from` there, or a standby is reached. Cancel safe.
     pub(super) async fn run_while(&mut self, from: NextFrom, response: Option<Progress>) {
         loop {
             let is_active = !self.transfers.is_empty() || !self.flight.wanted().is_empty();
@@ -131,7 +150,7 @@ impl<'a> Ranges<'a> {
                 () = transfer::any_end(&mut self.transfers) => {}
                 () = sleep(CHECK_INTERVAL), if is_active => {}
             }
-            if self.update(response) != from {
+            if self.update(response) != from || self.reached_standby().is_some() {
                 return;
             }
         }
@@ -146,6 +165,8 @@ impl<'a> Ranges<'a> {
         self.speed.latency = response.latency.min(LATENCY_MAX);
         // In this order, no range has ended and no reader has read beyond the extents.
         self.collect_ended(now);
+        self.response_at = response.next;
+        self.standbys.retain(|standby| standby.progress.next > response.next);
         let wanted = self.flight.wanted();
         let sparse = self.flight.sparse();
         let extents = sparse.as_ref().map(|sparse| sparse.extents()).unwrap_or_default();
@@ -245,7 +266,8 @@ impl<'a> Ranges<'a> {
             sparse: self.flight.sparse()?,
             flight: Arc::clone(self.flight),
             total: coverage.total,
-            _permit: self.permits.try_take(self.source.download_limits(), is_wanted)?,
+            is_open_ended: !is_wanted && self.needs_standby_at(range.end, coverage),
+            permit: self.permits.try_take(self.source.download_limits(), is_wanted)?,
         };
         self.transfers.push(Transfer::start(parts, range.clone(), is_wanted));
         coverage.add_range(Incoming {
@@ -255,10 +277,25 @@ impl<'a> Ranges<'a> {
         Some(())
     }
 
+    /// Whether no open response could skip to `offset` within half of the readers' timeout.
+    fn needs_standby_at(&self, offset: u64, coverage: &Coverage) -> bool {
+        let skipped_max = (self.speed.bytes_per_second * self.limits.no_progress.as_secs_f64() / 2.0) as u64;
+        let open_ended = self.transfers.iter().filter(|transfer| transfer.is_open_ended);
+        let mut offsets = (open_ended.map(|transfer| transfer.range.end))
+            .chain(self.standbys.iter().map(|standby| standby.progress.next))
+            .chain([self.response_at]);
+        self.source.name() == SourceName::Registry
+            && coverage.first_missing(offset) < coverage.total
+            && !offsets.any(|other| (other..=other + skipped_max).contains(&offset))
+    }
+
     fn collect_ended(&mut self, now: Instant) {
         for mut transfer in std::mem::take(&mut self.transfers) {
-            match transfer.outcome() {
-                Some(outcome) => self.note(outcome, now),
+            match transfer.take_end() {
+                Some((outcome, standby)) => {
+                    self.note(outcome, now);
+                    self.standbys.extend(standby);
+                }
                 None => self.transfers.push(transfer),
             }
         }

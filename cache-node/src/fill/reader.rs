@@ -81,17 +81,13 @@ impl FillReader {
             ..self.cursor(range.start, Some(range.end))
         };
         flight.want_until(id, range.end);
-        let mut shared = stream::try_unfold(cursor, Cursor::step).boxed();
-        let Some((forwarder, total)) = flight.forwarder_for(range.start) else {
-            return shared;
-        };
-        let sooner = async move {
-            tokio::select! {
-                Some(forwarded) = forwarder.open(range, total) => forwarded,
-                first = shared.next() => stream::iter(first).chain(shared).boxed(),
+        let step = move |cursor: Option<Cursor>| async move {
+            match cursor {
+                Some(cursor) => cursor.step_or_forward(range.end).await,
+                None => Ok(None),
             }
         };
-        stream::once(sooner).flatten().boxed()
+        stream::try_unfold(Some(cursor), step).try_flatten().boxed()
     }
 
     fn cursor(self, start: u64, end: Option<u64>) -> Cursor {
@@ -135,6 +131,21 @@ struct Cursor {
 }
 
 impl Cursor {
+    /// Returns the fill's next bytes. If the fill cannot store ranges and a separate request is faster, it returns all bytes
+    /// up to `end` from that request, and leaves the fill.
+    async fn step_or_forward(self, end: u64) -> Result<Option<(FillStream, Option<Self>)>, PullError> {
+        let (flight, next) = (Arc::clone(&self.reader.registration.flight), self.next);
+        let forward = async {
+            let (forwarder, total) = flight.forwarder_for(next).await?;
+            forwarder.open(next..end, total).await
+        };
+        tokio::select! {
+            biased;
+            step = self.step() => Ok(step?.map(|(bytes, cursor)| (stream::iter([Ok(bytes)]).boxed(), Some(cursor)))),
+            Some(forwarded) = forward => Ok(Some((forwarded, None))),
+        }
+    }
+
     async fn step(mut self) -> Result<Option<(Bytes, Self)>, PullError> {
         loop {
             if let Some(bytes) = self.next_stored().await? {

@@ -45,26 +45,37 @@ impl<'a> SourceResponse<'a> {
     pub(super) async fn open(source: &'a dyn Source, offset: u64, limits: &FillLimits) -> Result<Self, PullError> {
         let first_byte = source.wait_max().unwrap_or(limits.first_byte);
         let requested_at = Instant::now();
-        let SourceStream {
-            total,
-            stream,
-            read_limit,
-        } = within(source, first_byte, source.open(offset)).await??;
+        let response = within(source, first_byte, source.open(offset)).await??;
+        let progress = Progress {
+            requested_at,
+            latency: requested_at.elapsed(),
+            start: offset,
+            next: offset,
+        };
         Ok(Self {
-            source,
-            timeout_left: first_byte.saturating_sub(requested_at.elapsed()),
-            no_progress: source.wait_max().unwrap_or(limits.no_progress),
-            stream: stream.fuse(),
-            read_limit,
-            pending_error: None,
-            total,
-            progress: Progress {
-                requested_at,
-                latency: requested_at.elapsed(),
-                start: offset,
-                next: offset,
-            },
+            timeout_left: first_byte.saturating_sub(progress.latency),
+            ..Self::continuing(source, response, progress, limits)
         })
+    }
+
+    /// Reads a response whose first bytes have been read already.
+    pub(super) fn continuing(
+        source: &'a dyn Source,
+        response: SourceStream,
+        progress: Progress,
+        limits: &FillLimits,
+    ) -> Self {
+        let no_progress = source.wait_max().unwrap_or(limits.no_progress);
+        Self {
+            source,
+            timeout_left: no_progress,
+            no_progress,
+            stream: response.stream.fuse(),
+            read_limit: response.read_limit,
+            pending_error: None,
+            total: response.total,
+            progress,
+        }
     }
 
     /// As [`next_batch`](Self::next_batch), but skips the bytes before `offset`. Cancel safe.

@@ -185,6 +185,7 @@ async fn status_shows_the_progress_of_a_fill() {
         source: Some(SourceName::Node(0)),
         running_for: Duration::ZERO,
         n_readers: 1,
+        has_client: false,
         is_storing: true,
     };
     assert_eq!(status, [expected]);

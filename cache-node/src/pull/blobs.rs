@@ -281,7 +281,7 @@ impl Blobs {
 
     /// Whether clients wait for blobs that this node is fetching. Background work yields to these clients.
     pub(crate) fn has_waiting_clients(&self) -> bool {
-        self.fills().iter().any(|fill| fill.n_readers > 0)
+        self.fills().iter().any(|fill| fill.has_client)
     }
 
     fn fill_status(&self, digest: &Digest) -> Option<FillStatus> {

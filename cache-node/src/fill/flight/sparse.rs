@@ -15,6 +15,7 @@ impl Flight {
     /// Discards the ranges that have arrived. All further bytes arrive in order.
     pub(in crate::fill) fn give_up_sparse(&self) {
         self.lock().sparse = None;
+        self.sparse_given_up.notify_waiters();
     }
 
     /// Asks for the bytes from the reader's position up to `end` before all other bytes.
@@ -57,10 +58,15 @@ impl Flight {
         self.lock().forwarder = forwarder;
     }
 
-    /// Returns the forwarder and the blob's length if the fill has not reached `offset`, and cannot store ranges.
-    pub(in crate::fill) fn forwarder_for(&self, offset: u64) -> Option<(Forwarder, u64)> {
+    /// Waits until the fill cannot store ranges. Returns the forwarder and the blob's length, unless the fill has reached
+    /// `offset`.
+    pub(in crate::fill) async fn forwarder_for(&self, offset: u64) -> Option<(Forwarder, u64)> {
+        let given_up = self.sparse_given_up.notified();
+        if self.sparse().is_some() {
+            given_up.await;
+        }
         let state = self.lock();
-        if state.sparse.is_some() || offset <= state.window.end() || !matches!(state.phase, Phase::Receiving) {
+        if offset <= state.window.end() || !matches!(state.phase, Phase::Receiving) {
             return None;
         }
         state.forwarder.clone().zip(state.total)

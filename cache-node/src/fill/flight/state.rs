@@ -120,6 +120,10 @@ impl State {
         id
     }
 
+    pub(super) fn has_client(&self) -> bool {
+        self.readers.values().any(|reader| reader.is_client)
+    }
+
     /// Returns how many bytes of the blob readers may get.
     pub(super) fn readable_bytes(&self) -> u64 {
         let received = self.window.end();

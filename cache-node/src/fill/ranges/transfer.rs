@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use metrics::{Counter, counter};
 use tokio::time::Instant;
@@ -14,10 +15,11 @@ use tokio_util::task::AbortOnDropHandle;
 use super::permits::Permit;
 use crate::blob_store::SparseBlob;
 use crate::error::PullError;
-use crate::fill::RangeSource;
 use crate::fill::buffers::Buffers;
 use crate::fill::flight::Flight;
 use crate::fill::reader::FillStream;
+use crate::fill::response::Progress;
+use crate::fill::{RangeSource, SourceStream};
 
 /// Has a task of its own, so that it progresses while the fill hashes. Dropping it ends the request.
 pub(super) struct Transfer {
@@ -27,8 +29,19 @@ pub(super) struct Transfer {
     pub(super) requested_at: Instant,
     /// When it last made enough progress, and its next byte then.
     progressed: (Instant, u64),
-    task: AbortOnDropHandle<Outcome>,
-    outcome: Option<Outcome>,
+    /// Whether it has requested the whole rest of the blob, and ends with a [`Standby`].
+    pub(super) is_open_ended: bool,
+    task: AbortOnDropHandle<Ended>,
+    ended: Option<Ended>,
+}
+
+type Ended = (Outcome, Option<Standby>);
+
+/// The unread rest of an open-ended range.
+pub(super) struct Standby {
+    pub(super) response: SourceStream,
+    pub(super) progress: Progress,
+    _permit: Permit,
 }
 
 /// What the task of a [`Transfer`] owns.
@@ -38,7 +51,8 @@ pub(super) struct Parts {
     pub(super) flight: Arc<Flight>,
     /// The length of the blob.
     pub(super) total: u64,
-    pub(super) _permit: Permit,
+    pub(super) is_open_ended: bool,
+    pub(super) permit: Permit,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,25 +68,26 @@ pub(super) enum Outcome {
 impl Transfer {
     #[expect(clippy::disallowed_methods, reason = "the task ends with its handle")]
     pub(super) fn start(parts: Parts, range: Range<u64>, is_wanted: bool) -> Self {
-        let task = tokio::spawn(parts.run(range.clone()).map(Outcome::counted));
+        let is_open_ended = parts.is_open_ended;
+        let run = parts.run(range.clone());
+        let task = tokio::spawn(run.map(|(outcome, standby)| (outcome.counted(), standby)));
         Self {
             progressed: (Instant::now(), range.start),
             range,
             is_wanted,
             requested_at: Instant::now(),
             task: AbortOnDropHandle::new(task),
-            outcome: None,
+            is_open_ended,
+            ended: None,
         }
     }
 
-    /// Returns `None` while it runs.
-    pub(super) fn outcome(&mut self) -> Option<Outcome> {
-        if self.outcome.is_none() && self.task.is_finished() {
-            self.outcome = (&mut self.task)
-                .now_or_never()
-                .map(|ended| ended.unwrap_or(Outcome::Broken));
+    /// Returns `None` while it runs. The caller drops a transfer that has ended.
+    pub(super) fn take_end(&mut self) -> Option<Ended> {
+        if self.ended.is_none() && self.task.is_finished() {
+            return Some((&mut self.task).now_or_never()?.unwrap_or((Outcome::Broken, None)));
         }
-        self.outcome
+        self.ended.take()
     }
 
     /// Notes that it has reached `next`. Returns for how long it has not delivered more than `n_bytes`.
@@ -87,9 +102,9 @@ impl Transfer {
 /// Waits until one of the transfers has an outcome. Cancel safe.
 pub(super) async fn any_end(transfers: &mut [Transfer]) {
     poll_fn(|context| {
-        for transfer in transfers.iter_mut().filter(|transfer| transfer.outcome.is_none()) {
+        for transfer in transfers.iter_mut().filter(|transfer| transfer.ended.is_none()) {
             if let Poll::Ready(ended) = transfer.task.poll_unpin(context) {
-                transfer.outcome = Some(ended.unwrap_or(Outcome::Broken));
+                transfer.ended = Some(ended.unwrap_or((Outcome::Broken, None)));
                 return Poll::Ready(());
             }
         }
@@ -99,30 +114,54 @@ pub(super) async fn any_end(transfers: &mut [Transfer]) {
 }
 
 impl Parts {
-    async fn run(self, range: Range<u64>) -> Outcome {
-        let (outcome, error) = match open(&*self.source, range.clone(), self.total).await {
-            Ok(bytes) => match self.write(range.start, bytes).await {
-                Ok(()) => return Outcome::Complete,
-                Err(error) => (Outcome::Broken, error),
-            },
-            Err(error) => (Outcome::Refused, error),
+    async fn run(self, range: Range<u64>) -> Ended {
+        let failed = |outcome, error: PullError| {
+            tracing::debug!(digest = %self.flight.key.digest, ?range, %error, "range failed");
+            (outcome, None)
         };
-        tracing::debug!(digest = %self.flight.key.digest, ?range, %error, "range failed");
-        outcome
+        let requested_at = Instant::now();
+        let requested_end = if self.is_open_ended { self.total } else { range.end };
+        let mut bytes = match open(&*self.source, range.start..requested_end, self.total).await {
+            Ok(bytes) => bytes,
+            Err(error) => return failed(Outcome::Refused, error),
+        };
+        let latency = requested_at.elapsed();
+        let (next, unwritten) = match self.write(range.clone(), &mut bytes).await {
+            Ok(rest) => rest,
+            Err(error) => return failed(Outcome::Broken, error),
+        };
+        let standby = self.is_open_ended.then(|| Standby {
+            response: SourceStream {
+                total: Some(self.total),
+                stream: stream::iter([Ok(unwritten)]).chain(bytes).boxed(),
+                read_limit: None,
+            },
+            progress: Progress {
+                requested_at,
+                latency,
+                start: range.start,
+                next,
+            },
+            _permit: self.permit,
+        });
+        (Outcome::Complete, standby)
     }
 
-    async fn write(&self, mut offset: u64, mut bytes: FillStream) -> Result<(), PullError> {
-        while let Some(piece) = bytes.try_next().await? {
-            let length = piece.len();
-            let written = self.sparse.write(offset, piece).await;
+    /// Writes up to the range's end, or to bytes of another connection. Returns that offset, and what was read beyond it.
+    async fn write(&self, mut range: Range<u64>, bytes: &mut FillStream) -> Result<(u64, Bytes), PullError> {
+        let mut unwritten = Bytes::new();
+        while !range.is_empty()
+            && unwritten.is_empty()
+            && let Some(piece) = bytes.try_next().await?
+        {
+            let length = (piece.len() as u64).min(range.end - range.start) as usize;
+            let written = self.sparse.write(range.start, piece.slice(..length)).await;
             let n_bytes = written.map_err(|error| PullError::unavailable(error.to_string()))?;
-            self.flight.note_written(&(offset..offset + n_bytes as u64));
-            offset += n_bytes as u64;
-            if n_bytes < length {
-                break;
-            }
+            self.flight.note_written(&(range.start..range.start + n_bytes as u64));
+            range.start += n_bytes as u64;
+            unwritten = piece.slice(n_bytes..);
         }
-        Ok(())
+        Ok((range.start, unwritten))
     }
 }
 

@@ -4,7 +4,7 @@ use std::num::NonZero;
 use std::ops::Range;
 
 use futures::stream;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::registry::{Fault, Registry};
 use super::*;
@@ -106,6 +106,24 @@ async fn faulty_ranges_change_no_byte_and_cost_little_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn client_never_times_out_if_the_source_stops_accepting_requests() {
+    let template = Registry::with_blob(LARGE);
+    for number in [3, 9, 15, 21] {
+        let registry = Registry {
+            connection_rate: 200_000,
+            fault: Some((number, Fault::NoMoreRequests)),
+            ..template.unused()
+        };
+        let (kit, mut pulled) = (Kit::new(), Vec::new());
+        let mut bytes = registry.client(&kit).await.read(0, None);
+        while let Some(piece) = timeout(Duration::from_secs(20), bytes.next()).await.unwrap() {
+            pulled.extend_from_slice(&piece.unwrap());
+        }
+        assert!(pulled == registry.content && registry.usage().n_requests > number);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn wrong_ranges_are_not_stored_and_the_next_attempt_has_one_connection() {
     let (kit, fault) = (Kit::new(), Some((1, Fault::WrongByte)));
     let registry = Registry {
@@ -160,6 +178,17 @@ async fn end_of_a_blob_comes_at_once_even_if_the_disk_is_full() {
         read_part(&kit, &registry, 8 * MIB - 100..8 * MIB, 8 * MIB).await;
         assert!(began_at.elapsed() < 3 * registry.latency);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn range_continues_at_once_if_the_disk_becomes_full() {
+    let (kit, registry, began_at) = (Kit::new(), Registry::with_blob(12 * MIB), Instant::now());
+    let fill_up = async {
+        sleep(registry.direct_time(MIB)).await;
+        kit.store.set_quota(Some(0));
+    };
+    tokio::join!(read_part(&kit, &registry, 10 * MIB..12 * MIB, 12 * MIB), fill_up);
+    assert!(began_at.elapsed() < registry.direct_time(3 * MIB));
 }
 
 #[tokio::test(start_paused = true)]

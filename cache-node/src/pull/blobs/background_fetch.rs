@@ -127,6 +127,17 @@ impl Blobs {
         }
         let max = limits.background_max();
         let is_from_host = |fill: &FillStatus| fill.repository.as_ref().is_some_and(|from| from.host == *host);
+        // More fills would gain nothing, and would keep other registries and the replicas waiting for hours.
+        let bandwidth = self
+            .parts
+            .sources
+            .client()
+            .download_limits(host)
+            .background_bytes_per_second;
+        let is_throttled = |fill: &&FillStatus| !fill.has_client && is_from_host(fill);
+        if bandwidth.is_some() && fills.iter().filter(is_throttled).count() >= limits.copies_max().div_ceil(2) {
+            return false;
+        }
         let waits_for_host = |fill: &&FillStatus| fill.done_bytes == 0 && is_from_host(fill);
         fills.len() < max && fills.iter().filter(waits_for_host).count() < max.div_ceil(2)
     }

@@ -224,6 +224,7 @@ fn restarted_owner_continues_a_download_only_at_the_node_that_has_taken_it_over(
         source: Some(source),
         running_for: Duration::ZERO,
         n_readers: 1,
+        has_client: false,
         is_storing: true,
     };
     assert!(may_relay(&fill(SourceName::Registry, 0), false));
