@@ -1,11 +1,11 @@
 //! Gives clients priority on this node's link and CPU over cache nodes that copy a blob which this node is fetching.
 //!
 //! Such a copy runs at full speed while a slow source registry is the bottleneck of the clients. The copy slows to a
-//! trickle while a client's connection blocks, or while the clients of the same blob together receive it fast.
+//! trickle while a client's connection blocks, or while a client receives the same blob from a fast source.
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 /// A connection counts as blocked if it takes this long to accept a chunk. Shorter delays come from the scheduler.
 const BLOCKED_MIN: Duration = Duration::from_millis(10);
-/// A download counts as fast if its clients get [`FAST_BYTES`] within [`FAST_TIME`], about 40 MB/s. Two copies at that rate
+/// A source counts as fast if it delivers [`FAST_BYTES`] within [`FAST_TIME`], about 40 MB/s. Two copies at that rate
 /// would take a noticeable share of a small machine. The cost is that the blob has a single replica for longer.
 const FAST_BYTES: usize = 4 << 20;
 const FAST_TIME: Duration = Duration::from_millis(100);
@@ -32,29 +32,19 @@ const TRICKLE_BYTES: usize = 4096;
 
 /// The times until which copies are paused.
 #[derive(Clone, Default)]
-pub(super) struct Priority {
-    pauses: Arc<Mutex<Pauses>>,
-    downloads: Arc<Mutex<HashMap<Digest, Weak<Download>>>>,
-}
-
-/// Counts the bytes that all clients of a download get. A client that pulls in ranges has many slow responses.
-struct Download {
-    digest: Digest,
-    /// When the count began, and the bytes since then.
-    counted: Mutex<(Instant, usize)>,
-}
+pub(super) struct Priority(Arc<Mutex<Pauses>>);
 
 /// The end of the pause for the copies of one blob, or of all blobs (`None`).
 type Pauses = HashMap<Option<Digest>, Instant>;
 
 impl Priority {
     /// Returns a reader for a client, which pauses all copies while its connection blocks. `download` is the digest if
-    /// the blob comes from its source registry; the copies of that blob also pause while the download is fast.
+    /// the blob comes from its source registry; the copies of that blob also pause while the source is fast.
     pub(super) fn of_client(&self, reader: Box<dyn BlobReader>, download: Option<Digest>) -> Box<dyn BlobReader> {
         let priority = self.clone();
         Box::new(Adapted(reader, move |mut bytes: BlobStream| {
             let mut handed_over: Option<Instant> = None;
-            let download = download.map(|digest| priority.download(digest));
+            let (mut counted_since, mut counted_bytes) = (Instant::now(), 0);
             let watched = stream::poll_fn(move |context| {
                 if let Some(since) = handed_over.take() {
                     priority.note_accepted(since.elapsed());
@@ -62,10 +52,14 @@ impl Priority {
                 let item = ready!(bytes.poll_next_unpin(context));
                 let now = Instant::now();
                 handed_over = Some(now);
-                if let (Some(Ok(bytes)), Some(download)) = (&item, &download)
-                    && download.is_fast_with(bytes.len(), now)
-                {
-                    priority.pause(Some(download.digest.clone()), FAST_TIME * 2);
+                if let Some(Ok(bytes)) = item.as_ref().filter(|_| download.is_some()) {
+                    counted_bytes += bytes.len();
+                }
+                if counted_bytes >= FAST_BYTES {
+                    if now - counted_since <= FAST_TIME {
+                        priority.pause(download.clone(), FAST_TIME * 2);
+                    }
+                    (counted_since, counted_bytes) = (now, 0);
                 }
                 Poll::Ready(item)
             });
@@ -94,18 +88,6 @@ impl Priority {
         }))
     }
 
-    fn download(&self, digest: Digest) -> Arc<Download> {
-        let mut downloads = self.downloads.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(download) = downloads.get(&digest).and_then(Weak::upgrade) {
-            return download;
-        }
-        downloads.retain(|_, download| download.strong_count() > 0);
-        let counted = Mutex::new((Instant::now(), 0));
-        let download = Arc::new(Download { digest, counted });
-        downloads.insert(download.digest.clone(), Arc::downgrade(&download));
-        download
-    }
-
     /// The pause is twice as long as the connection has blocked, so that it lasts until the next chunk is accepted.
     fn note_accepted(&self, blocked_for: Duration) {
         if blocked_for >= BLOCKED_MIN {
@@ -127,18 +109,7 @@ impl Priority {
     }
 
     fn lock(&self) -> MutexGuard<'_, Pauses> {
-        self.pauses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Download {
-    /// Counts bytes. Returns whether they complete [`FAST_BYTES`] in time.
-    fn is_fast_with(&self, n_bytes: usize, now: Instant) -> bool {
-        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        let (since, n_bytes) = (counted.0, counted.1 + n_bytes);
-        let is_complete = n_bytes >= FAST_BYTES;
-        *counted = if is_complete { (now, 0) } else { (since, n_bytes) };
-        is_complete && now - since <= FAST_TIME
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -249,21 +220,6 @@ mod tests {
             let ((time, _), _) = tokio::join!(copy(&priority, true), client);
             assert_eq!(time.as_secs(), expected_seconds, "{milliseconds_per_chunk} ms");
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn copy_waits_for_slow_ranges_that_are_fast_together() {
-        let (priority, pause) = (Priority::default(), Duration::from_millis(80));
-        let range = |_| {
-            let delayed = move |bytes: BlobStream| bytes.then(move |chunk| sleep(pause).map(|()| chunk)).boxed();
-            let fill = Box::new(Adapted(Box::new(Chunks(50)), delayed));
-            priority
-                .of_client(fill, Some(Digest::sha256(b"copied")))
-                .read(None)
-                .count()
-        };
-        let ((time, _), _) = tokio::join!(copy(&priority, true), futures::future::join_all((0..10).map(range)));
-        assert_eq!(time.as_secs(), 3);
     }
 
     #[tokio::test(start_paused = true)]
