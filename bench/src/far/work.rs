@@ -30,6 +30,7 @@ pub(super) enum Work {
     ManyLayers,
     SmallLayer,
     Ranges,
+    SmallRanges,
     /// A hundred connections at 12 MB/s take more CPU time than a small machine has
     SlowRanges,
     FullLink,
@@ -56,6 +57,7 @@ impl Work {
             Self::ManyLayers => &[4; 24],
             Self::SmallLayer => &[3],
             Self::Ranges => &[160],
+            Self::SmallRanges => &[8],
             Self::SlowRanges => &[40],
             Self::FullLink => &[100],
         };
@@ -78,10 +80,12 @@ impl Work {
                 let reference = format!("{SOURCE_HOST}/{}:{}", image.repository(), image.tag());
                 return Ok(runtime_pulls::pull(cache, &reference, 1, directory)?.seconds);
             }
-            Self::Ranges | Self::SlowRanges => for_each(&cache.bases[..RANGED_CLIENTS], RANGED_CLIENTS, |base| {
-                let (blobs, (digest, layer)) = (resolve(base, image)?, image.largest_blob());
-                pull_in_ranges(&format!("{blobs}/{digest}"), layer, 2 * RANGES_AT_ONCE, RANGES_AT_ONCE)
-            })?,
+            Self::Ranges | Self::SmallRanges | Self::SlowRanges => {
+                for_each(&cache.bases[..RANGED_CLIENTS], RANGED_CLIENTS, |base| {
+                    let (blobs, (digest, layer)) = (resolve(base, image)?, image.largest_blob());
+                    pull_in_ranges(&format!("{blobs}/{digest}"), layer, 2 * RANGES_AT_ONCE, RANGES_AT_ONCE)
+                })?
+            }
             _ => {
                 let blobs = resolve(&cache.bases[0], image)?;
                 for_each(image.blobs(), LAYERS_AT_ONCE, |(digest, content)| {
@@ -126,6 +130,7 @@ impl fmt::Display for Work {
             Self::ManyLayers => "24 layers of 4 MB",
             Self::SmallLayer => "one layer of 3 MB",
             Self::Ranges => "five clients with 20 ranges each, 160 MB",
+            Self::SmallRanges => "five clients with 20 ranges each, 8 MB",
             Self::SlowRanges => "five clients with 20 ranges each, 40 MB at 0.5 MB/s for each connection",
             Self::FullLink => "100 MB over a link that one connection fills",
             Self::Containerd => "containerd pulls and unpacks layers of 240 and 20 MB",

@@ -25,6 +25,8 @@ use crate::error::PullError;
 
 /// The pauses between the attempts to replace an overtaken response.
 const REPLACE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
+/// After this silence, a standby competes with a new request, which can also turn to a mirror.
+const STANDBY_SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The bytes that one source sends to a fill.
 pub(super) struct Download<'a> {
@@ -137,7 +139,7 @@ impl<'a> Download<'a> {
 }
 
 impl Rest<'_> {
-    /// Returns `None` if an overtaken response has ended: a source may close a connection that is not read.
+    /// Returns `None` if an overtaken response or a standby has ended: a source may close a connection that is not read.
     async fn next(&mut self, buffers: Buffers, is_overtaken: bool) -> Result<Option<Received>, PullError> {
         let (source, flight, limits) = (self.source, self.flight, self.limits);
         // The short timeouts of other sources would expire while their response is not read.
@@ -147,6 +149,13 @@ impl Rest<'_> {
         }
         let offset = flight.received_bytes();
         let wait = self.wait.get_or_insert_with(|| SharedWait::since(Instant::now()));
+        let is_replaceable = is_overtaken || self.response.as_ref().is_some_and(|response| response.is_standby);
+        let replacement = async {
+            if !is_overtaken {
+                sleep(STANDBY_SILENCE_MAX).await;
+            }
+            replace(source, offset, limits).await
+        };
         let response = &mut self.response;
         let first = async {
             let Some(current) = response else {
@@ -154,7 +163,7 @@ impl Rest<'_> {
                 return Ok(Some(Received::Headers(response.insert(opened).total)));
             };
             match current.batch_at(offset, buffers).await {
-                Err(_) if is_overtaken => {
+                Err(_) if is_replaceable => {
                     *response = None;
                     Ok(None)
                 }
@@ -164,7 +173,7 @@ impl Rest<'_> {
         let (response, batch) = tokio::select! {
             biased;
             received = first => return received,
-            delivered = replace(source, offset, limits), if is_overtaken => delivered,
+            delivered = replacement, if is_replaceable => delivered,
             delivered = repeat(source, flight, limits, wait) => delivered,
         };
         tracing::debug!(digest = %flight.key.digest, source = %source.name(), is_overtaken, "download replaced");

@@ -87,6 +87,8 @@ struct Speed {
     latency: Duration,
     /// The rate of one connection.
     bytes_per_second: f64,
+    /// The rate of the last standby, which includes no idle or throttled time.
+    standby_bytes_per_second: f64,
     /// How long the fill has waited for the source, and not for its own hash or disk.
     waited: Duration,
 }
@@ -133,7 +135,7 @@ impl<'a> Ranges<'a> {
     /// Returns a standby that the fill has reached. It replaces the response with the whole rest, which is further behind.
     pub(super) fn take_standby(&mut self) -> Option<SourceResponse<'a>> {
         let Standby { response, progress, .. } = self.standbys.swap_remove(self.reached_standby()?);
-        Some(SourceResponse::continuing(self.source, response, progress, self.limits))
+        Some(SourceResponse::of_standby(self.source, response, progress, self.limits))
     }
 
     fn reached_standby(&self) -> Option<usize> {
@@ -279,7 +281,8 @@ impl<'a> Ranges<'a> {
 
     /// Whether no open response could skip to `offset` within half of the readers' timeout.
     fn needs_standby_at(&self, offset: u64, coverage: &Coverage) -> bool {
-        let skipped_max = (self.speed.bytes_per_second * self.limits.no_progress.as_secs_f64() / 2.0) as u64;
+        let rate = self.speed.bytes_per_second.max(self.speed.standby_bytes_per_second);
+        let skipped_max = (rate * self.limits.no_progress.as_secs_f64() / 2.0) as u64;
         let open_ended = self.transfers.iter().filter(|transfer| transfer.is_open_ended);
         let mut offsets = (open_ended.map(|transfer| transfer.range.end))
             .chain(self.standbys.iter().map(|standby| standby.progress.next))
@@ -294,6 +297,10 @@ impl<'a> Ranges<'a> {
             match transfer.take_end() {
                 Some((outcome, standby)) => {
                     self.note(outcome, now);
+                    if let Some(Standby { progress, .. }) = &standby {
+                        let seconds = (now - progress.requested_at).as_secs_f64().max(1e-3);
+                        self.speed.standby_bytes_per_second = (progress.next - progress.start) as f64 / seconds;
+                    }
                     self.standbys.extend(standby);
                 }
                 None => self.transfers.push(transfer),

@@ -137,7 +137,7 @@ impl Cursor {
         let (flight, next) = (Arc::clone(&self.reader.registration.flight), self.next);
         let forward = async {
             let (forwarder, total) = flight.forwarder_for(next).await?;
-            forwarder.open(next..end, total).await
+            Some(forwarder.open(next..end, total).await)
         };
         tokio::select! {
             biased;

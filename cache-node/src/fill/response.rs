@@ -27,6 +27,8 @@ pub(super) struct SourceResponse<'a> {
     /// Length of the complete blob, as reported by the source.
     pub(super) total: Option<u64>,
     pub(super) progress: Progress,
+    /// Whether it began as a range, which has neither retries nor mirrors.
+    pub(super) is_standby: bool,
 }
 
 /// How far a response has come.
@@ -54,12 +56,13 @@ impl<'a> SourceResponse<'a> {
         };
         Ok(Self {
             timeout_left: first_byte.saturating_sub(progress.latency),
-            ..Self::continuing(source, response, progress, limits)
+            is_standby: false,
+            ..Self::of_standby(source, response, progress, limits)
         })
     }
 
     /// Reads a response whose first bytes have been read already.
-    pub(super) fn continuing(
+    pub(super) fn of_standby(
         source: &'a dyn Source,
         response: SourceStream,
         progress: Progress,
@@ -75,6 +78,7 @@ impl<'a> SourceResponse<'a> {
             pending_error: None,
             total: response.total,
             progress,
+            is_standby: true,
         }
     }
 

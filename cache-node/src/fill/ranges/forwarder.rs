@@ -7,7 +7,7 @@ use futures::{StreamExt, stream};
 use tokio::time::sleep;
 use upstream::DownloadLimits;
 
-use super::{CHECK_INTERVAL, Permits, transfer};
+use super::{CHECK_INTERVAL, Permits, REFUSAL_BACKOFF, transfer};
 use crate::fill::reader::FillStream;
 use crate::fill::{RangeSource, Source};
 
@@ -32,7 +32,18 @@ impl Forwarder {
     }
 
     /// Returns a range of a blob with `total` bytes, once its first bytes have arrived. The caller limits the wait.
-    pub(in crate::fill) async fn open(&self, range: Range<u64>, total: u64) -> Option<FillStream> {
+    pub(in crate::fill) async fn open(&self, range: Range<u64>, total: u64) -> FillStream {
+        let mut pause = REFUSAL_BACKOFF.first;
+        loop {
+            if let Some(bytes) = self.try_open(range.clone(), total).await {
+                return bytes;
+            }
+            sleep(pause).await;
+            pause = REFUSAL_BACKOFF.next(pause);
+        }
+    }
+
+    async fn try_open(&self, range: Range<u64>, total: u64) -> Option<FillStream> {
         let permit = loop {
             match self.permits.try_take(self.limits, true) {
                 Some(permit) => break permit,

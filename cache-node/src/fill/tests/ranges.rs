@@ -192,6 +192,15 @@ async fn range_continues_at_once_if_the_disk_becomes_full() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn forwarded_range_is_requested_again_after_a_refusal() {
+    let (kit, mut registry, began_at) = (Kit::new(), Registry::with_blob(8 * MIB), Instant::now());
+    registry.fault = Some((1, Fault::Refusal));
+    kit.store.set_quota(Some(0));
+    read_part(&kit, &registry, 8 * MIB - 100..8 * MIB, 8 * MIB).await;
+    assert!(began_at.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn random_ranges_are_correct_whatever_fails() {
     let template = Registry::with_blob(2 * MIB);
     let faults = [
