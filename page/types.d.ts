@@ -111,6 +111,7 @@ interface Image {
   pinned: boolean;
   private: boolean;
   stale: boolean;
+  offline?: boolean;
   removed: boolean;
   attachments: { name: string; kind: string }[];
   only_copy: { reason: "gone" | "refused"; since_ms: number | null } | null;

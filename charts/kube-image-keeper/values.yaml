@@ -52,6 +52,8 @@ rootCertificateAuthorities: {}
 upstream:
   # -- Settings of source registries, by host: `url`, `mirrors`, `insecure`, `realms`, `connections_max`, `background_bytes_per_second` (docs/guides/source-registries.md)
   hosts: {}
+  # -- Source registries that kuik never contacts, such as `[builds.internal]`, or `["*"]` in an air gap. Their images come from `kubectl kuik load` (docs/guides/air-gap.md)
+  offline: []
   # -- Secret with the cache nodes' own credentials for source registries, such as a paid Docker Hub account or a company registry. Type `kubernetes.io/dockerconfigjson` (or the older `kubernetes.io/dockercfg`), in the release's namespace. Every namespace can use the images that these credentials give access to. Changes take effect within minutes
   credentialsSecret: ""
 

@@ -235,6 +235,8 @@ pub const NO_CREDENTIALS: &str = "no credentials for it were sent";
 pub const NO_USABLE_CREDENTIALS: &str = "the credentials file has no usable entry for it";
 /// Part of the explanation of a failure that a rate limit has caused.
 pub const RATE_LIMIT_EXCEEDED: &str = "rate limit exceeded";
+/// Part of every error about a registry that is configured as offline.
+pub const OFFLINE: &str = "it is offline (upstream.offline)";
 
 /// A repository for which the source registry responded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

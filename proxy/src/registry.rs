@@ -296,6 +296,9 @@ fn why(refusal: Refusal, host: &SourceHost, reasons: &FailureReasons) -> String 
             None => format!("{host} refuses access"),
         };
     }
+    if let Some(offline) = nodes.as_ref().filter(|why| why.contains(proto::report::OFFLINE)) {
+        return offline.to_string();
+    }
     let of_nodes = match nodes {
         Some(nodes) if Some(nodes) != upstream.as_ref() => format!(" ({nodes})"),
         _ => String::new(),

@@ -108,6 +108,7 @@ struct Gauges {
     space_missing_bytes: Gauge,
     irreplaceable_bytes: Gauge,
     only_copies_at_risk: Gauge,
+    images_lost: Gauge,
     failure_tolerance: Gauge,
     scrub_checked_percent: Gauge,
     scrub_overdue: Gauge,
@@ -136,6 +137,7 @@ impl Gauges {
             space_missing_bytes: gauge!("kube_image_keeper_node_room_missing_bytes"),
             irreplaceable_bytes: gauge!("kube_image_keeper_node_irreplaceable_bytes"),
             only_copies_at_risk: gauge!("kube_image_keeper_node_only_copies_at_risk"),
+            images_lost: gauge!("kube_image_keeper_node_images_lost"),
             failure_tolerance: gauge!("kube_image_keeper_node_failure_tolerance"),
             scrub_checked_percent: gauge!("kube_image_keeper_node_scrub_checked_percent"),
             scrub_overdue: gauge!("kube_image_keeper_node_scrub_overdue"),
@@ -240,6 +242,7 @@ impl Worker for GaugeUpdates {
     async fn step(&mut self) -> Result<Next, WorkerError> {
         let (status, problems) = self.reports.examine().await;
         self.gauges.set(&status, &problems);
+        self.gauges.images_lost.set(self.reports.n_lost_images() as f64);
         log_degraded(&status.degraded, &mut self.n_reasons);
         Ok(Next::Interval)
     }

@@ -172,6 +172,15 @@ impl Registry {
         }
     }
 
+    /// Stale answers raise the alert about outages, and an offline registry has none.
+    fn counted_notes(&self, query: &ManifestQuery, mut notes: Notes) -> Notes {
+        let is_offline = |repository: Repository| self.parts.client.is_offline(&repository.host);
+        if notes.warning.is_some() && self.parse_name(&query.name, &query.context).is_ok_and(is_offline) {
+            notes.warning = None;
+        }
+        notes
+    }
+
     /// Counts a request that has failed, unless the error is the client's.
     fn count_failure(
         &self,
@@ -259,7 +268,8 @@ impl distribution::Registry for Registry {
                 error.into_background_error(RequestedObject::Manifest)
             }
         });
-        self.metrics.manifest(answer.as_ref().map(|found| &found.notes));
+        let notes = answer.as_ref().map(|found| self.counted_notes(&query, found.notes));
+        self.metrics.manifest(notes.as_ref().map_err(|error| *error));
         answer.inspect_err(|error| self.count_failure(&query.name, &query.reference, &query.context, error))
     }
 

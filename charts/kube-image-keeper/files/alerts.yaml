@@ -132,6 +132,14 @@
       annotations:
         summary: The cache has the only copy of images that are in use
         description: "Source registries no longer have {{ $value }} images, or deny access to them ({{ $labels.reason }}). Pulls through the cache work, and direct pulls fail. kubectl kuik images --only only-copy lists them."
+    - alert: KubeImageKeeperImagesLost
+      expr: max by (namespace) (kube_image_keeper_node_images_lost) > 0
+      for: 15m
+      labels:
+        severity: critical
+      annotations:
+        summary: The cache has lost images that are pinned or in use
+        description: "The cache cannot fetch {{ $value }} lost images again. Load their archive again, or try kubectl kuik rescue."
     - alert: KubeImageKeeperOnlyCopiesAtRisk
       expr: max by (namespace) (kube_image_keeper_node_only_copies_at_risk) > 0
       for: 2m

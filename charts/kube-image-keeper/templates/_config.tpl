@@ -48,6 +48,12 @@ nodes = [
 ]
 {{- end -}}
 
+{{- define "kuik.config.offline" -}}
+{{- if and .Values.upstream.offline (not .IsForEarlierVersion) }}
+offline = {{ toJson .Values.upstream.offline }}
+{{- end -}}
+{{- end -}}
+
 {{- define "kuik.config.upstream" -}}
 {{- $hosts := dict -}}
 {{- range .Values.insecureRegistries -}}
@@ -164,10 +170,13 @@ check_interval = {{ toJson . }}
 pattern = {{ toJson .pattern }}
 policy = {{ toJson .policy }}
 {{- end }}
-{{- if .Values.upstream.credentialsSecret }}
+{{- if or .Values.upstream.credentialsSecret (include "kuik.config.offline" .) }}
 
 [upstream]
+{{- if .Values.upstream.credentialsSecret }}
 credentials_file = "/etc/kuik/credentials/config.json"
+{{- end }}
+{{- include "kuik.config.offline" . }}
 {{- end }}
 {{ include "kuik.config.upstream" . }}
 {{- end -}}
@@ -190,6 +199,10 @@ mirror = { skip = {{ toJson .skip }} }
 peers = { listen = "{{ $.Values.listenAddress }}:{{ int .port }}", fan_out = {{ int .fanOut }}{{ if .contentStore }}, content_store = "/var/lib/content-store"{{ end }} }
 {{- end }}
 {{ include "kuik.registryNodes" . }}
+{{- with include "kuik.config.offline" . }}
+
+[upstream]{{ . }}
+{{- end }}
 {{ include "kuik.config.upstream" . }}
 {{- end -}}
 

@@ -75,6 +75,7 @@ fn restoration(view: &View<'_>, key: &PodKey, pod: &PodFacts) -> Option<Restorat
 fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Option<String> {
     let timeout = match image.waiting {
         Waiting::No => return None,
+        _ if is_only_in_cache(view, image) => return None,
         Waiting::PullFailed => PROXY_UNAVAILABLE,
         Waiting::Creating => PROXY_UNAVAILABLE_CREATING,
     };
@@ -124,6 +125,15 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
 
 pub(super) fn has_lasted(view: &View<'_>, since: Option<Timestamp>, timeout: Duration) -> bool {
     since.is_some_and(|since| view.now.duration_since(since).unsigned_abs() >= timeout)
+}
+
+/// Whether the cache has an image of an offline registry, from which no direct pull can work.
+fn is_only_in_cache(view: &View<'_>, image: &PodImage) -> bool {
+    let state = image
+        .image
+        .as_ref()
+        .and_then(|image| view.state.image_states.get(image));
+    state.is_some_and(|state| state.offline && !state.digest.is_empty())
 }
 
 /// Returns why the cache could not fetch an image. A direct pull may work, and cannot be worse.

@@ -6,7 +6,7 @@ use std::fmt::{self, Write};
 use proto::report::{SourceCheck, Verdict};
 use serde::Serialize;
 
-use crate::text::{Table, count, fold, short_digest};
+use crate::text::{SAVE_ONLY_COPIES, Table, count, fold, short_digest};
 
 /// The results of all checks. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -21,13 +21,20 @@ impl Checks {
         Self { images }
     }
 
-    /// Returns the worst verdict.
+    /// Returns the worst verdict. The image of an offline registry only has to be cached.
     pub fn worst(&self) -> Verdict {
-        self.images.first().map_or(Verdict::Available, |check| check.verdict)
+        let verdict = |check: &SourceCheck| match (is_offline(check), check.cached) {
+            (true, true) => Verdict::Available,
+            (true, false) => Verdict::Gone,
+            (false, _) => check.verdict,
+        };
+        self.images.iter().map(verdict).min().unwrap_or(Verdict::Available)
     }
 
     fn with(&self, verdicts: &[Verdict]) -> impl Iterator<Item = &SourceCheck> {
-        self.images.iter().filter(|check| verdicts.contains(&check.verdict))
+        self.images
+            .iter()
+            .filter(|check| verdicts.contains(&check.verdict) && !is_offline(check))
     }
 
     fn write_notes(&self, f: &mut String) -> fmt::Result {
@@ -38,6 +45,15 @@ impl Checks {
         for (error, n_images) in errors {
             writeln!(f, "{}: {error}", count(n_images, "image"))?;
         }
+        if self.with(&[Verdict::Gone, Verdict::Refused]).any(|check| check.cached) {
+            writeln!(f, "{SAVE_ONLY_COPIES}")?;
+        }
+        if self.with(&[Verdict::Gone]).any(|check| !check.cached) {
+            writeln!(
+                f,
+                "if a pod still runs an image that is not cached, kubectl kuik rescue may bring it back"
+            )?;
+        }
         let counts = [
             (Verdict::Available, "available"),
             (Verdict::Moved, "moved"),
@@ -46,7 +62,8 @@ impl Checks {
             (Verdict::NoAnswer, "without an answer"),
         ];
         let counts = counts.map(|(verdict, word)| (self.with(&[verdict]).count(), word));
-        let counts = counts.iter().filter(|(number, _)| *number > 0);
+        let offline = (self.images.iter().filter(|check| is_offline(check)).count(), "offline");
+        let counts = counts.into_iter().chain([offline]).filter(|(number, _)| *number > 0);
         let counts: Vec<String> = counts.map(|(number, word)| format!("{number} {word}")).collect();
         writeln!(
             f,
@@ -55,6 +72,10 @@ impl Checks {
             counts.join(", ")
         )
     }
+}
+
+fn is_offline(check: &SourceCheck) -> bool {
+    check.detail.contains(proto::report::OFFLINE)
 }
 
 impl fmt::Display for Checks {
@@ -70,6 +91,8 @@ impl fmt::Display for Checks {
                 "NOT cached either: pulls fail".to_owned()
             };
             let (source, note) = match check.verdict {
+                _ if is_offline(check) && check.cached => continue,
+                _ if is_offline(check) => ("offline", copy),
                 Verdict::Available => continue,
                 Verdict::Moved => ("moved", format!("now {}", short_digest(&check.detail))),
                 Verdict::Gone => ("gone", copy),

@@ -7,6 +7,8 @@ use proto::report::FailureKind;
 pub use proto::units::size;
 use serde::Serialize;
 
+pub(crate) const SAVE_ONLY_COPIES: &str = "keep only copies in a file: kuik save --cached --only only-copy -o FILE";
+
 /// The width of a terminal that output should fit.
 pub(crate) const WIDTH_MAX: usize = 120;
 /// Spaces between two columns.

@@ -25,6 +25,7 @@ use std::time::Duration;
 use docker_config::Entry;
 use http::{HeaderValue, Uri};
 use oci::{Endpoint, Repository, SourceHost};
+use proto::report::OFFLINE;
 use tokio::time::Instant;
 
 use crate::address::origin::Origin;
@@ -279,6 +280,13 @@ impl RegistryClient {
         }
     }
 
+    /// Whether `host` is never contacted. That is no outage.
+    pub fn is_offline(&self, host: &SourceHost) -> bool {
+        self.shared
+            .config()
+            .is_offline(self.mirror.as_ref().map_or(host, |mirror| &mirror.host))
+    }
+
     /// Returns the limits that are currently configured for downloads from `host`.
     pub fn download_limits(&self, host: &SourceHost) -> DownloadLimits {
         let config = self.shared.config();
@@ -324,7 +332,11 @@ impl RegistryClient {
             },
             configured,
             uri: None,
-            unusable: rule.and_then(|rule| rule.unusable.clone()),
+            unusable: if self.is_offline(&repository.host) {
+                Some(format!("{OFFLINE}, so images that are not cached need kuik load"))
+            } else {
+                rule.and_then(|rule| rule.unusable.clone())
+            },
         }
     }
 
@@ -414,6 +426,9 @@ impl RegistryClient {
 
     /// Remembers a failure and logs it once. A denial is left to the caller if the caller chose the identity.
     fn note(&self, repository: &Repository, failure: &UpstreamError) {
+        if self.is_offline(&repository.host) {
+            return;
+        }
         let is_own_identity = matches!(self.identity, Identity::Known);
         if is_own_identity || !matches!(failure, UpstreamError::Denied { .. }) {
             let config = self.shared.config();

@@ -152,6 +152,15 @@ impl UpstreamConfig {
         find_host(&self.hosts, host)
     }
 
+    pub(crate) fn is_offline(&self, host: &SourceHost) -> bool {
+        self.written.offline.iter().any(|entry| match hosts::host_of(entry) {
+            Ok(named) => hosts::without_default_port(&named) == hosts::without_default_port(host),
+            Err(_) => [host.as_str(), host.host()]
+                .iter()
+                .any(|name| oci::matches_glob(&entry.to_lowercase(), name)),
+        })
+    }
+
     /// Returns true if this host is configured, for instance to tell a `host-port` path component from a name.
     pub fn knows(&self, host: &SourceHost) -> bool {
         self.rule(host).is_some()

@@ -92,6 +92,7 @@ export function marks(image) {
     image.pinned && badge("Pinned", "plain"),
     image.private && badge("Private", "plain"),
     image.only_copy ? badge("Only copy", "bad") : image.stale && badge("Stale", "plain"),
+    image.offline && badge("Offline", "plain"),
     image.frozen && badge("Frozen", "warn"),
     image.overdue ? badge("Overdue", "warn") : image.cooling_down && badge("Cooling down", "plain"),
     image.removed && badge("Removed", "plain"),

@@ -90,6 +90,9 @@ pub struct Image {
     /// Whether the tag has moved at its source to an image whose cool-down has not ended.
     #[serde(default)]
     pub cooling_down: bool,
+    /// Whether its registry is configured as offline. The image is then never stale.
+    #[serde(default)]
+    pub offline: bool,
     /// As [`TagHistory::overdue`].
     #[serde(default)]
     pub overdue: bool,

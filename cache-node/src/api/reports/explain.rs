@@ -116,7 +116,7 @@ impl Reports {
             source_digest: last_answer
                 .filter(|answer| answer.digest != *digest && !is_held_back)
                 .map(|answer| answer.digest.to_string()),
-            stale: is_unconfirmed && !is_frozen,
+            stale: is_unconfirmed && !is_frozen && !sources.client().is_offline(&reference.repository.host),
             desired: desired.is_some(),
             pinned: desired.is_some_and(|desired| desired.retain),
             removed: usage.is_some_and(|usage| usage.released_at_s.is_some()),

@@ -25,9 +25,9 @@ const QUERIED_AT_ONCE: usize = 2048;
 
 /// The requested part of the list.
 pub(crate) struct Page {
-    after: Option<ImageReference>,
+    pub(in crate::api) after: Option<ImageReference>,
     /// `None` from clients of earlier releases, which know neither pages nor the number of replicas.
-    limit: Option<usize>,
+    pub(in crate::api) limit: Option<usize>,
 }
 
 impl Page {
@@ -86,6 +86,7 @@ impl Reports {
             limit: page.limit.unwrap_or(IMAGES_MAX).min(IMAGES_MAX),
             hides_private,
             objects: self.parts.objects.clone(),
+            client: self.parts.sources.client().clone(),
         };
         // The first request of a client only compares the nodes, and must not wait for other scans.
         let (mut listed, has_more) = match listing.limit {
@@ -100,6 +101,13 @@ impl Reports {
         let images = listed.into_iter().map(|listed| listed.image);
         (report.by_digest, report.images) = images.partition(|image| image.tag.is_empty());
         Ok(report)
+    }
+
+    /// Returns the number of desired images that the cache has lost, and not fetched again.
+    pub(crate) fn n_lost_images(&self) -> usize {
+        self.parts
+            .status_log
+            .read_all(|images| images.filter(|image| image.phase() == ImagePhase::Lost).count())
     }
 
     fn failed_images(&self) -> impl Iterator<Item = (String, String)> {

@@ -187,7 +187,8 @@ impl Observer {
         let in_flight = fills.map(|fill| (fill.digest, fill.done_bytes)).collect();
         for name in round {
             if let Some(image) = self.images.get(&name) {
-                let (look, blobs, status) = self.look_at(&state, &name, image, &in_flight)?;
+                let (look, blobs, mut status) = self.look_at(&state, &name, image, &in_flight)?;
+                status.offline = self.parts.sources.client().is_offline(&image.reference.repository.host);
                 let before = self.images.note(&name, look);
                 self.counter.replace(&before.blobs, blobs);
                 self.parts.status_log.put(status);

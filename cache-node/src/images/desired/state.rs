@@ -84,6 +84,7 @@ pub(super) fn image_state(facts: &Facts<'_>) -> ImageState {
             .take(SERVED_MAX)
             .map(served_digest)
             .collect(),
+        offline: false,
         frozen: history.frozen,
         freshness: history.freshness.unwrap_or_default(),
         cool_down: history.cool_down.unwrap_or_default(),

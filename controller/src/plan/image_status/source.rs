@@ -33,6 +33,7 @@ pub(super) fn tag_status(state: &ImageState) -> Option<TagStatus> {
 pub(super) fn up_to_date(status: &CachedImageStatus, state: Option<&ImageState>) -> Finding {
     let (holds, reason, message) = match (state, status.up_to_date) {
         (Some(state), _) if state.frozen => (None, "Frozen", "kubectl kuik unfreeze ends the freeze".to_owned()),
+        (Some(state), _) if state.offline => (None, "Offline", "kuik never contacts its registry".to_owned()),
         (Some(state), _) if state.overdue => (Some(false), REASON_OVERDUE, OVERDUE.to_owned()),
         (Some(state), _) if state.stale => match state.only_copy() {
             Some(reason) => (None, reason.name(), reason.explanation().to_owned()),

@@ -167,6 +167,16 @@ fn pod_waits_longer_for_the_cache_while_the_source_may_be_unavailable() {
 }
 
 #[test]
+fn cached_image_of_an_offline_registry_is_never_restored() {
+    let offline = ImageState {
+        offline: true,
+        ..image_state(ImagePhase::Ready)
+    };
+    let mut cluster = waiting(Cluster::new(), "a", Waiting::PullFailed).with_state(offline);
+    assert!(restored_after(&mut cluster, 24 * 3600).is_empty());
+}
+
+#[test]
 fn pods_wait_while_a_large_image_is_being_pulled() {
     let cluster = proxy(waiting(Cluster::new(), "a", Waiting::Creating), "a", true);
     let mut cluster = cluster.with_state(image_state(ImagePhase::Ready));

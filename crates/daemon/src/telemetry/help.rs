@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 106] = [
+pub const HELP: [(&str, &str); 107] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -152,6 +152,10 @@ pub const HELP: [(&str, &str); 106] = [
     (
         "kube_image_keeper_node_fills_queued",
         "Blobs that this cache node will fetch once other fills have ended",
+    ),
+    (
+        "kube_image_keeper_node_images_lost",
+        "Pinned or used images that the cache has lost, and has not fetched again",
     ),
     (
         "kube_image_keeper_node_images_removed_total",

@@ -75,7 +75,10 @@ impl Explanation {
                 moved.unwrap_or_default()
             )?;
         } else if self.stale && !self.private {
-            writeln!(f, "stale    the tag is from a mirror; its source has not confirmed it")?;
+            writeln!(
+                f,
+                "stale    the tag is from a mirror or an archive; its source has not confirmed it"
+            )?;
             writeln!(f, "         below, \"source registry\" includes its mirrors")?;
         }
         match &self.history {

@@ -7,7 +7,7 @@ use proto::tag_rules::OVERDUE;
 use serde::Serialize;
 
 use super::{Catalog, ImageRow, Outlook, Query};
-use crate::text::{Table, fold, list, short_digest, since, size};
+use crate::text::{SAVE_ONLY_COPIES, Table, fold, list, short_digest, since, size};
 
 /// The selected images. The JSON output has the same fields, which must stay stable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -122,7 +122,7 @@ impl fmt::Display for Images<'_> {
         if self.rows.iter().any(|row| row.image.only_copy.is_some()) {
             writeln!(
                 text,
-                "only copy: the source registry no longer has the image, or denies access; kuik check says which"
+                "only copy: the source registry no longer has the image, or denies access; kuik check says which\n{SAVE_ONLY_COPIES}"
             )?;
         }
         if self.rows.iter().any(|row| row.image.overdue) {
@@ -188,6 +188,7 @@ impl ImageRow {
         let image = &self.image;
         let marks = [
             (image.only_copy.is_some(), "only copy"),
+            (image.offline, "offline"),
             (image.stale && image.only_copy.is_none(), "stale"),
             (image.frozen, "frozen"),
             (image.cooling_down, "cooling down"),

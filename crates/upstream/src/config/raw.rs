@@ -23,6 +23,9 @@ const API_SERVER: [&str; 2] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PO
 pub struct RawUpstreamConfig {
     /// Settings by host, named as in image references (`registry.corp:5000`) or by URL. Chart: `upstream.hosts`.
     pub hosts: BTreeMap<String, RawHostRule>,
+    /// Hosts that are never contacted, in which `*` matches anything. Chart: `upstream.offline`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub offline: Vec<String>,
     /// A Docker `config.json`. Reloaded. Chart: `upstream.credentialsSecret`.
     pub credentials_file: Option<PathBuf>,
     /// Ignores `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
@@ -155,6 +158,16 @@ impl RawUpstreamConfig {
     /// Returns the configuration, and the errors of invalid rules for hosts.
     fn load_with(&self, credentials: Credentials) -> Result<(UpstreamConfig, Vec<ConfigError>), ConfigError> {
         let defaults = UpstreamConfig::default();
+        if self
+            .offline
+            .iter()
+            .any(|entry| hosts::host_of(&entry.replace('*', "a.a")).is_err())
+        {
+            return Err(ConfigError::Value {
+                key: "offline".to_owned(),
+                reason: "takes hosts without a path, such as docker.io, *.corp or *",
+            });
+        }
         let hosts = hosts::load(&self.hosts);
         let mut warnings = hosts.warnings;
         warnings.extend(self.time_conflict());

@@ -22,6 +22,7 @@ pub(super) struct Listing {
     pub(super) limit: usize,
     pub(super) hides_private: bool,
     pub(super) objects: Option<Arc<Objects>>,
+    pub(super) client: upstream::RegistryClient,
 }
 
 /// An image, and those of its blobs that the object store cannot supply.
@@ -162,6 +163,7 @@ impl Listing {
             Some(tag) => Lookup::subject_of(tag),
             None => manifests.last().and_then(|own| own.references.subject.clone()),
         };
+        let offline = self.client.is_offline(&repository.host);
         let image = Image {
             repository: repository.to_string(),
             tag: entry
@@ -174,7 +176,8 @@ impl Listing {
             complete: completeness::is_complete_in(state, repository, &entry.digest)?,
             size_bytes: blobs.iter().map(|blob| blob.size).fold(0, u64::saturating_add),
             platforms,
-            stale: !frozen && tag.is_some_and(meta::TagRecord::is_stale),
+            offline,
+            stale: !frozen && !offline && tag.is_some_and(meta::TagRecord::is_stale),
             desired: desired.is_some(),
             private: is_private(state, repository)?,
             removed: entry.usage.is_some_and(|usage| usage.released_at_s.is_some()),
