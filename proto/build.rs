@@ -5,6 +5,7 @@ const PROTOS: &[&str] = &[
     "proto/kuik/v1/raft.proto",
     "proto/kuik/v1/peer.proto",
     "proto/kuik/v1/control.proto",
+    "proto/kuik/v1/transfer.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

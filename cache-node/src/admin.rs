@@ -10,6 +10,7 @@ mod fsck;
 pub(crate) mod leader_request;
 pub(crate) mod pin_and_remove;
 pub(crate) mod recover;
+mod tunnel;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -45,6 +46,8 @@ pub enum NodeCommand {
     /// The cluster needs a quorum for that. With --force, this node restarts with the backup instead, and the other
     /// nodes follow it.
     Restore(Restore<backup::RestoreArguments>),
+    /// Connect standard input and output to the gRPC port of this node, for kuik load and kuik save
+    Tunnel(ConfigFile),
     /// Check the replicated state of a stopped node for corruption
     ///
     /// Recomputes all derived data from the records and prints what differs. Changes nothing. Exits with 0 if the state
@@ -81,6 +84,10 @@ impl NodeCommand {
             Self::Check(Images { images, target }) => print(async { check::check(&target.load()?, images).await }),
             Self::Backup(arguments) => backup::backup(&arguments),
             Self::Restore(arguments) => backup::restore(&arguments),
+            Self::Tunnel(target) => runtime::run(async {
+                tunnel::run(&target.load()?).await.map_err(Failure::Failed)?;
+                Ok(done())
+            }),
             Self::Fsck { data } => fsck::run(&data),
         }
     }
@@ -111,11 +118,15 @@ fn print(command: impl Future<Output = Result<String, Failure>>) -> ExitCode {
     runtime::run(async {
         let text = command.await?;
         writeln!(std::io::stdout(), "{}", text.trim_end()).map_err(Failure::failed)?;
-        Ok(Ended {
-            cause: Cause::Requested("done"),
-            still_running: Vec::new(),
-        })
+        Ok(done())
     })
+}
+
+fn done() -> Ended {
+    Ended {
+        cause: Cause::Requested("done"),
+        still_running: Vec::new(),
+    }
 }
 
 #[cfg(test)]
@@ -127,7 +138,8 @@ mod tests {
     use super::*;
 
     /// Each command with and without its flags, as the binaries of all releases accept it.
-    const COMMAND_LINES: [&str; 17] = [
+    const COMMAND_LINES: [&str; 18] = [
+        "tunnel",
         "check docker.io/library/nginx:1",
         "pin docker.io/library/nginx:1 quay.io/a/b:2",
         "unpin docker.io/library/nginx:1",
@@ -166,6 +178,7 @@ mod tests {
                 NodeCommand::Check(arguments) => admin_commands::check_command_line(&arguments.images),
                 NodeCommand::Backup(_) => admin_commands::backup_command_line(),
                 NodeCommand::Restore(arguments) => arguments.command_line(),
+                NodeCommand::Tunnel(_) => admin_commands::tunnel_command_line(),
                 NodeCommand::Fsck { .. } => panic!("kuik does not run fsck"),
             };
             assert_eq!(command_line.join(" "), line);

@@ -10,6 +10,7 @@ mod pin_and_remove;
 pub(crate) mod redacted_reports;
 pub(crate) mod registry;
 pub(crate) mod reports;
+pub(crate) mod transfer;
 
 pub(crate) use caller::Caller;
 pub(crate) use control::{ControlApi, ControlParts};

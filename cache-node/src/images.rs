@@ -10,4 +10,4 @@ pub(crate) mod gc;
 pub(crate) mod history;
 pub(crate) mod merge;
 pub(crate) mod regular_checks;
-mod versions;
+pub(crate) mod versions;

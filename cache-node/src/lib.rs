@@ -9,6 +9,7 @@
 //! | [`node`] | starts and stops everything in order; ports and certificates |
 //! | [`api`], [`config`] | answers registry clients, other nodes, proxies and the controller; reads the configuration |
 //! | [`traffic`], [`swarms`] | counts the hits and misses of clients, and keeps their history; tracks peer exchange |
+//! | [`load`] | takes images from `kuik load` |
 //! | [`balance`] | spreads the readers of blobs over the cache nodes, and measures what this node sends |
 //! | [`membership`], [`object_store`] | joining, restarting and decommissioning; uploads and deletes objects, and holds the lease |
 //! | [`replicas`] | makes, scrubs and deletes the replicas of blobs on this disk |
@@ -31,6 +32,7 @@ mod deprecated;
 mod error;
 mod fill;
 mod images;
+mod load;
 mod membership;
 mod node;
 mod object_store;

@@ -33,6 +33,7 @@ use crate::api::authorization::ProxyRoutes;
 use crate::api::metrics::start_gauges;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::Registry;
+use crate::api::transfer::TransferApi;
 use crate::blob_store::StoreError;
 use crate::blob_store::disk::{self, DiskState, Usage};
 use crate::config::Config;
@@ -116,6 +117,7 @@ struct Member {
     reports: Arc<OnceLock<Arc<RedactedReports>>>,
     control: Arc<OnceLock<Arc<ControlParts>>>,
     traffic: Arc<OnceLock<Arc<TrafficMeter>>>,
+    transfer: TransferApi,
 }
 
 /// Starts a cache node. Returns once its ports are open. The node then joins the cluster in the background, and becomes
@@ -264,6 +266,7 @@ impl Starting {
             reports,
             redacted,
             inventory,
+            transfer,
         } = Domain::start(&self.config, &base, disk, &traffic);
         start_gauges(reports, &self.workers);
         self.serve(registry, routes, registry_listener, client_listener, &registry_tasks);
@@ -273,6 +276,7 @@ impl Starting {
         self.member.traffic.set(traffic).ok();
         self.member.reports.set(redacted).ok();
         self.member.control.set(control).ok();
+        self.member.transfer.set(transfer);
         base.peers.view().settle().await;
         if let Some(catch_up) = catch_up {
             catch_up.run(&base.metadata, (inventory, &base.peers), &self.gate).await;

@@ -142,6 +142,11 @@ impl Proposals {
         self.has_quorum() && self.writer.has_lost_blob.swap(false, Ordering::Relaxed)
     }
 
+    /// Completes a command as the queue would, for a caller that writes it itself. Returns `None` if its replica is gone.
+    pub(crate) async fn prepared(&self, command: &Command) -> Result<Option<Command>, ReadError> {
+        self.writer.prepared(command).await
+    }
+
     /// Queues a proposal. Returns `false` if the queue is full.
     pub(crate) fn propose(&self, command: Command) -> bool {
         let queued_at_ms = now_ms();

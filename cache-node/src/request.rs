@@ -35,6 +35,15 @@ impl RequestScope {
         }
     }
 
+    /// Returns the scope of a request for cached content, which asks no source and counts as no use.
+    pub(crate) fn probe() -> Self {
+        let urgency = Urgency::Probe;
+        Self {
+            urgency,
+            ..Self::background()
+        }
+    }
+
     /// Returns the scope for a client that gets the cached answer if this request fails.
     pub(crate) fn with_fallback(self) -> Self {
         let urgency = match self.urgency {

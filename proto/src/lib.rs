@@ -20,12 +20,17 @@ pub mod swarm;
 #[cfg(feature = "grpc")]
 mod tag_rule_messages;
 pub mod traffic;
+#[cfg(feature = "grpc")]
+mod transfer_messages;
 pub mod worker;
 
 pub use ::settings::{access_rules, cache_node as settings, cloud, freshness, tag_rules, units};
 
 /// Maximum number of images in one call of `OfferImages`.
 pub const OFFERED_IMAGES_MAX: usize = 5000;
+
+/// Maximum size of a message of the service `Transfer`, and so of all manifests of a loaded image.
+pub const TRANSFER_MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Version 1 of the gRPC services and their messages.
 #[cfg(feature = "grpc")]

@@ -22,7 +22,7 @@ const PAGE: usize = 1000;
 ///
 /// # Errors
 /// [`WorkerError`] without a quorum, or if the state is unreadable.
-pub(super) async fn record(metadata: &MetaHandle, repository: &Repository) -> Result<(), WorkerError> {
+pub(crate) async fn record(metadata: &MetaHandle, repository: &Repository) -> Result<(), WorkerError> {
     if !is_recorded(metadata, repository)? {
         let (repository, public) = (repository.clone(), false);
         let private = Command::SetVisibility(SetVisibility { repository, public });

@@ -87,7 +87,7 @@ impl Peer for PeerApi {
             let held = self.copies()?.replace(&digests, layout).await;
             return Ok(Response::new(HeldReply {
                 held,
-                copies_token: None,
+                ..HeldReply::default()
             }));
         }
         let blobs = self.blobs()?;
@@ -100,7 +100,16 @@ impl Peer for PeerApi {
             blobs.are_stored(&digests).await
         };
         let held = held.ok_or_else(|| Status::unavailable("disk does not respond"))?;
-        Ok(Response::new(HeldReply { held, copies_token }))
+        let spare_bytes = if request.with_spare_bytes {
+            blobs.spare_bytes().await
+        } else {
+            None
+        };
+        Ok(Response::new(HeldReply {
+            held,
+            copies_token,
+            spare_bytes,
+        }))
     }
 
     async fn confirm_copies(
@@ -245,7 +254,7 @@ impl Peer for PeerApi {
     }
 }
 
-fn no_member() -> Status {
+pub(super) fn no_member() -> Status {
     Status::unavailable("not a member of a cluster yet")
 }
 

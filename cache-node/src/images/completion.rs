@@ -13,6 +13,8 @@ mod scan;
 mod waitlist;
 mod worker;
 
+pub(crate) use self::worker::promotion::platforms_of;
+
 use std::sync::Arc;
 
 use daemon::task::TaskSet;

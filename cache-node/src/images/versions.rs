@@ -20,7 +20,7 @@ pub(super) fn are_same(state: &impl Read, one: &Digest, other: &Digest) -> Resul
 
 /// Returns how many entries of a tag's history must stay after its move to `candidate`, to keep `n_versions` earlier
 /// versions.
-pub(super) fn entries_to_keep(
+pub(crate) fn entries_to_keep(
     state: &impl Read,
     record: &TagRecord,
     candidate: &Digest,

@@ -19,6 +19,7 @@ use crate::api::authorization::ProxyRoutes;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::{Registry, RegistryParts};
 use crate::api::reports::{ReportParts, Reports};
+use crate::api::transfer::TransferParts;
 use crate::balance::Balancer;
 use crate::blob_store::BlobStore;
 use crate::blob_store::read_times::ReadTimes;
@@ -30,6 +31,7 @@ use crate::images::desired::status_log::ImageStatusLog;
 use crate::images::gc::collector;
 use crate::images::gc::usage_log::{UsageLog, UsageRecorder};
 use crate::images::regular_checks::RegularChecks;
+use crate::load::Loads;
 use crate::object_store::{self, ObjectParts};
 use crate::object_store_client::Bucket;
 use crate::proposals::StoredReplicas;
@@ -58,6 +60,7 @@ pub(super) struct Domain {
     pub(super) reports: Arc<Reports>,
     pub(super) redacted: Arc<RedactedReports>,
     pub(super) inventory: ReplicaScans,
+    pub(super) transfer: TransferParts,
 }
 
 impl Domain {
@@ -91,7 +94,7 @@ impl Domain {
         }));
         let extra_copies = Arc::new(ExtraReplicas::default());
         let copies = start_deletions(base, &store, &blobs, &extra_copies, &unneeded_replicas);
-        let objects = bucket.map(|(bucket, read_times)| {
+        let objects = bucket.clone().map(|(bucket, read_times)| {
             let parts = ObjectParts {
                 bucket,
                 owner_timeout: config.owner_timeout(),
@@ -101,7 +104,7 @@ impl Domain {
                 store: Arc::clone(&store),
                 provenance: Arc::clone(&provenance),
                 read_times,
-                generations,
+                generations: Arc::clone(&generations),
                 own_replicas: Arc::clone(&copies),
                 extra_copies: Arc::clone(&extra_copies),
                 data_dir: config.data_dir.clone(),
@@ -147,6 +150,23 @@ impl Domain {
         let is_on_one_machine = config.listen.registry.ip().is_loopback();
         let swarms = Arc::new(Swarms::new(Arc::clone(&blobs), is_on_one_machine, base.tasks.clone()));
         let balancer = Balancer::start(base.peers.clone(), Arc::clone(&blobs), &base.workers);
+        let loads = Loads {
+            metadata: base.metadata.clone(),
+            proposals: base.proposals.clone(),
+            peers: base.peers.clone(),
+            blobs: Arc::clone(&blobs),
+            manifests: Arc::clone(&manifests),
+            store: Arc::clone(&store),
+            bucket: bucket.map(|(bucket, _)| bucket),
+            generations,
+            provenance: Arc::clone(&provenance),
+            client: base.sources.client().clone(),
+            rules: base.rules.clone(),
+            hosts: Arc::clone(&base.hosts),
+            enforces_access: config.access.enforce,
+            keeps_disk: config.keeps_disk != Some(false),
+            versions_kept: config.versions_kept,
+        };
         let reports = Arc::new(Reports::new(ReportParts {
             balancer: Arc::clone(&balancer),
             swarms: Arc::clone(&swarms),
@@ -211,9 +231,10 @@ impl Domain {
             blobs,
             copies,
             registry,
-            reports,
+            reports: Arc::clone(&reports),
             redacted: Arc::new(redacted),
             inventory,
+            transfer: TransferParts { loads, reports },
         }
     }
 }

@@ -16,6 +16,7 @@ use proto::traffic::{Period, TrafficReport};
 use proto::v1::backup_server::BackupServer;
 use proto::v1::control_server::ControlServer;
 use proto::v1::peer_server::PeerServer;
+use proto::v1::transfer_server::TransferServer;
 use raft::Opened;
 use socket2::SockRef;
 use tokio::net::TcpListener;
@@ -186,6 +187,8 @@ pub(super) fn start_grpc(
         tasks.stop_token(),
     ));
     let control = control.max_decoding_message_size(CONTROL_MESSAGE_BYTES_MAX);
+    let transfer =
+        TransferServer::new(member.transfer.clone()).max_decoding_message_size(proto::TRANSFER_MESSAGE_BYTES_MAX);
     let router = server
         .add_service(InterceptedService::new(
             opened.service.clone().into_server(),
@@ -193,6 +196,7 @@ pub(super) fn start_grpc(
         ))
         .add_service(InterceptedService::new(peer, cache_nodes_only))
         .add_service(InterceptedService::new(BackupServer::new(backup), cache_nodes_only))
+        .add_service(InterceptedService::new(transfer, cache_nodes_only))
         .add_service(control);
     let incoming = grpc::incoming(listener, tls.map(NodeTls::grpc_server), tasks);
     let stop = tasks.stop_token();

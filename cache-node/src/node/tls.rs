@@ -43,6 +43,10 @@ impl NodeTls {
         self.tls.server_config(Protocol::Http2)
     }
 
+    pub(crate) fn into_grpc_connector(self) -> Connector {
+        self.grpc
+    }
+
     /// Returns a TLS channel to `endpoint`, whose URL must have the scheme `http`.
     pub(crate) fn channel(&self, endpoint: &Endpoint) -> Channel {
         grpc::tls_channel(endpoint, &self.grpc)

@@ -89,6 +89,20 @@ impl Peers {
         Ok(self.held(ordinal, digests, options).await?.held)
     }
 
+    /// Does the same as [`have_blobs`](Self::have_blobs), and also queries how many bytes fit without an eviction.
+    pub(crate) async fn blobs_and_spare_bytes(
+        &self,
+        ordinal: Ordinal,
+        digests: &[Digest],
+    ) -> Result<(Vec<bool>, Option<u64>), PeerError> {
+        let options = HeldRequest {
+            with_spare_bytes: true,
+            ..HeldRequest::default()
+        };
+        let reply = self.held(ordinal, digests, options).await?;
+        Ok((reply.held, reply.spare_bytes))
+    }
+
     /// Queries a token that changes whenever a replica on the node may be gone. `None` from earlier versions, and while
     /// the node's disk does not respond.
     pub(crate) async fn copies_token(&self, ordinal: Ordinal) -> Result<Option<u64>, PeerError> {

@@ -346,7 +346,7 @@ impl Manifests {
         self.lock_not_stored().peek(&key).cloned()
     }
 
-    fn stored_parts(&self, raw: &RawManifest) -> Result<StoredParts, NotStored> {
+    pub(crate) fn stored_parts(&self, raw: &RawManifest) -> Result<StoredParts, NotStored> {
         // If the level cannot be read, assume the lowest: some nodes might misread the entry.
         let level = view::feature_level(&self.metadata.local()).unwrap_or(FeatureLevel::FIRST);
         StoredParts::split(raw, level)

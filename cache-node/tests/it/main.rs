@@ -19,6 +19,7 @@ mod joining;
 mod keeping;
 mod leaving;
 mod listings;
+mod loads;
 mod mirrors;
 mod node;
 mod ranges;

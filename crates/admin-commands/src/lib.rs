@@ -127,6 +127,11 @@ pub fn backup_command_line() -> Vec<String> {
     command_line("backup", [])
 }
 
+/// Returns the command line that connects standard input and output to the node's gRPC port.
+pub fn tunnel_command_line() -> Vec<String> {
+    command_line("tunnel", [])
+}
+
 /// Returns the command line that checks images at their source registries, and writes the results as JSON.
 pub fn check_command_line(images: &[ImageReference]) -> Vec<String> {
     command_line("check", images.iter().map(ImageReference::canonical))

@@ -239,7 +239,7 @@ pub(crate) fn method_not_allowed(head: bool) -> Response<Body> {
     document(
         reply,
         ErrorCode::Unsupported,
-        "the operation is unsupported",
+        "the operation is unsupported: kuik takes no pushes, so use kuik load",
         None,
         head,
     )

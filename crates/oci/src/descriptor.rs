@@ -53,6 +53,14 @@ pub struct Platform {
     pub variant: Option<String>,
 }
 
+impl std::fmt::Display for Platform {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.os, self.architecture)?;
+        let variant = self.variant.as_ref().filter(|variant| !variant.is_empty());
+        variant.map_or(Ok(()), |variant| write!(f, "/{variant}"))
+    }
+}
+
 impl Descriptor {
     /// Creates a descriptor with only the required fields, and without the content's length.
     pub(crate) fn new(media_type: MediaType, digest: Digest) -> Self {

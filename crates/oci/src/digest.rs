@@ -40,6 +40,13 @@ pub struct DigestError {
 }
 
 impl Digest {
+    /// Returns the tags under which cosign, and clients of registries without the referrers API, attach content to this
+    /// manifest.
+    pub fn attachment_tags(&self) -> impl Iterator<Item = String> {
+        let suffixes = [".sig", ".att", ".sbom", ""].into_iter();
+        suffixes.map(|suffix| format!("{}-{}{suffix}", self.algorithm_name(), self.encoded()))
+    }
+
     /// Returns the SHA-256 digest of `content`.
     pub fn sha256(content: &[u8]) -> Self {
         Self::from_hash("sha256", digest(&SHA256, content).as_ref())

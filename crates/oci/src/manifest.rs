@@ -118,6 +118,14 @@ impl RawManifest {
         &self.digest
     }
 
+    /// Returns the descriptor with which an index lists this manifest.
+    pub fn descriptor(&self) -> Descriptor {
+        Descriptor {
+            size: self.bytes.len() as u64,
+            ..Descriptor::new(self.media_type.clone(), self.digest.clone())
+        }
+    }
+
     /// Returns the signed payload, if the digest covers only the payload and not all bytes.
     pub fn signed_payload(&self) -> Option<Bytes> {
         let payload = schema_1::payload(&self.bytes)?;

@@ -2,7 +2,7 @@
 //!
 //! It follows the changes of the state: each image waits for changes of its own records.
 
-mod promotion;
+pub(super) mod promotion;
 mod search;
 
 use std::collections::{BTreeSet, HashMap, HashSet};

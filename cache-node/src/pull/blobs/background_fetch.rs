@@ -14,7 +14,7 @@ use super::copy_rate::LimitedCopy;
 use crate::blob_store::disk::Thresholds;
 use crate::blob_store::{BlobKey, BlobStat, BlobStore, Space, WriteError};
 use crate::error::PullError;
-use crate::fill::{FillReader, FillStatus, Sharing};
+use crate::fill::{FillReader, FillStatus, Sharing, SourceName};
 use crate::peers::{Ordinal, Owner};
 use crate::request::RequestScope;
 
@@ -127,19 +127,25 @@ impl Blobs {
         }
         let max = limits.background_max();
         let is_from_host = |fill: &FillStatus| fill.repository.as_ref().is_some_and(|from| from.host == *host);
-        // More fills would gain nothing, and would keep other registries and the replicas waiting for hours.
-        let bandwidth = self
-            .parts
-            .sources
-            .client()
-            .download_limits(host)
-            .background_bytes_per_second;
-        let is_throttled = |fill: &&FillStatus| !fill.has_client && is_from_host(fill);
-        if bandwidth.is_some() && fills.iter().filter(is_throttled).count() >= limits.copies_max().div_ceil(2) {
+        // More throttled downloads would gain nothing, and would keep other registries waiting for hours.
+        let is_download = |fill: &&FillStatus| fill.source.is_none_or(|source| source == SourceName::Registry);
+        let throttled = fills
+            .iter()
+            .filter(is_download)
+            .filter(|fill| !fill.has_client && (fill.repository.is_none() || is_from_host(fill)));
+        if self.would_be_throttled(host, digest) && throttled.count() >= limits.copies_max().div_ceil(2) {
             return false;
         }
         let waits_for_host = |fill: &&FillStatus| fill.done_bytes == 0 && is_from_host(fill);
         fills.len() < max && fills.iter().filter(waits_for_host).count() < max.div_ceil(2)
+    }
+
+    /// Whether this node would download a blob from a source registry with a bandwidth limit, and not copy it.
+    fn would_be_throttled(&self, host: &SourceHost, digest: &Digest) -> bool {
+        let limits = self.parts.sources.client().download_limits(host);
+        limits.background_bytes_per_second.is_some()
+            && self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode
+            && !self.recorded(digest).is_ok_and(|blob| blob.is_cached())
     }
 
     /// Whether a blob of this size fits on the disk. If the free space is unknown, it returns `true`, and the write
@@ -147,6 +153,11 @@ impl Blobs {
     pub(crate) async fn has_space(&self, size_bytes: Option<u64>) -> bool {
         let has_space = self.parts.store.has_space(size_bytes.unwrap_or(1).max(1)).await;
         has_space.unwrap_or(true)
+    }
+
+    /// Returns how many bytes of blobs fit on the disk before images are evicted; `None` if the disk does not respond.
+    pub(crate) async fn spare_bytes(&self) -> Option<u64> {
+        self.parts.store.space().await.ok().map(bytes_before_eviction)
     }
 
     /// Whether fetching a lost blob would evict images, although no desired image needs the blob and no client has
@@ -167,7 +178,7 @@ impl Blobs {
         let filling_bytes: u64 = others
             .filter_map(|fill| fill.total_bytes.or_else(|| Some(record(&fill.digest)?.size)))
             .sum();
-        space.free_bytes < lost.size + filling_bytes + Thresholds::of(space.total_bytes).low_bytes / 2
+        bytes_before_eviction(space) < lost.size + filling_bytes
             && view::images_of_blob(&state, digest).is_ok_and(|images| !images.iter().any(is_desired))
     }
 
@@ -300,6 +311,12 @@ impl Blobs {
             stored();
         });
     }
+}
+
+fn bytes_before_eviction(space: Space) -> u64 {
+    space
+        .free_bytes
+        .saturating_sub(Thresholds::of(space.total_bytes).low_bytes / 2)
 }
 
 /// Returns `None` if the fill fails or has more bytes than a manifest may have.

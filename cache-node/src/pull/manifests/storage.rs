@@ -22,10 +22,10 @@ use oci::{Digest, ManifestError, MediaType, RawManifest};
 const SIGNED_STREAMED_UNTIL: FeatureLevel = FeatureLevel::VERSIONS;
 
 /// A manifest, split into what the state stores and what is stored in blobs.
-pub(super) struct StoredParts {
-    pub(super) content: ManifestContent,
+pub(crate) struct StoredParts {
+    pub(crate) content: ManifestContent,
     /// The blobs that must be on disk first.
-    pub(super) blobs: Vec<(Digest, Bytes)>,
+    pub(crate) blobs: Vec<(Digest, Bytes)>,
 }
 
 /// Why a manifest is served to the client but not cached.

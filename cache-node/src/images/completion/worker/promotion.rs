@@ -9,12 +9,14 @@ use distribution::Source;
 use meta::view::completeness;
 use meta::{Command, Platform, PromoteTag, ReadError, view};
 use oci::{Digest, MANIFEST_SIZE_BYTES_MAX, Repository, Tag};
+use raft::MetaHandle;
 use tokio::time::{Instant, timeout};
 
 use super::{Completion, LOOK_AGAIN_AFTER, PROPOSE_AGAIN_AFTER, REQUESTS_AT_ONCE_MAX, RETRY_AFTER};
 use crate::images::completion::plan::{lacking_children, served_platforms};
 use crate::images::desired::platforms;
 use crate::images::versions::entries_to_keep;
+use crate::pull::blobs::Blobs;
 use crate::request::RequestScope;
 use crate::worker::Worker;
 
@@ -75,7 +77,7 @@ impl Completion {
             }
         };
         if let Some(serving) = serving.filter(|_| !children.is_empty()) {
-            let platforms = self.platforms_of(repository, serving).await?;
+            let platforms = platforms_of(&self.parts.metadata, &self.parts.blobs, repository, serving).await?;
             if platforms.is_none() && self.tags.age(key, now) < Some(CONFIG_READ_WITHIN) {
                 self.tags.wait(key, Vec::new(), Instant::now() + RETRY_AFTER);
                 return Ok(());
@@ -137,23 +139,6 @@ impl Completion {
         Ok(())
     }
 
-    /// Returns the platforms for which an image can be served. An image without an index names its platform in its
-    /// configuration. Returns `None` while that configuration is stored but cannot be read.
-    async fn platforms_of(&self, repository: &Repository, image: &Digest) -> Result<Option<Vec<Platform>>, ReadError> {
-        let state = self.parts.metadata.local();
-        let plain = view::manifest(&state, image)?.filter(|record| record.references.children.is_empty());
-        let Some(config) = plain.and_then(|record| record.references.blobs.into_iter().next()) else {
-            return served_platforms(&state, repository, image).map(Some);
-        };
-        let read = self.parts.blobs.read_small_anywhere(repository, &config.digest, None);
-        let Some(bytes) = timeout(RETRY_AFTER, read).await.ok().flatten() else {
-            let is_stored = view::blob(&state, &config.digest)?.is_some_and(|blob| blob.present().is_some());
-            return Ok((!is_stored || config.size > MANIFEST_SIZE_BYTES_MAX as u64).then(Vec::new));
-        };
-        let platform = serde_json::from_slice::<oci::Platform>(&bytes).ok();
-        Ok(Some(platform.iter().map(Platform::from).collect()))
-    }
-
     /// Starts to fetch manifests for a tag. Their images are completed as if a client had requested them.
     fn fetch_manifests(&mut self, key: &PendingTag, digests: Vec<Digest>) {
         let Some(retries) = self.tags.get_mut(key) else { return };
@@ -178,4 +163,26 @@ impl Completion {
             });
         }
     }
+}
+
+/// Returns the platforms for which an image can be served. An image without an index names its platform in its
+/// configuration. Returns `None` while that configuration is stored but cannot be read.
+pub(crate) async fn platforms_of(
+    metadata: &MetaHandle,
+    blobs: &Blobs,
+    repository: &Repository,
+    image: &Digest,
+) -> Result<Option<Vec<Platform>>, ReadError> {
+    let state = metadata.local();
+    let plain = view::manifest(&state, image)?.filter(|record| record.references.children.is_empty());
+    let Some(config) = plain.and_then(|record| record.references.blobs.into_iter().next()) else {
+        return served_platforms(&state, repository, image).map(Some);
+    };
+    let read = blobs.read_small_anywhere(repository, &config.digest, None);
+    let Some(bytes) = timeout(RETRY_AFTER, read).await.ok().flatten() else {
+        let is_stored = view::blob(&state, &config.digest)?.is_some_and(|blob| blob.present().is_some());
+        return Ok((!is_stored || config.size > MANIFEST_SIZE_BYTES_MAX as u64).then(Vec::new));
+    };
+    let platform = serde_json::from_slice::<oci::Platform>(&bytes).ok();
+    Ok(Some(platform.iter().map(Platform::from).collect()))
 }
