@@ -10,12 +10,16 @@ mod check;
 pub(crate) mod completions;
 mod explain;
 pub(crate) mod help;
+mod image_list;
 mod images;
+mod load;
 mod page;
 mod pin_and_remove;
 mod prefetch;
 mod preflight;
 mod recover;
+mod rescue;
+mod save;
 mod status;
 mod tag_rule;
 mod tags;
@@ -58,6 +62,21 @@ pub(crate) enum Command {
     Explain(explain::ExplainArguments),
     /// Fetch images now, and wait until they are cached; they then stay like any image that was pulled
     Warm(warm::WarmArguments),
+    /// Write images to an OCI archive: from their registries, from the cache, or from the registry of v1
+    ///
+    /// Keeps their digests, and takes their signatures along. Needs no cluster without --cached. A repeated command fetches
+    /// only what is missing. If an image fails, it writes the other images and exits with 1.
+    Save(save::SaveArguments),
+    /// Add the images of an archive to the cache, and pin them
+    ///
+    /// Reads what kuik save, docker save, podman save, ctr images export and skopeo write. A repeated command sends only
+    /// what is missing. If an image fails, it loads the other images and exits with 1. Keep the archive.
+    Load(load::LoadArguments),
+    /// Bring back images that only Kubernetes nodes still have
+    ///
+    /// Without an image, lists the images that pods run, and that the cache lacks and cannot fetch. Reads containerd's
+    /// content store through a short pod, writes an archive, and asks before it loads that.
+    Rescue(rescue::RescueArguments),
     /// Pull images onto Kubernetes nodes before pods need them
     ///
     /// Creates a Prefetch, which also serves nodes that join later. Needs the chart's value prefetch.enabled.
@@ -107,6 +126,9 @@ pub(crate) enum Command {
     /// Pull images for `kuik chaos`, in a pod
     #[command(hide = true)]
     ChaosProbe(chaos::probe::ProbeArguments),
+    /// Read containerd's content store for `kuik rescue`, in a pod
+    #[command(hide = true)]
+    NodeContent(rescue::content::ContentArguments),
     /// Serve the sample images of `kuik up --demo`
     #[command(hide = true)]
     DemoSource(up::args::DemoSourceArguments),
@@ -122,6 +144,10 @@ impl Command {
             Self::Page(arguments) => page::run(arguments).await,
             Self::Explain(arguments) => explain::run(arguments).await,
             Self::Warm(arguments) => warm::run(arguments).await,
+            Self::Save(arguments) => save::run(arguments).await,
+            Self::Load(arguments) => load::run(arguments).await,
+            Self::Rescue(arguments) => rescue::run(arguments).await,
+            Self::NodeContent(arguments) => rescue::content::run(arguments).await,
             Self::Prefetch(arguments) => prefetch::run(arguments).await,
             Self::Preflight(arguments) => preflight::run(arguments).await,
             Self::Check(arguments) => check::run(arguments).await,

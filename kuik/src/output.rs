@@ -1,3 +1,4 @@
 //! Output for the user. The texts of reports come from the crate `reports`.
 
 pub(crate) mod console;
+pub(crate) mod transfer;

@@ -11,3 +11,4 @@ pub(crate) mod port_forward;
 pub(crate) mod proxies;
 pub(crate) mod query;
 pub(crate) mod rule_store;
+pub(crate) mod tunnels;

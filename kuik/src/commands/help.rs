@@ -2,9 +2,10 @@
 
 use clap::Command;
 
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Inspect", &["status", "images", "explain", "top", "page"]),
     ("Images", &["warm", "prefetch", "pin", "unpin", "remove", "gc"]),
+    ("Archives", &["save", "load", "rescue"]),
     ("Tags", &["history", "rollback", "freeze", "unfreeze", "tag-rule"]),
     ("Test", &["check", "preflight", "chaos"]),
     (

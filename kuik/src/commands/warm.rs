@@ -3,8 +3,6 @@
 //! On one machine it pulls their manifests through the proxy, after which the cache nodes fetch the blobs. On Kubernetes it
 //! creates CachedImages. Nothing has to be undone if it is interrupted.
 
-mod image_list;
-
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,11 +24,12 @@ use reports::explain::{Explanation, PlatformFilter, explain_replicas};
 use reports::{ReportError, proxy_name};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::image_list::ImageList;
+use super::image_list::ImageList;
 use crate::args::{ClusterArguments, duration};
 use crate::output::console::{self, Console};
 use crate::target::kubectl::Kubectl;
 use crate::target::query::{self, RunningCluster};
+use crate::target::tunnels;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of the request for a manifest; longer than the proxy waits for a source registry.
@@ -72,8 +71,20 @@ pub(crate) enum WarmError {
 }
 
 pub(crate) async fn run(arguments: WarmArguments) -> Result<Ended, Failure> {
-    let images = arguments.list.read().map_err(Failure::bad_start)?;
+    let mut images = arguments.list.read().map_err(Failure::bad_start)?;
     let cluster = arguments.cluster;
+    if arguments.list.has_pattern() {
+        let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
+        let names = images
+            .into_iter()
+            .map(|image| proxy_name::without_proxy(image, running.nodes().proxy()));
+        let cache = tunnels::cache(&running, &cluster).await?;
+        images = arguments
+            .list
+            .choose_tags(names.collect(), &cache)
+            .await
+            .map_err(Failure::failed)?;
+    }
     if !cluster.is_on_kubernetes() {
         let running = RunningCluster::find(&cluster).await.map_err(Failure::failed)?;
         // If the cluster is not running, the error of this request says how to start it.

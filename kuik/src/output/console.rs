@@ -103,6 +103,11 @@ impl Console {
         self.spinner.suspend(|| eprintln!("{line}"));
     }
 
+    /// Prints a line to standard output.
+    pub(crate) fn result(&self, line: &str) -> io::Result<()> {
+        self.spinner.suspend(|| print(&format!("{line}\n")))
+    }
+
     /// Sets the message of the spinner.
     pub(crate) fn awaiting(&self, message: &str) {
         self.spinner.set_style(style(SPINNER));

@@ -168,13 +168,13 @@ impl Kubectl {
             .map(drop)
     }
 
-    /// Follows the log of a pod from its beginning, until the returned process is dropped.
-    pub(crate) fn follow_log(&self, namespace: &str, pod: &str) -> std::io::Result<(Child, ChildStdout)> {
+    /// Runs `kubectl` with these `words` and returns its output as it comes, until the returned process is dropped.
+    pub(crate) fn follow(&self, words: &[&str]) -> std::io::Result<(Child, ChildStdout)> {
         let mut command = self.command();
-        command.args(["logs", "--follow", "--namespace", namespace, pod]);
+        command.args(words);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        let log = child.stdout.take().expect("standard output is piped");
-        Ok((child, log))
+        let output = child.stdout.take().expect("standard output is piped");
+        Ok((child, output))
     }
 
     /// Returns the current context of the kubeconfig file; `None` if there is none, as in a pod.

@@ -89,7 +89,11 @@ pub(crate) async fn output_of(
     output.map_err(|failure| last.map_or(failure, Failure::failed))
 }
 
-async fn command(arguments: &ClusterArguments, node: &str, command_line: &[String]) -> Result<Command, Failure> {
+pub(super) async fn command(
+    arguments: &ClusterArguments,
+    node: &str,
+    command_line: &[String],
+) -> Result<Command, Failure> {
     if arguments.is_on_kubernetes() {
         let installation = Installation::find(arguments).await.map_err(Failure::failed)?;
         let mut command = installation.exec(arguments, node, "kuik-cache-node");

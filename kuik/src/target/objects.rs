@@ -117,6 +117,7 @@ pub(crate) struct Pod {
 pub(crate) struct PodSpec {
     pub(crate) node_name: Option<String>,
     pub(crate) containers: Vec<Container>,
+    pub(crate) init_containers: Vec<Container>,
     pub(crate) service_account_name: Value,
     pub(crate) image_pull_secrets: Value,
     pub(crate) security_context: Value,
@@ -125,6 +126,7 @@ pub(crate) struct PodSpec {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Container {
+    pub(crate) name: String,
     pub(crate) image: String,
     pub(crate) ports: Vec<Port>,
     pub(crate) security_context: Value,
@@ -144,6 +146,7 @@ pub(crate) struct PodStatus {
     pub(crate) message: Option<String>,
     conditions: Vec<Condition>,
     pub(crate) container_statuses: Vec<ContainerStatus>,
+    pub(crate) init_container_statuses: Vec<ContainerStatus>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -158,6 +161,8 @@ struct Condition {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ContainerStatus {
     pub(crate) name: String,
+    #[serde(rename = "imageID")]
+    pub(crate) image_id: String,
     pub(crate) state: ContainerState,
 }
 

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is a finding")]
 
+mod archives;
 mod backups;
 mod files;
 mod protocol;
@@ -18,7 +19,7 @@ pub struct Target {
     pub examples: fn() -> Vec<Vec<u8>>,
 }
 
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
     protocol::NAMES,
     protocol::RANGES,
     protocol::MANIFESTS,
@@ -27,6 +28,7 @@ pub const TARGETS: [Target; 8] = [
     files::CERTIFICATES,
     files::STORE_URLS,
     backups::BACKUPS,
+    archives::ARCHIVES,
 ];
 
 /// Returns examples in which `DIGEST` is a valid digest.

@@ -24,6 +24,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("node-client", 4),
     ("page", 4),
     ("drill", 4),
+    ("transfer", 4),
     ("cache-node", 5),
     ("proxy", 5),
     ("webhook", 5),

@@ -62,7 +62,10 @@ impl Probes<'_> {
     async fn follow_one(&self, number: usize, node: &str, recorder: &Recorder) -> Infallible {
         let (name, namespace, mut results) = (self.name(number), &self.release.proxy_namespace, Results::default());
         loop {
-            if let Ok((_kubectl, log)) = self.kubectl.follow_log(namespace, &name) {
+            if let Ok((_kubectl, log)) = self
+                .kubectl
+                .follow(&["logs", "--follow", "--namespace", namespace, &name])
+            {
                 let mut lines = BufReader::new(log).lines();
                 loop {
                     let patience = if results.unrecorded.is_empty() {

@@ -1,13 +1,15 @@
-//! The images of `kuik warm`, from its arguments and from lists in files.
+//! The images of `kuik warm` and `kuik save`: from their arguments, from lists in files, and by patterns of tags.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use admin_commands::parse_name;
 use clap::Args;
 use daemon::config_file::{Mistake, decode};
 use daemon::small_file;
-use oci::ImageReference;
+use oci::{ImageReference, ManifestReference, TagPattern};
+use transfer::{Source, TagChoice, list_tags};
 
 /// An argument with one of these endings is taken for a mistake if there is such a file.
 const LIST_ENDINGS: [&str; 6] = [".txt", ".list", ".lst", ".csv", ".yaml", ".yml"];
@@ -22,12 +24,18 @@ pub(super) struct ImageList {
     /// File with a list of images and # comments, or - for standard input (repeatable)
     #[arg(long, short, value_name = "FILE")]
     file: Vec<PathBuf>,
+    /// For each image without a tag, take the tags that match, such as '1.*'
+    #[arg(long, value_name = "PATTERN")]
+    tags: Option<TagPattern>,
+    /// Take only this many of these tags, with the highest versions; * then stands only for numbers and dots
+    #[arg(long, value_name = "NUMBER", requires = "tags")]
+    highest: Option<NonZeroUsize>,
 }
 
 impl ImageList {
     /// Returns each image once. A mistake in a file is an error before any image is fetched.
-    pub(super) fn read(self) -> Result<Vec<ImageReference>, String> {
-        let mut images = self.images;
+    pub(super) fn read(&self) -> Result<Vec<ImageReference>, String> {
+        let mut images = self.images.clone();
         for file in &self.file {
             let (name, read) = if file == Path::new("-") {
                 ("standard input".into(), small_file::read_from(std::io::stdin()))
@@ -41,16 +49,61 @@ impl ImageList {
             }
             images.extend(listed);
         }
-        let mut seen = BTreeSet::new();
-        images.retain(|image| seen.insert(image.canonical()));
-        Ok(images)
+        match self.tags {
+            None => Ok(distinct(images)),
+            Some(_) if images.iter().any(is_repository) => Ok(images),
+            Some(_) => Err("--tags needs an image without a tag, such as nginx".to_owned()),
+        }
     }
+
+    pub(super) fn has_pattern(&self) -> bool {
+        self.tags.is_some()
+    }
+
+    /// Replaces each image without a tag by the chosen tags, and prints the choice.
+    pub(super) async fn choose_tags(
+        &self,
+        images: Vec<ImageReference>,
+        source: &dyn Source,
+    ) -> Result<Vec<ImageReference>, String> {
+        let (Some(pattern), highest) = (self.tags.clone(), self.highest) else {
+            return Ok(distinct(images));
+        };
+        let choice = TagChoice { pattern, highest };
+        let (repositories, mut images): (Vec<_>, Vec<_>) = images.into_iter().partition(is_repository);
+        for ImageReference { repository, .. } in repositories {
+            let tags = list_tags(source, &repository)
+                .await
+                .and_then(|tags| choice.choose(&tags));
+            let tags = tags.map_err(|error| format!("{repository}: {error}"))?;
+            let names: Vec<&str> = tags.iter().map(|tag| tag.as_str()).collect();
+            eprintln!("{repository}: chose {}", names.join(", "));
+            images.extend(
+                tags.into_iter()
+                    .map(|tag| ImageReference::new(repository.clone(), ManifestReference::Tag(tag))),
+            );
+        }
+        Ok(distinct(images))
+    }
+}
+
+fn is_repository(image: &ImageReference) -> bool {
+    image.tag.is_none() && image.digest.is_none()
+}
+
+fn distinct(mut images: Vec<ImageReference>) -> Vec<ImageReference> {
+    let mut seen = BTreeSet::new();
+    images.retain(|image| seen.insert(image.canonical()));
+    images
 }
 
 fn parse_argument(text: &str) -> Result<ImageReference, String> {
     let is_list = LIST_ENDINGS.iter().any(|ending| text.ends_with(ending)) && Path::new(text).is_file();
     if is_list || text == "-" || text.starts_with('#') {
         return Err("to read a list of images, use --file FILE, or --file - for standard input".to_owned());
+    }
+    if let Some((name, pattern)) = text.rsplit_once(':').filter(|(_, tag)| tag.contains('*')) {
+        return Err(format!("for several tags, write {name} --tags '{pattern}'"));
     }
     parse_name(text)
 }

@@ -1,0 +1,148 @@
+//! Reads images from the cache, and [loads](load) images into it.
+
+mod load;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt};
+use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository, Tag};
+use proto::report;
+use proto::v1::transfer_client::TransferClient;
+use proto::v1::{ContentRequest, NameList};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+use crate::error::{Result, TransferError, retrying};
+use crate::source::{BlobStream, Source};
+
+pub use self::load::{LoadOptions, Loaded};
+
+/// Timeout until a response begins. A list of tags may wait for a source registry.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub struct Cache {
+    /// By ordinal.
+    nodes: Vec<(u32, TransferClient<Channel>)>,
+    /// The position of the node that gets all requests except blobs to store.
+    current: AtomicUsize,
+}
+
+impl Cache {
+    /// Takes a channel to each cache node, and at least one. The channels must notice a dead connection.
+    pub fn new(nodes: impl IntoIterator<Item = (u32, Channel)>) -> Self {
+        let client =
+            |channel| TransferClient::new(channel).max_decoding_message_size(proto::TRANSFER_MESSAGE_BYTES_MAX);
+        Self {
+            nodes: nodes
+                .into_iter()
+                .map(|(ordinal, channel)| (ordinal, client(channel)))
+                .collect(),
+            current: AtomicUsize::new(0),
+        }
+    }
+
+    /// Lists all images, private ones too.
+    ///
+    /// # Errors
+    /// If no node answers.
+    pub async fn images(&self) -> Result<Vec<report::Image>> {
+        let (mut images, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(after) = &next {
+            let send =
+                |mut node: TransferClient<Channel>| async move { node.list_images(content(after.clone(), 0)).await };
+            let page = retrying(|| async move { Ok(self.ask(send).await?) }).await?;
+            let page: report::ImagesReport = serde_json::from_str(&page.json).map_err(TransferError::new)?;
+            images.extend(page.images.into_iter().chain(page.by_digest));
+            next = page.next;
+        }
+        Ok(images)
+    }
+
+    /// Sends a request to the current node. After a temporary error, the next node becomes the current node.
+    async fn ask<T, F>(&self, send: impl FnOnce(TransferClient<Channel>) -> F) -> std::result::Result<T, Status>
+    where
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        let position = self.current.load(Ordering::Relaxed);
+        let answer = send(self.nodes[position].1.clone()).await;
+        if answer.as_ref().is_err_and(is_temporary) {
+            self.current.store((position + 1) % self.nodes.len(), Ordering::Relaxed);
+        }
+        answer.map(Response::into_inner)
+    }
+}
+
+#[async_trait]
+impl Source for Cache {
+    fn name(&self, _: &Repository) -> String {
+        "the cache".to_owned()
+    }
+
+    async fn manifest(&self, repository: &Repository, reference: &ManifestReference) -> Result<Option<RawManifest>> {
+        let request = content(
+            ImageReference::new(repository.clone(), reference.clone()).canonical(),
+            0,
+        );
+        match self
+            .ask(|mut node| async move { node.get_manifest(request).await })
+            .await
+        {
+            Err(status) if status.code() == Code::NotFound => Ok(None),
+            message => Ok(Some(RawManifest::try_from(message?).map_err(TransferError::new)?)),
+        }
+    }
+
+    async fn blob(&self, repository: &Repository, digest: &Digest, offset: u64) -> Result<BlobStream> {
+        let request = content(format!("{repository}@{digest}"), offset);
+        let pieces = self.ask(|mut node| async move { node.get_blob(request).await }).await?;
+        Ok(pieces.map_ok(|piece| piece.data).err_into().boxed())
+    }
+
+    async fn referrers(&self, repository: &Repository, subject: &Digest) -> Result<Vec<Digest>> {
+        let request = content(format!("{repository}@{subject}"), 0);
+        let NameList { names } = self
+            .ask(|mut node| async move { node.list_referrers(request).await })
+            .await?;
+        Ok(names.iter().flat_map(|name| name.parse()).collect())
+    }
+
+    async fn tags_after(&self, repository: &Repository, last: Option<&Tag>) -> Result<Vec<Tag>> {
+        let request = content(
+            last.map_or(repository.to_string(), |last| format!("{repository}:{last}")),
+            0,
+        );
+        let NameList { names } = self
+            .ask(|mut node| async move { node.list_tags(request).await })
+            .await?;
+        Ok(names.iter().flat_map(|name| name.parse()).collect())
+    }
+}
+
+fn content(reference: String, offset: u64) -> Request<ContentRequest> {
+    let mut request = Request::new(ContentRequest { reference, offset });
+    request.set_timeout(RESPONSE_TIMEOUT);
+    request
+}
+
+/// A broken connection has any of these codes.
+fn is_temporary(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::Unavailable | Code::Unknown | Code::Internal | Code::Cancelled
+    )
+}
+
+impl From<Status> for TransferError {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::Unimplemented => Self::new("a cache node runs an earlier version: upgrade kuik first"),
+            _ if std::error::Error::source(&status).is_some() && status.code() != Code::Unavailable => Self::temporary(
+                format!("the connection to a cache node has failed: {}", status.message()),
+            ),
+            _ if is_temporary(&status) => Self::temporary(status.message()),
+            _ => Self::new(status.message()),
+        }
+    }
+}

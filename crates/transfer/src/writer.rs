@@ -1,0 +1,264 @@
+//! Writes an OCI layout, as a directory or as a tar.
+//!
+//! The blobs of a tar are collected in the directory `NAME.partial` first. So they can arrive in parallel, a repeated command
+//! continues with them, and the final name only ever has a complete archive.
+
+mod blobs;
+mod documents;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+
+use futures::{StreamExt, stream};
+use oci::{Digest, Repository};
+use tempfile::NamedTempFile;
+
+use crate::archive::{Archive, INDEX, MARKER, blob_path};
+use crate::error::{Result, TransferError, fail, retrying};
+use crate::image::Image;
+use crate::progress::Progress;
+use crate::source::Source;
+
+/// As many as skopeo copies.
+const BLOBS_AT_ONCE: usize = 6;
+const BUFFER_BYTES: usize = 1 << 20;
+const MARKER_CONTENT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
+
+pub struct ArchiveWriter {
+    directory: PathBuf,
+    /// `None` if the directory is the archive.
+    tar: Option<PathBuf>,
+    /// The archive that is being replaced. Its blobs are not fetched again.
+    previous: Option<Archive>,
+    may_overwrite: bool,
+    /// Locked, to keep a second command out.
+    marker: File,
+}
+
+impl ArchiveWriter {
+    /// Begins an archive. It is a directory if `path` is one, or ends with a slash. Blocks.
+    ///
+    /// # Errors
+    /// If something else is at `path`, or it cannot be written.
+    pub fn create(path: &Path, may_overwrite: bool) -> Result<Self> {
+        let is_directory = path.is_dir() || path.to_string_lossy().ends_with(std::path::is_separator);
+        let (directory, list) = if is_directory {
+            (path.to_owned(), path.join(INDEX))
+        } else {
+            (path.with_added_extension("partial"), path.to_owned())
+        };
+        if list.exists() && !list.is_file() {
+            return fail("it is no regular file");
+        }
+        let has_content = list.metadata().is_ok_and(|metadata| metadata.len() > 0);
+        let previous = has_content.then(|| Archive::open(path));
+        if let (Some(Err(error)), false) = (&previous, may_overwrite) {
+            return fail(format!("it exists ({error}): choose another name, or add --overwrite"));
+        }
+        Ok(Self {
+            marker: claim(&directory)?,
+            directory,
+            tar: (!is_directory).then(|| path.to_owned()),
+            previous: previous.and_then(Result::ok),
+            may_overwrite,
+        })
+    }
+
+    /// Refuses to drop any part of the previous archive, which may have the only copy of an image. Even permission to
+    /// overwrite does not cover the `failed` images.
+    ///
+    /// # Errors
+    /// Names an image that would be lost.
+    pub async fn check_nothing_is_lost(&self, images: &[Image], failed: &[String]) -> Result<()> {
+        let names = self
+            .previous
+            .iter()
+            .flat_map(Archive::listed)
+            .flat_map(|listed| &listed.name);
+        if let Some(name) = names.map(|name| name.canonical()).find(|name| failed.contains(name)) {
+            return fail(format!("it may have the last copy of {name}: choose another name"));
+        }
+        let (Some(previous), false) = (&self.previous, self.may_overwrite) else {
+            return Ok(());
+        };
+        let kept: BTreeSet<&Digest> = images.iter().flat_map(manifest_digests).collect();
+        for listed in previous.listed() {
+            let old = match &listed.name {
+                Some(name) => previous.image(listed, name, &[]).await.ok(),
+                None => None,
+            };
+            if !old.is_some_and(|old| manifest_digests(&old).all(|digest| kept.contains(digest))) {
+                let name = listed
+                    .name
+                    .as_ref()
+                    .map_or("an unnamed image".to_owned(), ToString::to_string);
+                return fail(format!(
+                    "it has content of {name} that the new archive would lack: choose another name, or add --overwrite"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches the missing blobs. Returns a result for each image.
+    pub async fn fetch(&self, source: &dyn Source, images: &[Image], progress: &Progress) -> Vec<Result<()>> {
+        let mut wanted = BTreeMap::<&Digest, (u64, BTreeSet<&Repository>)>::new();
+        for image in images.iter().flat_map(Image::with_attachments) {
+            for (digest, size_bytes) in &image.blobs {
+                let (_, repositories) = wanted.entry(digest).or_insert((*size_bytes, BTreeSet::new()));
+                repositories.insert(&image.name.repository);
+            }
+        }
+        let fetches = stream::iter(wanted).map(|(digest, (size_bytes, repositories))| async move {
+            let fetched = self
+                .fetch_blob(source, &repositories, (digest, size_bytes), progress)
+                .await;
+            progress.skipped(digest, size_bytes);
+            (digest, fetched.map_err(|error| error.of(format_args!("blob {digest}"))))
+        });
+        let results: BTreeMap<_, _> = fetches.buffer_unordered(BLOBS_AT_ONCE).collect().await;
+        let result = |image| blob_digests(image).try_for_each(|digest| results[digest].clone());
+        images.iter().map(result).collect()
+    }
+
+    /// One repository may have lost a blob that another still has.
+    async fn fetch_blob(
+        &self,
+        source: &dyn Source,
+        repositories: &BTreeSet<&Repository>,
+        (digest, size_bytes): (&Digest, u64),
+        progress: &Progress,
+    ) -> Result<()> {
+        let file = blobs::BlobFile {
+            path: self.directory.join(blob_path(digest)),
+            digest,
+            size_bytes,
+        };
+        let mut result = Ok(());
+        for repository in repositories {
+            if let Some(previous) = &self.previous
+                && matches!(previous.may_have_blob(digest).await, Ok(true))
+                && file.fetch(previous, repository, &Progress::default()).await.is_ok()
+            {
+                return Ok(());
+            }
+            result = retrying(|| file.fetch(source, repository, progress)).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Completes the archive with images whose blobs are fetched. Blocks.
+    ///
+    /// # Errors
+    /// If it cannot be written. The previous archive is then unchanged.
+    pub fn finish(mut self, images: &[Image]) -> Result<()> {
+        self.previous = None;
+        let documents = documents::of(images)?;
+        let mut seen: BTreeSet<String> = documents.iter().map(|(path, _)| path.clone()).collect();
+        let blobs = images.iter().flat_map(blob_digests).map(blob_path);
+        let blobs = Vec::from_iter(blobs.filter(|path| seen.insert(path.clone())));
+        let Some(tar) = &self.tar else {
+            for path in blobs {
+                File::options()
+                    .append(true)
+                    .open(self.directory.join(path))?
+                    .sync_all()?;
+            }
+            for (path, content) in documents.iter().rev() {
+                self.replace(&self.directory.join(path), |mut file| file.write_all(content))?;
+            }
+            return Ok(());
+        };
+        self.replace(tar, |file| {
+            let mut builder = tar::Builder::new(BufWriter::with_capacity(BUFFER_BYTES, file));
+            append(&mut builder, MARKER, MARKER_CONTENT.len() as u64, MARKER_CONTENT)?;
+            for (path, content) in &documents {
+                append(&mut builder, path, content.len() as u64, &content[..])?;
+            }
+            for path in blobs {
+                let file = self.directory.join(&path);
+                append(&mut builder, &path, file.metadata()?.len(), File::open(&file)?)?;
+                // Otherwise the disk would need space for the archive twice.
+                fs::remove_file(file)?;
+            }
+            builder.into_inner()?.flush()
+        })?;
+        self.marker.unlock()?;
+        Ok(fs::remove_dir_all(&self.directory)?)
+    }
+
+    /// Writes a file that only its owner can read, and gives it its name once it is on the disk.
+    fn replace(&self, path: &Path, write: impl FnOnce(&File) -> io::Result<()>) -> Result<()> {
+        let file = NamedTempFile::new_in(&self.directory)?;
+        write(file.as_file())?;
+        file.as_file().sync_all()?;
+        path.parent().map_or(Ok(()), create_directories)?;
+        file.persist(path)
+            .map(drop)
+            .map_err(|failure| TransferError::new(failure.error))
+    }
+}
+
+impl Drop for ArchiveWriter {
+    /// A command that has fetched nothing leaves nothing to continue with.
+    fn drop(&mut self) {
+        if self.tar.is_some() && !self.directory.join("blobs").exists() {
+            fs::remove_dir_all(&self.directory).ok();
+        }
+    }
+}
+
+/// Marks an empty directory as a layout, and locks the layout.
+fn claim(directory: &Path) -> Result<File> {
+    create_directories(directory)?;
+    let path = directory.join(MARKER);
+    if !path.exists() && fs::read_dir(directory)?.next().is_some() {
+        return fail(format!(
+            "{} has other files: name a new directory, or a tar file",
+            directory.display()
+        ));
+    }
+    let mut marker = File::options().read(true).append(true).create(true).open(path)?;
+    // Some network file systems have no locks.
+    if matches!(marker.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+        return fail("another command is writing it");
+    }
+    if marker.metadata()?.len() == 0 {
+        marker.write_all(MARKER_CONTENT)?;
+    }
+    Ok(marker)
+}
+
+/// Only the owner may enter the new directories, since images may be private.
+fn create_directories(path: &Path) -> io::Result<()> {
+    let mut builder = DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.recursive(true).create(path)
+}
+
+fn append(builder: &mut tar::Builder<impl Write>, path: &str, size_bytes: u64, content: impl Read) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_size(size_bytes);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    builder.append_data(&mut header, path, io::BufReader::with_capacity(BUFFER_BYTES, content))
+}
+
+fn manifest_digests(image: &Image) -> impl Iterator<Item = &Digest> {
+    image
+        .with_attachments()
+        .flat_map(|image| &image.manifests)
+        .map(|raw| raw.digest())
+}
+
+fn blob_digests(image: &Image) -> impl Iterator<Item = &Digest> {
+    image.with_attachments().flat_map(|image| image.blobs.keys())
+}

@@ -1,0 +1,228 @@
+//! `kuik save`: writes images to an archive.
+
+mod registries;
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueEnum};
+use daemon::runtime::Failure;
+use daemon::shutdown::Ended;
+use futures::{StreamExt, stream};
+use oci::ImageReference;
+use proto::units::size;
+use reports::proxy_name::without_proxy;
+use tokio::task::block_in_place;
+use transfer::{
+    ArchiveWriter, Cache, Image, PlatformChoice, Progress, Source, TransferError, find_attachments, resolve,
+};
+
+use super::image_list::ImageList;
+use crate::args::ClusterArguments;
+use crate::output::console::Console;
+use crate::output::transfer::{Failures, describe, with_bar};
+use crate::target::query::{self, RunningCluster};
+use crate::target::tunnels;
+
+/// Each image sends five requests at once for its signatures.
+const IMAGES_AT_ONCE: usize = 4;
+
+#[derive(Debug, Args)]
+#[command(mut_arg("images", |images| images.required_unless_present("cached")))]
+pub(crate) struct SaveArguments {
+    /// The tar file to write, or a directory with a slash at its end
+    #[arg(long, short, value_name = "PATH", value_parser = parse_output)]
+    output: PathBuf,
+    /// Replace an archive even if it has images that the new one lacks
+    #[arg(long)]
+    overwrite: bool,
+    #[command(flatten)]
+    list: ImageList,
+    /// Take only this platform of a multi-platform image, such as linux/amd64 (repeatable) [default: all]
+    #[arg(long, value_name = "PLATFORM", value_delimiter = ',')]
+    platform: Vec<PlatformChoice>,
+    /// Leave out signatures and other referrers
+    #[arg(long)]
+    no_signatures: bool,
+    /// Read from the cache of a running cluster: the named images, or else all
+    #[arg(long, conflicts_with_all = ["from", "config", "tags"])]
+    cached: bool,
+    /// Take only the cached images that meet this condition (repeatable)
+    #[arg(long, value_name = "CONDITION", value_enum, value_delimiter = ',', requires = "cached", conflicts_with_all = ["images", "file"])]
+    only: Vec<Condition>,
+    /// Read all images from the registry of kube-image-keeper v1, such as http://127.0.0.1:5000
+    #[arg(long, value_name = "URL")]
+    #[allow(rustdoc::bare_urls, reason = "a help text")]
+    from: Option<String>,
+    /// TOML file whose section `upstream` has settings for the registries; logins also come from Docker's config.json
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterArguments,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Condition {
+    /// Its registry has lost it, denies access, or is offline
+    OnlyCopy,
+    /// It is pinned, as loaded images are
+    Pinned,
+    /// Only some namespaces may use it
+    Private,
+}
+
+pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
+    let names = arguments.list.read().map_err(Failure::bad_start)?;
+    let mut names: Vec<_> = names.into_iter().map(|name| without_proxy(name, &[])).collect();
+    let writer = create(&arguments.output, arguments.overwrite)?;
+    let source: Box<dyn Source> = if arguments.cached {
+        let running = RunningCluster::find(&arguments.cluster)
+            .await
+            .map_err(Failure::failed)?;
+        let cache = tunnels::cache(&running, &arguments.cluster).await?;
+        if names.is_empty() {
+            names = cached_images(&cache, &arguments.only).await?;
+        }
+        Box::new(cache)
+    } else {
+        if arguments.cluster.data.is_some() || arguments.cluster.is_on_kubernetes() {
+            eprintln!("note: without --cached, the images come from their registries and not from the cluster");
+        }
+        Box::new(registries::connect(&names, arguments.from.as_deref(), arguments.config.as_deref()).await?)
+    };
+    if names.is_empty() {
+        eprintln!(
+            "no cached image matches, so {} is not written",
+            arguments.output.display()
+        );
+        return Ok(query::done());
+    }
+    let names = arguments
+        .list
+        .choose_tags(names, &*source)
+        .await
+        .map_err(Failure::failed)?;
+    let mut failures = Failures::default();
+    let images = read_manifests(&*source, &names, &arguments, &mut failures).await;
+    write((writer, &arguments.output), &*source, images, &mut failures).await?;
+    failures.check("saved").map(|()| query::done())
+}
+
+pub(super) fn parse_output(text: &str) -> Result<PathBuf, &'static str> {
+    if ["", "-"].contains(&text) {
+        return Err("name a file: standard output cannot be continued after a failure");
+    }
+    if [".gz", ".tgz", ".zst", ".xz", ".zip"]
+        .iter()
+        .any(|ending| text.ends_with(ending))
+    {
+        return Err("the archive is a plain tar, since layers are compressed already: let its name end in .tar");
+    }
+    Ok(text.into())
+}
+
+pub(super) fn create(path: &Path, may_overwrite: bool) -> Result<ArchiveWriter, Failure> {
+    block_in_place(|| ArchiveWriter::create(path, may_overwrite)).map_err(|error| not_written(path, &error))
+}
+
+fn not_written(path: &Path, error: &TransferError) -> Failure {
+    Failure::failed(format!("cannot write {}: {error}", path.display()))
+}
+
+/// Leaves out removed images, and signatures, which come along with their images.
+async fn cached_images(cache: &Cache, only: &[Condition]) -> Result<Vec<ImageReference>, Failure> {
+    let mut images = cache.images().await.map_err(Failure::failed)?;
+    images.retain(|image| {
+        let holds = |condition: &Condition| match condition {
+            Condition::OnlyCopy => image.only_copy.is_some() || image.offline,
+            Condition::Pinned => image.pinned,
+            Condition::Private => image.private,
+        };
+        image.subject.is_none() && !image.removed && only.iter().all(holds)
+    });
+    images
+        .iter()
+        .map(|image| image.name().parse().map_err(Failure::failed))
+        .collect()
+}
+
+async fn read_manifests(
+    source: &dyn Source,
+    names: &[ImageReference],
+    arguments: &SaveArguments,
+    failures: &mut Failures,
+) -> Vec<Image> {
+    let read = |name| async move {
+        let mut image = resolve(source, name, &arguments.platform).await?;
+        if !arguments.no_signatures {
+            find_attachments(source, &mut image).await?;
+        }
+        transfer::Result::Ok(image)
+    };
+    let (console, mut images) = (Console::new(), Vec::new());
+    let mut results = stream::iter(names).map(read).buffered(IMAGES_AT_ONCE);
+    for (number, name) in (0..).zip(names) {
+        console.progressing("reading manifests", (number, names.len() as u64), &name.canonical());
+        match results.next().await.expect("a result for each name") {
+            Ok(image) => images.push(image),
+            Err(error) => failures.add(&console, name.canonical(), error),
+        }
+    }
+    console.clear_spinner();
+    images
+}
+
+/// Writes the images whose blobs can be fetched, and prints a line for each. Returns whether there are any.
+pub(super) async fn write(
+    (writer, path): (ArchiveWriter, &Path),
+    source: &dyn Source,
+    images: Vec<Image>,
+    failures: &mut Failures,
+) -> Result<bool, Failure> {
+    if images.is_empty() {
+        return Ok(false);
+    }
+    let failed = |error| not_written(path, &error);
+    writer
+        .check_nothing_is_lost(&images, failures.names())
+        .await
+        .map_err(failed)?;
+    let progress = Progress::of(&images);
+    let results = with_bar(
+        &Console::new(),
+        "saving",
+        &progress,
+        writer.fetch(source, &images, &progress),
+    )
+    .await;
+    let (console, mut saved) = (Console::new(), Vec::new());
+    for (image, result) in images.into_iter().zip(results) {
+        match result {
+            Ok(()) => saved.push(image),
+            Err(error) => failures.add(&console, &image.name, error),
+        }
+    }
+    if saved.is_empty() {
+        console.note(
+            "note: the fetched blobs stay in the directory or in NAME.partial, so that the same command can continue",
+        );
+        return Ok(false);
+    }
+    console.awaiting(&format!("writing {}", path.display()));
+    writer
+        .check_nothing_is_lost(&saved, failures.names())
+        .await
+        .map_err(failed)?;
+    block_in_place(|| writer.finish(&saved)).map_err(failed)?;
+    console.clear_spinner();
+    for image in &saved {
+        console
+            .result(&format!("{} is saved: {}", image.name, describe(image)))
+            .map_err(Failure::failed)?;
+    }
+    eprintln!(
+        "wrote {}; fetched {}",
+        path.display(),
+        size(progress.copied_and_left().0)
+    );
+    Ok(true)
+}
