@@ -4,6 +4,7 @@
 //! and the output shows the medians. Clients and servers share the machine's cores, so only the ratios can be compared
 //! with other machines.
 
+mod archives;
 mod caches;
 mod certificate;
 mod cold;
@@ -62,6 +63,8 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Benchmark kuik save and kuik load against skopeo and distribution
+    Archives(archives::Plan),
     /// Benchmark the controller in a large cluster
     Controller(controller::Size),
     /// Benchmark cached pulls while 10,000 images expire
@@ -83,6 +86,10 @@ enum Command {
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     match arguments.command {
+        Some(Command::Archives(plan)) => {
+            let figures = scratch::run_with_temporary_files(move || archives::run(&plan))?;
+            return report(&figures, Path::new("bench-archives.json"));
+        }
         Some(Command::Controller(size)) => {
             return report(&controller::run(size)?, Path::new("bench-controller.json"));
         }

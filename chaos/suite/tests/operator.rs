@@ -53,6 +53,14 @@ fn neither_a_source_that_loses_images_nor_an_oversized_image_costs_an_image() {
 }
 
 #[test]
+#[ignore = "long: 300 s, needs namespaces"]
+fn loaded_images_survive_one_disk_and_their_archives_heal_the_loss_of_all() {
+    let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
+    let (status, report) = run(&mut chaos, "2", &["--actions", "load"]);
+    assert!(status.success() && report.scenarios.iter().all(|scenario| scenario.n_refused == 0));
+}
+
+#[test]
 #[ignore = "long: 400 s, needs namespaces"]
 fn scenario_finds_a_deletion_without_a_check() {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
@@ -67,7 +75,7 @@ fn scenario_finds_a_deletion_without_a_check() {
 fn scenarios_find_the_known_defects_of_the_second_release() {
     let mut chaos = Command::new(env!("CARGO_BIN_EXE_chaos"));
     // These actions are about a rule that the second release did not have yet.
-    let is_known = |action: &&Action| !matches!(action, Action::SourceLoses | Action::Oversized);
+    let is_known = |action: &&Action| !matches!(action, Action::SourceLoses | Action::Oversized | Action::Load);
     let actions: Vec<String> = Action::value_variants()
         .iter()
         .filter(is_known)

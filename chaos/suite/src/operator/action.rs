@@ -59,6 +59,8 @@ pub enum Action {
     SourceLoses,
     /// Pulls an image that is larger than the smallest quota.
     Oversized,
+    /// Loads an image that its source has lost, loses one disk at once, and loads it again after the loss of all disks.
+    Load,
 }
 
 impl Action {

@@ -168,6 +168,7 @@ impl<'host> Install<'host> {
             Volumes::AllEmpty => remove(&self.data()),
             Volumes::OnlyRemoved => remove(&volume(&self.data(), 0)),
             Volumes::AllFromSnapshot => copy(snapshot, &self.data()),
+            Volumes::OneEmpty(node) => remove(&volume(&self.data(), node)),
             Volumes::OneFromSnapshot(node) => restore(node),
             Volumes::OneLeft(node) => empty_others(node),
             Volumes::OneLeftFromSnapshot(node) => empty_others(node).and_then(|()| restore(node)),

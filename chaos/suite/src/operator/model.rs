@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use proto::object_store::Home;
 
-use super::item::{Image, Item, Shape};
+use super::item::{Image, Item, Part, Shape};
 use super::step::Volumes;
 
 /// Large images that certainly fit in the smallest quota, beside all small ones.
@@ -93,6 +93,21 @@ impl Model {
         self.has_oversized |= image.shape == Shape::Oversized;
     }
 
+    /// `kuik load` has reported an image, which promises its replicas and its pin. A load evicts nothing.
+    pub(super) fn loaded(&mut self, image: Image) {
+        self.pinned.insert(image);
+        for item in [Part::Tag, Part::ArmTag, Part::Signature].map(|part| image.item(part)) {
+            self.forget(item);
+            self.owed.push(Entry {
+                item,
+                is_recent: false,
+                is_on_disks: true,
+                is_in_snapshot: false,
+                is_in_bucket: false,
+            });
+        }
+    }
+
     pub(super) fn lost_by_source(&mut self, image: Image) {
         self.lost.insert(image);
     }
@@ -150,7 +165,7 @@ impl Model {
     pub(super) fn replaced(&mut self, volumes: Volumes) {
         for entry in &mut self.owed {
             entry.is_on_disks = match volumes {
-                Volumes::OneFromSnapshot(_) | Volumes::OneLeft(_) => entry.is_on_disks,
+                Volumes::OneEmpty(_) | Volumes::OneFromSnapshot(_) | Volumes::OneLeft(_) => entry.is_on_disks,
                 Volumes::AllFromSnapshot | Volumes::OneLeftFromSnapshot(_) => entry.is_in_snapshot,
                 Volumes::AllEmpty | Volumes::OnlyRemoved => false,
             };

@@ -16,7 +16,7 @@ use super::Stage;
 use super::action::Action;
 use super::clock::Clock;
 use super::install::{Answer, Install, Surroundings};
-use super::item::{Image, Item};
+use super::item::{Image, Item, SOURCE_HOST};
 use super::journal::Journal;
 use super::model::{Model, Room};
 use super::plan::Plan;
@@ -111,6 +111,8 @@ impl<'stage> Scenario<'stage> {
         match step {
             Step::Pull(items) => self.pull(items)?,
             Step::Warm(image) => self.warm(*image)?,
+            Step::Save(image) => self.save(*image)?,
+            Step::Load(image) => self.load(*image)?,
             Step::MoveTag(image) => self.source.publish(*image),
             Step::Lose(image) => {
                 self.source.lose(*image);
@@ -154,6 +156,36 @@ impl<'stage> Scenario<'stage> {
             Step::ReadGrace => self.read_grace()?,
             Step::CheckClaims => self.check_claims()?,
             Step::Audit => self.audit()?,
+        }
+        Ok(())
+    }
+
+    fn archive(&self, image: Image) -> String {
+        self.directory.join(format!("{image}.tar")).display().to_string()
+    }
+
+    fn save(&mut self, image: Image) -> Result<()> {
+        self.source.publish(image);
+        let settings = self.directory.join("save.toml").display().to_string();
+        fs::write(
+            &settings,
+            format!("upstream.hosts.{SOURCE_HOST:?}.url = {:?}", self.source.url()),
+        )?;
+        let is_saved = self.operate(&[
+            "save",
+            "--config",
+            &settings,
+            "-o",
+            &self.archive(image),
+            &image.reference(),
+        ])?;
+        anyhow::ensure!(is_saved, "kuik save has failed");
+        Ok(())
+    }
+
+    fn load(&mut self, image: Image) -> Result<()> {
+        if self.operate(&["load", &self.archive(image)])? {
+            self.model.loaded(image);
         }
         Ok(())
     }

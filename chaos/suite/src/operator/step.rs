@@ -30,6 +30,9 @@ pub(super) enum Step {
     /// Pulls items while the source is up.
     Pull(Vec<Item>),
     Warm(Image),
+    /// Writes the archive of an image, from the source.
+    Save(Image),
+    Load(Image),
     /// Publishes the next version of an image.
     MoveTag(Image),
     /// The source deletes an image.
@@ -78,6 +81,8 @@ pub(super) enum Step {
 pub(super) enum Volumes {
     AllEmpty,
     AllFromSnapshot,
+    /// That of this node is empty, and the others stay.
+    OneEmpty(u8),
     /// That of this node is from the snapshot, and the others stay.
     OneFromSnapshot(u8),
     /// That of this node stays, and the others are empty.

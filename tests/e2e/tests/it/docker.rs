@@ -8,7 +8,8 @@ use testkit::{FakeRegistry, Fault, Image, On, Stage, image};
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
-use crate::faults::world::{HOST, World};
+use crate::archives::{Laptop, signature_of};
+use crate::faults::world::{HOST, World, name};
 use machine::Machine;
 
 const OLD: &str = "KUIK_OLD_DOCKER";
@@ -86,7 +87,57 @@ fn cosign_verifies_again_without_the_source() {
         source.stop();
         assert!(verified.contains(&digest));
         assert_eq!(machine.sh(&verify), verified);
+
+        let air_gap = Cluster::builder()
+            .nodes(1)
+            .settings("upstream.offline = ['*']")
+            .start()
+            .unwrap();
+        let (kuik, from, to) = (e2e::program("kuik").unwrap(), cluster.data(), air_gap.data());
+        machine.sh(&format!(
+            "{kuik:?} save --cached -o a.tar --data {from:?}; {kuik:?} load a.tar --data {to:?}"
+        ));
+        assert_eq!(
+            machine.sh(&verify.replace(&cluster.localhost(), &air_gap.localhost())),
+            verified
+        );
     });
+}
+
+#[test]
+#[ignore = "needs Docker"]
+fn docker_20_podman_and_containerd_exchange_archives_with_kuik() {
+    Machine::run_test(OLD, exchange_archives);
+}
+
+#[test]
+#[ignore = "long: 40 s, needs Docker"]
+fn docker_26_exchanges_archives_with_kuik() {
+    with_new_clients(exchange_archives);
+}
+
+/// Each runtime loads what kuik has saved, and saves it again. kuik loads that, and Docker pulls it.
+fn exchange_archives(machine: &mut Machine) {
+    let (world, app) = (start_cache(), official("app"));
+    let laptop = Laptop::with(&[&signature_of(&app)]);
+    machine.start_docker(&json!({"storage-driver": "vfs"}));
+    let (archive, name, kuik) = (laptop.archive(&app), name(&app), e2e::program("kuik").unwrap());
+    let podman = "podman --root $PWD/podman --storage-driver vfs --events-backend none";
+    let ctr = "ctr --address /run/docker/containerd/containerd.sock images";
+    for (number, script) in (0..).zip([
+        format!("docker load -i {archive}; docker tag {name} $new; docker save -o new.tar $new"),
+        format!("{podman} load -i {archive}; {podman} tag {name} $new; {podman} save -o new.tar $new"),
+        format!("{podman} tag {name} $new; {podman} save --format oci-archive -o new.tar $new"),
+        format!(
+            "{ctr} import --snapshotter native {archive}; {ctr} ls | grep {}; {ctr} tag {name} $new; {ctr} export new.tar $new",
+            app.root()
+        ),
+    ]) {
+        let (new, data) = (format!("{HOST}/built:{number}"), world.cluster.data());
+        machine.sh(&format!("new={new}; {script}; {kuik:?} load --data {data:?} new.tar; rm new.tar; docker system prune -af"));
+        let run = format!("docker export $(docker create {}/{new} none) | tar -xO name", world.cluster.localhost());
+        assert_eq!(machine.sh(&run), "app");
+    }
 }
 
 fn with_new_clients(test: impl FnOnce(&mut Machine)) {

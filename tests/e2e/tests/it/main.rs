@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test ends where it fails")]
 
+mod archives;
 mod backup;
 mod coalesce;
 mod collection;

@@ -1,5 +1,6 @@
 //! The long tests on Kubernetes.
 
+mod archives;
 mod backup;
 mod balance;
 mod certificates;

@@ -53,6 +53,7 @@ impl Planner {
             Action::Outage => self.outage(),
             Action::ManyLayers => drop(self.pull_new(Shape::ManyLayers, &[Part::Tag])),
             Action::SourceLoses => self.source_loses(),
+            Action::Load => self.load(),
             Action::Oversized => {
                 self.is_filled = true;
                 self.pull_new(Shape::Oversized, &[Part::Tag]);
@@ -187,6 +188,16 @@ impl Planner {
         self.restart(Change::Expiry(true));
         self.steps.extend([Step::Gc, Step::Expire(OUTAGE_S)]);
         self.restart(Change::Expiry(false));
+    }
+
+    fn load(&mut self) {
+        let (image, node) = (self.new_image(Shape::Index), self.random.u8(..3));
+        self.restart(Change::Nodes(3));
+        self.steps
+            .extend([Step::Save(image), Step::Lose(image), Step::Secure, Step::Load(image)]);
+        self.steps.extend([Step::Replace(Volumes::OneEmpty(node)), Step::Audit]);
+        self.replace(Volumes::AllEmpty);
+        self.steps.push(Step::Load(image));
     }
 
     fn outage(&mut self) {
