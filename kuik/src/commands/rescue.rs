@@ -26,7 +26,6 @@ use crate::args::ClusterArguments;
 use crate::output::console::{self, Console};
 use crate::output::transfer::Failures;
 use crate::target::kubectl::Kubectl;
-use crate::target::proxies::Proxies;
 use crate::target::query::{self, RunningCluster};
 use crate::target::tunnels;
 
@@ -83,8 +82,7 @@ pub(crate) async fn run(arguments: RescueArguments) -> Result<Ended, Failure> {
         console::print(&running.listing(&names)).map_err(Failure::failed)?;
         return Ok(query::done());
     }
-    let proxies = Proxies::find(cluster, None).await?;
-    let mut stores = ContentStores::new(kubectl.quiet(), proxies, arguments.content_store.clone());
+    let mut stores = ContentStores::find(cluster, arguments.content_store.clone()).await?;
     // After Ctrl-C, the pods are still deleted.
     let (shutdown, mut failures) = (Shutdown::new(), Failures::default());
     shutdown.begin_on_signals().map_err(Failure::failed)?;

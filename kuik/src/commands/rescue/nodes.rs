@@ -16,9 +16,11 @@ use tokio::time::{Instant, sleep, timeout};
 use transfer::{BlobStream, Source, TransferError, manifest_of};
 
 use super::content::{END, MOUNT};
+use crate::args::ClusterArguments;
+use crate::target::installation::Installation;
 use crate::target::kubectl::Kubectl;
-use crate::target::objects::{Phase, Pod};
-use crate::target::proxies::{Node, Proxies};
+use crate::target::objects::{Phase, Pod, Workload};
+use crate::target::proxies::{self, Node};
 
 /// Label of the pods. Its value is the id of the rescue.
 const LABEL: &str = "kuik.enix.io/rescue";
@@ -33,7 +35,8 @@ const PIECE_BYTES: usize = 64 << 10;
 
 pub(super) struct ContentStores {
     kubectl: Kubectl,
-    proxies: Proxies,
+    proxies: Workload,
+    all_nodes: Vec<Node>,
     directory: Option<String>,
     id: String,
     /// The nodes that were tried.
@@ -43,19 +46,25 @@ pub(super) struct ContentStores {
 }
 
 impl ContentStores {
-    pub(super) fn new(kubectl: Kubectl, proxies: Proxies, directory: Option<String>) -> Self {
-        Self {
-            kubectl,
+    pub(super) async fn find(cluster: &ClusterArguments, directory: Option<String>) -> Result<Self, Failure> {
+        let (kubectl, installation) = (
+            Kubectl::new(cluster),
+            Installation::find(cluster).await.map_err(Failure::failed)?,
+        );
+        let proxies = proxies::daemon_set(&kubectl, &installation).await?;
+        Ok(Self {
+            all_nodes: proxies::nodes(&kubectl, &proxies, None).await?,
+            kubectl: kubectl.quiet(),
             proxies,
             directory,
             id: format!("{:016x}", fastrand::u64(..)),
             nodes: BTreeMap::new(),
             blobs: HashMap::new(),
-        }
+        })
     }
 
     fn node(&self, name: &str) -> Option<&Node> {
-        self.proxies.nodes.iter().find(|node| node.name == name)
+        self.all_nodes.iter().find(|node| node.name == name)
     }
 
     pub(super) fn architecture(&self, node: &str) -> &str {
@@ -100,7 +109,7 @@ impl ContentStores {
 
     fn exec<'a>(&'a self, pod: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
         [
-            &["exec", "--namespace", &self.proxies.namespace, pod, "--"][..],
+            &["exec", "--namespace", &self.proxies.metadata.namespace, pod, "--"][..],
             &COMMAND,
             arguments,
         ]
@@ -137,22 +146,25 @@ impl ContentStores {
                     return Err(format!("the pod has ended: {why}"));
                 }
             }
-            pod = self.kubectl.get(Some(&self.proxies.namespace), "pod", name).await;
+            pod = self
+                .kubectl
+                .get(Some(&self.proxies.metadata.namespace), "pod", name)
+                .await;
         }
     }
 
     /// Returns a pod with the image and the user of a proxy, which an uninstall deletes.
     fn pod(&self, name: &str, node: &str, directory: &str) -> Value {
-        let spec = &self.proxies.daemon_set.spec.template.spec;
+        let spec = &self.proxies.spec.template.spec;
         let proxy = spec.containers.first();
         json!({
             "apiVersion": "v1",
             "kind": "Pod",
             "metadata": {
                 "name": name,
-                "namespace": self.proxies.namespace,
+                "namespace": self.proxies.metadata.namespace,
                 "labels": {LABEL: self.id, LABEL_CACHING_POLICY: "ignore"},
-                "ownerReferences": [self.proxies.daemon_set.owner_reference()],
+                "ownerReferences": [self.proxies.owner_reference()],
             },
             "spec": {
                 "nodeName": node,
@@ -180,7 +192,7 @@ impl ContentStores {
 
     /// Also deletes the ended pods of earlier commands.
     pub(super) async fn delete_pods(&self) -> Result<(), Failure> {
-        let (namespace, own) = (&self.proxies.namespace, format!("{LABEL}={}", self.id));
+        let (namespace, own) = (&self.proxies.metadata.namespace, format!("{LABEL}={}", self.id));
         let ended = ["pods", "--selector", LABEL, "--field-selector", "status.phase=Failed"];
         self.kubectl.begin_deletion(namespace, &ended).await?;
         Ok(self
