@@ -243,15 +243,21 @@ tests:
       - alertname: KubeImageKeeperOnlyCopy
         eval_time: 20m
         exp_alerts: [{exp_labels: {severity: warning, namespace: kuik, reason: GoneAtSource}}]
+  - name: a lost image is fetched again after ten minutes
+    interval: 1m
+    input_series:
+      - series: 'kube_image_keeper_node_images_lost{namespace="kuik",pod="registry-0"}'
+        values: 0 1x9 0x30
+    alert_rule_test:
+      - alertname: KubeImageKeeperImagesLost
+        eval_time: 10m
+        exp_alerts: []
   - name: a pinned image stays lost
     interval: 1m
     input_series:
       - series: 'kube_image_keeper_node_images_lost{namespace="kuik",pod="registry-0"}'
         values: 0 1x40
     alert_rule_test:
-      - alertname: KubeImageKeeperImagesLost
-        eval_time: 10m
-        exp_alerts: []
       - alertname: KubeImageKeeperImagesLost
         eval_time: 20m
         exp_alerts: [{exp_labels: {severity: critical, namespace: kuik}}]

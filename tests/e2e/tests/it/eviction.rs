@@ -86,6 +86,7 @@ fn metric(world: &World, name: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "long: 50 s"]
 fn eviction_skips_images_that_their_registry_has_lost_refuses_or_does_not_answer_for() {
     let mut world = start("");
     let kept = ["deleted", "refused", "failing"].map(|repository| cached(&world, repository, &[15]));

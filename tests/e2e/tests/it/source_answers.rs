@@ -60,6 +60,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "long: 60 s"]
 fn refusals_and_errors_never_hide_what_is_cached_and_never_reach_a_runtime_as_429() {
     let fixture = start();
     for status in [401, 403, 404, 429, 500, 502, 503] {

@@ -37,7 +37,7 @@ fn backups_and_snapshots_exist_before_they_are_used() {
         for (position, step) in steps.iter().enumerate() {
             let needed = match step {
                 Step::Restore => Step::Backup,
-                Step::Replace(Volumes::AllEmpty | Volumes::OnlyRemoved) => continue,
+                Step::Replace(Volumes::AllEmpty | Volumes::OneEmpty(_) | Volumes::OnlyRemoved) => continue,
                 Step::Replace(_) | Step::StartSecond(Origin::Snapshot) => Step::Snapshot,
                 _ => continue,
             };

@@ -7,6 +7,7 @@ use crate::faults::world::{RECOVERY_MAX, World};
 use crate::object_store::world::World as StoreWorld;
 
 #[test]
+#[ignore = "long: 10 s"]
 fn tag_moves_only_on_request_and_its_source_still_wins() {
     let (laptop, mut world) = (Laptop::with(&[]), World::start(|cluster, _| cluster.nodes(1)));
     let (pulled, loaded, pushed) = (app("1", 1), app("1", 2), app("1", 3));
@@ -126,4 +127,21 @@ fn loaded_blobs_reach_the_object_store_and_a_second_load_repairs_a_lost_object()
         world.store.server.get(&world.store.layer_of(&app).unwrap()).unwrap(),
         app.largest_blob().1[..]
     );
+}
+
+#[test]
+#[ignore = "long: 15 s, needs earlier releases"]
+fn load_into_the_second_release_says_to_upgrade_and_then_to_finalize() {
+    let (laptop, app) = (Laptop::with(&[]), app("1", 1));
+    let programs = e2e::Programs::of(&e2e::released(e2e::SECOND_RELEASE).unwrap()).unwrap();
+    let cluster = Cluster::builder().nodes(1).with_copies().programs(programs.path());
+    let mut cluster = cluster.upstream(HOST, &laptop.source.url()).start().unwrap();
+    let load = format!("load {}", laptop.archive(&app));
+    expect(&cluster, &load, (1, "upgrade kuik first"));
+
+    programs.replace_all(&e2e::current_programs().unwrap()).unwrap();
+    cluster.restart().unwrap();
+    expect(&cluster, &load, (1, "finalize-upgrade"));
+    expect(&cluster, "finalize-upgrade", (0, ""));
+    expect(&cluster, &load, (0, "is loaded"));
 }

@@ -8,7 +8,7 @@ use crate::full::tag_rules::delete_at_source;
 use crate::full::{CACHED, RUNNING};
 
 #[test]
-#[ignore = "long: 300 s, needs the test cluster"]
+#[ignore = "long: 230 s, needs the test cluster"]
 fn image_is_rescued_from_a_node_and_its_only_copy_outlives_an_uninstall() {
     let directory = tempfile::tempdir().unwrap();
     let [rescued, saved] = ["rescued.tar", "saved.tar"].map(|name| directory.path().join(name).display().to_string());
