@@ -24,7 +24,17 @@ use daemon::shutdown::{Cause, Ended};
 use crate::config::Config;
 use pin_and_remove::Change;
 
-/// A subcommand of `kuik-cache-node`.
+/// A subcommand of `kuik-cache-node`. New commands belong here, because programs may match [`NodeCommand`] exhaustively.
+#[derive(Subcommand)]
+#[non_exhaustive]
+pub enum CliCommand {
+    #[command(flatten)]
+    Node(NodeCommand),
+    /// Connect standard input and output to the gRPC port of this node, for kuik load and kuik save
+    Tunnel(ConfigFile),
+}
+
+/// A subcommand of `kuik-cache-node` for administrators.
 #[derive(Subcommand)]
 pub enum NodeCommand {
     /// The commands that `kuik` offers under the same names.
@@ -46,8 +56,6 @@ pub enum NodeCommand {
     /// The cluster needs a quorum for that. With --force, this node restarts with the backup instead, and the other
     /// nodes follow it.
     Restore(Restore<backup::RestoreArguments>),
-    /// Connect standard input and output to the gRPC port of this node, for kuik load and kuik save
-    Tunnel(ConfigFile),
     /// Check the replicated state of a stopped node for corruption
     ///
     /// Recomputes all derived data from the records and prints what differs. Changes nothing. Exits with 0 if the state
@@ -73,6 +81,19 @@ impl ConfigFile {
     }
 }
 
+impl CliCommand {
+    /// Runs the command, and returns the exit code.
+    pub fn run(self) -> ExitCode {
+        match self {
+            Self::Node(command) => command.run(),
+            Self::Tunnel(target) => runtime::run(async {
+                tunnel::run(&target.load()?).await.map_err(Failure::Failed)?;
+                Ok(done())
+            }),
+        }
+    }
+}
+
 impl NodeCommand {
     /// Runs the command, prints its result, and returns the exit code.
     pub fn run(self) -> ExitCode {
@@ -84,10 +105,6 @@ impl NodeCommand {
             Self::Check(Images { images, target }) => print(async { check::check(&target.load()?, images).await }),
             Self::Backup(arguments) => backup::backup(&arguments),
             Self::Restore(arguments) => backup::restore(&arguments),
-            Self::Tunnel(target) => runtime::run(async {
-                tunnel::run(&target.load()?).await.map_err(Failure::Failed)?;
-                Ok(done())
-            }),
             Self::Fsck { data } => fsck::run(&data),
         }
     }
@@ -160,7 +177,7 @@ mod tests {
     ];
 
     fn binary() -> clap::Command {
-        NodeCommand::augment_subcommands(clap::Command::new("kuik-cache-node"))
+        CliCommand::augment_subcommands(clap::Command::new("kuik-cache-node"))
     }
 
     #[test]
@@ -170,16 +187,18 @@ mod tests {
             let words = format!("kuik-cache-node {line} --config node.toml");
             let matches = binary().try_get_matches_from(words.split(' ')).unwrap();
             tested.extend(matches.subcommand_name().map(str::to_owned));
-            let command_line = match NodeCommand::from_arg_matches(&matches).unwrap() {
-                NodeCommand::Shared(command) => command.command_line(),
-                NodeCommand::CheckStore(arguments) => arguments.command_line(),
-                NodeCommand::MoveBlobs(arguments) => arguments.command_line(),
-                NodeCommand::TakeOverStore(arguments) => arguments.command_line(),
-                NodeCommand::Check(arguments) => admin_commands::check_command_line(&arguments.images),
-                NodeCommand::Backup(_) => admin_commands::backup_command_line(),
-                NodeCommand::Restore(arguments) => arguments.command_line(),
-                NodeCommand::Tunnel(_) => admin_commands::tunnel_command_line(),
-                NodeCommand::Fsck { .. } => panic!("kuik does not run fsck"),
+            let command_line = match CliCommand::from_arg_matches(&matches).unwrap() {
+                CliCommand::Node(NodeCommand::Shared(command)) => command.command_line(),
+                CliCommand::Node(NodeCommand::CheckStore(arguments)) => arguments.command_line(),
+                CliCommand::Node(NodeCommand::MoveBlobs(arguments)) => arguments.command_line(),
+                CliCommand::Node(NodeCommand::TakeOverStore(arguments)) => arguments.command_line(),
+                CliCommand::Node(NodeCommand::Check(arguments)) => {
+                    admin_commands::check_command_line(&arguments.images)
+                }
+                CliCommand::Node(NodeCommand::Backup(_)) => admin_commands::backup_command_line(),
+                CliCommand::Node(NodeCommand::Restore(arguments)) => arguments.command_line(),
+                CliCommand::Tunnel(_) => admin_commands::tunnel_command_line(),
+                CliCommand::Node(NodeCommand::Fsck { .. }) => panic!("kuik does not run fsck"),
             };
             assert_eq!(command_line.join(" "), line);
         }

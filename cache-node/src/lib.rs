@@ -50,9 +50,9 @@ mod traffic;
 mod worker;
 mod zones;
 
-pub use admin::NodeCommand;
 pub use admin::finalize_upgrade::finalize_upgrade;
 pub use admin::leader_request::LeaderRequestError;
+pub use admin::{CliCommand, NodeCommand};
 pub use config::Config;
 pub use deprecated::*;
 pub use node::{StartError, start};

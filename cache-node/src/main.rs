@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use cache_node::{Config, NodeCommand, start};
+use cache_node::{CliCommand, Config, start};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use daemon::readiness::Readiness;
@@ -21,7 +21,7 @@ use daemon::telemetry::{self, Metrics};
 )]
 struct Arguments {
     #[command(subcommand)]
-    command: Option<NodeCommand>,
+    command: Option<CliCommand>,
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
