@@ -33,7 +33,7 @@ use crate::pull::blobs::Blobs;
 use crate::pull::manifests::Manifests;
 
 /// Timeout for the next piece of a blob.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long a disk in front of an object store gets to drop replicas for a blob.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Attempts to record a blob while garbage collections run in between.
@@ -120,6 +120,7 @@ impl Loads {
             generation,
         };
         self.wait_for_space(size_bytes).await?;
+        self.check_own_space(digest, size_bytes.unwrap_or(0)).await?;
         let (mut writer, mut size) = (self.store.begin_write(&key, size_bytes).await?, 0);
         let silent = |_| LoadError::Unavailable(format!("no byte has arrived for {SILENCE_MAX:?}"));
         while let Some(piece) = timeout(SILENCE_MAX, pieces.try_next()).await.map_err(silent)?? {

@@ -14,12 +14,13 @@ use proto::v1::{
     BlobPiece, ContentRequest, FinishLoadReply, ImagesPage, LoadPlan, LoadRequest, ManifestBytes, NameList, NeededBlob,
     PutBlobReply,
 };
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::reports::{Page, Reports};
 use crate::error::PullError;
 use crate::images::desired::platforms;
-use crate::load::{Load, LoadError, Loads};
+use crate::load::{Load, LoadError, Loads, SILENCE_MAX};
 use crate::request::RequestScope;
 
 /// More referrers than `kuik save` takes along.
@@ -65,7 +66,9 @@ impl Transfer for TransferApi {
 
     async fn put_blob(&self, request: Request<Streaming<BlobPiece>>) -> Result<Response<PutBlobReply>, Status> {
         let (loads, mut pieces) = (&self.parts()?.loads, request.into_inner());
-        let first = pieces.message().await?.unwrap_or_default();
+        let silent = |_| Status::deadline_exceeded("no byte has arrived");
+        let first = timeout(SILENCE_MAX, pieces.message()).await.map_err(silent)??;
+        let first = first.unwrap_or_default();
         let ((repository, digest), size_bytes) = (parse_exact(&first.reference)?, first.size_bytes);
         let pieces = stream::iter([Ok(first)]).chain(pieces).map_ok(|piece| piece.data);
         let pieces = pieces.map_err(|status| LoadError::Unavailable(status.message().to_owned()));

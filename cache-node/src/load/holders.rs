@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use daemon::backoff::Backoff;
 use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use meta::{ObjectName, ReadError, view};
 use oci::{Digest, Repository};
 use proto::units::size;
@@ -15,6 +16,8 @@ use crate::peers::Ordinal;
 
 /// Blobs in one request to a node.
 const PAGE: usize = 1000;
+/// A silent object store costs most images only one timeout.
+const OBJECTS_AT_ONCE: usize = 32;
 const OBJECT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
 /// Replicas get this long, which covers their pause for pulls, and also the time of a transfer at the slowest rate.
@@ -72,6 +75,12 @@ impl Loads {
         Some((node, disk))
     }
 
+    /// Returns [`Self::has_object`] for each blob, in their order.
+    pub(super) async fn objects(&self, blobs: &BTreeMap<Digest, u64>) -> Result<Vec<Option<bool>>, ReadError> {
+        let answers = Vec::from_iter(blobs.keys().map(|digest| self.has_object(digest)));
+        stream::iter(answers).buffered(OBJECTS_AT_ONCE).try_collect().await
+    }
+
     /// Whether the recorded object of a blob exists; `None` if no object is recorded, or the object store does not answer.
     pub(super) async fn has_object(&self, digest: &Digest) -> Result<Option<bool>, ReadError> {
         let record = view::blob(&self.metadata.local(), digest)?;
@@ -105,12 +114,18 @@ impl Loads {
         let shortage =
             |(node, n_bytes): (Ordinal, u64)| Some((n_bytes.checked_sub(disks.0[&node].spare_bytes?)?, node));
         match needed.into_iter().filter_map(shortage).max() {
-            Some((n_bytes @ 1.., node)) => Err(LoadError::Refused(format!(
-                "cache node {node} lacks {} for it, and a load evicts nothing: enlarge the cache, or use kuik remove and kuik gc",
-                size(n_bytes)
-            ))),
+            Some((n_bytes @ 1.., node)) => Err(lacks_space(node, n_bytes)),
             _ => Ok(()),
         }
+    }
+
+    /// A plan reserves nothing, so pulls or other loads may have taken the space for a blob since.
+    pub(super) async fn check_own_space(&self, digest: &Digest, size_bytes: u64) -> Result<(), LoadError> {
+        let n_bytes = size_bytes.saturating_sub(self.blobs.spare_bytes().await.unwrap_or(u64::MAX));
+        if n_bytes == 0 || self.are_disks_a_cache()? || self.blobs.is_readable(digest).await {
+            return Ok(());
+        }
+        Err(lacks_space(self.peers.view().own(), n_bytes))
     }
 
     /// Waits until each blob has an object, or is on all its replica nodes that are up, which must be a majority.
@@ -124,8 +139,9 @@ impl Loads {
         let (began_at, mut pause) = (Instant::now(), Duration::ZERO);
         loop {
             let disks = self.disks(&blobs).await;
-            for (digest, size_bytes) in std::mem::take(&mut blobs) {
-                if !self.replicate_blob((repository, &digest), &disks).await? {
+            let objects = self.objects(&blobs).await?;
+            for ((digest, size_bytes), has_object) in std::mem::take(&mut blobs).into_iter().zip(objects) {
+                if !self.replicate_blob((repository, &digest), &disks, has_object).await? {
                     blobs.insert(digest, size_bytes);
                 }
             }
@@ -147,8 +163,8 @@ impl Loads {
         &self,
         (repository, digest): (&Repository, &Digest),
         disks: &Disks,
+        has_object: Option<bool>,
     ) -> Result<bool, LoadError> {
-        let has_object = self.has_object(digest).await?;
         if has_object == Some(true) {
             return Ok(true);
         }
@@ -176,6 +192,13 @@ impl Loads {
         }
         Ok(disks.is_replicated(&nodes, digest))
     }
+}
+
+fn lacks_space(node: Ordinal, n_bytes: u64) -> LoadError {
+    LoadError::Refused(format!(
+        "cache node {node} lacks {} for it, and a load evicts nothing: enlarge the cache, or use kuik remove and kuik gc",
+        size(n_bytes)
+    ))
 }
 
 #[cfg(test)]

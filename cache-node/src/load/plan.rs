@@ -49,8 +49,9 @@ impl Loads {
             is_recorded: self.is_recorded(load)?,
             ..Plan::default()
         };
-        for digest in blobs.into_keys() {
-            if !self.may_use(load, &digest)? || !self.has_object(&digest).await?.unwrap_or(disks.has(&digest)) {
+        let objects = self.objects(&blobs).await?;
+        for (digest, has_object) in blobs.into_keys().zip(objects) {
+            if !self.may_use(load, &digest)? || !has_object.unwrap_or(disks.has(&digest)) {
                 let owner = match self.peers.view().owner(digest.as_str()) {
                     Owner::ThisNode => self.peers.view().own(),
                     Owner::Peer(owner) => owner,

@@ -30,7 +30,8 @@ impl Loads {
         let is_moving = self.serving(load)?.as_ref() != Some(load.root());
         let moved_tag = if is_moving { load.name.tag.as_ref() } else { None };
         self.put_manifests(load, contents, moved_tag).await?;
-        // A repeated load may skip an image that is served, so the pin comes before that.
+        // A repeated load may skip an image that is served, so the lookups and the pin come before that.
+        self.record_lookups(load).await?;
         if load.is_pinned {
             let steps = vec![MergeStep::Pin(load.name.clone())];
             self.write(Command::Merge(Merge { steps })).await?;
@@ -39,7 +40,6 @@ impl Loads {
         if let Some(tag) = moved_tag {
             self.promote(load, tag).await?;
         }
-        self.record_lookups(load).await?;
         self.catch_up().await?;
         let is_pinned = view::desired(&self.metadata.local(), &load.name)?.is_some_and(|record| record.retain);
         if !self.is_recorded(load)? || (load.is_pinned && !is_pinned) {
