@@ -9,6 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{Resource, ResourceExt};
+use proto::shortage::NO_SPACE;
 use proto::v1::{ImagePhase, ImageState};
 use reports::images::{Cause, Outlook};
 
@@ -189,7 +190,7 @@ fn findings(image: &Image, state: Option<&ImageState>, status: &CachedImageStatu
             "NotCached",
         ),
         Some(state) => (
-            ready_reason(state),
+            ready_reason(state, status),
             if is_cached(state) { "Cached" } else { "NotCached" },
         ),
     };
@@ -213,7 +214,8 @@ fn findings(image: &Image, state: Option<&ImageState>, status: &CachedImageStatu
     always.into_iter().chain(source::only_copy(state)).collect()
 }
 
-fn ready_reason(state: &ImageState) -> (&'static str, String) {
+fn ready_reason(state: &ImageState, status: &CachedImageStatus) -> (&'static str, String) {
+    let has_pods = status.used_by.as_ref().is_some_and(|users| users.count > 0);
     let copies = format!("{} of {} replicas", state.copies, state.copies_wanted);
     match state.phase() {
         ImagePhase::Unspecified | ImagePhase::Known => ("Synchronizing", "waiting to be pulled".to_owned()),
@@ -221,6 +223,13 @@ fn ready_reason(state: &ImageState) -> (&'static str, String) {
         ImagePhase::Complete => ("Copying", copies),
         ImagePhase::Ready => ("Ready", copies),
         ImagePhase::Lost => ("Lost", "some blobs were lost and are being pulled again".to_owned()),
+        ImagePhase::Failed if has_pods && !state.error.contains(NO_SPACE) => (
+            "ErrImagePull",
+            format!(
+                "{}; if a node still has it, see kubectl kuik rescue",
+                one_line(&state.error)
+            ),
+        ),
         ImagePhase::Failed => ("ErrImagePull", one_line(&state.error)),
     }
 }
