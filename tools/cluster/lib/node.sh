@@ -156,6 +156,9 @@ write_hosts() {
 write_containerd_2() {
   cat >"$state/$1/fs/etc/containerd/config.toml" <<TOML
 version = 3
+[plugins."io.containerd.cri.v1.images"]
+  # A test can create this file, and restart the node.
+  discard_unpacked_layers = $([ -e "$state/$1/fs/etc/containerd/discard-layers" ] && echo true || echo false)
 [plugins."io.containerd.cri.v1.images".pinned_images]
   sandbox = "kuik.local/pause:1"
 [plugins."io.containerd.cri.v1.images".registry]

@@ -1,5 +1,6 @@
 //! Runs the commands of the README and of the first pages of the manual, from their own text.
 
+mod air_gap;
 mod install;
 mod object_stores;
 

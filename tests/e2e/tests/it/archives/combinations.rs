@@ -131,9 +131,9 @@ fn loaded_blobs_reach_the_object_store_and_a_second_load_repairs_a_lost_object()
 
 #[test]
 #[ignore = "long: 15 s, needs earlier releases"]
-fn load_into_the_second_release_says_to_upgrade_and_then_to_finalize() {
+fn load_into_the_third_release_says_to_upgrade_and_then_to_finalize() {
     let (laptop, app) = (Laptop::with(&[]), app("1", 1));
-    let programs = e2e::Programs::of(&e2e::released(e2e::SECOND_RELEASE).unwrap()).unwrap();
+    let programs = e2e::Programs::of(&e2e::released(e2e::THIRD_RELEASE).unwrap()).unwrap();
     let cluster = Cluster::builder().nodes(1).with_copies().programs(programs.path());
     let mut cluster = cluster.upstream(HOST, &laptop.source.url()).start().unwrap();
     let load = format!("load {}", laptop.archive(&app));
@@ -144,4 +144,100 @@ fn load_into_the_second_release_says_to_upgrade_and_then_to_finalize() {
     expect(&cluster, &load, (1, "finalize-upgrade"));
     expect(&cluster, "finalize-upgrade", (0, ""));
     expect(&cluster, &load, (0, "is loaded"));
+}
+
+#[test]
+#[ignore = "long: 30 s"]
+fn blobs_of_an_abandoned_load_expire_and_a_loaded_image_stays() {
+    let (laptop, kept) = (Laptop::with(&[]), app("1", 1));
+    let layers = (2..10).fold(image("abandoned"), |image, seed| image.random_layer(100_000, seed));
+    let abandoned = layers.build();
+    let cluster = laptop.air_gap("storage.unused_expiry_seconds = 5");
+    let cluster = cluster.nodes(1).with_copies().short_timers().start().unwrap();
+    let stored_bytes = || cluster.node_status(0).unwrap().blobs.bytes;
+    expect(&cluster, &format!("load {}", laptop.archive(&kept)), (0, "is loaded"));
+    let kept_bytes = stored_bytes();
+    laptop.source.push(&abandoned);
+    let (last, _) = abandoned
+        .blobs()
+        .iter()
+        .rfind(|(_, bytes)| bytes.len() > 50_000)
+        .unwrap();
+    let damage = format!("echo damage | dd conv=notrunc of=a/blobs/sha256/{}", last.encoded());
+    laptop.sh(0, &format!("save -o a/ {}; {damage}", name(&abandoned)));
+
+    expect(
+        &cluster,
+        &format!("load {}", laptop.path("a").display()),
+        (1, "do not match"),
+    );
+
+    assert!(stored_bytes() > kept_bytes);
+    wait::until(2 * RECOVERY_MAX, "the expiry", || {
+        Ok((stored_bytes() == kept_bytes).then_some(()))
+    })
+    .unwrap();
+    assert_serves(&cluster, &kept);
+    expect(
+        &cluster,
+        &format!("load {}", laptop.archive(&abandoned)),
+        (0, "is loaded"),
+    );
+}
+
+#[test]
+#[ignore = "long: 20 s"]
+fn restore_keeps_later_loads_unless_it_is_forced() {
+    let (laptop, first, later, added) = (Laptop::with(&[]), app("1", 1), app("1", 2), app("2", 3));
+    let cluster = laptop.air_gap("").nodes(1).with_copies().restart(true).start().unwrap();
+    let load = |image: &Image| format!("load {} --replace", laptop.archive(image));
+    let backup = laptop.path("backup").display().to_string();
+    expect(&cluster, &load(&first), (0, "is loaded"));
+    expect(&cluster, &format!("backup {backup}"), (0, ""));
+    expect(&cluster, &load(&later), (0, "is loaded"));
+    expect(&cluster, &load(&added), (0, "is loaded"));
+
+    expect(&cluster, &format!("restore {backup}"), (0, ""));
+    assert_serves(&cluster, &later);
+    assert_serves(&cluster, &added);
+
+    expect(&cluster, &format!("restore {backup} --force"), (0, ""));
+    std::thread::sleep(crate::faults::world::CHECK_EXPIRED);
+    assert_serves(&cluster, &first);
+    expect(&cluster, &format!("{} --dry-run", load(&added)), (3, "is absent"));
+    expect(&cluster, &load(&added), (0, "is loaded"));
+    assert_serves(&cluster, &added);
+}
+
+#[test]
+#[ignore = "long: 50 s"]
+fn archive_brings_back_what_a_recovery_has_forgotten() {
+    let (laptop, app) = (Laptop::with(&[]), app("1", 1));
+    let mut cluster = laptop.air_gap("").with_copies().restart(true).start().unwrap();
+    let (load, survivor) = (
+        format!("load {}", laptop.archive(&app)),
+        cluster.nodes()[2].data.clone(),
+    );
+    let run = |script: String| {
+        laptop.sh(0, &script);
+        Ok(())
+    };
+    cluster
+        .without(&[2], |_| run(format!("cp -a {survivor:?} behind")))
+        .unwrap();
+    expect(&cluster, &load, (0, "is loaded"));
+    let lose_two_disks = |cluster: &Cluster| {
+        for node in cluster.nodes() {
+            run(format!("find {:?} -mindepth 1 -delete", node.data))?;
+        }
+        run(format!("cp -aT behind {survivor:?}"))
+    };
+    cluster.interrupt(&[0, 1, 2], lose_two_disks).unwrap();
+    let recover = || cluster.kuik_text(&["recover", "--apply", "--lost", "0,1"]).map(Some);
+    wait::until(RECOVERY_MAX, "the recovery", recover).unwrap();
+    (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
+
+    expect(&cluster, &format!("{load} --dry-run"), (3, "is absent"));
+    expect(&cluster, &load, (0, "is loaded"));
+    assert_serves(&cluster, &app);
 }

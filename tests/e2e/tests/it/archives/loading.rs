@@ -1,6 +1,7 @@
 //! Loading into a cache whose registries are offline.
 
 use std::fs;
+use std::time::Duration;
 
 use e2e::http;
 use oci::{Digest, MediaType};
@@ -40,6 +41,12 @@ fn air_gap_serves_an_archive_with_its_signatures_and_hands_it_back() {
             "it is offline",
         );
     }
+    let fails_within_a_second = |typo: u8| {
+        let url = format!("{}/v2/{HOST}/typo{typo}/manifests/1", cluster.proxy_url());
+        http::get_bytes_within(Duration::from_secs(1), &url)
+            .is_err_and(|error| error.to_string().contains("it is offline"))
+    };
+    assert!((0..3).any(fails_within_a_second));
     assert_has(
         &get(format!("manifests/{}", signature_of(&app).tag()))
             .unwrap_err()

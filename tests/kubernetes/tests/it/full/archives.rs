@@ -8,7 +8,7 @@ use crate::full::tag_rules::delete_at_source;
 use crate::full::{CACHED, RUNNING};
 
 #[test]
-#[ignore = "long: 230 s, needs the test cluster"]
+#[ignore = "long: 280 s, needs the test cluster"]
 fn image_is_rescued_from_a_node_and_its_only_copy_outlives_an_uninstall() {
     let directory = tempfile::tempdir().unwrap();
     let [rescued, saved] = ["rescued.tar", "saved.tar"].map(|name| directory.path().join(name).display().to_string());
@@ -22,17 +22,30 @@ fn image_is_rescued_from_a_node_and_its_only_copy_outlives_an_uninstall() {
     fixture.must(save_only_copy(fixture.cluster(), &image, &saved));
     drop(fixture);
 
-    let mut fixture = Fixture::own_with_values(&["--set-json", r#"upstream.offline=["*"]"#]);
+    let mut fixture = Fixture::own_with_values(&[
+        "--set-json",
+        r#"upstream.offline=["*"]"#,
+        "--set",
+        "registry.persistence.enabled=false",
+    ]);
     fixture.must(start_in_air_gap(&fixture, (&image, &digest), &saved));
     fixture.must(fixture.cluster().kubectl(&["delete", "pods", "--all"]));
     fixture.remove_kuik();
+    let (infra, node) = (fixture.infra(), &fixture.must(fixture.cluster().nodes())[2]);
+    fixture.must(infra.exec(node, &["rm", "/etc/containerd/discard-layers"]));
+    fixture.must(infra.cut_node(node).and_then(|()| infra.start_node(node)));
 }
 
-/// Returns the name and the digest of an image that only the first node has.
+/// Returns the name and the digest of an image that only the first node has. The third node runs it without its layers.
 fn run_and_lose_image(fixture: &Fixture) -> Result<(String, String)> {
     let (cluster, nodes) = (fixture.cluster(), fixture.cluster().nodes()?);
     let image = fixture.infra().publish(Source::Public, "vanished:1")?;
     let digest = digest_run(cluster, &Pod::new("survivor", &image).on(&nodes[0]))?;
+    let infra = fixture.infra();
+    infra.exec(&nodes[2], &["touch", "/etc/containerd/discard-layers"])?;
+    infra.cut_node(&nodes[2])?;
+    infra.start_node(&nodes[2])?;
+    digest_run(cluster, &Pod::new("without-layers", &image).on(&nodes[2]))?;
     delete_at_source(fixture, "vanished", &digest)?;
     Ok((image, digest))
 }
@@ -41,10 +54,9 @@ fn rescue(cluster: &Cluster, (image, digest): (&str, &str), archive: &str) -> Re
     let nodes = cluster.nodes()?;
     failure(cluster, &["warm", image], "not cached")?;
     let listed = cluster.kubectl_kuik(&["rescue"])?;
-    ensure!(
-        listed.contains(&format!("{image}: {digest} on {}", nodes[0])),
-        "{listed}"
-    );
+    ensure!(listed.contains(&format!("{image}: {digest} on 2 nodes")), "{listed}");
+    let objects = cluster.kubectl(&["get", "cachedimages", "--output=json"])?;
+    ensure!(objects.contains("kubectl kuik rescue"), "{objects}");
 
     let wait_pods = |number: usize| {
         let pods = [
@@ -63,11 +75,13 @@ fn rescue(cluster: &Cluster, (image, digest): (&str, &str), archive: &str) -> Re
     stuck.send_interrupt()?;
     stuck.wait_exit(RUNNING)?;
     wait_pods(0)?;
-    failure(
-        cluster,
-        &["rescue", image, "-o", archive, "--node", &nodes[1]],
-        "discard_unpacked_layers",
-    )?;
+    let discarding = ["rescue", image, "-o", archive, "--node", &nodes[2]];
+    failure(cluster, &discarding, "discard_unpacked_layers")?;
+    cluster.kubectl(&["delete", "pod", "without-layers"])?;
+    cluster
+        .infra()
+        .context("the test cluster")?
+        .remove_image(&nodes[2], image)?;
 
     cluster.kubectl_kuik(&[
         "rescue",
@@ -98,7 +112,12 @@ fn start_in_air_gap(fixture: &Fixture, (image, digest): (&str, &str), archive: &
     let (cluster, infra, nodes) = (fixture.cluster(), fixture.infra(), fixture.cluster().nodes()?);
     let n_requests = infra.source_requests()?.len();
     failure(cluster, &["load", archive], "add --public")?;
-    cluster.kubectl_kuik(&["load", archive, "--public", "source.kuik.test/*"])?;
+    let load = cluster.start_kuik(&["load", archive, "--public", "source.kuik.test/*"])?;
+    wait::until(RUNNING, "the warning about emptyDirs", || {
+        Ok(format!("{:?}", load.so_far())
+            .contains("no persistent volumes")
+            .then_some(()))
+    })?;
     let typo = infra
         .pull(&nodes[0], &format!("localhost:7439/{image}x"))
         .err()
