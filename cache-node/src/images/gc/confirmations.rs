@@ -12,7 +12,7 @@ use proto::report::Verdict;
 use tokio::time::Instant;
 
 use super::answers::{Answer, Answers};
-use super::contents::{by_digest, tag_of, was_never_complete};
+use super::contents::{by_digest, is_worthless, tag_of, was_never_complete};
 use crate::pull::source_checks::{AT_ONCE, SourceChecks};
 use crate::worker::WorkerError;
 
@@ -135,7 +135,7 @@ async fn answer_for_image(checks: &SourceChecks, image: &ImageReference) -> Resu
     }
     let tag = tag_of(&state, image)?.unwrap_or_default();
     let mut versions: Vec<_> = tag.kept_versions().map(|version| version.digest.clone()).collect();
-    let is_worthless = was_never_complete(&state, &served)?;
+    let is_worthless = is_worthless(&state, image, &served)?;
     drop(state);
     let answer = match checks.check(image.clone()).await?.verdict {
         Verdict::Gone | Verdict::Refused | Verdict::NoAnswer if is_worthless => Answer::Worthless,

@@ -61,6 +61,15 @@ pub(super) fn never_stored(state: &impl Read, blobs: &Blobs) -> Result<Blobs, Re
     Ok(absent)
 }
 
+/// Whether the deletion of an image loses nothing: it was never complete, or it is a blob that no manifest names and no
+/// client has pulled, as of an abandoned load.
+pub(super) fn is_worthless(state: &impl Read, image: &ImageReference, served: &Digest) -> Result<bool, ReadError> {
+    if view::manifest(state, served)?.is_none() && view::is_lone_blob(state, served)? {
+        return Ok(view::usage(state, image)?.is_none_or(|usage| !usage.by_digest));
+    }
+    was_never_complete(state, served)
+}
+
 /// Whether the cache could never serve this digest, so that its deletion loses nothing.
 pub(super) fn was_never_complete(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
     if view::manifest(state, digest)?.is_some_and(|manifest| manifest.is_complete()) {
@@ -76,7 +85,7 @@ pub(super) fn only_copy(state: &impl Read, image: &ImageReference) -> Result<Opt
         return Ok(None);
     };
     match view::served_digest(state, image)? {
-        Some(served) if !was_never_complete(state, &served)? => Ok(Some(mark)),
+        Some(served) if !is_worthless(state, image, &served)? => Ok(Some(mark)),
         _ => Ok(None),
     }
 }
