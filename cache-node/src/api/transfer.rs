@@ -172,7 +172,7 @@ fn complete_manifest(loads: &Loads, image: &ImageReference) -> Result<Option<Dig
         // An index that has lost one platform may still have others.
         Some(record) if record.is_complete() || !record.references.children.is_empty() => Ok(Some(digest)),
         Some(record) if record.completeness == Completeness::Degraded => Err(LoadError::Refused(format!(
-            "the cache has lost a layer of {digest}: kuik explain shows any other platforms, which --platform can choose"
+            "the cache has lost a layer of {digest}: see kuik explain"
         ))),
         _ => Ok(None),
     }

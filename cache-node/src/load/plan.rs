@@ -124,7 +124,7 @@ impl Loads {
         let served = platforms_of(&self.metadata, &self.blobs, repository, other).await?;
         if let Some(platform) = lacking_platform(load, &served.unwrap_or_default()) {
             return refuse(format!(
-                "the tag serves {platform}, which this image lacks: add that platform, or use kuik remove and kuik gc first"
+                "the tag serves {platform}, which this image lacks: add that platform, or choose another tag with --name"
             ));
         }
         match timeout(

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use oci::{
@@ -33,6 +34,8 @@ pub(crate) const NAMES: [&str; 2] = ["io.containerd.image.name", "org.opencontai
 pub(crate) const ATTACHMENT: &str = "io.enix.kuik.attachment";
 /// Enough for 40,000 images.
 pub(crate) const INDEX_BYTES_MAX: usize = 16 << 20;
+/// The manifests of all images stay in memory, and an index can name a large one many times.
+const MANIFEST_BYTES_MAX: usize = 256 << 20;
 
 pub struct Archive {
     files: Files,
@@ -41,6 +44,7 @@ pub struct Archive {
     manifests: BTreeMap<Digest, RawManifest>,
     /// The files of the blobs that are not named after their digest.
     paths: BTreeMap<Digest, String>,
+    read_manifest_bytes: AtomicUsize,
 }
 
 /// An image in the index of an archive.
@@ -80,6 +84,7 @@ impl Archive {
             listed: Vec::new(),
             manifests: BTreeMap::new(),
             paths: BTreeMap::new(),
+            read_manifest_bytes: AtomicUsize::new(0),
         };
         if let Some(index) = archive.files.document(INDEX, INDEX_BYTES_MAX)? {
             let index: ImageIndex =
@@ -166,7 +171,17 @@ impl Source for Archive {
         if let Some(raw) = self.manifests.get(digest) {
             return Ok(Some(raw.clone()));
         }
-        let read = |section: Section| manifest_of(section.read_all(MANIFEST_SIZE_BYTES_MAX)?, digest);
+        if self.read_manifest_bytes.load(Ordering::Relaxed) > MANIFEST_BYTES_MAX {
+            return fail(format!(
+                "the archive has more than {} MiB of manifests: split it",
+                MANIFEST_BYTES_MAX >> 20
+            ));
+        }
+        let read = |section: Section| {
+            let bytes = section.read_all(MANIFEST_SIZE_BYTES_MAX)?;
+            self.read_manifest_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
+            manifest_of(bytes, digest)
+        };
         self.find(digest)?
             .map(read)
             .transpose()

@@ -2,7 +2,7 @@
 
 mod load;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::error::{Result, TransferError, retrying};
-use crate::source::{BlobStream, Source};
+use crate::source::{BlobStream, Gaps, Source};
 
 pub use self::load::{LoadOptions, Loaded};
 
@@ -27,6 +27,8 @@ pub struct Cache {
     nodes: Vec<(u32, TransferClient<Channel>)>,
     /// The position of the node that gets all requests except blobs to store.
     current: AtomicUsize,
+    /// Whether a blob has failed to reach its owner. The current node then gets all blobs.
+    avoids_owners: AtomicBool,
 }
 
 impl Cache {
@@ -40,6 +42,7 @@ impl Cache {
                 .map(|(ordinal, channel)| (ordinal, client(channel)))
                 .collect(),
             current: AtomicUsize::new(0),
+            avoids_owners: AtomicBool::new(false),
         }
     }
 
@@ -78,6 +81,10 @@ impl Cache {
 impl Source for Cache {
     fn name(&self, _: &Repository) -> String {
         "the cache".to_owned()
+    }
+
+    fn gaps(&self) -> Gaps {
+        Gaps::Any
     }
 
     async fn manifest(&self, repository: &Repository, reference: &ManifestReference) -> Result<Option<RawManifest>> {

@@ -18,6 +18,8 @@ pub struct Image {
     pub platforms: Vec<(Platform, Digest)>,
     /// Signatures and other referrers, each after its subject.
     pub attachments: Vec<Image>,
+    /// Why parts that the source should have are left out.
+    pub losses: Vec<String>,
 }
 
 /// A platform as a user writes it: `linux/arm64`, `linux/arm/v7`, or only `amd64`.

@@ -21,6 +21,6 @@ pub use image::{Image, PlatformChoice};
 pub use progress::Progress;
 pub use registries::Registries;
 pub use resolve::{find_attachments, resolve};
-pub use source::{BlobStream, Source, manifest_of};
+pub use source::{BlobStream, Gaps, Source, manifest_of};
 pub use tags::{TagChoice, list_tags};
 pub use writer::ArchiveWriter;

@@ -7,7 +7,7 @@ use oci::{Digest, ManifestReference, RawManifest, Repository, SourceHost, Tag};
 use upstream::{RegistryClient, UpstreamError};
 
 use crate::error::{Result, TransferError, fail};
-use crate::source::{BlobStream, Source};
+use crate::source::{BlobStream, Gaps, Source};
 
 /// Limit of the pages in a list of referrers.
 const PAGES_MAX: usize = 100;
@@ -32,6 +32,14 @@ impl Registries {
 impl Source for Registries {
     fn name(&self, repository: &Repository) -> String {
         self.only.as_ref().unwrap_or(&repository.host).to_string()
+    }
+
+    fn gaps(&self) -> Gaps {
+        if self.only.is_some() {
+            Gaps::WholePlatforms
+        } else {
+            Gaps::None
+        }
     }
 
     async fn manifest(&self, repository: &Repository, reference: &ManifestReference) -> Result<Option<RawManifest>> {

@@ -12,7 +12,7 @@ use oci::{
 
 use crate::error::{Result, TransferError, fail, retrying};
 use crate::image::{Image, PlatformChoice};
-use crate::source::Source;
+use crate::source::{Gaps, Source};
 
 /// Limits of one image. Official images have about twenty manifests of a few kilobytes.
 const MANIFESTS_MAX: usize = 512;
@@ -120,6 +120,7 @@ async fn find(source: &dyn Source, name: ImageReference, platforms: &[PlatformCh
             blobs: BTreeMap::new(),
             platforms: Vec::new(),
             attachments: Vec::new(),
+            losses: Vec::new(),
         },
         stray_layers: Vec::new(),
         n_manifests: 0,
@@ -134,10 +135,14 @@ async fn find(source: &dyn Source, name: ImageReference, platforms: &[PlatformCh
         .stray_layers
         .iter()
         .find(|(layer, _)| !walk.image.blobs.contains_key(layer))
+        && source.gaps() != Gaps::Any
     {
         return walk.lacks(missing);
     }
     if !has_content {
+        if let Some(loss) = walk.image.losses.pop() {
+            return fail(loss);
+        }
         let which = platforms.first().map_or("any platform".to_owned(), ToString::to_string);
         return fail(format!(
             "{} has no layers of it for {which}",
@@ -161,7 +166,13 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     async fn read(&mut self, reference: &ManifestReference) -> Result<Option<RawManifest>> {
-        let raw = retrying(|| self.source.manifest(&self.image.name.repository, reference)).await?;
+        let raw = match retrying(|| self.source.manifest(&self.image.name.repository, reference)).await {
+            Err(error) if self.n_manifests > 0 && self.source.gaps() == Gaps::Any && !error.is_temporary() => {
+                self.image.losses.push(error.to_string());
+                None
+            }
+            raw => raw?,
+        };
         self.n_manifests += 1;
         self.n_bytes += raw.as_ref().map_or(0, |raw| raw.bytes().len());
         if self.n_manifests > MANIFESTS_MAX || self.n_bytes > MANIFEST_BYTES_MAX {
@@ -224,6 +235,7 @@ impl Walk<'_> {
     async fn add_child(&mut self, child: &Descriptor, depth: usize) -> Result<bool> {
         if !self.has(child.digest.as_str()) {
             let Some(raw) = self.read(&ManifestReference::Digest(child.digest.clone())).await? else {
+                self.note_absent(child);
                 return Ok(false);
             };
             if !self.add(raw, depth).await? {
@@ -236,6 +248,19 @@ impl Walk<'_> {
             self.image.platforms.push((platform.clone(), child.digest.clone()));
         }
         Ok(true)
+    }
+
+    fn note_absent(&mut self, child: &Descriptor) {
+        if self.source.gaps() == Gaps::None && !child.annotations.contains_key(ATTESTED) {
+            let part = child
+                .platform
+                .as_ref()
+                .map_or(child.digest.to_string(), ToString::to_string);
+            self.image.losses.push(format!(
+                "its registry has lost {}, which --platform can leave out",
+                part.escape_debug()
+            ));
+        }
     }
 
     async fn has_blobs(&mut self, blobs: &[BlobReference], depth: usize) -> Result<bool> {

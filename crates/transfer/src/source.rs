@@ -11,11 +11,26 @@ use crate::error::{Result, TransferError};
 
 pub type BlobStream = BoxStream<'static, Result<Bytes>>;
 
+/// Which parts of a multi-platform image a source usually lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gaps {
+    /// A missing platform is lost.
+    None,
+    /// Half a platform is damage.
+    WholePlatforms,
+    /// It has what was pulled, and the state of one platform says nothing about the other platforms.
+    Any,
+}
+
 /// Registries, the cache, an archive, or the content stores of Kubernetes nodes. Each has its own timeouts.
 #[async_trait]
 pub trait Source: Send + Sync {
     /// Returns what completes the sentence "it is not in ...".
     fn name(&self, repository: &Repository) -> String;
+
+    fn gaps(&self) -> Gaps {
+        Gaps::WholePlatforms
+    }
 
     /// Returns a manifest that matches its digest, or `None` if there is none.
     async fn manifest(&self, repository: &Repository, reference: &ManifestReference) -> Result<Option<RawManifest>>;

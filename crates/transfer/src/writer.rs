@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 
 use futures::{StreamExt, stream};
 use oci::{Digest, Repository};
-use tempfile::NamedTempFile;
 
 use crate::archive::{Archive, INDEX, MARKER, blob_path};
 use crate::error::{Result, TransferError, fail, retrying};
@@ -24,6 +23,8 @@ use crate::source::Source;
 /// As many as skopeo copies.
 const BLOBS_AT_ONCE: usize = 6;
 const BUFFER_BYTES: usize = 1 << 20;
+/// The file that is being written. A killed command leaves it behind.
+const UNFINISHED: &str = ".unfinished";
 const MARKER_CONTENT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
 pub struct ArchiveWriter {
@@ -72,28 +73,25 @@ impl ArchiveWriter {
     /// # Errors
     /// Names an image that would be lost.
     pub async fn check_nothing_is_lost(&self, images: &[Image], failed: &[String]) -> Result<()> {
-        let names = self
-            .previous
-            .iter()
-            .flat_map(Archive::listed)
-            .flat_map(|listed| &listed.name);
-        if let Some(name) = names.map(|name| name.canonical()).find(|name| failed.contains(name)) {
-            return fail(format!("it may have the last copy of {name}: choose another name"));
-        }
-        let (Some(previous), false) = (&self.previous, self.may_overwrite) else {
-            return Ok(());
-        };
+        let Some(previous) = &self.previous else { return Ok(()) };
         let kept: BTreeSet<&Digest> = images.iter().flat_map(manifest_digests).collect();
+        let names: BTreeSet<String> = images.iter().map(|image| image.name.canonical()).collect();
         for listed in previous.listed() {
+            let name = listed
+                .name
+                .as_ref()
+                .map_or("an unnamed image".to_owned(), |name| name.canonical());
             let old = match &listed.name {
-                Some(name) => previous.image(listed, name, &[]).await.ok(),
-                None => None,
+                Some(reference) if names.contains(&name) => previous.image(listed, reference, &[]).await.ok(),
+                _ => None,
             };
-            if !old.is_some_and(|old| manifest_digests(&old).all(|digest| kept.contains(digest))) {
-                let name = listed
-                    .name
-                    .as_ref()
-                    .map_or("an unnamed image".to_owned(), ToString::to_string);
+            if old.is_some_and(|old| manifest_digests(&old).all(|digest| kept.contains(digest))) {
+                continue;
+            }
+            if failed.contains(&name) {
+                return fail(format!("it may have the last copy of {name}: choose another name"));
+            }
+            if !self.may_overwrite {
                 return fail(format!(
                     "it has content of {name} that the new archive would lack: choose another name, or add --overwrite"
                 ));
@@ -152,11 +150,12 @@ impl ArchiveWriter {
         result
     }
 
-    /// Completes the archive with images whose blobs are fetched. Blocks.
+    /// Completes the archive with images whose blobs are fetched. Unless the work `is_done`, the blobs of other images stay
+    /// for the next command. Blocks.
     ///
     /// # Errors
     /// If it cannot be written. The previous archive is then unchanged.
-    pub fn finish(mut self, images: &[Image]) -> Result<()> {
+    pub fn finish(mut self, images: &[Image], is_done: bool) -> Result<()> {
         self.previous = None;
         let documents = documents::of(images)?;
         let mut seen: BTreeSet<String> = documents.iter().map(|(path, _)| path.clone()).collect();
@@ -189,12 +188,18 @@ impl ArchiveWriter {
             builder.into_inner()?.flush()
         })?;
         self.marker.unlock()?;
-        Ok(fs::remove_dir_all(&self.directory)?)
+        if is_done {
+            fs::remove_dir_all(&self.directory)?;
+        }
+        Ok(())
     }
 
     /// Writes a file that only its owner can read, and gives it its name once it is on the disk.
     fn replace(&self, path: &Path, write: impl FnOnce(&File) -> io::Result<()>) -> Result<()> {
-        let file = NamedTempFile::new_in(&self.directory)?;
+        let file = tempfile::Builder::new()
+            .prefix(UNFINISHED)
+            .rand_bytes(0)
+            .tempfile_in(&self.directory)?;
         write(file.as_file())?;
         file.as_file().sync_all()?;
         path.parent().map_or(Ok(()), create_directories)?;
@@ -228,6 +233,7 @@ fn claim(directory: &Path) -> Result<File> {
     if matches!(marker.try_lock(), Err(fs::TryLockError::WouldBlock)) {
         return fail("another command is writing it");
     }
+    fs::remove_file(directory.join(UNFINISHED)).ok();
     if marker.metadata()?.len() == 0 {
         marker.write_all(MARKER_CONTENT)?;
     }

@@ -2,6 +2,7 @@
 
 mod registries;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -80,7 +81,7 @@ pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
             .map_err(Failure::failed)?;
         let cache = tunnels::cache(&running, &arguments.cluster).await?;
         if names.is_empty() {
-            names = cached_images(&cache, &arguments.only).await?;
+            names = cached_images(&cache, &arguments).await?;
         }
         Box::new(cache)
     } else {
@@ -128,8 +129,8 @@ fn not_written(path: &Path, error: &TransferError) -> Failure {
     Failure::failed(format!("cannot write {}: {error}", path.display()))
 }
 
-/// Leaves out removed images, and signatures, which come along with their images.
-async fn cached_images(cache: &Cache, only: &[Condition]) -> Result<Vec<ImageReference>, Failure> {
+/// Leaves out removed images. A signature counts by itself, since its image may not be saved.
+async fn cached_images(cache: &Cache, arguments: &SaveArguments) -> Result<Vec<ImageReference>, Failure> {
     let mut images = cache.images().await.map_err(Failure::failed)?;
     images.retain(|image| {
         let holds = |condition: &Condition| match condition {
@@ -137,7 +138,8 @@ async fn cached_images(cache: &Cache, only: &[Condition]) -> Result<Vec<ImageRef
             Condition::Pinned => image.pinned,
             Condition::Private => image.private,
         };
-        image.subject.is_none() && !image.removed && only.iter().all(holds)
+        let is_left_out = image.subject.is_some() && (arguments.no_signatures || !arguments.platform.is_empty());
+        !is_left_out && !image.removed && arguments.only.iter().all(holds)
     });
     images
         .iter()
@@ -168,6 +170,9 @@ async fn read_manifests(
         }
     }
     console.clear_spinner();
+    let attachments = images.iter().flat_map(|image| &image.attachments);
+    let attached: BTreeSet<ImageReference> = attachments.map(|attachment| attachment.name.clone()).collect();
+    images.retain(|image| !attached.contains(&image.name));
     images
 }
 
@@ -180,6 +185,13 @@ pub(super) async fn write(
 ) -> Result<bool, Failure> {
     if images.is_empty() {
         return Ok(false);
+    }
+    for image in images.iter().filter(|image| !image.losses.is_empty()) {
+        failures.add(
+            &Console::new(),
+            image.name.canonical(),
+            format_args!("only a part is saved: {}", image.losses.join("; ")),
+        );
     }
     let failed = |error| not_written(path, &error);
     writer
@@ -194,17 +206,19 @@ pub(super) async fn write(
         writer.fetch(source, &images, &progress),
     )
     .await;
-    let (console, mut saved) = (Console::new(), Vec::new());
+    let (console, mut saved, is_done) = (Console::new(), Vec::new(), results.iter().all(Result::is_ok));
     for (image, result) in images.into_iter().zip(results) {
         match result {
             Ok(()) => saved.push(image),
             Err(error) => failures.add(&console, &image.name, error),
         }
     }
-    if saved.is_empty() {
+    if !is_done {
         console.note(
             "note: the fetched blobs stay in the directory or in NAME.partial, so that the same command can continue",
         );
+    }
+    if saved.is_empty() {
         return Ok(false);
     }
     console.awaiting(&format!("writing {}", path.display()));
@@ -212,7 +226,7 @@ pub(super) async fn write(
         .check_nothing_is_lost(&saved, failures.names())
         .await
         .map_err(failed)?;
-    block_in_place(|| writer.finish(&saved)).map_err(failed)?;
+    block_in_place(|| writer.finish(&saved, is_done)).map_err(failed)?;
     console.clear_spinner();
     for image in &saved {
         console
@@ -220,8 +234,9 @@ pub(super) async fn write(
             .map_err(Failure::failed)?;
     }
     eprintln!(
-        "wrote {}; fetched {}",
+        "wrote {} with {}; fetched {}",
         path.display(),
+        reports::text::count(saved.len() as u64, "image"),
         size(progress.copied_and_left().0)
     );
     Ok(true)

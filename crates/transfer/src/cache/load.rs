@@ -12,7 +12,7 @@ use super::Cache;
 use crate::error::{Result, TransferError, retrying};
 use crate::image::Image;
 use crate::progress::Progress;
-use crate::resolve::platforms_of;
+use crate::resolve::{platforms_of, resolve};
 use crate::source::Source;
 
 /// Enough to keep three cache nodes busy.
@@ -49,8 +49,15 @@ impl Cache {
         options: LoadOptions,
         progress: &Progress,
     ) -> Result<Loaded> {
+        // The tag is written before the attachments, so their damage must show now.
+        for digest in image.attachments.iter().flat_map(|attachment| attachment.blobs.keys()) {
+            verify(source, image, digest)
+                .await
+                .map_err(|error| error.of(format_args!("blob {digest}")))?;
+        }
         let mut loaded = retrying(|| self.attempt(source, image, options, progress)).await?;
         if loaded.kept_digest.is_some() {
+            loaded.warnings.extend(self.skipped_platform(source, image).await);
             return Ok(loaded);
         }
         // Attachments stay as long as their image.
@@ -71,6 +78,22 @@ impl Cache {
             }
         }
         Ok(loaded)
+    }
+
+    /// Returns a warning if the image that a tag keeps lacks a platform of the skipped `image`.
+    async fn skipped_platform(&self, source: &dyn Source, image: &Image) -> Option<String> {
+        let cached = platforms_of(self, &resolve(self, &image.name, &[]).await.ok()?).await;
+        let mut skipped = platforms_of(source, image).await.into_iter();
+        let platform = skipped.find(|own| {
+            !cached
+                .iter()
+                .any(|other| (&other.os, &other.architecture) == (&own.os, &own.architecture))
+        })?;
+        Some(format!(
+            "only the archive has {} for {}, so keep the archive",
+            image.name,
+            platform.to_string().escape_debug()
+        ))
     }
 
     async fn attempt(
@@ -151,12 +174,29 @@ impl Cache {
             },
         );
         // Any node can take the blob of an owner that has joined since the command began.
-        let owner = self.nodes.iter().find(|(ordinal, _)| *ordinal == owner);
+        let owner = self
+            .nodes
+            .iter()
+            .find(|(ordinal, _)| *ordinal == owner && !self.avoids_owners.load(Ordering::Relaxed));
         let (_, mut node) = owner
             .unwrap_or(&self.nodes[self.current.load(Ordering::Relaxed)])
             .clone();
         let put = node.put_blob(stream::iter([first]).chain(pieces)).await;
+        self.avoids_owners
+            .fetch_or(put.as_ref().is_err_and(super::is_temporary), Ordering::Relaxed);
         put.map(drop)
             .map_err(|status| read_error.get().cloned().unwrap_or_else(|| status.into()))
     }
+}
+
+async fn verify(source: &dyn Source, image: &Image, digest: &Digest) -> Result<()> {
+    let mut verifier = digest.verifier().map_err(TransferError::new)?;
+    let mut pieces = source.blob(&image.name.repository, digest, 0).await?;
+    while let Some(piece) = pieces.try_next().await? {
+        verifier.update(&piece);
+    }
+    verifier
+        .finish()
+        .map(drop)
+        .map_err(|_| TransferError::new("its bytes do not match its digest"))
 }

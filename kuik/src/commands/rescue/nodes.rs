@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, ChildStdout};
 use tokio::time::{Instant, sleep, timeout};
-use transfer::{BlobStream, Source, TransferError, manifest_of};
+use transfer::{BlobStream, Gaps, Source, TransferError, manifest_of};
 
 use super::content::{END, MOUNT};
 use crate::args::ClusterArguments;
@@ -218,6 +218,10 @@ fn usual_directory(kubelet_version: &str) -> String {
 impl Source for ContentStores {
     fn name(&self, _: &Repository) -> String {
         "the content store".to_owned()
+    }
+
+    fn gaps(&self) -> Gaps {
+        Gaps::Any
     }
 
     async fn manifest(

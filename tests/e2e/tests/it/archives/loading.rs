@@ -190,3 +190,43 @@ fn referrer_and_large_manifest_travel_from_cache_to_cache() {
     assert_has(&String::from_utf8(list).unwrap(), "application/vnd.test.signature");
     e2e::image::fetch_manifest_and_blobs(second.proxy_url(), &format!("{HOST}/app"), referrer.root().as_str()).unwrap();
 }
+
+#[test]
+fn signatures_and_platforms_are_never_dropped_silently() {
+    let (multi, for_amd) = (multi_platform(), image("multi").tag("1").layer("amd").build());
+    let laptop = Laptop::with(&[&multi, &signature_of(&multi)]);
+    let cluster = laptop.air_gap("").nodes(1).start().unwrap();
+    let damage = format!(
+        "echo damaged! >a/blobs/sha256/{}",
+        Digest::sha256(b"signature").encoded()
+    );
+    laptop.sh(0, &format!("save -o a/ {}; {damage}", name(&multi)));
+    expect(
+        &cluster,
+        &format!("load {}", laptop.path("a").display()),
+        (1, "do not match"),
+    );
+    assert_eq!(cluster.images().unwrap(), []);
+
+    expect(
+        &cluster,
+        &format!("load {}", laptop.archive(&signature_of(&multi))),
+        (0, "is loaded"),
+    );
+    expect(
+        &cluster,
+        &format!("save --cached -o {}", laptop.path("b.tar").display()),
+        (0, ".sig is saved"),
+    );
+
+    expect(
+        &cluster,
+        &format!("load {}", laptop.archive(&for_amd)),
+        (0, "is loaded"),
+    );
+    expect(
+        &cluster,
+        &format!("load {} --missing", laptop.archive(&multi)),
+        (0, "for linux/arm64, so keep the archive"),
+    );
+}

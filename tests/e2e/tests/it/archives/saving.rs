@@ -155,3 +155,32 @@ fn save_and_warm_show_the_tags_that_they_choose() {
         ["1.10", "1.9"]
     );
 }
+
+#[test]
+fn lost_platform_is_reported_and_its_earlier_archive_stays() {
+    let multi = multi_platform();
+    let (laptop, save) = (Laptop::with(&[&multi]), format!("save {HOST}/multi:1 --overwrite -o"));
+    laptop.sh(0, &format!("{save} whole.tar"));
+    let index = multi.manifests()[multi.root()].parse().unwrap();
+    laptop
+        .source
+        .fault(On::manifest(index.children()[0].digest.as_str()), Fault::Status(404));
+
+    assert_has(&laptop.sh(1, &format!("{save} whole.tar")), "the last copy");
+    for _ in 0..2 {
+        let output = laptop.sh(1, &format!("{save} part.tar"));
+        assert_has(&output, "has lost linux/amd64");
+        assert_has(&output, "wrote part.tar with 1 image");
+    }
+}
+
+#[test]
+fn name_is_not_dropped_although_another_has_the_same_content() {
+    let laptop = Laptop::with(&[&app("1", 1)]);
+    laptop.source.tag("app", "prod", app("1", 1).root());
+    laptop.sh(0, &format!("save -o a.tar {HOST}/app:1 {HOST}/app:prod"));
+    assert_has(
+        &laptop.sh(1, &format!("save -o a.tar {HOST}/app:1")),
+        "app:prod that the new archive would lack",
+    );
+}

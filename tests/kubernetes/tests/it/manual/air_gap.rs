@@ -26,6 +26,8 @@ fn follow_guide(fixture: &Fixture) -> Result<()> {
     let terminal = Terminal::open(cluster)?;
     let run = |script: &str| terminal.run(&format!("cd {files:?}\n{script}"));
     pack(&terminal, files, &infra.publish(Source::Public, "air-gap:1")?)?;
+    // An earlier test may have left them, for a release with another name.
+    cluster.kubectl(&["delete", "customresourcedefinitions", "--all"])?;
     infra.stop_sources()?;
     infra.stop_source("system")?;
 
