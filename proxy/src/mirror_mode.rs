@@ -9,17 +9,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::gauge;
+pub(crate) use oci::mirror_path::{crio_path, from_crio_path, is_path_of_docker_mirror};
 use oci::rewritten::is_on_node;
-use oci::{Repository, RepositoryName, SourceHost};
+use oci::{Repository, SourceHost};
 use proto::mirror::{FilesReport, MirrorReport, PROBE_PREFIX, SKIPPED_ON_PURPOSE, SkippedHost};
 use tokio::time::sleep;
 
 use crate::swarm::Swarms;
 
-/// The first component of the path of a mirror request from CRI-O, which does not send `ns`. The registry follows.
-const CRIO_PREFIX: &str = "mirror.kuik.internal/";
-/// Stands for the colon before a port in that path. No host name contains it.
-const CRIO_PORT_SEPARATOR: &str = "__";
 /// Number of probes that are remembered: those of several preflights at once.
 const PROBES_MAX: usize = 16;
 /// Interval between updates of the gauge.
@@ -107,25 +104,6 @@ pub(crate) fn socket_beside(check_socket: &Path) -> PathBuf {
 /// Returns the file with the [`FilesReport`] for the proxy with this check socket.
 pub(crate) fn files_report_beside(check_socket: &Path) -> PathBuf {
     check_socket.with_extension("mirror.json")
-}
-
-/// Returns the path at which the proxy is CRI-O's mirror of a registry.
-pub(crate) fn crio_path(host: &SourceHost) -> String {
-    format!("{CRIO_PREFIX}{}", host.as_str().replace(':', CRIO_PORT_SEPARATOR))
-}
-
-/// Returns the repository of a name below a [`crio_path`].
-pub(crate) fn from_crio_path(name: &RepositoryName) -> Option<Repository> {
-    let (host, name) = name.as_str().strip_prefix(CRIO_PREFIX)?.split_once('/')?;
-    Some(Repository::new(
-        host.replace(CRIO_PORT_SEPARATOR, ":").parse().ok()?,
-        name.parse().ok()?,
-    ))
-}
-
-/// Whether a path is what Docker sends to a mirror: the complete name at Docker Hub, without a registry.
-pub(crate) fn is_path_of_docker_mirror(path: &RepositoryName, repository: &Repository) -> bool {
-    *path == repository.name && path.as_str().contains('/')
 }
 
 #[cfg(test)]

@@ -19,7 +19,6 @@ use crate::prefetched;
 use crate::proxy_coverage::ProxyCoverage;
 use crate::reviewer::Reviewer;
 use crate::server;
-use crate::serving_certificate;
 
 /// Starts the webhook on a bound listener. The webhook becomes ready once it has a policy and a certificate and a cache
 /// node has answered. Until then it could rewrite nothing, while another webhook pod may be able to. Without a
@@ -54,7 +53,7 @@ pub fn start(
     };
     server::start(
         listener,
-        serving_certificate::server_config(certificate),
+        daemon::tls::serving::server_config(certificate),
         Arc::new(reviewer),
         shutdown.tasks(Phase::Serve),
     );

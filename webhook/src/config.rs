@@ -13,7 +13,7 @@ use daemon::tls::TlsFiles;
 use serde::Deserialize;
 use tonic::transport::Uri;
 
-use crate::serving_certificate::CertificateFiles;
+use crate::CertificateFiles;
 
 /// Port on which container runtimes find the proxy on their node, as in kube-image-keeper v1.
 pub(crate) const PROXY_PORT_DEFAULT: u16 = 7439;

@@ -27,12 +27,11 @@ mod reviewer;
 pub mod rewrite;
 mod scope;
 mod server;
-mod serving_certificate;
 
 pub use app::start;
 pub use config::{Config, ConfigError, NodeAddress, ProxyDaemonSet};
+pub use daemon::tls::serving::CertificateFiles;
 pub use image_admission::ImageAdmission;
 pub use metrics::Metrics;
 pub use proxy_coverage::ProxyCoverage;
 pub use scope::Scope;
-pub use serving_certificate::CertificateFiles;

@@ -5,6 +5,7 @@
 //! within [`RELOAD_INTERVAL`], without a restart and without affecting open connections.
 
 mod live;
+pub mod serving;
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -11,6 +11,7 @@ mod endpoint;
 mod error_code;
 mod manifest;
 mod media_type;
+pub mod mirror_path;
 mod name;
 mod pattern;
 mod range;

@@ -1,6 +1,5 @@
 //! TLS handshakes with certificates from real files.
 
-use daemon::reload::Reloader;
 use rustls::ClientConfig;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -10,6 +9,7 @@ use tokio::io::duplex;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
+use crate::reload::Reloader;
 
 /// Accepts any certificate: the tests check it afterwards.
 #[derive(Debug)]

@@ -1,18 +1,19 @@
-//! The webhook's TLS certificate, from two files that may appear late or be replaced at any time.
+//! The certificate of a port for clients other than kuik's components, from two files that may appear late or be replaced at any time.
 //!
-//! Without a certificate, handshakes fail and the webhook is not ready. An invalid replacement is not used.
+//! Without a certificate, handshakes fail. An invalid replacement is not used.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::reload::{Current, Source};
-use daemon::tls::{self, TlsError};
 use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use serde::Deserialize;
+
+use crate::reload::{Current, Source};
+use crate::tls::{self, TlsError};
 
 /// Paths of the certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -42,9 +43,8 @@ impl Source for CertificateFiles {
     }
 }
 
-/// Returns the TLS configuration of the listener, which follows reloads. It requests no client certificate, as an API
-/// server has none by default.
-pub(crate) fn server_config(certificate: Current<CertifiedKey>) -> Arc<ServerConfig> {
+/// Returns the TLS configuration of the listener, which follows reloads. It requests no client certificate.
+pub fn server_config(certificate: Current<CertifiedKey>) -> Arc<ServerConfig> {
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports TLS 1.2 and 1.3")
