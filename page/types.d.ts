@@ -82,6 +82,7 @@ export interface Status {
       copies: { expected: number; missing: number };
       disk: { free_bytes: number; total_bytes: number };
       shortage?: { missing_bytes: number };
+      parent?: { host: string; blob_bytes: number; problem: string | null };
       irreplaceable?: { count: number; bytes: number };
       load?: { readers: number; sent_bytes: number; sent_bytes_per_second: number; queued_fills: number };
     } | null;

@@ -8,6 +8,7 @@
 //! The [`rules`] of the configuration make repositories private too, and admit namespaces without a grant. For the
 //! registry of a cloud, [`cloud_tokens`] has the credentials.
 
+mod accounts;
 pub(crate) mod admission;
 pub(crate) mod cloud_tokens;
 mod config;
@@ -24,6 +25,7 @@ pub(crate) mod provisional_node_access;
 pub(crate) mod read_access;
 pub(crate) mod role;
 pub(crate) mod rules;
+pub(crate) mod share;
 pub(crate) mod source_credentials;
 pub(crate) mod stored_credentials;
 

@@ -10,6 +10,7 @@ mod pin_and_remove;
 pub(crate) mod redacted_reports;
 pub(crate) mod registry;
 pub(crate) mod reports;
+pub(crate) mod shared_port;
 pub(crate) mod transfer;
 
 pub(crate) use caller::Caller;

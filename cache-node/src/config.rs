@@ -13,6 +13,7 @@ use meta::{BlobHome, FeatureLevel};
 use proto::freshness::LenientPolicies;
 use proto::object_store::{Home, ObjectStoreSettings};
 use proto::settings::{FillSettings, StorageSettings};
+use proto::share::ShareSettings;
 use raft::NODES_SEARCHED;
 use serde::Deserialize;
 use upstream::{RawUpstreamConfig, Timeouts, UpstreamConfig};
@@ -100,6 +101,8 @@ pub struct Config {
     pub fill: FillLimits,
     /// Access to private images.
     pub access: AccessConfig,
+    /// The port for clients outside the cluster, if there is one.
+    pub share: Option<ShareSettings>,
     /// The feature level that this node reports to the cluster: the highest that it supports, or a lower level in tests
     /// that simulate an older version.
     pub feature_level: FeatureLevel,
@@ -208,6 +211,7 @@ struct RawConfig {
     object_store: Option<ObjectStoreSettings>,
     #[serde(default)]
     access: AccessConfig,
+    share: Option<ShareSettings>,
 }
 
 fn copies_default() -> u8 {
@@ -222,6 +226,7 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let mut raw: RawConfig = config_file::read(path)?;
         raw.upstream.relative_to(path);
+        raw.share.iter_mut().for_each(|share| share.relative_to(path));
         for reason in &raw.freshness.warnings {
             tracing::warn!(file = %path.display(), reason, "invalid freshness setting ignored");
         }
@@ -294,6 +299,12 @@ impl RawConfig {
             .flat_map(|pattern| (0..).take(PEERS_MAX).map(|ordinal| pattern.of(ordinal)));
         check_peers(&peers, ordinal)?;
         check_schemes(&peers, self.tls.is_some())?;
+        if let Some(Err(mistake)) = self.share.as_ref().map(ShareSettings::check) {
+            return Err(ConfigError::Value {
+                key: "share",
+                reason: mistake.into(),
+            });
+        }
         let copies = NonZeroU8::new(self.copies).ok_or_else(|| ConfigError::Value {
             key: "copies",
             reason: "must be at least 1".into(),
@@ -342,6 +353,7 @@ impl RawConfig {
             upstream: self.upstream.load_tolerantly().map_err(ConfigError::Upstream)?,
             freshness: self.freshness.policies,
             access: self.access,
+            share: self.share,
             feature_level: FeatureLevel::SUPPORTED,
         })
     }

@@ -14,6 +14,7 @@ mod descriptors;
 mod grpc;
 mod low_priority;
 mod servers;
+mod shared_server;
 pub(crate) mod tls;
 
 use std::sync::{Arc, OnceLock};
@@ -143,7 +144,8 @@ pub async fn start(
         tls.start_reload(shutdown.tasks(Phase::Work));
     }
     let listeners = Listeners::open(&config.listen)?;
-    let n_listeners = 1 + usize::from(listeners.client.is_some());
+    let shared_socket = config.share.as_ref().map(shared_server::bind).transpose()?;
+    let n_listeners = 1 + usize::from(listeners.client.is_some()) + usize::from(shared_socket.is_some());
     let descriptors = Descriptors::new(daemon::descriptors::limit(), n_listeners);
     descriptors.warn_if_low();
     let member = Member::default();
@@ -212,7 +214,7 @@ pub async fn start(
             let reason = formation.wait_reason();
             let metadata = wait(&parts.gate, NOT_A_MEMBER, reason, formation.run()).await;
             let metadata = metadata.map_err(StartError::Formation)?;
-            Box::pin(parts.join(metadata, listeners.registry, listeners.client)).await
+            Box::pin(parts.join(metadata, listeners.registry, listeners.client, shared_socket)).await
         };
         if let Some(Err(error)) = begun.run_until_cancelled(started).await {
             let reason = one_line(&error);
@@ -242,6 +244,7 @@ impl Starting {
         metadata: MetaHandle,
         registry_listener: tokio::net::TcpListener,
         client_listener: Option<tokio::net::TcpListener>,
+        shared_socket: Option<tokio::net::TcpSocket>,
     ) -> Result<(), StartError> {
         self.stop_raft_last(&metadata);
         if let Some(home) = self.config.first_home() {
@@ -262,6 +265,7 @@ impl Starting {
             copies,
             control,
             routes,
+            shared_port,
             registry,
             reports,
             redacted,
@@ -269,6 +273,9 @@ impl Starting {
             transfer,
         } = Domain::start(&self.config, &base, disk, &traffic);
         start_gauges(reports, &self.workers);
+        if let Some(port) = shared_socket.zip(shared_port) {
+            shared_server::start(port, Arc::clone(&registry), self.limits(), &self.shutdown)?;
+        }
         self.serve(registry, routes, registry_listener, client_listener, &registry_tasks);
         // Setting them cannot fail: they are set only here.
         self.member.blobs.set(blobs).ok();
@@ -296,6 +303,13 @@ impl Starting {
         Ok((tasks(Phase::Serve).on(serving), tasks(Phase::Work).on(filling)))
     }
 
+    fn limits(&self) -> Limits {
+        self.descriptors.bound_connections(Limits {
+            connections_max: CONNECTIONS_MAX,
+            ..Limits::with_answers_after(self.config.source_timeouts().manifest_behind(2))
+        })
+    }
+
     fn serve(
         &self,
         registry: Arc<Registry>,
@@ -304,11 +318,7 @@ impl Starting {
         client_listener: Option<tokio::net::TcpListener>,
         tasks: &TaskSet,
     ) {
-        let limits = Limits::with_answers_after(self.config.source_timeouts().manifest_behind(2));
-        let limits = self.descriptors.bound_connections(Limits {
-            connections_max: CONNECTIONS_MAX,
-            ..limits
-        });
+        let limits = self.limits();
         let mut server = Server::new(Arc::clone(&registry)).limits(limits.clone()).routes(routes);
         if let Some(tls) = &self.tls {
             server = server.tls(tls.registry_server());

@@ -21,6 +21,8 @@ pub(crate) struct RequestScope {
     urgency: Urgency,
     /// Whether the request is made to learn what the source itself says.
     is_check: bool,
+    /// Whether the client is one of the shared port, to which no other transfer yields.
+    pub is_shared: bool,
 }
 
 impl RequestScope {
@@ -32,6 +34,7 @@ impl RequestScope {
             cache_index: None,
             urgency: Urgency::Background,
             is_check: false,
+            is_shared: false,
         }
     }
 
@@ -162,6 +165,15 @@ impl RequestScope {
         }
     }
 
+    /// Returns the scope behind the shared port, which limits the wait itself.
+    pub(crate) fn on_shared_port(self) -> Self {
+        Self {
+            has_next_host: false,
+            is_shared: true,
+            ..self
+        }
+    }
+
     /// Returns the scope of a received request. Hops and urgency count only if they come from a kuik component: a
     /// client with a verified certificate or, if `trusts_plain` is set because the cluster has no certificates, any
     /// client without TLS.
@@ -178,6 +190,7 @@ impl RequestScope {
             cache_index: context.cache_index,
             urgency,
             is_check: false,
+            is_shared: false,
         }
     }
 }

@@ -49,6 +49,7 @@ pub(crate) struct Sources {
     mirror_heads: Coalescer<(Repository, ManifestReference), bool>,
     /// Whether a mirror delivers a manifest that its source refuses.
     replacements: Coalescer<(Repository, ManifestReference), bool>,
+    announcements: Coalescer<(Repository, Tag, Digest), ()>,
     manifests: Coalescer<(Repository, Digest), ManifestResult>,
     tag_manifests: Coalescer<(Repository, Tag), ManifestResult>,
     blob_heads: Coalescer<(Repository, Digest), Result<BlobHead, UpstreamError>>,
@@ -67,6 +68,7 @@ impl Sources {
             tag_heads: Coalescer::new("tag check", tasks.clone(), REQUESTS_MAX),
             mirror_heads: Coalescer::new("mirror check", tasks.clone(), REQUESTS_MAX),
             replacements: Coalescer::new("refusal check", tasks.clone(), REQUESTS_MAX),
+            announcements: Coalescer::new("tag announcement", tasks.clone(), REQUESTS_MAX),
             manifests: Coalescer::new("manifest fetch", tasks.clone(), REQUESTS_MAX),
             tag_manifests: Coalescer::new("tag fetch", tasks.clone(), REQUESTS_MAX),
             blob_heads: Coalescer::new("blob check", tasks.clone(), REQUESTS_MAX),

@@ -54,14 +54,43 @@ upstream:
   hosts: {}
   # -- Source registries that kuik never contacts, such as `[builds.internal]`, or `["*"]` in an air gap. Their images come from `kubectl kuik load` (docs/guides/air-gap.md)
   offline: []
+  # -- Another kuik that the cache nodes ask before these source registries: `{url: "https://kuik.corp:5003", registries: [docker.io]}`. Its login goes into `credentialsSecret` (docs/guides/share.md)
+  parent: {}
   # -- Secret with the cache nodes' own credentials for source registries, such as a paid Docker Hub account or a company registry. Type `kubernetes.io/dockerconfigjson` (or the older `kubernetes.io/dockercfg`), in the release's namespace. Every namespace can use the images that these credentials give access to. Changes take effect within minutes
   credentialsSecret: ""
 
 access:
-  # -- Makes repositories private to namespaces, which need no pull secret; the first match applies. With `credentials` (`aws`, `gcp` or `azure`), the cache nodes log in with their pod's identity: `[{repositories: "corp.azurecr.io/*", namespaces: ["shop-*"], credentials: azure}]` (docs/guides/cloud-registries.md). Changes take effect within minutes
+  # -- Makes repositories private to namespaces, which need no pull secret; the first match applies. With `credentials` (`aws`, `gcp` or `azure`), the cache nodes log in with their pod's identity: `[{repositories: "corp.azurecr.io/*", namespaces: ["shop-*"], credentials: azure}]` (docs/guides/cloud-registries.md). `accounts` may pull them from the shared port. Changes take effect within minutes
   rules: []
   # -- Lets `aws` and `azure` use the identity of the machine if the cache nodes have none
   instanceCredentials: false
+
+share:
+  # -- Opens a read-only port for CI runners, laptops and other clusters, for exactly these registries, such as `[docker.io]` (docs/guides/share.md)
+  registries: []
+  # -- Secret with a key for each account, whose value is a token of at least 32 characters. Changes take effect within minutes
+  accountsSecret: ""
+  # -- Serves public images without a login, as Docker's `registry-mirrors` need
+  anonymous: false
+  # -- Secret of type `kubernetes.io/tls` with the certificate of the port
+  tlsSecret: ""
+  # -- Serves without TLS, for an Ingress that adds it
+  plainHttp: false
+  # -- Connections to each cache node
+  connectionsMax: 512
+  # -- Limit of the rate at which each cache node sends on this port, at least 1000000; 0 for none
+  bytesPerSecond: 0
+  service:
+    # -- Type of the Service `<fullname>-share`
+    type: ClusterIP
+    # -- Its port
+    port: 5003
+    # -- Its port on the nodes; 0 lets Kubernetes choose
+    nodePort: 0
+    # -- Its annotations, as for an internal load balancer
+    annotations: {}
+    # -- The networks that may reach its load balancer
+    loadBalancerSourceRanges: []
 
 freshness:
   # -- When to check a cached tag at its source registry: `always` (one HEAD request per pull), `after: 10m`, `never`

@@ -12,6 +12,11 @@ pub(crate) struct ClusterArguments {
     /// Data directory of a cluster started with kuik up [default: kuik in the XDG data directory]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["namespace", "context", "kubeconfig", "as_user"])]
     pub(crate) data: Option<PathBuf>,
+    /// Admin ports of all cache nodes of a cluster without Kubernetes, separated by commas
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', hide = true, value_parser = crate::target::remote_nodes::refuse)]
+    #[arg(conflicts_with_all = ["data", "namespace", "context", "kubeconfig", "as_user"])]
+    pub(crate) admin: Vec<reports::Node>,
+
     /// On Kubernetes: namespace of the cache nodes [default: all namespaces are searched]
     #[arg(long, short, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
@@ -37,7 +42,7 @@ impl ClusterArguments {
     pub(crate) fn is_on_kubernetes(&self) -> bool {
         let is_named =
             self.namespace.is_some() || self.context.is_some() || self.kubeconfig.is_some() || self.as_user.is_some();
-        self.data.is_none() && (is_named || is_kubectl_plugin())
+        self.data.is_none() && self.admin.is_empty() && (is_named || is_kubectl_plugin())
     }
 }
 

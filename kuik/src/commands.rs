@@ -35,7 +35,7 @@ use daemon::shutdown::Ended;
 use crate::args::ClusterArguments;
 use crate::local::demo;
 use crate::output::console;
-use crate::target::{node_command, query};
+use crate::target::{node_command, query, remote_nodes};
 use pin_and_remove::Change;
 
 /// A container image cache that keeps serving images when registries, nodes or disks fail.
@@ -51,14 +51,19 @@ pub(crate) enum Command {
     /// Run a cluster of cache nodes and a proxy on this machine
     Up(up::args::UpArguments),
     /// Show the nodes, the leader, missing replicas and current downloads of a running cluster
+    #[command(mut_arg("admin", remote_nodes::allow))]
     Status(status::StatusArguments),
     /// List the cached images of a running cluster
+    #[command(mut_arg("admin", remote_nodes::allow))]
     Images(images::ImagesArguments),
     /// Watch a running cluster in the terminal: what is at risk, the hit rate, images, nodes and source registries
+    #[command(mut_arg("admin", remote_nodes::allow))]
     Top(top::TopArguments),
     /// Serve the web page of a running cluster on this machine
+    #[command(mut_arg("admin", remote_nodes::allow))]
     Page(page::PageArguments),
     /// Show whether an image is cached, on which nodes, where each blob came from, and why
+    #[command(mut_arg("admin", remote_nodes::allow))]
     Explain(explain::ExplainArguments),
     /// Fetch images now, and wait until they are cached; they then stay like any image that was pulled
     Warm(warm::WarmArguments),
@@ -95,6 +100,7 @@ pub(crate) enum Command {
     /// Prints its plan, and asks before it begins. Exits with 3 if the drill fails, or if the cache is not redundant.
     Chaos(chaos::ChaosArguments),
     /// List the images that a tag has served
+    #[command(mut_arg("admin", remote_nodes::allow))]
     History(tags::HistoryArguments),
     /// Keep a tag at one image, whatever its source registry has; running pods are not restarted
     Freeze(tags::FreezeArguments),

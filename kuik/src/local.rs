@@ -17,5 +17,6 @@ pub(crate) mod readiness;
 pub(crate) mod ready_file;
 pub(crate) mod scale_down;
 pub(crate) mod settings;
+pub(crate) mod share;
 pub(crate) mod size;
 pub(crate) mod supervisor;

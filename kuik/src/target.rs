@@ -10,5 +10,6 @@ pub(crate) mod objects;
 pub(crate) mod port_forward;
 pub(crate) mod proxies;
 pub(crate) mod query;
+pub(crate) mod remote_nodes;
 pub(crate) mod rule_store;
 pub(crate) mod tunnels;

@@ -24,7 +24,7 @@ pub mod traffic;
 mod transfer_messages;
 pub mod worker;
 
-pub use ::settings::{access_rules, cache_node as settings, cloud, freshness, tag_rules, units};
+pub use ::settings::{access_rules, cache_node as settings, cloud, freshness, share, tag_rules, units};
 
 /// Maximum number of images in one call of `OfferImages`.
 pub const OFFERED_IMAGES_MAX: usize = 5000;

@@ -118,6 +118,20 @@ pub struct NodeStatus {
     /// The periodic background jobs. Empty in reports of earlier releases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workers: Vec<WorkerStatus>,
+    /// The parent cache. `None` if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<ParentStatus>,
+}
+
+/// What a node has got from its parent cache.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParentStatus {
+    /// The parent's host and port.
+    pub host: String,
+    /// The bytes of blobs that it has sent since this node started.
+    pub blob_bytes: u64,
+    /// Why content comes from the source registries instead. It names no repository.
+    pub problem: Option<String>,
 }
 
 impl NodeStatus {

@@ -118,14 +118,7 @@ impl ReadAccess {
                 "the cache denies access to {repository}: {reason}"
             )));
         }
-        // A node that joins with blobs already on its disk does not know yet which of them are private.
-        if self.enforce
-            && !view::has_registered(&self.metadata.local(), self.metadata.member().node).map_err(unreadable)?
-        {
-            return Err(PullError::unavailable(
-                "this node has not received the state of the cluster yet",
-            ));
-        }
+        self.check_state()?;
         // The other node may lack the rule, and have let any client through. With the rule, it asks the source itself.
         if *reader == Reader::CacheNode && self.rules.cover(repository) && self.visibility(repository)?.is_none() {
             return Err(PullError::unavailable("the repository is not recorded as private yet"));
@@ -161,6 +154,33 @@ impl ReadAccess {
         }
         tracing::info!(%repository, node = &**node, "private image denied, node runs no admitted pod");
         Err(denied(repository, "this node runs no pod that may use it"))
+    }
+
+    /// A node that joins with blobs already on its disk does not know yet which of them are private.
+    fn check_state(&self) -> Result<(), PullError> {
+        if self.enforce
+            && !view::has_registered(&self.metadata.local(), self.metadata.member().node).map_err(unreadable)?
+        {
+            return Err(PullError::unavailable(
+                "this node has not received the state of the cluster yet",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the accounts that may read `repository` on the shared port; `None` if it is not private.
+    pub(crate) fn accounts_of(&self, repository: &Repository) -> Result<Option<Vec<String>>, PullError> {
+        self.check_state()?;
+        let settings = self.rules.current();
+        let named = settings.rules.rule_for(repository).map(|rule| rule.accounts().to_vec());
+        Ok(self.is_private(repository)?.then(|| named.unwrap_or_default()))
+    }
+
+    /// Whether the cache knows nothing of `repository`, and has private repositories that must look the same.
+    pub(crate) fn is_unknown(&self, repository: &Repository) -> bool {
+        self.enforce
+            && !matches!(self.visibility(repository), Ok(Some(_)))
+            && !matches!(view::repository_id(&self.metadata.local(), repository), Ok(Some(_)))
     }
 
     fn check_login(&self, login: Option<&Login>, repository: &Repository) -> Result<(), PullError> {

@@ -243,6 +243,9 @@ impl Worker for GaugeUpdates {
         let (status, problems) = self.reports.examine().await;
         self.gauges.set(&status, &problems);
         self.gauges.images_lost.set(self.reports.n_lost_images() as f64);
+        if let Some(parent) = &status.parent {
+            counter!("kube_image_keeper_node_parent_bytes_total").absolute(parent.blob_bytes);
+        }
         log_degraded(&status.degraded, &mut self.n_reasons);
         Ok(Next::Interval)
     }

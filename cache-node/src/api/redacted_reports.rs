@@ -62,7 +62,7 @@ impl RedactedReports {
             }
             status.sources.retain(|source| source.repository.is_none());
             // Warnings about credentials name the repositories that the credentials are for.
-            status.warnings = self.reports.rule_problems();
+            status.warnings = [self.reports.rule_problems(), self.reports.share_problems()].concat();
         }
         status
     }

@@ -17,6 +17,7 @@ use upstream::RegistryClient;
 
 use crate::access::hosts;
 use crate::access::read_access::{ReadAccess, Reader};
+use crate::access::share::Share;
 use crate::api::metrics::Answers;
 use crate::balance::Balancer;
 use crate::error::{PullError, RequestedObject};
@@ -32,8 +33,10 @@ use crate::traffic::requests::RequestCounter;
 
 /// The registry API of this cache node.
 pub(crate) struct Registry {
-    parts: RegistryParts,
+    parts: Arc<RegistryParts>,
     metrics: Answers,
+    /// Set behind the shared port, which checks access and limits the wait itself.
+    share: Option<Arc<Share>>,
 }
 
 /// The dependencies of [`Registry`].
@@ -61,8 +64,20 @@ pub(crate) struct RegistryParts {
 
 impl Registry {
     pub(crate) fn new(parts: RegistryParts) -> Self {
-        let metrics = Answers::new();
-        Self { parts, metrics }
+        Self {
+            parts: Arc::new(parts),
+            metrics: Answers::new(),
+            share: None,
+        }
+    }
+
+    /// Returns the API for requests that the shared port has authorized.
+    pub(super) fn for_shared_port(&self, share: Arc<Share>) -> Self {
+        Self {
+            parts: Arc::clone(&self.parts),
+            metrics: Answers::new(),
+            share: Some(share),
+        }
     }
 
     /// Returns the repository that a request names, if the client may read it.
@@ -87,6 +102,9 @@ impl Registry {
         // any repository.
         if repository.host.as_str() == RESERVED_HOST && self.scope(context).needs_proof() {
             return Err(PullError::NotFound);
+        }
+        if self.share.is_some() {
+            return Ok(());
         }
         self.parts
             .read_access
@@ -133,6 +151,9 @@ impl Registry {
     }
 
     fn parse_name(&self, name: &RepositoryName, context: &RequestContext) -> Result<Repository, PullError> {
+        if let Some(share) = &self.share {
+            return share.repository(name, context.ns.as_ref());
+        }
         Repository::from_path(name, context.ns.as_ref(), |host| self.is_known_host(host)).map_err(PullError::Name)
     }
 
@@ -151,7 +172,9 @@ impl Registry {
     fn scope(&self, context: &RequestContext) -> RequestScope {
         let read_access = &self.parts.read_access;
         let request = RequestScope::from_context(context, self.parts.trusts_plain);
-        if read_access.is_enforced() && Reader::of(context) != Reader::CacheNode {
+        if self.share.is_some() {
+            request.on_shared_port()
+        } else if read_access.is_enforced() && Reader::of(context) != Reader::CacheNode {
             // Otherwise a client that claims to be a cache node would get blobs without proof.
             request.limited_to_proxy()
         } else {
@@ -210,6 +233,28 @@ impl Registry {
         let by_digest = matches!(query.reference, ManifestReference::Digest(_));
         let repository = self.repository(&query.name, &query.context, by_digest).await?;
         let request = self.scope(&query.context);
+        // In a cluster, the reserve of a source's rate limit is for pods.
+        let may_harm_pods = self.share.is_some() && self.parts.read_access.is_enforced();
+        let (sources, digest) = (&self.parts.traffic.sources, query.reference.digest());
+        if !may_harm_pods || sources.leaves_reserve(&repository, digest) {
+            return self.manifest_in(repository, query, request).await;
+        }
+        let why = format!(
+            "not cached, and the rest of the rate limit of {} is reserved for pods",
+            repository.host
+        );
+        match self.manifest_in(repository, query, request.cached_only()).await {
+            Err(PullError::Timeout(_)) => Err(PullError::RateLimited { why, after: None }),
+            answer => answer,
+        }
+    }
+
+    async fn manifest_in(
+        &self,
+        repository: Repository,
+        query: &ManifestQuery,
+        request: RequestScope,
+    ) -> Result<ManifestAnswer, PullError> {
         let answer = match &query.reference {
             ManifestReference::Digest(digest) => {
                 let found = self.parts.manifests.by_digest(&repository, digest, request).await?;

@@ -21,7 +21,7 @@ use meta::{ChildReference, Read, Visibility, view};
 use oci::Repository;
 use proto::object_store::ObjectStoreStatus;
 use proto::prepared_restore;
-use proto::report::{DiskSpace, FillProgress, NodeStatus, Role, SourceAnswer, SourceTrouble};
+use proto::report::{DiskSpace, FillProgress, NodeStatus, ParentStatus, Role, SourceAnswer, SourceTrouble};
 use proto::shortage::Shortage;
 use proto::v1::{BadCopies, MissingCopies, ScrubProgress};
 use raft::{LocalView, MetaHandle, RaftStatus};
@@ -30,6 +30,7 @@ use tokio::task::spawn_blocking;
 
 use crate::access::cloud_tokens::CloudTokens;
 use crate::access::rules::Rules;
+use crate::access::share::Share;
 use crate::balance::Balancer;
 use crate::blob_store::BlobStore;
 use crate::blob_store::disk::{DiskState, Fullness};
@@ -79,6 +80,7 @@ pub(crate) struct ReportParts {
     pub sources: Arc<Sources>,
     /// The access rules, which may have mistakes.
     pub rules: Rules,
+    pub share: Option<Arc<Share>>,
     /// The tokens of clouds, and why some are missing.
     pub tokens: Arc<CloudTokens>,
     /// The counts of the last disk scan.
@@ -198,6 +200,11 @@ impl Reports {
             irreplaceable: self.parts.gc_requests.irreplaceable(),
             object_store: self.object_store(),
             workers: self.parts.workers.status(),
+            parent: self.parts.sources.client().parent_report().map(|parent| ParentStatus {
+                host: parent.host.to_string(),
+                blob_bytes: parent.blob_bytes,
+                problem: parent_problem(&parent).map(str::to_owned),
+            }),
         };
         (status, problems)
     }
@@ -311,9 +318,19 @@ impl Reports {
         rules.problems().iter().take(TROUBLES_MAX).cloned().collect()
     }
 
+    /// Returns the problems with the files of the shared port.
+    pub(crate) fn share_problems(&self) -> Vec<String> {
+        self.parts
+            .share
+            .as_ref()
+            .map(|share| share.problems())
+            .unwrap_or_default()
+    }
+
     fn warnings(&self) -> Vec<String> {
         let mut problems = self.parts.sources.client().settings_problems();
         problems.extend(self.rule_problems());
+        problems.extend(self.share_problems());
         problems.truncate(TROUBLES_MAX);
         if self.parts.disk.borrow().has_prepared_restore {
             problems.push(prepared_restore::warning(self.parts.peers.view().own()));
@@ -357,6 +374,15 @@ impl Reports {
 fn is_private(state: &impl Read, repository: &Repository) -> Result<bool, meta::ReadError> {
     let visibility = view::visibility(state, repository)?;
     Ok(matches!(visibility, Some(Visibility::Private { .. })))
+}
+
+fn parent_problem(parent: &upstream::ParentReport) -> Option<&'static str> {
+    match parent.refusal {
+        _ if parent.is_paused => Some("it was unreachable or silent, so the source registries come first for a minute"),
+        Some(401) => Some("it wants a valid login: check the account and its token"),
+        Some(_) => Some("it has refused the last image: check its share.registries and its access rules"),
+        None => None,
+    }
 }
 
 fn role(raft: &RaftStatus) -> Role {

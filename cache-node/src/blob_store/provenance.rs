@@ -22,7 +22,7 @@ const LINE_BYTES_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Origin {
-    /// `upstream`, `store` or `node-N`.
+    /// `upstream`, `parent`, `archive`, `store` or `node-N`.
     pub source: String,
     /// The repository it was fetched for, such as `docker.io/library/nginx`.
     pub repository: String,

@@ -14,11 +14,13 @@ use crate::access::grant_list::GrantList;
 use crate::access::granting::Granting;
 use crate::access::provisional_node_access::ProvisionalNodeAccess;
 use crate::access::read_access::ReadAccess;
+use crate::access::share::Share;
 use crate::api::ControlParts;
 use crate::api::authorization::ProxyRoutes;
 use crate::api::redacted_reports::RedactedReports;
 use crate::api::registry::{Registry, RegistryParts};
 use crate::api::reports::{ReportParts, Reports};
+use crate::api::shared_port::SharedPort;
 use crate::api::transfer::TransferParts;
 use crate::balance::Balancer;
 use crate::blob_store::BlobStore;
@@ -53,6 +55,7 @@ use crate::traffic::requests::RequestCounter;
 /// The parts that answer requests.
 pub(super) struct Domain {
     pub(super) control: Arc<ControlParts>,
+    pub(super) shared_port: Option<SharedPort>,
     pub(super) routes: Arc<ProxyRoutes>,
     pub(super) blobs: Arc<Blobs>,
     pub(super) copies: Arc<OwnReplicas>,
@@ -167,7 +170,9 @@ impl Domain {
             keeps_disk: config.keeps_disk != Some(false),
             versions_kept: config.versions_kept,
         };
+        let share = config.share.clone().map(|settings| Share::start(settings, &base.tasks));
         let reports = Arc::new(Reports::new(ReportParts {
+            share: share.clone(),
             balancer: Arc::clone(&balancer),
             swarms: Arc::clone(&swarms),
             gc_requests: base.gc_requests.clone(),
@@ -218,6 +223,7 @@ impl Domain {
                 tasks: base.tasks.clone(),
             },
         }));
+        let shared_port = share.map(|share| SharedPort::new(share, &registry, read_access.clone(), Arc::clone(&blobs)));
         let routes = ProxyRoutes {
             metadata: base.metadata.clone(),
             read_access,
@@ -227,6 +233,7 @@ impl Domain {
         };
         Self {
             control,
+            shared_port,
             routes: Arc::new(routes),
             blobs,
             copies,

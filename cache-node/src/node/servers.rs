@@ -68,11 +68,13 @@ impl Listeners {
     }
 }
 
+/// Accepted connections inherit the limit. A kernel that lacks the option only shows congestion later.
+pub(super) fn limit_unsent_bytes(listener: &TcpListener) {
+    SockRef::from(listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
+}
+
 fn open(address: SocketAddr, purpose: &'static str) -> Result<TcpListener, StartError> {
-    let opened = listener::open(address).inspect(|listener| {
-        // Accepted connections inherit it. A kernel that lacks the option only shows congestion later.
-        SockRef::from(listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
-    });
+    let opened = listener::open(address).inspect(limit_unsent_bytes);
     opened.map_err(|source| StartError::Listen {
         address,
         purpose,

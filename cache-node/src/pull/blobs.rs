@@ -116,7 +116,7 @@ impl Blobs {
             // The slowest reader of a blob that cannot be stored delays all its readers.
             let is_storing = move || blobs.is_storing(&repository, &digest);
             self.priority.of_copy(answer.reader, answer.digest.clone(), is_storing)
-        } else if request.may_fetch() {
+        } else if request.may_fetch() && !request.is_shared {
             let is_download = answer.notes.source == Some(Source::Upstream) && request.has_client();
             self.priority
                 .of_client(answer.reader, is_download.then(|| digest.clone()))
@@ -244,7 +244,7 @@ impl Blobs {
     }
 
     /// Returns the length in bytes of a blob that is stored on any node, or is being fetched.
-    async fn known_size(&self, digest: &Digest) -> Result<Option<u64>, PullError> {
+    pub(crate) async fn known_size(&self, digest: &Digest) -> Result<Option<u64>, PullError> {
         let fill = self.fill_status(digest);
         let stored_size = self.find(digest).await.map(|stat| stat.size_bytes);
         let size = stored_size.or(fill.and_then(|fill| fill.total_bytes));
@@ -284,7 +284,7 @@ impl Blobs {
         self.fills().iter().any(|fill| fill.has_client)
     }
 
-    fn fill_status(&self, digest: &Digest) -> Option<FillStatus> {
+    pub(crate) fn fill_status(&self, digest: &Digest) -> Option<FillStatus> {
         self.parts.fills.status_of(digest)
     }
 

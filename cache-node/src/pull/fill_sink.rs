@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use meta::{Command, CommitBlob, Link};
 use oci::{Digest, Repository};
+use upstream::RegistryClient;
 
 use crate::blob_store::provenance::Provenance;
 use crate::fill::{CommittedSink, Filled, SourceName};
@@ -15,11 +16,16 @@ use crate::proposals::Proposals;
 pub(crate) struct StoredBlobs {
     proposals: Proposals,
     provenance: Arc<Provenance>,
+    client: RegistryClient,
 }
 
 impl StoredBlobs {
-    pub(crate) fn new(proposals: Proposals, provenance: Arc<Provenance>) -> Self {
-        Self { proposals, provenance }
+    pub(crate) fn new(proposals: Proposals, provenance: Arc<Provenance>, client: RegistryClient) -> Self {
+        Self {
+            proposals,
+            provenance,
+            client,
+        }
     }
 }
 
@@ -27,7 +33,10 @@ impl StoredBlobs {
 impl CommittedSink for StoredBlobs {
     async fn committed(&self, filled: Filled) {
         let digest = &filled.blob.key.digest;
-        let source = filled.source.as_ref().map(SourceName::to_string).unwrap_or_default();
+        let source = match &filled.source {
+            Some(SourceName::Registry) if self.client.take_parent_delivery(digest) => "parent".to_owned(),
+            other => other.as_ref().map(SourceName::to_string).unwrap_or_default(),
+        };
         self.provenance.note(digest, &source, &filled.repository);
         tracing::debug!(%digest, source, size_bytes = filled.blob.size_bytes, "blob stored");
         if filled.source != Some(SourceName::Registry) {

@@ -8,9 +8,9 @@ use meta::{Read, ReadError, Visibility, view};
 use metrics::{Counter, counter};
 use oci::{Digest, Repository};
 use raft::MetaHandle;
-use upstream::{MirrorOutcome, MirrorPolicy};
+use upstream::{MirrorOutcome, MirrorPolicy, ParentAccess};
 
-/// Keeps private repositories and private content away from mirrors.
+/// Keeps private repositories and private content away from mirrors, except from a parent cache.
 pub(crate) struct PublicContentOnly {
     metadata: MetaHandle,
     /// Whether an access rule covers a repository, which may not be recorded as private yet.
@@ -30,13 +30,18 @@ impl PublicContentOnly {
 
 impl MirrorPolicy for PublicContentOnly {
     fn allows(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
-        if (self.has_rule)(repository) {
-            return false;
-        }
-        let is_private = is_private(&self.metadata.local(), repository, digest);
-        !is_private.unwrap_or_else(|error| {
+        self.parent_access(repository, digest) == Some(ParentAccess::Public)
+    }
+
+    fn parent_access(&self, repository: &Repository, digest: Option<&Digest>) -> Option<ParentAccess> {
+        let access = access(&self.metadata.local(), repository, digest).unwrap_or_else(|error| {
             tracing::error!(error = one_line(&error), "replicated state unreadable");
-            true
+            None
+        })?;
+        Some(if (self.has_rule)(repository) {
+            ParentAccess::Private
+        } else {
+            access
         })
     }
 
@@ -58,15 +63,23 @@ impl fmt::Debug for PublicContentOnly {
     }
 }
 
-/// Whether the repository is private, or the cache has `digest` only for private repositories. Then its delivery would
-/// be a proof (ADR 30), which a mirror cannot give: it may serve any blob that it has under any name.
-fn is_private(state: &impl Read, repository: &Repository, digest: Option<&Digest>) -> Result<bool, ReadError> {
-    if matches!(view::visibility(state, repository)?, Some(Visibility::Private { .. })) {
-        return Ok(true);
+/// Returns `None` if the cache has `digest` only for other, private repositories. Then its delivery would be a proof
+/// (ADR 30), which a mirror cannot give: it may serve any blob that it has under any name.
+fn access(
+    state: &impl Read,
+    repository: &Repository,
+    digest: Option<&Digest>,
+) -> Result<Option<ParentAccess>, ReadError> {
+    if let Some(digest) = digest
+        && Links::of(state, repository)?.needs_delivery(digest)?
+        && (view::blob(state, digest)?.is_some() || view::manifest(state, digest)?.is_some())
+    {
+        return Ok(None);
     }
-    let Some(digest) = digest else { return Ok(false) };
-    Ok(Links::of(state, repository)?.needs_delivery(digest)?
-        && (view::blob(state, digest)?.is_some() || view::manifest(state, digest)?.is_some()))
+    Ok(Some(match view::visibility(state, repository)? {
+        Some(Visibility::Private { .. }) => ParentAccess::Private,
+        Some(Visibility::Public { .. }) | None => ParentAccess::Public,
+    }))
 }
 
 fn requests(outcome: MirrorOutcome) -> Counter {

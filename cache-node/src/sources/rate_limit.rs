@@ -33,8 +33,14 @@ impl Sources {
     /// Whether a request of this urgency may fetch the manifest `digest`, from the source or from a mirror. Mirrors do
     /// not replace a healthy source whose reserve is reached.
     pub(crate) fn allows_fetch(&self, repository: &Repository, digest: &Digest, urgency: Urgency) -> bool {
-        self.allows_manifest(repository, urgency)
-            || (self.is_limiting(repository) && self.has_mirrors(repository, Some(digest)))
+        urgency != Urgency::Background || self.leaves_reserve(repository, Some(digest))
+    }
+
+    /// Whether the manifest `digest`, or that of a tag, can come from somewhere without the reserve.
+    pub(crate) fn leaves_reserve(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
+        self.allows_manifest(repository, Urgency::Background)
+            || (self.is_limiting(repository) && self.has_mirrors(repository, digest))
+            || digest.is_some_and(|digest| self.with_mirrors(&self.client).prefers_parent(repository, digest))
     }
 
     /// Whether the rate limit allows a `HEAD` request of this urgency. It costs nothing, so a background request only

@@ -129,6 +129,24 @@ impl Sources {
         });
     }
 
+    /// Tells the parent cache in the background that `tag` has a new image. It hears of each image only once in a while,
+    /// even in a loop of parents.
+    pub(crate) fn announce_tag(
+        self: &Arc<Self>,
+        (repository, tag): (&Repository, &Tag),
+        digest: &Digest,
+        tasks: &TaskSet,
+    ) {
+        if let Some(request) = self.with_mirrors(&self.client).announce_tag(repository, tag) {
+            let (sources, key) = (Arc::clone(self), (repository.clone(), tag.clone(), digest.clone()));
+            let stop = tasks.stop_token();
+            tasks.spawn_request(async move {
+                stop.run_until_cancelled(sources.announcements.get(key, request, |()| AT_MIRROR_TTL))
+                    .await;
+            });
+        }
+    }
+
     async fn send_head(
         &self,
         repository: &Repository,
@@ -183,11 +201,21 @@ impl Sources {
         urgency: Urgency,
     ) -> Result<RawManifest, PullError> {
         let (client, health) = (self.mirrored_client_for(urgency), Arc::clone(&self.health));
+        // Only a parent may answer now. A pull must not share that limit, so this request is not coalesced.
+        if !self.allows_manifest(repository, urgency) && !self.is_limiting(repository) {
+            let raw = Box::pin(client.parent_manifest(repository, digest)).await;
+            return raw.ok_or_else(|| PullError::reserved_for_pulls(&repository.host));
+        }
         let key = (repository.clone(), digest.clone());
         let (repository, reference) = (repository.clone(), ManifestReference::Digest(digest.clone()));
         let host = repository.host.clone();
         let downloads = Arc::clone(&self.downloads);
+        let digest = digest.clone();
         let fetch = async move {
+            if let Some(raw) = client.parent_manifest(&repository, &digest).await {
+                downloads.note(&digest, Downloader::ThisNode);
+                return Ok(raw);
+            }
             let result = client.get_manifest(&repository, &reference).await;
             update_health(&health, &repository, None, source_failure(&result));
             let result = result.map(|fetched| fetched.content);

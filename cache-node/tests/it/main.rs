@@ -28,6 +28,7 @@ mod reload;
 mod reports;
 mod room;
 mod secrets;
+mod shared_port;
 mod support;
 mod timeouts;
 mod traffic;

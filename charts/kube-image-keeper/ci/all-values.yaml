@@ -12,14 +12,16 @@ image:
 architectures: [amd64, linux/arm64/v8]
 insecureRegistries: ["https://registry.corp:5000", "http://plain.corp"]
 rootCertificateAuthorities: {secretName: corporate-authorities, keys: [root.pem, other.pem]}
+share: {registries: [docker.io], accountsSecret: accounts, tlsSecret: share, bytesPerSecond: 50000000, service: {type: NodePort, nodePort: 30503}}
 upstream:
+  parent: {url: "https://kuik.corp:5003", registries: [quay.io]}
   credentialsSecret: corporate-registries
   hosts:
     docker.io: {url: "https://mirror.corp/", realms: [login.corp], connections_max: 8, background_bytes_per_second: 50000000}
     ghcr.io: {insecure: true, mirrors: ["https://harbor.corp/ghcr"]}
 access:
   rules:
-    - {repositories: "registry.corp:5000/billing/*", namespaces: [billing, "audit-*"]}
+    - {repositories: "registry.corp:5000/billing/*", namespaces: [billing, "audit-*"], accounts: [ci]}
     - {repositories: "corp.azurecr.test/*", namespaces: ["*"], credentials: azure}
   instanceCredentials: true
 freshness:

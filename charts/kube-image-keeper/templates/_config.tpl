@@ -106,7 +106,7 @@ offline = {{ toJson .Values.upstream.offline }}
 {{- with (.Values.access | default dict).rules -}}
 [
 {{- range . }}
-  { repositories = {{ toJson .repositories }}, namespaces = {{ toJson .namespaces }}{{ with .credentials }}, credentials = {{ toJson . }}{{ end }} },
+  { repositories = {{ toJson .repositories }}, namespaces = {{ toJson .namespaces }}{{ if and .accounts (not $.IsForEarlierVersion) }}, accounts = {{ toJson .accounts }}{{ end }}{{ with .credentials }}, credentials = {{ toJson . }}{{ end }} },
 {{- end }}
 ]
 {{- end -}}
@@ -158,6 +158,7 @@ open_images = [{{ include "kuik.image" (dict "root" . "component" "proxy") | toJ
 [storage]
 {{ include "kuik.config.storage" . }}
 {{- include "kuik.config.objectStore" . }}
+{{- include "kuik.config.share" . }}
 
 [freshness]
 default = {{ toJson .Values.freshness.default }}
@@ -178,6 +179,7 @@ credentials_file = "/etc/kuik/credentials/config.json"
 {{- end }}
 {{- include "kuik.config.offline" . }}
 {{- end }}
+{{- include "kuik.config.parent" . }}
 {{ include "kuik.config.upstream" . }}
 {{- end -}}
 
@@ -304,7 +306,7 @@ Arguments: root, component.
 {{- define "kuik.checksum" -}}
 {{- $file := index (dict "registry" "cache-node" "proxy" "proxy" "webhook" "webhook" "controllers" "controller") .component -}}
 {{- $text := include (printf "kuik.config.%s" $file) .root -}}
-{{- range list "kuik.config.access" "kuik.config.controllerAccess" "kuik.config.upstream" "kuik.peers" "kuik.registryNodes" "kuik.grpcNodes" -}}
+{{- range list "kuik.config.access" "kuik.config.controllerAccess" "kuik.config.upstream" "kuik.config.parent" "kuik.peers" "kuik.registryNodes" "kuik.grpcNodes" -}}
 {{- $text = $text | replace (include . $.root) "" -}}
 {{- end -}}
 {{- $text | trim | sha256sum | trunc 32 -}}

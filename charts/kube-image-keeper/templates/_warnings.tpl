@@ -72,6 +72,7 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 - registry.env: not used: {{ .name }} was for v1's registry
 {{- end }}{{ end -}}
 {{- include "kuik.accessWarnings" . -}}
+{{- include "kuik.shareWarnings" . -}}
 {{- include "kuik.storeWarnings" . -}}
 {{- include "kuik.safetyWarnings" . -}}
 {{- end -}}

@@ -6,6 +6,7 @@ Probes come from the node, which no policy blocks. Egress stays open, because so
 */}}
 {{- if .Values.networkPolicy.enabled }}
 {{- $registry := ternary (list 5000 5002) (list 5000) (ne (include "kuik.ownImagePort" .) "") }}
+{{- if include "kuik.share" . | fromJson }}{{ $registry = append $registry 5003 }}{{ end }}
 {{- $ports := dict "registry" $registry "webhook" (list (include "kuik.webhookPort" . | int)) "controllers" list "registry-ui" (list 80) }}
 {{- $page := ternary (list "registry-ui") list (not (empty (include "kuik.page" . | fromJson))) }}
 {{- range $component := concat (list "registry" "webhook" "controllers") $page }}

@@ -63,3 +63,33 @@ spec:
       targetPort: 5002
       nodePort: {{ . }}
 {{- end }}
+{{- with include "kuik.share" . | fromJson }}
+{{- $service := .service | default dict }}
+---
+{{- /* The target port has a name, so that pods without it get no connections during a rollout. */}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kuik.fullname" $ }}-share
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "kuik.labels" $it | nindent 4 }}
+  {{- with $service.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $service.type | default "ClusterIP" }}
+  {{- with $service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
+  selector:
+    {{- include "kuik.selectorLabels" $it | nindent 4 }}
+  ports:
+    - name: share
+      port: {{ $service.port | default 5003 | int }}
+      targetPort: share
+      {{- with $service.nodePort }}
+      nodePort: {{ int . }}
+      {{- end }}
+{{- end }}

@@ -61,6 +61,10 @@ spec:
               containerPort: 5001
             - name: admin
               containerPort: 8080
+            {{- if include "kuik.share" . | fromJson }}
+            - name: share
+              containerPort: 5003
+            {{- end }}
           {{- include "kuik.securityContext" $it | nindent 10 }}
           {{- include "kuik.resources" $it | nindent 10 }}
           {{- include "kuik.httpProbes" $it | nindent 10 }}
@@ -77,6 +81,11 @@ spec:
             {{- if include "kuik.storeProvider" . }}
             - name: object-store
               mountPath: /etc/kuik/object-store
+              readOnly: true
+            {{- end }}
+            {{- range $name, $_ := include "kuik.shareSecrets" . | fromJson }}
+            - name: {{ $name }}
+              mountPath: /etc/kuik/{{ $name }}
               readOnly: true
             {{- end }}
             - name: kuik-data
@@ -108,6 +117,14 @@ spec:
         {{- end }}
         {{- if include "kuik.storeProvider" . }}
         {{- include "kuik.storeVolume" . | nindent 8 }}
+        {{- end }}
+        {{- range $name, $secret := include "kuik.shareSecrets" . | fromJson }}
+        - name: {{ $name }}
+          secret:
+            secretName: {{ quote $secret }}
+            defaultMode: 288
+            # Without the Secret, cache nodes still serve pods.
+            optional: true
         {{- end }}
         - name: tmp
           emptyDir:

@@ -29,7 +29,7 @@ const VERSION: HeaderValue = HeaderValue::from_static("registry/2.0");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const OCTET_STREAM: HeaderValue = HeaderValue::from_static(MediaType::OCTET_STREAM);
 const OCI_INDEX: HeaderValue = HeaderValue::from_static(MediaType::OCI_INDEX);
-const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"kube-image-keeper\"");
+pub(crate) const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"kube-image-keeper\"");
 const BYTES: HeaderValue = HeaderValue::from_static("bytes");
 
 /// More than the number of headers in any response, including the two that hyper adds, so that the map never grows.

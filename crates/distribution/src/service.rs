@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 
-use http::header::EXPECT;
+use http::header::{EXPECT, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -118,6 +118,15 @@ impl<R: Registry> Protocol<R> {
             Ok((endpoint, ns)) => self.answer_endpoint(endpoint, ns, head, client).await,
             Err(err) => malformed(&err, head),
         }
+    }
+
+    /// Answers a request with an error, without asking the registry. A 401 asks for a login.
+    pub fn refuse(&self, head: &Parts, error: &RegistryError) -> Response<Body> {
+        let mut response = response::failure(error, None, head.method == Method::HEAD);
+        if response.status() == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(WWW_AUTHENTICATE, response::CHALLENGE);
+        }
+        response
     }
 
     async fn answer_endpoint(

@@ -203,6 +203,7 @@ pub const OBJECT_STORE: &str = "store";
 pub fn source_name(source: &str) -> &str {
     match source {
         OBJECT_STORE => "object store",
+        "parent" => "parent cache",
         "upstream" => "source registry",
         node => node,
     }

@@ -22,6 +22,9 @@ pub struct WrittenAccessRule {
     repositories: String,
     /// Namespaces that may use them without a pull secret; `*` matches any characters.
     namespaces: Vec<String>,
+    /// Accounts that may pull them from the shared port. Default: none.
+    #[serde(default)]
+    accounts: Vec<String>,
     /// The cloud that issues tokens for them: `aws`, `gcp` or `azure`.
     credentials: Option<String>,
 }
@@ -40,6 +43,7 @@ pub struct AccessRules {
 pub struct AccessRule {
     repositories: ImagePattern,
     namespaces: Vec<String>,
+    accounts: Vec<String>,
     /// The only host that gets tokens, and the cloud that issues them.
     credentials: Option<(SourceHost, Cloud)>,
 }
@@ -59,13 +63,16 @@ impl AccessRules {
                 is_order_known = false;
                 continue;
             };
-            let (namespaces, credentials) = rule.check().unwrap_or_else(|mistake| {
+            let checked = rule.check();
+            let is_valid = is_order_known && checked.is_ok();
+            let (namespaces, credentials) = checked.unwrap_or_else(|mistake| {
                 problems.push(format!("access rule {number} admits no namespace: {mistake}"));
                 (Vec::new(), None)
             });
             rules.push(AccessRule {
                 repositories,
                 namespaces: if is_order_known { namespaces } else { Vec::new() },
+                accounts: if is_valid { rule.accounts.clone() } else { Vec::new() },
                 credentials,
             });
         }
@@ -153,6 +160,11 @@ impl AccessRule {
     /// Whether the rule names any namespace.
     pub fn admits_any(&self) -> bool {
         !self.namespaces.is_empty()
+    }
+
+    /// Returns the accounts of the shared port that the rule names.
+    pub fn accounts(&self) -> &[String] {
+        &self.accounts
     }
 
     /// Whether the rule names `namespace`.

@@ -45,6 +45,7 @@ pub fn node_status(ordinal: u32) -> NodeStatus {
         kept_removed_images: None,
         irreplaceable: None,
         object_store: None,
+        parent: None,
         workers: Vec::new(),
     }
 }

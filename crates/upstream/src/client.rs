@@ -50,7 +50,7 @@ pub use identity::{GrantedCredentials, Identity};
 pub use listing::{ReferrersPage, TagsPage};
 pub use manifest::ManifestHead;
 use mirrored::WrongBlobs;
-pub use mirrored::{Fetched, MirrorOutcome, MirrorPolicy, MirroredClient};
+pub use mirrored::{Fetched, MirrorOutcome, MirrorPolicy, MirroredClient, ParentAccess, ParentReport};
 
 /// Maximum number of idle connections per registry: as many as one pull uses in parallel, so that the next manifest or
 /// blob can reuse a connection.
@@ -88,6 +88,7 @@ struct Shared {
     referrer_cursors: Cursors<PageAddress>,
     failures: RegistryFailures,
     wrong_blobs: WrongBlobs,
+    parent: mirrored::ParentState,
 }
 
 impl Shared {
@@ -144,6 +145,7 @@ impl RegistryClient {
             referrer_cursors: Cursors::default(),
             failures: RegistryFailures::default(),
             wrong_blobs: WrongBlobs::default(),
+            parent: mirrored::ParentState::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -238,7 +240,10 @@ impl RegistryClient {
         for failure in &mut failures {
             let mut mirrors = config.hosts.values().flat_map(|rule| &rule.mirrors);
             if let Some(mirror) = mirrors.find(|mirror| mirror.host == failure.host && mirror.host != mirror.source) {
-                failure.cause = format!("{} (a mirror of {})", failure.cause, mirror.source).into();
+                failure.cause = match mirror.parent {
+                    Some(_) => format!("{} (the parent cache)", failure.cause).into(),
+                    None => format!("{} (a mirror of {})", failure.cause, mirror.source).into(),
+                };
             }
         }
         failures

@@ -40,12 +40,13 @@ pub use client::{
     ReferrersPage, RegistryClient, TagsPage,
 };
 pub use client::{Fetched, MirrorOutcome, MirrorPolicy, MirroredClient};
+pub use client::{ParentAccess, ParentReport};
 pub use config::{
     BaseUrl, BaseUrlError, CONNECT_TIMEOUT, ConfigError, Credential, Credentials, CredentialsError, HEADER_TIMEOUT,
     HostRule, NO_PROGRESS_TIMEOUT, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy, Timeouts,
     UpstreamConfig,
 };
-pub use config::{DownloadLimits, Mirror};
+pub use config::{DownloadLimits, Mirror, RawParent};
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses, ReadLimit};
 pub use deprecated::*;
 pub use error::explanation::Diagnosis;

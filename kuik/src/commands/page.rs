@@ -1,6 +1,7 @@
 //! `kuik page`: serves the web page of a running cluster on this machine. `kuik up` serves the page in the same way.
 
 mod local_actions;
+mod read_only;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -104,6 +105,7 @@ impl PageListener {
     pub(crate) fn serve(self, running: RunningCluster, tasks: &TaskSet) {
         let actions: Arc<dyn Actions> = match running.origin() {
             Origin::Machine(nodes) => Arc::new(LocalActions(running.clone(), LocalRules(nodes.data.clone()))),
+            Origin::AdminPorts => Arc::new(read_only::ReadOnly),
             Origin::Kubernetes(nodes) => {
                 let api = || Arc::new(Kubectl::new(&nodes.arguments));
                 Arc::new(CachedImageActions(api(), Repositories(api())))

@@ -29,11 +29,12 @@ use crate::local::readiness::{self, Children, FormedCluster};
 use crate::local::ready_file::Ready;
 use crate::local::scale_down::Decommission;
 use crate::local::settings::{Settings, SettingsError};
+use crate::local::share;
 use crate::local::size::Size;
 use crate::local::supervisor::{self, ChildCommand, Restart, Supervised};
 use crate::output::console::{self, Console};
 use crate::target::query::RunningCluster;
-use args::{NODES_DEFAULT, PageAddress, UpArguments};
+use args::{PageAddress, UpArguments};
 
 /// Timeout of the shutdown: the children stop in two phases, each with the supervisor's own timeout.
 const STOP_GRACE: Duration = Duration::from_secs(60);
@@ -49,6 +50,8 @@ const READY_FILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) enum UpError {
     #[error("--copies {replicas} needs at least {replicas} nodes, but there are {nodes}")]
     TooManyReplicas { replicas: u8, nodes: u8 },
+    #[error("share: {0}")]
+    Share(String),
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
@@ -204,8 +207,12 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<(Prepared, Op
     if let Some(before) = &before {
         wait_for_orphans(before, &data).await;
     }
+    if let Some(settings) = &settings.share {
+        share::check(settings).map_err(UpError::Share)?;
+        eprintln!("{}", share::notice(settings));
+    }
     let previous = before.as_ref().and_then(|before| u8::try_from(before.nodes.len()).ok());
-    let nodes = arguments.nodes.or(previous).unwrap_or(NODES_DEFAULT);
+    let nodes = arguments.nodes.or(previous).unwrap_or(arguments.initial_nodes);
     let replicas = replicas(arguments.copies, nodes, &data)?;
     // Nodes can only be decommissioned from a running cluster, so they are started first.
     let previous_with_data = previous.filter(|_| before.as_ref().is_some_and(|before| before.has_data(&data)));
@@ -233,11 +240,14 @@ async fn prepare(arguments: &UpArguments, data: DataDir) -> Result<(Prepared, Op
         // All data of the old cluster was deleted, so the nodes may bootstrap a new cluster.
         cluster.cluster_id = None;
     }
+    let mut of_nodes = settings.with_object_store(arguments.blobs.as_ref())?;
+    let initial_quota = initial_quota(arguments.initial_quota, &cluster, &data)?;
+    of_nodes.storage.quota_bytes = settings.storage.quota_bytes.or(initial_quota);
     cluster.save(&data)?;
     let options = NodeOptions {
         replicas,
         n_staying: nodes.into(),
-        settings: &settings.with_object_store(arguments.blobs.as_ref())?,
+        settings: &of_nodes,
     };
     let configurations = Configurations::new(&cluster, &data, &options)?;
     configurations.write(&data)?;
@@ -278,6 +288,17 @@ fn replicas(requested: Option<u8>, nodes: u8, data: &DataDir) -> Result<u8, UpEr
     }
     write_whole(&data.replicas_file(), &format!("{replicas}\n"))?;
     Ok(replicas)
+}
+
+/// Returns the quota with which the cluster was created. An older cluster gets none, since it would evict images.
+fn initial_quota(requested: Option<u64>, cluster: &Cluster, data: &DataDir) -> Result<Option<u64>, UpError> {
+    match requested {
+        _ if cluster.has_data(data) => {}
+        Some(bytes) => write_whole(&data.quota_file(), &format!("{bytes}\n"))?,
+        None => remove_if_there(&data.quota_file())?,
+    }
+    let remembered = daemon::small_file::read_to_string(data.quota_file()).ok();
+    Ok(remembered.and_then(|text| text.trim().parse().ok()))
 }
 
 /// Waits for the children of a killed `kuik up`, which exit once they have finished their responses.

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use proto::freshness::FreshnessPolicies;
 use proto::object_store::ObjectStoreSettings;
 use proto::settings::{FillSettings, StorageSettings};
+use proto::share::ShareSettings;
 use serde::{Deserialize, Serialize};
 use upstream::RawUpstreamConfig;
 
@@ -44,6 +45,8 @@ pub(crate) struct CacheNodeConfig {
     pub(crate) storage: StorageSettings,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) object_store: Option<ObjectStoreSettings>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) share: Option<ShareSettings>,
 }
 
 /// The URLs at which a node reaches another one.
@@ -118,6 +121,7 @@ pub(crate) fn cache_node_config(
         upstream: settings.upstream,
         freshness: settings.freshness,
         fill: settings.fill,
+        share: settings.share,
         storage: settings.storage,
         object_store: settings
             .object_store

@@ -197,6 +197,7 @@ fn changed_until_restart(started: &Settings, now: &Settings) -> Vec<&'static str
     let parts = [
         ("the timeouts of [upstream]", timeouts(started) != timeouts(now)),
         ("[freshness]", started.freshness != now.freshness),
+        ("[share]", started.share != now.share),
         ("[fill]", started.fill != now.fill),
         ("[storage]", started.storage != now.storage),
         ("[object_store]", started.object_store != now.object_store),

@@ -131,6 +131,11 @@ impl DataDir {
         self.root.join("copies")
     }
 
+    /// The quota with which the cluster was created, if it had one.
+    pub(crate) fn quota_file(&self) -> PathBuf {
+        self.root.join("quota")
+    }
+
     pub(crate) fn config_file(&self, name: &str) -> PathBuf {
         self.config_dir().join(format!("{name}.toml"))
     }

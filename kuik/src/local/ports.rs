@@ -23,7 +23,9 @@ pub(crate) enum PortError {
         node: String,
         owner: PortOwner,
     },
-    #[error("{address} is not a loopback address: the proxy serves plain HTTP on loopback addresses only")]
+    #[error(
+        "{address} is not a loopback address: the proxy serves plain HTTP on loopback addresses only; for other machines, see docs/guides/office.md"
+    )]
     NotLoopback { address: SocketAddr },
     #[error("cannot listen on {address}")]
     Listen { address: SocketAddr, source: io::Error },

@@ -14,6 +14,7 @@ use oci::SourceHost;
 use proto::freshness::FreshnessPolicies;
 use proto::object_store::{ObjectStoreSettings, StoreUrl};
 use proto::settings::{FillSettings, StorageSettings};
+use proto::share::ShareSettings;
 use serde::Deserialize;
 use upstream::{BaseUrl, BaseUrlError, RawUpstreamConfig};
 
@@ -31,6 +32,7 @@ pub(crate) struct Settings {
     #[serde(default)]
     pub(crate) storage: StorageSettings,
     pub(crate) object_store: Option<ObjectStoreSettings<Option<StoreUrl>>>,
+    pub(crate) share: Option<ShareSettings>,
     pub(crate) access: Option<NoAccessRules>,
     /// Problems that do not prevent the start, such as a missing credentials file.
     #[serde(skip)]
@@ -92,6 +94,12 @@ impl Settings {
         let mut settings: Self = file.map(config_file::read).transpose()?.unwrap_or_default();
         if let Some(file) = file {
             settings.upstream.relative_to(file);
+            if let Some(share) = &mut settings.share {
+                share.relative_to(&std::path::absolute(file).unwrap_or_else(|_| file.to_owned()));
+                share.reuse_port = true;
+                let located = |mistake| ConfigFileError::at(file, &["share"], format!("share: {mistake}"));
+                share.check().map_err(located)?;
+            }
             if let Some(directory) = settings
                 .object_store
                 .as_mut()

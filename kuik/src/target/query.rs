@@ -18,6 +18,7 @@ use crate::target::forwarded_nodes::ForwardedNodes;
 use crate::target::installation::Installation;
 use crate::target::kubectl::Kubectl;
 use crate::target::local_nodes::LocalNodes;
+use crate::target::remote_nodes;
 
 /// A running cluster, and how it was found. Clones share it.
 #[derive(Clone)]
@@ -31,6 +32,7 @@ pub(crate) struct RunningCluster {
 pub(crate) enum Origin {
     Machine(Arc<LocalNodes>),
     Kubernetes(Arc<ForwardedNodes>),
+    AdminPorts,
 }
 
 impl RunningCluster {
@@ -58,6 +60,12 @@ impl RunningCluster {
 
     /// Only the `first` call of `kubectl` may have to prompt for a login.
     async fn open(first: &ClusterArguments, later: ClusterArguments) -> Result<Self, ReportError> {
+        if !later.admin.is_empty() {
+            return Ok(Self {
+                reports: remote_nodes::open(later.admin).await?,
+                origin: Origin::AdminPorts,
+            });
+        }
         if !first.is_on_kubernetes() {
             return Self::in_directory(DataDir::find(later.data).map_err(ReportError::new)?);
         }
@@ -90,14 +98,14 @@ impl RunningCluster {
     pub(crate) fn local(&self) -> Option<(&Cluster, &DataDir)> {
         match &self.origin {
             Origin::Machine(nodes) => Some((&nodes.cluster, &nodes.data)),
-            Origin::Kubernetes(_) => None,
+            Origin::Kubernetes(_) | Origin::AdminPorts => None,
         }
     }
 
     /// The cache nodes on Kubernetes; `None` on one machine.
     pub(crate) fn installation(&self) -> Option<Installation> {
         match &self.origin {
-            Origin::Machine(_) => None,
+            Origin::Machine(_) | Origin::AdminPorts => None,
             Origin::Kubernetes(nodes) => Some(nodes.installation()),
         }
     }

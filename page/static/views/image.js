@@ -11,7 +11,7 @@ import { marks } from "./images.js";
 /** @typedef {import("../dom.js").Child} Child */
 
 /** @type {Record<string, string>} */
-const ORIGINS = { upstream: "source registry", store: "object store" };
+const ORIGINS = { upstream: "source registry", parent: "parent cache", store: "object store" };
 /** @type {Record<import("../../types.js").Outlook, string>} */
 const VERDICTS = {
   fails: "pulls would fail",

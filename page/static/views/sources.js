@@ -6,6 +6,7 @@ import { count, duration, hitRate, number, size } from "../format.js";
 import {
   badge,
   bar,
+  callout,
   empty,
   failure,
   heading,
@@ -19,7 +20,7 @@ import {
 /** @typedef {import("../../types.js").Source} Source */
 
 /** @type {import("../../types.js").View} */
-export async function sources(parameters) {
+export async function sources(parameters, pendingStatus) {
   const period = periodOf(parameters);
   const { sources: all, loading } = await get("sources", { period });
   const columns = [
@@ -33,6 +34,7 @@ export async function sources(parameters) {
   const lead = `The state at the last request to each registry, and the traffic of the last ${PERIODS[period]}`;
   const content = [
     heading("Sources", lead, periodSwitcher("sources", period)),
+    parentCache(await pendingStatus),
     h(
       "div.card.flush",
       null,
@@ -46,6 +48,16 @@ export async function sources(parameters) {
     ),
   ];
   return { title: "Sources", content, isLoading: loading };
+}
+
+/** @param {import("../../types.js").Status} status */
+function parentCache({ nodes }) {
+  const reports = nodes.flatMap((node) => node.status?.parent ?? []);
+  if (!reports[0]) return null;
+  const sent = size(reports.reduce((sum, report) => sum + report.blob_bytes, 0));
+  const text = `The parent cache ${reports[0].host} has sent ${sent} since the cache nodes started`;
+  const problem = reports.find((report) => report.problem)?.problem;
+  return problem ? callout("warn", `${text}; ${problem}.`) : h("div.card", null, `${text}.`);
 }
 
 /**

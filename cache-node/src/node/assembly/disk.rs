@@ -46,6 +46,9 @@ impl Disk {
         let options = descriptors.bound_open_blobs(LocalOptions {
             quota_bytes: usage.quota_bytes(),
             usage,
+            // Clients of the shared port must not take the files that pods need.
+            open_blobs_max: LocalOptions::default().open_blobs_max
+                + config.share.as_ref().map_or(0, |share| share.connection_limit()),
             ..LocalOptions::default()
         });
         let opened = LocalBlobStore::open(&config.data_dir.join(STORE_DIRECTORY), options).await;
@@ -55,7 +58,11 @@ impl Disk {
         let epoch = cluster.map_or(EPOCH_UNKNOWN, |cluster| cluster.epoch);
         let (node, boot_count) = (base.metadata.member().node, base.metadata.boot_count());
         let generations = Arc::new(Generations::new(epoch, node, boot_count));
-        let sink = Arc::new(StoredBlobs::new(base.proposals.clone(), Arc::clone(&provenance)));
+        let sink = Arc::new(StoredBlobs::new(
+            base.proposals.clone(),
+            Arc::clone(&provenance),
+            base.sources.client().clone(),
+        ));
         let fills = Fills::new(
             Arc::clone(&store),
             Arc::clone(&generations),

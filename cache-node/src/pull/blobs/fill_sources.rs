@@ -210,9 +210,14 @@ impl Source for UpstreamSource {
         Some(Arc::new(self.clone()))
     }
 
-    /// While the source registry fails, the blob comes from a mirror.
+    /// While the source registry fails, the blob comes from a mirror. A parent cache reads ahead itself.
     fn allows_read_ahead(&self) -> bool {
-        !self.sources.is_limiting(&self.repository) && self.sources.client().last_failure(&self.repository).is_none()
+        !self
+            .sources
+            .with_mirrors(self.sources.client())
+            .prefers_parent(&self.repository, &self.digest)
+            && !self.sources.is_limiting(&self.repository)
+            && self.sources.client().last_failure(&self.repository).is_none()
     }
 
     fn host(&self) -> Option<&SourceHost> {
@@ -227,6 +232,13 @@ impl Source for UpstreamSource {
 #[async_trait]
 impl RangeSource for UpstreamSource {
     async fn open_range(&self, range: Range<u64>) -> Result<SourceStream, PullError> {
+        let client = self.sources.with_mirrors(self.sources.client());
+        if let Some(response) = client
+            .parent_blob(&self.repository, &self.digest, range.clone().into())
+            .await
+        {
+            return Ok(of_registry(response));
+        }
         let response = self
             .sources
             .client()

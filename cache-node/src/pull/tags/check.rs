@@ -222,6 +222,9 @@ impl Tags {
                 upstream_etag: head.etag.clone(),
             };
             self.parts.manifests.store(repository, raw, Some(of));
+            self.parts
+                .sources
+                .announce_tag((repository, tag), raw.digest(), &self.parts.tasks);
         }
         let completion = &self.parts.completion;
         completion.promote_when_complete(repository, tag, raw.digest());

@@ -1,7 +1,7 @@
 //! The help texts of all metrics, for `/metrics` and the tables below `docs/reference/metrics.md`.
 
 /// Metrics of all components, in the order of their names, each with its help text.
-pub const HELP: [(&str, &str); 107] = [
+pub const HELP: [(&str, &str); 110] = [
     (
         "kube_image_keeper_controller_actions_failed_total",
         "Changes to the cache or to objects that failed; each is retried",
@@ -188,6 +188,10 @@ pub const HELP: [(&str, &str); 107] = [
         "Unused only copies that were evicted for an image in use, as counted by the leader",
     ),
     (
+        "kube_image_keeper_node_parent_bytes_total",
+        "Bytes of blobs that came from the parent cache",
+    ),
+    (
         "kube_image_keeper_node_problems",
         "Current problems of this cache node by kind: disk, lag, peer, quorum, room, source, state, store",
     ),
@@ -234,6 +238,14 @@ pub const HELP: [(&str, &str); 107] = [
     (
         "kube_image_keeper_node_sent_bytes_total",
         "Bytes of blobs that this cache node has sent; the label to is client or node",
+    ),
+    (
+        "kube_image_keeper_node_shared_requests_total",
+        "Requests to the shared port, by HTTP status",
+    ),
+    (
+        "kube_image_keeper_node_shared_sent_bytes_total",
+        "Bytes of blobs that the shared port has sent",
     ),
     (
         "kube_image_keeper_node_stale_answers_total",

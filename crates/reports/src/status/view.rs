@@ -37,6 +37,9 @@ impl fmt::Display for ClusterStatus {
         if let Some(report) = &self.object_store {
             writeln!(f, "object store  {}", object_store::text(report))?;
         }
+        if let Some(parent) = parent_text(&self.nodes) {
+            writeln!(f, "parent        {parent}")?;
+        }
         let disks: Vec<String> = self.nodes.iter().filter_map(disk_text).collect();
         if !disks.is_empty() {
             writeln!(f, "disks         {}", disks.join("; "))?;
@@ -256,6 +259,17 @@ fn sending(load: Load) -> String {
         0 => rate,
         n_readers => format!("{rate}, {}", count(n_readers.into(), "reader")),
     }
+}
+
+fn parent_text(nodes: &[MemberStatus]) -> Option<String> {
+    let reports = Vec::from_iter(nodes.iter().filter_map(|node| node.status.as_ref()?.parent.as_ref()));
+    let (host, sent) = (
+        &reports.first()?.host,
+        size(reports.iter().map(|parent| parent.blob_bytes).sum()),
+    );
+    let problem = reports.iter().find_map(|parent| parent.problem.as_ref());
+    let problem = problem.map(|problem| format!("; {problem}")).unwrap_or_default();
+    Some(format!("{host} has sent {sent} since the cache nodes started{problem}"))
 }
 
 /// Returns the problems of a node's scrub, if there are any: bad replicas, or an overdue round.

@@ -92,7 +92,11 @@ impl RegistryClient {
             (Some(uri), _) => Ok(uri.clone()),
             (None, Some(mirror)) => {
                 let ns = utf8_percent_encode(mirror.source.as_str(), BRACKETS);
-                remote.base.uri(&format!("{}?ns={ns}", request.endpoint.path()))
+                let access = mirror
+                    .parent
+                    .map(|access| format!("&{}", access.parameter()))
+                    .unwrap_or_default();
+                remote.base.uri(&format!("{}?ns={ns}{access}", request.endpoint.path()))
             }
             (None, None) => remote.base.uri(&request.endpoint.path()),
         };

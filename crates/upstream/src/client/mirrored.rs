@@ -5,10 +5,11 @@
 //! - Every error is the source's. [`refusals`] says when mirrors are asked after its "not found" or its denial.
 //! - Content from a mirror comes with the source's failure, so that no caller takes it for an answer of the source.
 //!
-//! [`RegistryClient`] itself never uses a mirror.
+//! A [`parent`] cache is also asked before the source. [`RegistryClient`] itself never uses a mirror.
 
 mod blob;
 mod mirrors;
+mod parent;
 mod refusals;
 mod wrong_blobs;
 
@@ -27,6 +28,8 @@ use super::{BlobHead, ManifestHead, RegistryClient, target};
 use crate::config::Timeouts;
 use crate::error::{Phase, Target, UpstreamError};
 use mirrors::Mirrors;
+pub(super) use parent::ParentState;
+pub use parent::{ParentAccess, ParentReport};
 pub(super) use wrong_blobs::WrongBlobs;
 
 /// How long a registry may be silent before the next one is tried too. A healthy registry responds sooner, and a
@@ -46,6 +49,11 @@ pub trait MirrorPolicy: fmt::Debug + Send + Sync {
     /// Returns true if `repository` is known to be public, so that its refusal may be an outage. It must not wait.
     fn is_public(&self, _repository: &Repository) -> bool {
         false
+    }
+
+    /// Like [`MirrorPolicy::allows`], for a parent cache. `None` if it must not be asked.
+    fn parent_access(&self, _repository: &Repository, _digest: Option<&Digest>) -> Option<ParentAccess> {
+        None
     }
 
     /// Called when a request to a mirror has ended.
@@ -151,8 +159,11 @@ impl MirroredClient {
         !Mirrors::of(self, repository, digest).is_empty()
     }
 
-    /// Asks all mirrors at once whether they have a manifest. Sends nothing to the source.
+    /// Asks all mirrors at once whether they have a public manifest. Sends nothing to the source.
     pub async fn is_at_mirror(&self, repository: &Repository, reference: &ManifestReference) -> bool {
+        if !self.policy.allows(repository, reference.digest()) {
+            return false;
+        }
         let mut mirrors = Mirrors::of(self, repository, reference.digest());
         if reference.tag().is_some() {
             mirrors.keep_only_of_registry();

@@ -4,6 +4,7 @@ use oci::{Repository, RepositoryName, SourceHost};
 
 use super::hosts::without_default_port;
 use super::{BaseUrl, BaseUrlError};
+use crate::ParentAccess;
 
 /// Maximum number of mirrors of one source registry. A request that fails everywhere waits for each of them.
 pub(super) const MIRRORS_MAX: usize = 8;
@@ -23,6 +24,8 @@ pub struct Mirror {
     pub(crate) source: SourceHost,
     /// For a mirror of a prefix: the start of the source's names, which `name_prefix` replaces.
     source_prefix: Option<String>,
+    /// Set if this is the parent cache: what it may deliver.
+    pub(crate) parent: Option<ParentAccess>,
 }
 
 impl Mirror {
@@ -67,7 +70,14 @@ impl Mirror {
             name_prefix,
             source: source.clone(),
             source_prefix: None,
+            parent: None,
         })
+    }
+
+    pub(super) fn of_parent(url: &str, source: &SourceHost) -> Option<Self> {
+        let mirror = Self::parse(url, source).ok()?;
+        let parent = Some(ParentAccess::Public);
+        (mirror.name_prefix.is_empty() && !mirror.is_of_prefix()).then_some(Self { parent, ..mirror })
     }
 
     fn of_prefix(text: &str, source: &SourceHost) -> Option<Self> {
@@ -83,6 +93,7 @@ impl Mirror {
             name_prefix,
             source: source.clone(),
             source_prefix: Some(from.1),
+            parent: None,
         })
     }
 

@@ -12,7 +12,7 @@ use oci::SourceHost;
 use serde::{Deserialize, Serialize};
 
 use super::hosts;
-use crate::config::{ConfigError, Credentials, ProxyRules, UpstreamConfig};
+use crate::config::{ConfigError, Credentials, ProxyRules, RawParent, UpstreamConfig};
 
 /// The variables with address and port of the API server's service, which the kubelet sets in every container.
 const API_SERVER: [&str; 2] = ["KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"];
@@ -26,6 +26,9 @@ pub struct RawUpstreamConfig {
     /// Hosts that are never contacted, in which `*` matches anything. Chart: `upstream.offline`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub offline: Vec<String>,
+    /// Another kuik, which cache nodes ask for content before its source registry. Chart: `upstream.parent`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<RawParent>,
     /// A Docker `config.json`. Reloaded. Chart: `upstream.credentialsSecret`.
     pub credentials_file: Option<PathBuf>,
     /// Ignores `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
@@ -168,7 +171,10 @@ impl RawUpstreamConfig {
                 reason: "takes hosts without a path, such as docker.io, *.corp or *",
             });
         }
-        let hosts = hosts::load(&self.hosts);
+        let mut hosts = hosts::load(&self.hosts);
+        if let Some(Err(error)) = self.parent.as_ref().map(|parent| parent.add_to(&mut hosts)) {
+            hosts.errors.push(error);
+        }
         let mut warnings = hosts.warnings;
         warnings.extend(self.time_conflict());
         let proxies = if self.ignore_proxy_environment {

@@ -20,7 +20,7 @@ pub(crate) const LISTEN_DEFAULT: &str = "127.0.0.1:7439";
 /// Below the range of outgoing connections, so that the ports are probably still free at the next run.
 const PORTS_DEFAULT: &str = "20000-31999";
 /// The smallest cluster that keeps its quorum when one node fails.
-pub(crate) const NODES_DEFAULT: u8 = 3;
+const NODES_DEFAULT: u8 = 3;
 /// More nodes than this on one machine only compete for its resources.
 const NODES_MAX: i64 = 9;
 
@@ -30,6 +30,14 @@ pub(crate) struct UpArguments {
     /// many as before]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
     pub(crate) nodes: Option<u8>,
+    /// Number of cache nodes for a new data directory; an existing cluster keeps its nodes
+    #[arg(long, value_name = "NODES", default_value_t = NODES_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX))]
+    pub(crate) initial_nodes: u8,
+
+    /// Quota of each cache node in a new data directory, which remembers it; storage.quota_bytes overrides it
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(proto::settings::QUOTA_BYTES_MIN..=i64::MAX.unsigned_abs()))]
+    pub(crate) initial_quota: Option<u64>,
+
     /// Directory that stores the cluster between runs [default: kuik in the XDG data directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
@@ -53,7 +61,7 @@ pub(crate) struct UpArguments {
     /// environment
     #[arg(long, value_name = "URL", value_parser = StoreUrlParser)]
     pub(crate) blobs: Option<StoreUrl>,
-    /// TOML file with the sections upstream, freshness, fill, storage and object_store; changes of upstream, except
+    /// TOML file with the sections upstream, freshness, fill, storage, object_store and share; changes of upstream, except
     /// timeouts, apply within 30 s
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,

@@ -25,6 +25,7 @@ mod releases;
 mod replicas;
 mod rollout;
 mod schemas;
+mod share;
 mod sources;
 mod storage;
 mod webhook;

@@ -37,7 +37,9 @@ impl MirroredClient {
         if mirrors.is_empty() {
             return Box::pin(self.source.get_blob(repository, digest, rest)).await;
         }
+        let from_parent = Box::pin(self.parent_blob(repository, digest, rest)).await;
         let mut download = Download {
+            is_from_parent: from_parent.is_some(),
             client: self.clone(),
             repository: repository.clone(),
             digest: digest.clone(),
@@ -45,7 +47,13 @@ impl MirroredClient {
             total_bytes: None,
             mirrors,
         };
-        let response = Box::pin(download.open()).await?;
+        let response = match from_parent {
+            Some(content) => Fetched {
+                content,
+                source_failure: None,
+            },
+            None => Box::pin(download.open()).await?,
+        };
         let (total_bytes, offset) = (response.content.total_bytes, response.content.offset);
         download.total_bytes = total_bytes;
         let connection = response.content.stream.connection();
@@ -83,6 +91,8 @@ struct Download {
     /// The blob's length according to the first response.
     total_bytes: Option<u64>,
     mirrors: Mirrors,
+    /// Whether the current response is from a parent cache that was asked before the source.
+    is_from_parent: bool,
 }
 
 impl Download {
@@ -103,7 +113,7 @@ impl Download {
     async fn next(&mut self, response: &mut Fetched<BlobStream>) -> Option<Result<Bytes, UpstreamError>> {
         let stalled_after = STALL_TIMEOUT.min(self.client.source.timeouts.no_progress / 2);
         loop {
-            let (is_from_mirror, since) = (response.is_from_mirror(), Instant::now());
+            let (is_from_mirror, since) = (self.is_from_parent || response.is_from_mirror(), Instant::now());
             let stream = &mut response.content.stream;
             let item = match timeout(stalled_after, stream.next()).await {
                 Ok(item) => item,
@@ -123,6 +133,7 @@ impl Download {
                     return Some(Ok(bytes));
                 }
                 Err(_) if is_from_mirror => {
+                    self.is_from_parent = false;
                     self.client.policy.count(MirrorOutcome::Failed);
                     match Box::pin(self.open()).await {
                         Ok(replacement) => *response = replacement,
@@ -160,15 +171,32 @@ async fn open_at_mirror(
     total_bytes: Option<u64>,
 ) -> Result<BlobStream, UpstreamError> {
     let target = blob_target(&repository, digest);
-    let mut blob = begun(client.get_blob(&repository, digest, part).await?).await?;
+    let blob = begun(client.get_blob(&repository, digest, part).await?).await?;
     if total_bytes
         .zip(blob.total_bytes)
         .is_some_and(|(known, sent)| known != sent)
     {
         return Err(UpstreamError::protocol(&target, "it sent a blob of another length"));
     }
-    let mut read = Vec::new();
-    if part == BlobPart::from(0) && blob.total_bytes.is_none_or(|total| total <= VERIFIED_BYTES_MAX) {
+    checked(blob, client, (repository, digest), part).await
+}
+
+/// Verifies a mirror's small blob, and notes the delivery of a large one.
+pub(super) async fn checked(
+    mut blob: BlobStream,
+    client: RegistryClient,
+    (repository, digest): (Repository, &Digest),
+    part: BlobPart,
+) -> Result<BlobStream, UpstreamError> {
+    if client.is_for_parent() {
+        blob.stream = client.watch_parent(blob.stream, digest);
+    }
+    let (target, mut read) = (blob_target(&repository, digest), Vec::new());
+    // A parent verifies its blobs itself, and sends so many at once that they would not fit into memory.
+    if !client.is_for_parent()
+        && part == BlobPart::from(0)
+        && blob.total_bytes.is_none_or(|total| total <= VERIFIED_BYTES_MAX)
+    {
         while read.len() as u64 <= VERIFIED_BYTES_MAX {
             let Some(bytes) = blob.stream.next().await else {
                 verify(&read, digest, &target)?;
@@ -200,7 +228,7 @@ fn verify(content: &[u8], digest: &Digest, target: &Target) -> Result<(), Upstre
 }
 
 /// Waits for the first bytes: a registry may send headers and then nothing.
-async fn begun(mut blob: BlobStream) -> Result<BlobStream, UpstreamError> {
+pub(super) async fn begun(mut blob: BlobStream) -> Result<BlobStream, UpstreamError> {
     let first = blob.stream.next().await.transpose()?;
     Ok(preceded(first.unwrap_or_default(), blob))
 }

@@ -39,8 +39,17 @@ impl Mirrors {
         let config = source.shared.config();
         let configured = config.rule(&repository.host).map_or(&[][..], |rule| &rule.mirrors);
         let mut unused = Vec::new();
-        if !configured.is_empty() && client.reach != Reach::Source && policy.allows(repository, digest) {
-            let at = |mirror| MirrorRepository::of(source, mirror, repository);
+        if !configured.is_empty() && client.reach != Reach::Source {
+            let is_public = policy.allows(repository, digest);
+            let at = |mirror: &Mirror| {
+                let mut mirror = mirror.clone();
+                match &mut mirror.parent {
+                    Some(access) => *access = policy.parent_access(repository, digest)?,
+                    None if is_public => {}
+                    None => return None,
+                }
+                MirrorRepository::of(source, &mirror, repository)
+            };
             unused.extend(configured.iter().filter_map(at));
             // Another name must not open a private repository.
             unused.retain(|at| !at.is_of_prefix || policy.allows(&at.repository, digest));
@@ -65,6 +74,12 @@ impl Mirrors {
         self.unused.is_empty()
     }
 
+    /// Returns the client for the parent cache, and the repository there.
+    pub(super) fn into_parent(self) -> Option<(RegistryClient, Repository)> {
+        let parent = self.unused.into_iter().find(|at| at.client.is_for_parent())?;
+        Some((parent.client, parent.repository))
+    }
+
     pub(super) fn has_one_of_prefix(&self) -> bool {
         self.unused.iter().any(|at| at.is_of_prefix)
     }
@@ -79,9 +94,9 @@ impl Mirrors {
         self.unused.retain(|at| at.is_of_prefix);
     }
 
-    /// Sends no credentials to the mirrors.
+    /// Sends no credentials to the mirrors. A parent needs its login, and is told to send only public content.
     pub(super) fn make_anonymous(&mut self) {
-        for at in &mut self.unused {
+        for at in self.unused.iter_mut().filter(|at| !at.client.is_for_parent()) {
             at.client.identity = Identity::Anonymous;
         }
     }

@@ -29,6 +29,11 @@ const CACHE_NODE: File = File {
         data_dir = "data"
         listen = { registry = "127.0.0.1:1", grpc = "127.0.0.1:2", admin = "127.0.0.1:3" }
         peers = [{ ordinal = 0, registry = "http://127.0.0.1:1", grpc = "http://127.0.0.1:2" }]
+        share.listen = "127.0.0.1:4"
+        share.registries = ["a.test"]
+        share.accounts_dir = "accounts"
+        share.cert = "tls.crt"
+        share.key = "tls.key"
         object_store.url = "s3://bucket/prefix"
         upstream.hosts.HOST.url = "https://localhost""#,
     load: |path| {

@@ -1,0 +1,197 @@
+//! The shared port: checks each request of a client outside the cluster, and passes it to the registry API (ADR 49).
+//!
+//! A refusal causes no request to a source and no record.
+
+mod downloads;
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::Duration;
+
+use distribution::{Body, Client, Protocol, RegistryError, RequestContext, Routes};
+use futures::StreamExt;
+use http::header::{AUTHORIZATION, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE};
+use http::request::Parts;
+use http::{HeaderName, Method, Response, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
+use metrics::counter;
+use oci::mirror_path::{from_crio_path, is_path_of_docker_mirror};
+use oci::{Digest, Endpoint, Repository, RepositoryName};
+use tokio::time::{sleep, timeout};
+use upstream::ParentAccess;
+
+use self::downloads::{Downloads, Ticket};
+use super::registry::Registry;
+use crate::access::read_access::ReadAccess;
+use crate::access::share::Share;
+use crate::error::{PullError, RequestedObject};
+use crate::fill::Bandwidth;
+use crate::pull::blobs::Blobs;
+use crate::request::NEXT_HOST_TIMEOUT;
+
+/// The registry API gets no other header, so no client can pass for a component of kuik.
+const HEADERS: [HeaderName; 4] = [RANGE, IF_RANGE, IF_MATCH, IF_NONE_MATCH];
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const BURST: Duration = Duration::from_millis(100);
+
+pub(crate) struct SharedPort {
+    pub share: Arc<Share>,
+    protocol: Protocol<Registry>,
+    read_access: ReadAccess,
+    blobs: Arc<Blobs>,
+    downloads: Downloads,
+    bandwidth: Arc<Bandwidth>,
+}
+
+impl SharedPort {
+    pub(crate) fn new(share: Arc<Share>, registry: &Registry, read_access: ReadAccess, blobs: Arc<Blobs>) -> Self {
+        Self {
+            protocol: Protocol::new(Arc::new(registry.for_shared_port(Arc::clone(&share)))),
+            share,
+            read_access,
+            blobs,
+            downloads: Downloads::default(),
+            bandwidth: Arc::new(Bandwidth::new(BURST)),
+        }
+    }
+
+    async fn answer(&self, head: &Parts, client: Client) -> Result<Response<Body>, RegistryError> {
+        let account = self.share.authenticate(head.headers.get(AUTHORIZATION))?;
+        // The protocol answers an invalid target, or one without a name, by itself.
+        let (endpoint, ns) = Endpoint::parse(head.uri.path(), head.uri.query()).unwrap_or((Endpoint::Base, None));
+        let Some(name) = endpoint.name().filter(|_| head.method.is_safe()) else {
+            return Ok(self.pass_on(head, client).await);
+        };
+        let repository = self.share.repository(name, ns.as_ref()).map_err(refusal)?;
+        let child = ParentAccess::of_query(head.uri.query());
+        self.authorize(&repository, account.as_ref(), child)?;
+        let response = async {
+            match &endpoint {
+                Endpoint::Blob { digest, .. } if head.method == Method::GET => self.blob(digest, head, client).await,
+                _ => self.pass_on(head, client).await,
+            }
+        };
+        let context = RequestContext::of(head, ns, client);
+        let response = if child.is_none() && has_next_host(&context, &endpoint, (name, &repository)) {
+            let late = |_| RegistryError::unavailable("not cached yet, try the next host");
+            timeout(NEXT_HOST_TIMEOUT, response).await.map_err(late)?
+        } else {
+            response.await
+        };
+        match response.status() {
+            StatusCode::FORBIDDEN | StatusCode::NOT_FOUND if self.read_access.is_unknown(&repository) => {
+                Err(private_or_absent(account.is_some()))
+            }
+            _ => Ok(response),
+        }
+    }
+
+    fn authorize(
+        &self,
+        repository: &Repository,
+        account: Option<&String>,
+        child: Option<ParentAccess>,
+    ) -> Result<(), RegistryError> {
+        let Some(named) = self.read_access.accounts_of(repository).map_err(refusal)? else {
+            return Ok(());
+        };
+        match account {
+            Some(account) if named.contains(account) => match child {
+                Some(ParentAccess::Public) => Err(RegistryError::Denied {
+                    why: "the repository is private, and the child cache has no grant or access rule for it".to_owned(),
+                }),
+                Some(ParentAccess::Private) | None => Ok(()),
+            },
+            _ => Err(private_or_absent(account.is_some())),
+        }
+    }
+
+    /// Answers `GET` for a blob, within the limits of downloads and of the rate.
+    async fn blob(&self, digest: &Digest, head: &Parts, client: Client) -> Response<Body> {
+        let _ticket = self.wait_for_turn(digest).await;
+        let (rate, bandwidth) = (
+            self.share.settings.bytes_per_second.and_then(NonZeroU64::new),
+            Arc::clone(&self.bandwidth),
+        );
+        let sent_bytes = counter!("kube_image_keeper_node_shared_sent_bytes_total");
+        self.pass_on(head, client).await.map(|body| {
+            let size_bytes = body.size_hint().exact();
+            let chunks = body.into_data_stream().then(move |chunk| {
+                let (n_bytes, bandwidth) = (
+                    chunk.as_ref().map_or(0, |bytes| bytes.len() as u64),
+                    Arc::clone(&bandwidth),
+                );
+                sent_bytes.increment(n_bytes);
+                async move {
+                    if let Some(rate) = rate {
+                        bandwidth.pass(n_bytes, rate, || false).await;
+                    }
+                    chunk
+                }
+            });
+            Body::stream(chunks.boxed(), size_bytes)
+        })
+    }
+
+    /// Returns `None` for a blob that is cached or arriving. The server's limit of silence ends the wait.
+    async fn wait_for_turn(&self, digest: &Digest) -> Option<Ticket> {
+        while let Ok(None) = self.blobs.known_size(digest).await {
+            if let Some(ticket) = self
+                .downloads
+                .try_start(digest, |digest| self.blobs.fill_status(digest).is_some())
+            {
+                return Some(ticket);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    async fn pass_on(&self, head: &Parts, client: Client) -> Response<Body> {
+        let allowed = head.headers.iter().filter(|(name, _)| HEADERS.contains(name));
+        let mut head = head.clone();
+        head.headers = allowed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        Box::pin(self.protocol.answer(&head, client)).await
+    }
+}
+
+impl Routes for SharedPort {
+    fn claims(&self, _: &Parts) -> bool {
+        true
+    }
+
+    async fn handle(&self, head: Parts, _: Incoming, client: Client) -> Response<Body> {
+        let response = self.answer(&head, client).await;
+        let response = response.unwrap_or_else(|error| self.protocol.refuse(&head, &error));
+        let status = response.status().as_str().to_owned();
+        counter!("kube_image_keeper_node_shared_requests_total", "status" => status).increment(1);
+        response
+    }
+}
+
+/// Whether the client would turn to another host after an error. containerd always does, while Docker and podman take
+/// the blobs from the host that has sent the manifest.
+fn has_next_host(
+    context: &RequestContext,
+    endpoint: &Endpoint,
+    (name, repository): (&RepositoryName, &Repository),
+) -> bool {
+    let is_mirror_path =
+        from_crio_path(name).is_some() || (context.is_classic_docker && is_path_of_docker_mirror(name, repository));
+    context.ns.is_some() || (is_mirror_path && matches!(endpoint, Endpoint::Manifest { .. }))
+}
+
+fn refusal(error: PullError) -> RegistryError {
+    error.into_registry_error(RequestedObject::Repository)
+}
+
+/// One answer for both cases, so that nobody learns which private images exist.
+fn private_or_absent(has_account: bool) -> RegistryError {
+    let why = "the image does not exist, or it is private and no access rule of this cache names your account";
+    if has_account {
+        RegistryError::Denied { why: why.to_owned() }
+    } else {
+        RegistryError::Unauthorized { why: why.to_owned() }
+    }
+}

@@ -1,0 +1,43 @@
+//! The key `upstream.parent`: another kuik, which becomes the first mirror of some registries (ADR 49).
+
+use serde::{Deserialize, Serialize};
+
+use super::hosts::{Loaded, host_of, without_default_port};
+use super::{BaseUrl, ConfigError, HostRule, Mirror};
+
+/// The parent cache, before any checks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawParent {
+    /// Address of its shared port. Its login and TLS settings are those of that host.
+    url: String,
+    /// The registries whose images come from it, as exact hosts.
+    registries: Vec<String>,
+}
+
+impl RawParent {
+    pub(super) fn add_to(&self, hosts: &mut Loaded) -> Result<(), ConfigError> {
+        let invalid = |reason| ConfigError::Value {
+            key: "parent".to_owned(),
+            reason,
+        };
+        let no_hosts = || invalid("needs exact hosts in registries, such as docker.io");
+        for entry in &self.registries {
+            let host = without_default_port(&host_of(entry).map_err(|_| no_hosts())?);
+            let parent = Mirror::of_parent(&self.url, &host).ok_or_else(|| {
+                invalid("needs the url of another kuik without a path or login, such as https://kuik.corp:5003")
+            })?;
+            let known = hosts
+                .rules
+                .keys()
+                .find(|known| without_default_port(known) == host)
+                .cloned();
+            let rule = hosts.rules.entry(known.unwrap_or(host));
+            let rule = rule.or_insert_with_key(|host| HostRule::at(BaseUrl::default_of(host)));
+            // As an ordinary mirror, it would not learn that only public content is wanted.
+            rule.mirrors.retain(|mirror| mirror.host != parent.host);
+            rule.mirrors.insert(0, parent);
+        }
+        self.registries.first().map(drop).ok_or_else(no_hosts)
+    }
+}
