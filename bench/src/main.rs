@@ -27,6 +27,7 @@ mod runtime_pulls;
 mod scale;
 mod scratch;
 mod server;
+mod share;
 mod site;
 mod size;
 mod statistics;
@@ -65,6 +66,8 @@ struct Arguments {
 enum Command {
     /// Benchmark kuik save and kuik load against skopeo and distribution
     Archives(archives::Plan),
+    /// Benchmark the shared port against distribution, its effect on pods, and child caches
+    Share,
     /// Benchmark the controller in a large cluster
     Controller(controller::Size),
     /// Benchmark cached pulls while 10,000 images expire
@@ -89,6 +92,12 @@ fn main() -> Result<()> {
         Some(Command::Archives(plan)) => {
             let figures = scratch::run_with_temporary_files(move || archives::run(&plan))?;
             return report(&figures, Path::new("bench-archives.json"));
+        }
+        Some(Command::Share) => {
+            return report(
+                &scratch::run_with_temporary_files(share::run)?,
+                Path::new("bench-share.json"),
+            );
         }
         Some(Command::Controller(size)) => {
             return report(&controller::run(size)?, Path::new("bench-controller.json"));

@@ -13,6 +13,9 @@ pub(crate) const PROXY_PORT: u16 = 7439;
 
 /// The host of the private image.
 pub(crate) const PRIVATE_HOST: &str = "private.test";
+/// A second name of the source registry. Its parent cache is the cluster's own first node, so it forms a loop, and has the
+/// faults of that node.
+pub(crate) const LOOPED_HOST: &str = "looped.test";
 /// The nodes take a snapshot about every ten seconds, so that faults meet snapshots, and a new disk needs one.
 const SNAPSHOT_ENTRIES: u32 = 100;
 
@@ -21,6 +24,7 @@ const OWNER_TIMEOUT_SECONDS: u32 = 30;
 
 pub(crate) const REGISTRY_PORT: u16 = 5000;
 pub(crate) const GRPC_PORT: u16 = 5001;
+pub(crate) const SHARED_PORT: u16 = 5003;
 
 /// Longest time that a node may take to leave the cluster, or to wait for others that stop at the same time: they return one
 /// after the other, and copy all images, on a busy machine.
@@ -72,7 +76,19 @@ impl Addresses {
              allow_genesis = true\n[listen]\nregistry = \"{address}:{REGISTRY_PORT}\"\ngrpc = \"{address}:{GRPC_PORT}\"\n\
              admin = \"{address}:{ADMIN_PORT}\"\n{}{tls}{}",
             peers.collect::<String>(),
-            self.upstream()
+            self.upstream() + &self.share(address)
+        )
+    }
+
+    fn share(&self, address: Ipv4Addr) -> String {
+        if self.private.is_none() {
+            return String::new();
+        }
+        format!(
+            "[share]\nlisten = '{address}:{SHARED_PORT}'\nregistries = ['{LOOPED_HOST}', '{PRIVATE_HOST}']\n\
+             anonymous = true\nplain_http = true\n\
+             [upstream.parent]\nurl = 'http://{}:{SHARED_PORT}'\nregistries = ['{LOOPED_HOST}']\n",
+            self.nodes[0]
         )
     }
 
@@ -105,7 +121,8 @@ impl Addresses {
             .iter()
             .map(|(url, _)| format!("[upstream.hosts.{PRIVATE_HOST:?}]\nurl = {url:?}\n"));
         format!(
-            "[upstream.hosts.\"{SOURCE_HOST}\"]\nurl = \"{url}\"\n{mirrors}{}",
+            "[upstream.hosts.\"{SOURCE_HOST}\"]\nurl = \"{url}\"\n{mirrors}\
+             [upstream.hosts.\"{LOOPED_HOST}\"]\nurl = \"{url}\"\n{}",
             private.collect::<String>()
         )
     }

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use e2e::{http, wait};
 use proto::v1::{Credential, GrantRequest};
 
-use crate::configuration::{PRIVATE_HOST, PROXY_PORT};
+use crate::configuration::{PRIVATE_HOST, PROXY_PORT, SHARED_PORT};
 use crate::control;
 use crate::history::Recorder;
 use crate::site::Site;
@@ -69,7 +69,18 @@ impl PrivateImage {
             ]
         };
         let requests = self.0.iter().flat_map(ways).cycle();
-        for (url, login) in requests.take_while(|_| !ended.load(Ordering::Relaxed)) {
+        let at_shared_ports = self.0.iter().flat_map(|path| {
+            let addresses = site.nodes.iter().map(|node| node.host.address);
+            addresses
+                .map(move |address| format!("http://{address}:{SHARED_PORT}/v2/{PRIVATE_HOST}/{REPOSITORY}/{path}"))
+        });
+        for ((url, login), shared_url) in requests
+            .zip(at_shared_ports.cycle())
+            .take_while(|_| !ended.load(Ordering::Relaxed))
+        {
+            if http::get_bytes_within(INTERVAL, &shared_url).is_ok() {
+                recorder.history().leaks.push((recorder.now(), shared_url));
+            }
             if is_served(&url, login) {
                 recorder.history().leaks.push((recorder.now(), url));
             }

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use testkit::Image;
 
 use super::{Evidence, Targets};
-use crate::configuration::{PROXY_PORT, SOURCE_HOST};
+use crate::configuration::{LOOPED_HOST, PROXY_PORT, SOURCE_HOST};
 
 /// A starved process alternates between these two, as under a CPU limit of Kubernetes. Unlike a cgroup, signals leave
 /// nothing behind if the suite is killed.
@@ -66,9 +66,10 @@ pub(super) fn storm(targets: &mut Targets<'_, '_>) -> Result<Evidence> {
         .iter()
         .for_each(|image| site.source.publish_without_mirror(image, true));
     let slowness = site.source.slow_down(STORM_REPOSITORY, STORM_BYTES_PER_SECOND);
-    let pulls = ImagePull::run_all(images.iter().map(|image| ImagePull {
+    let registries = [SOURCE_HOST, LOOPED_HOST].into_iter().cycle();
+    let pulls = ImagePull::run_all(images.iter().zip(registries).map(|(image, registry)| ImagePull {
         host: &site.proxy,
-        base: format!("http://127.0.0.1:{PROXY_PORT}/v2/{SOURCE_HOST}"),
+        base: format!("http://127.0.0.1:{PROXY_PORT}/v2/{registry}"),
         image,
     }));
     slowness.lift();

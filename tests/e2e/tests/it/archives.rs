@@ -77,7 +77,7 @@ impl Laptop {
 }
 
 #[track_caller]
-fn text(code: i32, output: Output) -> String {
+pub(crate) fn text(code: i32, output: Output) -> String {
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{text}");
     text
@@ -85,7 +85,7 @@ fn text(code: i32, output: Output) -> String {
 
 /// Runs `kuik` for a cluster, and checks its exit code and a part of its output.
 #[track_caller]
-fn expect(cluster: &Cluster, command: &str, (code, part): (i32, &str)) {
+pub(crate) fn expect(cluster: &Cluster, command: &str, (code, part): (i32, &str)) {
     assert_has(
         &text(code, cluster.kuik_output(&Vec::from_iter(command.split(' '))).unwrap()),
         part,
@@ -93,16 +93,16 @@ fn expect(cluster: &Cluster, command: &str, (code, part): (i32, &str)) {
 }
 
 #[track_caller]
-fn assert_has(text: &str, part: &str) {
+pub(crate) fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "no {part:?} in: {text}");
 }
 
 #[track_caller]
-fn assert_serves(cluster: &Cluster, image: &Image) {
+pub(crate) fn assert_serves(cluster: &Cluster, image: &Image) {
     assert_eq!(pulled(cluster.proxy_url(), &name(image)).unwrap(), digests(image));
 }
 
-fn app(tag: &str, seed: u64) -> Image {
+pub(crate) fn app(tag: &str, seed: u64) -> Image {
     image("app").tag(tag).random_layer(200_000, seed).build()
 }
 

@@ -1,6 +1,7 @@
 //! Docker, and other clients on a machine with `kuik up`.
 
 mod machine;
+mod office;
 
 use e2e::{Cluster, SourceRegistry, built_by};
 use serde_json::json;

@@ -30,6 +30,7 @@ mod releases;
 mod resize;
 mod rollouts;
 mod scrub;
+mod share;
 mod source;
 mod source_answers;
 mod source_faults;

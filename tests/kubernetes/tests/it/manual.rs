@@ -3,6 +3,7 @@
 mod air_gap;
 mod install;
 mod object_stores;
+mod share;
 
 use anyhow::Result;
 use kubernetes_e2e::manual::{Terminal, block, fill_in};

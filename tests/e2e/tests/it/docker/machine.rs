@@ -28,7 +28,7 @@ impl Machine {
         let usr = testkit::installed(docker).join("usr").display().to_string();
         let mut machine = Self {
             directory: isolation::mount_directory().unwrap(),
-            path: format!("{usr}/bin:{usr}/sbin:/usr/bin:/usr/sbin"),
+            path: format!("{}/bin:{usr}/bin:{usr}/sbin:/usr/bin:/usr/sbin", isolation::DIRECTORY),
             servers: Vec::new(),
         };
         // Docker writes to /etc, /opt and /run.
@@ -76,7 +76,7 @@ impl Machine {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    fn start(&mut self, program: &str, arguments: &str, check: &str) {
+    pub(super) fn start(&mut self, program: &str, arguments: &str, check: &str) {
         let log = self.directory.join(format!("{program}.log"));
         let script = format!("exec {program} {arguments}");
         let server = Process::start(self.command("sh").args(["-c", &script]), &log).unwrap();

@@ -1,0 +1,173 @@
+//! The shared port of `kuik up`, and `--admin`.
+
+mod children;
+
+use std::process::Command;
+use std::time::Duration;
+
+use e2e::image::digests as pulled;
+use e2e::{Cluster, ClusterBuilder, http, wait};
+use testkit::{Fault, Image, On, Stage, free_port, image};
+
+use crate::archives::{app, assert_has, assert_serves, expect};
+use crate::faults::world::{HOST, RECOVERY_MAX, World, digests, manifest_url, name};
+
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+/// The account `ci` with [`TOKEN`].
+const LOGIN: &str = "Basic Y2k6MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+const OPEN: &str = "anonymous = true";
+
+/// Returns the URL of a new shared port, and its settings, which end with `more`.
+fn port(more: &str) -> (String, String) {
+    let address = format!("127.0.0.1:{}", free_port());
+    let settings = format!("[share]\nlisten = '{address}'\nregistries = ['{HOST}']\nplain_http = true\n{more}\n");
+    (format!("http://{address}"), settings)
+}
+
+fn shared(more: &str) -> (World, String) {
+    let (url, settings) = port(more);
+    (
+        World::start(|cluster, _| cluster.nodes(1).with_copies().settings(&settings)),
+        url,
+    )
+}
+
+fn publish(world: &World, seed: u64) -> Image {
+    let image = app(&seed.to_string(), seed);
+    world.source.push(&image);
+    image
+}
+
+#[test]
+fn refusals_name_their_reason_and_reach_no_source_and_no_log() {
+    let accounts = tempfile::tempdir().unwrap();
+    std::fs::write(accounts.path().join("ci"), TOKEN).unwrap();
+    let (url, settings) = port(&format!("accounts_dir = {:?}", accounts.path()));
+    let world = World::start(|cluster, source| {
+        let cluster = cluster.upstream("other.test", source).upstream("docker.io", source);
+        cluster.nodes(1).settings(&settings).variable("KUIK_LOG", "debug")
+    });
+    publish(&world, 1);
+    let (listed, wrong) = (format!("{HOST}/app/manifests/1"), LOGIN.replace("MDEy", "MDAw"));
+    for (method, path, login, status, text) in [
+        ("GET", "", None, 401, "log in"),
+        ("GET", &listed, None, 401, "log in"),
+        ("GET", &listed, Some(&*wrong), 401, "its token is wrong"),
+        (
+            "GET",
+            "other.test/app/manifests/1",
+            Some(LOGIN),
+            403,
+            "does not share other.test",
+        ),
+        (
+            "GET",
+            "app/tags/list?ns=other.test",
+            Some(LOGIN),
+            403,
+            "does not share other.test",
+        ),
+        ("GET", "app/manifests/1", Some(LOGIN), 403, "does not share docker.io"),
+        ("GET", "_catalog", Some(LOGIN), 404, ""),
+        ("PUT", &listed, Some(LOGIN), 405, "no pushes"),
+        ("GET", &listed, Some(LOGIN), 200, "layers"),
+    ] {
+        assert_eq!(world.source.count(&On::everything()), 0);
+        let headers = Vec::from_iter(login.map(|login| ("Authorization", login)));
+        let response = http::request(method, &format!("{url}/v2/{path}"), &headers).unwrap();
+        assert_eq!(
+            (response.status, response.header("www-authenticate").is_some()),
+            (status, status == 401),
+            "{path}"
+        );
+        assert_has(&String::from_utf8(response.bytes().unwrap()).unwrap(), text);
+    }
+    let search = Command::new("grep")
+        .args(["-r", "-e", &TOKEN[4..], "-e", &LOGIN[16..]])
+        .arg(world.cluster.data().join("log"))
+        .output();
+    assert_eq!(search.unwrap().status.code(), Some(1));
+}
+
+#[test]
+#[ignore = "long: 10 s"]
+fn full_port_leaves_the_proxy_alone() {
+    let (world, url) = shared(&format!("{OPEN}\nconnections_max = 1\nbytes_per_second = 1000000"));
+    let large = image("large").random_layer(30_000_000, 1).build();
+    world.source.push(&large);
+    world.cache(&large);
+    let layer = format!("{url}/v2/{HOST}/large/blobs/{}", large.largest_blob().0);
+    let began_at = tokio::time::Instant::now();
+    let mut slow = http::get(&layer).unwrap();
+    std::io::Read::read_exact(&mut slow.body, &mut vec![0; 2_000_000]).unwrap();
+    assert!(began_at.elapsed() > Duration::from_secs(1), "the rate has no limit");
+
+    assert!(http::get_bytes(&manifest_url(&url, &large)).is_err());
+    world.source.forget_requests();
+    world.assert_pulls(&large);
+    assert_eq!(world.source.count(&On::blobs()), 0);
+}
+
+#[test]
+#[ignore = "long: 15 s"]
+fn only_clients_with_another_host_give_up_on_a_slow_source() {
+    let (world, url) = shared(OPEN);
+    world.source.fault(
+        On::manifests().method(::http::Method::GET),
+        Fault::Pause(Stage::Headers, Duration::from_secs(4)),
+    );
+    for (seed, (path, status)) in (1..).zip([
+        (format!("app/manifests/1?ns={HOST}"), 503),
+        (format!("mirror.kuik.internal/{HOST}/app/manifests/2"), 503),
+        (format!("{HOST}/app/manifests/3"), 200),
+    ]) {
+        publish(&world, seed);
+        assert_eq!(http::get(&format!("{url}/v2/{path}")).unwrap().status, status, "{path}");
+    }
+}
+
+#[test]
+#[ignore = "long: 25 s"]
+fn port_survives_resizing_and_a_dead_node_and_admin_ports_report_that() {
+    let (mut world, url) = shared(OPEN);
+    let image = publish(&world, 1);
+    pulled(&url, &name(&image)).unwrap();
+    world.cluster.wait_complete(&name(&image)).unwrap();
+    world.cluster.restart_with(3).unwrap();
+    world.cluster.wait_copies_made().unwrap();
+    world.stop_source();
+    world.cluster.kill(0).unwrap();
+    (0..10).for_each(|_| assert_eq!(pulled(&url, &name(&image)).unwrap(), digests(&image)));
+
+    let admins = Vec::from_iter(world.cluster.nodes().iter().map(|node| node.admin.clone()));
+    let (all, name) = (admins.join(","), name(&image));
+    for (command, code, text) in [
+        (format!("status --admin {all}"), 0, "unreachable"),
+        (format!("images --admin {all}"), 0, "complete"),
+        (format!("explain {name} --admin {all}"), 0, &name),
+        (format!("history {name} --admin {all}"), 0, &image.root().encoded()[..8]),
+        (format!("status --admin {}", admins[1]), 1, "needs all cache nodes"),
+        (format!("remove {name} --admin {all}"), 2, "is only for status"),
+    ] {
+        let output = Command::new(e2e::program("kuik").unwrap())
+            .args(command.split(' '))
+            .output();
+        assert_has(&crate::archives::text(code, output.unwrap()), text);
+    }
+}
+
+#[test]
+#[ignore = "long: 50 s"]
+fn outside_pulls_are_uses_and_evict_unused_images() {
+    let (url, settings) = port(&format!("{OPEN}\n[storage]\nquota_bytes = 201326592"));
+    let world = World::start(|cluster, _| cluster.nodes(1).with_copies().short_timers().settings(&settings));
+    let [unused, wanted] = [1, 2].map(|seed| image(&format!("large-{seed}")).random_layer(90 << 20, seed).build());
+    world.source.push(&unused);
+    world.source.push(&wanted);
+    world.cache(&unused);
+    let replaced = || {
+        pulled(&url, &name(&wanted))?;
+        Ok((world.cluster.is_complete(&name(&wanted))? && world.cluster.images()?.len() == 1).then_some(()))
+    };
+    wait::until(3 * RECOVERY_MAX, "the eviction", replaced).unwrap();
+}
