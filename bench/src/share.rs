@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use e2e::{Cluster, ClusterBuilder, peak_resident_bytes};
 use futures::future::try_join_all;
 use serde::Serialize;
-use testkit::{FakeRegistry, Image, Pull};
+use testkit::{FakeRegistry, Fault, Image, On, Pull};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -24,6 +24,7 @@ use crate::throughput::CROWD;
 const HOST: &str = "source.test";
 const LAYER_BYTES: usize = 32 << 20;
 const N_ROUNDS: usize = 3;
+const N_UNCACHED: u64 = 128;
 const N_PODS: usize = 60;
 const POD_INTERVAL: Duration = Duration::from_millis(250);
 /// More than the port admits.
@@ -148,13 +149,32 @@ impl Site {
         Ok((CROWD * LAYER_BYTES) as f64 / 1e9 / began_at.elapsed().as_secs_f64())
     }
 
+    /// Returns the paths of uncached layers, each of which takes five seconds.
+    fn publish_slow_layers(&self) -> Vec<String> {
+        self.source.fault(
+            On::blobs().repository("new"),
+            Fault::Rate {
+                bytes_per_second: 400_000,
+            },
+        );
+        let publish = |seed| {
+            let image = testkit::image("new").random_layer(2_000_000, seed).build();
+            self.source.push(&image);
+            format!("v2/{HOST}/new/blobs/{}", image.largest_blob().0)
+        };
+        (0..N_UNCACHED).map(publish).collect()
+    }
+
     /// Every connection that the port admits downloads without a pause, while pods pull through the proxy.
     async fn at_the_limit(&self) -> Result<[(String, f64); 4]> {
         let when_idle = self.slowest_pod().await?;
-        let mut clients = Vec::new();
+        let (mut clients, uncached) = (Vec::new(), self.publish_slow_layers());
         while let Ok(client) = self.connect(self.shared).await {
             clients.push(client);
             ensure!(clients.len() < CLIENTS_MAX, "the port has no limit");
+        }
+        for (client, path) in clients.iter_mut().zip(&uncached) {
+            client.set_path(path);
         }
         let mut crowd: JoinSet<_> = clients.into_iter().map(keep_downloading).collect();
         let when_full = self.slowest_pod().await?;
@@ -169,6 +189,7 @@ impl Site {
             ("cache node's peak MiB", (peak_bytes >> 20) as f64),
         ];
         crowd.shutdown().await;
+        self.source.lift_all();
         Ok(rows.map(|(name, value)| (name.to_owned(), value)))
     }
 

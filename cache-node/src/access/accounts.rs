@@ -92,6 +92,7 @@ impl Source for AccountFiles {
         for problem in &accounts.problems {
             tracing::warn!(problem, "invalid accounts");
         }
+        tracing::info!(accounts = ?accounts.tokens.keys(), "accounts of the shared port");
         Ok(accounts.clone())
     }
 }

@@ -8,8 +8,9 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use distribution::{Body, Client, Protocol, RegistryError, RequestContext, Routes};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use http::header::{AUTHORIZATION, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE};
 use http::request::Parts;
 use http::{HeaderName, Method, Response, StatusCode};
@@ -33,6 +34,8 @@ use crate::request::NEXT_HOST_TIMEOUT;
 /// The registry API gets no other header, so no client can pass for a component of kuik.
 const HEADERS: [HeaderName; 4] = [RANGE, IF_RANGE, IF_MATCH, IF_NONE_MATCH];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Under a limited rate, the responses take turns with pieces of this size, so that none seems to be silent.
+const PIECE_BYTES: usize = 32 << 10;
 const BURST: Duration = Duration::from_millis(100);
 
 pub(crate) struct SharedPort {
@@ -68,7 +71,10 @@ impl SharedPort {
         self.authorize(&repository, account.as_ref(), child)?;
         let response = async {
             match &endpoint {
-                Endpoint::Blob { digest, .. } if head.method == Method::GET => self.blob(digest, head, client).await,
+                Endpoint::Blob { digest, .. } if head.method == Method::GET => {
+                    let _ticket = self.wait_for_turn(&repository, digest).await;
+                    self.pass_on(head, client).await.map(|body| self.metered(body))
+                }
                 _ => self.pass_on(head, client).await,
             }
         };
@@ -107,40 +113,39 @@ impl SharedPort {
         }
     }
 
-    /// Answers `GET` for a blob, within the limits of downloads and of the rate.
-    async fn blob(&self, digest: &Digest, head: &Parts, client: Client) -> Response<Body> {
-        let _ticket = self.wait_for_turn(digest).await;
-        let (rate, bandwidth) = (
-            self.share.settings.bytes_per_second.and_then(NonZeroU64::new),
-            Arc::clone(&self.bandwidth),
+    /// Counts the bytes of a blob, and limits their rate.
+    fn metered(&self, body: Body) -> Body {
+        let (size_bytes, sent_bytes) = (
+            body.size_hint().exact(),
+            counter!("kube_image_keeper_node_shared_sent_bytes_total"),
         );
-        let sent_bytes = counter!("kube_image_keeper_node_shared_sent_bytes_total");
-        self.pass_on(head, client).await.map(|body| {
-            let size_bytes = body.size_hint().exact();
-            let chunks = body.into_data_stream().then(move |chunk| {
-                let (n_bytes, bandwidth) = (
-                    chunk.as_ref().map_or(0, |bytes| bytes.len() as u64),
-                    Arc::clone(&bandwidth),
-                );
-                sent_bytes.increment(n_bytes);
+        let chunks = body
+            .into_data_stream()
+            .inspect_ok(move |chunk| sent_bytes.increment(chunk.len() as u64));
+        let Some(rate) = self.share.settings.bytes_per_second.and_then(NonZeroU64::new) else {
+            return Body::stream(chunks.boxed(), size_bytes);
+        };
+        let bandwidth = Arc::clone(&self.bandwidth);
+        let paced = chunks
+            .map_ok(|chunk| stream::iter(pieces(chunk).map(Ok)))
+            .try_flatten()
+            .and_then(move |piece| {
+                let bandwidth = Arc::clone(&bandwidth);
                 async move {
-                    if let Some(rate) = rate {
-                        bandwidth.pass(n_bytes, rate, || false).await;
-                    }
-                    chunk
+                    bandwidth.pass(piece.len() as u64, rate, || false).await;
+                    Ok(piece)
                 }
             });
-            Body::stream(chunks.boxed(), size_bytes)
-        })
+        Body::stream(paced.boxed(), size_bytes)
     }
 
-    /// Returns `None` for a blob that is cached or arriving. The server's limit of silence ends the wait.
-    async fn wait_for_turn(&self, digest: &Digest) -> Option<Ticket> {
-        while let Ok(None) = self.blobs.known_size(digest).await {
-            if let Some(ticket) = self
-                .downloads
-                .try_start(digest, |digest| self.blobs.fill_status(digest).is_some())
-            {
+    /// Returns `None` for a blob that is on this node, or arriving. The server's limit of silence ends the wait.
+    async fn wait_for_turn(&self, repository: &Repository, digest: &Digest) -> Option<Ticket> {
+        let is_filling = |digest: &Digest| self.blobs.fill_status(digest).is_some();
+        while !is_filling(digest) && !self.blobs.is_readable(digest).await {
+            let is_cached = matches!(self.blobs.known_size(digest).await, Ok(Some(_)));
+            let origin = (!is_cached).then(|| repository.host.clone());
+            if let Some(ticket) = self.downloads.try_start(digest, origin, is_filling) {
                 return Some(ticket);
             }
             sleep(POLL_INTERVAL).await;
@@ -180,6 +185,10 @@ fn has_next_host(
     let is_mirror_path =
         from_crio_path(name).is_some() || (context.is_classic_docker && is_path_of_docker_mirror(name, repository));
     context.ns.is_some() || (is_mirror_path && matches!(endpoint, Endpoint::Manifest { .. }))
+}
+
+fn pieces(mut chunk: Bytes) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || (!chunk.is_empty()).then(|| chunk.split_to(chunk.len().min(PIECE_BYTES))))
 }
 
 fn refusal(error: PullError) -> RegistryError {

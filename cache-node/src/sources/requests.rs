@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use daemon::task::TaskSet;
-use futures::TryFutureExt;
+use futures::{FutureExt, TryFutureExt};
 use oci::{Digest, ManifestReference, RawManifest, Repository, SourceHost, Tag};
 use tokio::time::{Instant, timeout};
 use upstream::{BlobHead, Fetched, ManifestHead, Phase, ReferrersPage, TagsPage, UpstreamError};
@@ -139,10 +139,10 @@ impl Sources {
     ) {
         if let Some(request) = self.with_mirrors(&self.client).announce_tag(repository, tag) {
             let (sources, key) = (Arc::clone(self), (repository.clone(), tag.clone(), digest.clone()));
-            let stop = tasks.stop_token();
+            // A silent parent must not delay a shutdown.
+            let request = tasks.stop_token().run_until_cancelled_owned(request).map(drop);
             tasks.spawn_request(async move {
-                stop.run_until_cancelled(sources.announcements.get(key, request, |()| AT_MIRROR_TTL))
-                    .await;
+                sources.announcements.get(key, request, |()| AT_MIRROR_TTL).await;
             });
         }
     }

@@ -57,7 +57,7 @@ impl Parent {
     }
 
     /// Also returns the URL of a port whose clients have no grant.
-    async fn child(&self, source: &FakeRegistry) -> (Cluster, String) {
+    async fn child(&self, source: &FakeRegistry, rule: &str) -> (Cluster, String) {
         let (file, parent, own) = (
             self.accounts.path().join(".config.json"),
             &self.address,
@@ -68,10 +68,11 @@ impl Parent {
         let settings = format!(
             "upstream.parent = {{ url = 'http://{parent}', registries = ['source.example'] }}
              upstream.credentials_file = {file:?}
-             share = {{ listen = '{own}', registries = ['source.example'], plain_http = true, anonymous = true }}"
+             upstream.hosts.'behind.test'.url = 'http://{parent}/v2/source.example'
+             share = {{ listen = '{own}', registries = ['source.example', 'behind.test'], plain_http = true, anonymous = true }}"
         );
         (
-            Cluster::with_settings(1, source, &settings).await,
+            Cluster::with_access(1, source, rule, &settings).await,
             format!("http://{own}"),
         )
     }
@@ -170,7 +171,7 @@ async fn child_gets_a_private_image_only_for_a_namespace_with_a_grant() {
     let (mut source, secret) = (private_source().await, secret_image());
     let parent = Parent::start(&source, RULE, true).await;
     cache_secret(&parent.cluster).await;
-    let ((child, url), layer) = (parent.child(&source).await, secret.largest_blob().0);
+    let ((child, url), layer) = (parent.child(&source, "").await, secret.largest_blob().0);
     let assert_stranger_gets_nothing = async || {
         for reference in ["1", secret.root().as_str()] {
             assert!(Pull::new(&url, REPOSITORY, reference).manifest().await.is_err());
@@ -193,4 +194,46 @@ async fn child_gets_a_private_image_only_for_a_namespace_with_a_grant() {
     assert_stranger_gets_nothing().await;
     source.stop().await;
     assert_stranger_gets_nothing().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn child_with_a_rule_needs_only_its_parent_and_serves_only_admitted_pods() {
+    let mut source = private_source().await;
+    let parent = Parent::start(&source, RULE, false).await;
+    cache_secret(&parent.cluster).await;
+    source.stop().await;
+    let (child, url) = parent.child(&source, &RULE.replace("[]", "['team']")).await;
+    private::place(&mut child.control(0, Role::Controller).await, "worker").await;
+
+    child.pull(&child.proxy("worker"), 0).await.unwrap();
+    assert!(Pull::new(&url, REPOSITORY, "1").manifest().await.is_err());
+}
+
+/// The child also shows that what a cache's own credentials cover is public on its shared port.
+#[tokio::test(flavor = "multi_thread")]
+async fn child_that_reaches_only_its_parent_gets_what_its_account_may_read() {
+    let source = private_source().await;
+    let parent = Parent::start(&source, RULE, false).await;
+    cache_secret(&parent.cluster).await;
+    let (_child, url) = parent.child(&source, "").await;
+
+    let pulled = Pull::new(&url, "behind.test/team/secret", "1").run().await.unwrap();
+    assert_eq!(pulled.root.as_ref(), Some(secret_image().root()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pull_secret_never_goes_to_the_parent() {
+    let (source, parent) = (private_source().await, private_source().await);
+    let settings = format!(
+        "upstream.parent = {{ url = '{}', registries = ['source.example'] }}",
+        parent.url()
+    );
+    cache_secret(&Cluster::with_settings(1, &source, &settings).await).await;
+
+    assert!(parent.count(&On::everything()) > 0);
+    let logins = parent
+        .requests()
+        .into_iter()
+        .filter_map(|request| Some(request.header(http::header::AUTHORIZATION)?.to_owned()));
+    assert_eq!(logins.filter(|login| login.starts_with("Basic")).count(), 0);
 }

@@ -85,6 +85,7 @@ pub async fn find_attachments(source: &dyn Source, image: &mut Image) -> Result<
         for attachment in found.map_err(|error| error.of("its signatures, which --no-signatures leaves out"))? {
             let digests = attachment.manifests.iter().map(|raw| raw.digest().clone());
             subjects.extend(digests.filter(|digest| seen.insert(digest.clone())));
+            image.losses.extend_from_slice(&attachment.losses);
             image.attachments.push(attachment);
         }
         if seen.len() > ATTACHMENTS_MAX {

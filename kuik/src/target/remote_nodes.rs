@@ -10,7 +10,7 @@ use reports::client::RequestError;
 use reports::{Cluster, Node, Nodes, ReportError};
 
 pub(crate) const READ_ONLY: &str = "--admin is only for status, images, explain, history, top and the page's reports: \
-    make changes on the cache's machine, with kuik --data or kuik-cache-node";
+    pull an image to cache it, and see kuik-cache-node --help on the cache's machine for other changes";
 
 struct RemoteNodes(Vec<Node>);
 

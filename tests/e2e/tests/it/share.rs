@@ -136,7 +136,13 @@ fn port_survives_resizing_and_a_dead_node_and_admin_ports_report_that() {
     world.cluster.restart_with(3).unwrap();
     world.cluster.wait_copies_made().unwrap();
     world.stop_source();
+    let process = format!("/proc/{}", world.cluster.nodes()[0].pid.unwrap());
     world.cluster.kill(0).unwrap();
+    // Its socket takes connections until its last thread has ended.
+    wait::until(RECOVERY_MAX, "the end", || {
+        Ok((!std::fs::exists(&process)?).then_some(()))
+    })
+    .unwrap();
     (0..10).for_each(|_| assert_eq!(pulled(&url, &name(&image)).unwrap(), digests(&image)));
 
     let admins = Vec::from_iter(world.cluster.nodes().iter().map(|node| node.admin.clone()));
@@ -158,7 +164,7 @@ fn port_survives_resizing_and_a_dead_node_and_admin_ports_report_that() {
 
 #[test]
 #[ignore = "long: 50 s"]
-fn outside_pulls_are_uses_and_evict_unused_images() {
+fn outside_pulls_evict_unused_images() {
     let (url, settings) = port(&format!("{OPEN}\n[storage]\nquota_bytes = 201326592"));
     let world = World::start(|cluster, _| cluster.nodes(1).with_copies().short_timers().settings(&settings));
     let [unused, wanted] = [1, 2].map(|seed| image(&format!("large-{seed}")).random_layer(90 << 20, seed).build());
@@ -170,4 +176,42 @@ fn outside_pulls_are_uses_and_evict_unused_images() {
         Ok((world.cluster.is_complete(&name(&wanted))? && world.cluster.images()?.len() == 1).then_some(()))
     };
     wait::until(3 * RECOVERY_MAX, "the eviction", replaced).unwrap();
+}
+
+#[test]
+#[ignore = "long: 20 s"]
+fn image_that_only_outside_clients_pull_does_not_expire() {
+    let (url, settings) = port(&format!("{OPEN}\n[storage]\nunused_expiry_seconds = 10"));
+    let world = World::start(|cluster, _| cluster.nodes(1).with_copies().short_timers().settings(&settings));
+    let (used, unused) = (publish(&world, 1), publish(&world, 2));
+    world.cache(&used);
+    world.cache(&unused);
+    world
+        .source
+        .fault(On::everything().method(::http::Method::GET), Fault::Status(500));
+    let expired = || {
+        pulled(&url, &name(&used)).unwrap();
+        Ok((world.cluster.images()?.len() == 1).then_some(()))
+    };
+    wait::until(RECOVERY_MAX, "the expiry", expired).unwrap();
+    assert!(world.cluster.is_complete(&name(&used)).unwrap());
+}
+
+#[test]
+#[ignore = "long: 10 s"]
+fn clients_that_give_up_leave_few_downloads_behind() {
+    let (world, url) = shared(OPEN);
+    world.source.fault(
+        On::blobs().repository("stuck"),
+        Fault::Hang(Stage::Body { after_bytes: 100_000 }),
+    );
+    for seed in 0..30 {
+        let stuck = image("stuck").random_layer(200_000, seed).build();
+        world.source.push(&stuck);
+        let layer = format!("{url}/v2/{HOST}/stuck/blobs/{}", stuck.largest_blob().0);
+        assert!(http::get_bytes_within(Duration::from_millis(150), &layer).is_err());
+    }
+    assert_eq!(world.cluster.node_status(0).unwrap().fills.len(), 16);
+    world.cache(&publish(&world, 100));
+    world.source.lift_all();
 }
