@@ -11,7 +11,7 @@ OPTIMISED = $(or $(CHOSEN),release)
 FAST = $(if $(filter dev,$(CHOSEN)),--fast)
 
 .DEFAULT_GOAL := help
-.PHONY: help up install build image package test test-system e2e ci lint docs screenshot fix fuzz bench chaos cluster cluster-down
+.PHONY: help up install build image package test test-system e2e ci lint docs site screenshot fix fuzz bench chaos cluster cluster-down
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -60,6 +60,10 @@ docs: ## Generates the reference pages of the manual, and the tables of the char
 	@tools/setup test
 	@KUIK_WRITE_DOCS=1 $(ENV) cargo xtask test reference_page
 	@$(ENV) cargo xtask chart-readme
+
+site: ## Builds the manual as a web site with a search, into ./target/site
+	@tools/setup site
+	@tools/build-site
 
 screenshot: ## Makes the screenshot of the web page for the README, in six minutes
 	@KUIK_WRITE_DOCS=1 $(MAKE) --no-print-directory e2e ARGS=screenshot_for_the_readme

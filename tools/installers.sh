@@ -112,11 +112,11 @@ from_npm() {
   npm install --silent --prefix "$part" --ignore-scripts --no-audit --no-fund --no-update-notifier "$1@$version"
 }
 
-# with_cargo CRATE: does not optimise, which would take longer than it ever saves
+# with_cargo CRATE [OPTION...]: does not optimise, which would take longer than it ever saves
 with_cargo() {
   say "building $name $version (about 3 minutes on 2 cores)"
   (cd "$root" && CARGO_PROFILE_DEV_DEBUG=false CARGO_TARGET_DIR=$part/target \
-    cargo install --quiet --locked --debug --no-default-features --features default-no-update --root "$part" --version "$version" "$1")
+    cargo install --quiet --locked --debug --root "$part" --version "$version" "$@")
   mv "$part/bin/$1" "$part/"
   rm -rf "${part:?}/bin" "$part/target"
 }

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# What tools/package-programs and tools/package-release share. The same programs and commit give the same files.
+# What the scripts for packages and for the site share. The same programs and commit give the same files.
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 version=$(awk -F'"' '/^version = / { print $2; exit }' "$root/Cargo.toml")
@@ -28,4 +28,11 @@ fill() {
   text=$(<"$root/packaging/$1")
   for name in "${@:2}"; do text=${text//"\$$name"/"${!name}"}; done
   printf '%s\n' "$text"
+}
+
+# copy_manual DIRECTORY: copies the manual and the files that it links to, under their paths in the repository
+copy_manual() {
+  mkdir -p "$1"
+  archive "$root" docs {README,SECURITY,CHANGELOG,CONTRIBUTING}.md LICENSE charts/kube-image-keeper/{README.md,values-ha.yaml} |
+    tar --extract --no-same-owner --directory "$1"
 }

@@ -12,6 +12,8 @@ KUBERNETES_VERSION=v1.34.3
 COREDNS_VERSION=v1.8.4
 SEAWEEDFS_VERSION=4.18
 COSIGN_VERSION=v2.6.0
+MDBOOK_VERSION=0.5.2
+MDBOOK_MERMAID_VERSION=0.17.0
 
 # Docker's packages are unpacked from these releases of Debian, which have Docker 20.10 and 26.1.
 OLD_DOCKER_SUITE=bookworm

@@ -167,6 +167,26 @@ jobs:
           (cd dist && sha256sum sbom.spdx.json >>SHA256SUMS && sha256sum --check SHA256SUMS)
           gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes dist/*
 
+  # GitHub Pages serves the branch gh-pages, which has only the manual of the latest release.
+  site:
+    needs: publish
+    if: ${{ !contains(github.ref_name, '-') }}
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      - uses: ./.github/actions/prepare
+      - run: make site
+      - name: Push the site
+        run: |
+          export GIT_INDEX_FILE=$PWD/target/site.index
+          git --work-tree target/site add --all --force
+          commit=$(git -c user.name=release -c user.email=release@kuik.invalid commit-tree -m "Manual of $GITHUB_REF_NAME" "$(git write-tree)")
+          git push --force origin "$commit:refs/heads/gh-pages"
+
   # Fails while the packages are private, as they are after the first release: make them public, and run this job again.
   install:
     needs: publish

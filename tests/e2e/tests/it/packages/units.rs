@@ -13,6 +13,7 @@ const HOST: &str = "source.kuik.test";
 fn units_of_the_debian_package_serve_pulls_with_the_shipped_configuration() {
     let root = root_with_packages("tools");
     root.run(INSTALL);
+    root.run("dpkg --listfiles kuik | grep /usr/share/doc/kuik/docs/runbooks/lost-disk.md");
     assert_units_are_valid(&root);
     assert_eq!(enabled_units(&root), "", "the install enables nothing");
     let source = root.serve(
