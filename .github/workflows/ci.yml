@@ -21,8 +21,9 @@ jobs:
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - uses: ./.github/actions/prepare
-        with: { cache: lint, micromamba: "false" }
+        with: { cache: lint }
       - run: make lint
+      - run: make site
 
   # Without Go and micromamba, which make test must not need.
   test:
