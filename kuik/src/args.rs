@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+pub(crate) const READ_ONLY: &str = "--admin is only for status, images, explain, history, top and the page's reports: \
+    pull an image to cache it, and see kuik-cache-node --help on the cache's machine for other changes";
+
 /// Selects the running cluster that a command is for.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ClusterArguments {
@@ -13,7 +16,7 @@ pub(crate) struct ClusterArguments {
     #[arg(long, value_name = "DIR", conflicts_with_all = ["namespace", "context", "kubeconfig", "as_user"])]
     pub(crate) data: Option<PathBuf>,
     /// Admin ports of all cache nodes of a cluster without Kubernetes, separated by commas
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', hide = true, value_parser = crate::target::remote_nodes::refuse)]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', hide = true, value_parser = refuse_admin)]
     #[arg(conflicts_with_all = ["data", "namespace", "context", "kubeconfig", "as_user"])]
     pub(crate) admin: Vec<reports::Node>,
 
@@ -70,6 +73,11 @@ pub(crate) enum Output {
     Text,
     /// JSON for scripts
     Json,
+}
+
+/// The default parser of `--admin`. The commands that only read replace it.
+fn refuse_admin(_: &str) -> Result<reports::Node, &'static str> {
+    Err(READ_ONLY)
 }
 
 /// Parses a duration.

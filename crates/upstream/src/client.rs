@@ -50,7 +50,7 @@ pub use identity::{GrantedCredentials, Identity};
 pub use listing::{ReferrersPage, TagsPage};
 pub use manifest::ManifestHead;
 use mirrored::WrongBlobs;
-pub use mirrored::{Fetched, MirrorOutcome, MirrorPolicy, MirroredClient, ParentAccess, ParentReport};
+pub use mirrored::{Fetched, MirrorOutcome, MirrorPolicy, MirroredClient, ParentReport};
 
 /// Maximum number of idle connections per registry: as many as one pull uses in parallel, so that the next manifest or
 /// blob can reuse a connection.

@@ -31,7 +31,7 @@ pub use base_url::{BaseUrl, BaseUrlError};
 pub use credentials::{Credential, Credentials, CredentialsError};
 pub(crate) use hosts::find as find_host;
 pub use mirror::Mirror;
-pub use parent::RawParent;
+pub use parent::{ParentAccess, RawParent};
 pub(crate) use proxies::{Login, Protocol, Proxy};
 pub use proxies::{ProxyError, ProxyRules};
 pub use raw::{RawHostRule, RawUpstreamConfig};

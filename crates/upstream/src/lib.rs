@@ -34,19 +34,19 @@ mod transport;
 
 pub use address::{ForbiddenAddress, ForbiddenKind};
 pub use auth::shared_wait::SharedWait;
+pub use client::ParentReport;
 pub use client::retry::Verdict;
 pub use client::{
     Authorized, BlobHead, BlobPart, BlobStream, DelegatedAuthorizations, GrantedCredentials, Identity, ManifestHead,
     ReferrersPage, RegistryClient, TagsPage,
 };
 pub use client::{Fetched, MirrorOutcome, MirrorPolicy, MirroredClient};
-pub use client::{ParentAccess, ParentReport};
 pub use config::{
     BaseUrl, BaseUrlError, CONNECT_TIMEOUT, ConfigError, Credential, Credentials, CredentialsError, HEADER_TIMEOUT,
     HostRule, NO_PROGRESS_TIMEOUT, ProxyError, ProxyRules, RawHostRule, RawUpstreamConfig, RetryPolicy, Timeouts,
     UpstreamConfig,
 };
-pub use config::{DownloadLimits, Mirror, RawParent};
+pub use config::{DownloadLimits, Mirror, ParentAccess, RawParent};
 pub use connector::{ConnectError, Connection, Connector, KnownAddresses, ReadLimit};
 pub use deprecated::*;
 pub use error::explanation::Diagnosis;

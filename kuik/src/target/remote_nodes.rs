@@ -9,19 +9,11 @@ use proto::report::NodeStatus;
 use reports::client::RequestError;
 use reports::{Cluster, Node, Nodes, ReportError};
 
-pub(crate) const READ_ONLY: &str = "--admin is only for status, images, explain, history, top and the page's reports: \
-    pull an image to cache it, and see kuik-cache-node --help on the cache's machine for other changes";
-
 struct RemoteNodes(Vec<Node>);
 
 /// Lets a command that only reads take `--admin`.
 pub(crate) fn allow(admin: Arg) -> Arg {
     admin.hide(false).value_parser(resolve)
-}
-
-/// The parser of `--admin` for all other commands.
-pub(crate) fn refuse(_: &str) -> Result<Node, &'static str> {
-    Err(READ_ONLY)
 }
 
 /// A name that does not resolve counts as a node that is down.

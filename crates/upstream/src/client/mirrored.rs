@@ -25,11 +25,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::retry::Verdict;
 use super::{BlobHead, ManifestHead, RegistryClient, target};
-use crate::config::Timeouts;
+use crate::config::{ParentAccess, Timeouts};
 use crate::error::{Phase, Target, UpstreamError};
 use mirrors::Mirrors;
+pub use parent::ParentReport;
 pub(super) use parent::ParentState;
-pub use parent::{ParentAccess, ParentReport};
 pub(super) use wrong_blobs::WrongBlobs;
 
 /// How long a registry may be silent before the next one is tried too. A healthy registry responds sooner, and a

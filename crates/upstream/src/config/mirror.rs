@@ -3,8 +3,7 @@
 use oci::{Repository, RepositoryName, SourceHost};
 
 use super::hosts::without_default_port;
-use super::{BaseUrl, BaseUrlError};
-use crate::ParentAccess;
+use super::{BaseUrl, BaseUrlError, ParentAccess};
 
 /// Maximum number of mirrors of one source registry. A request that fails everywhere waits for each of them.
 pub(super) const MIRRORS_MAX: usize = 8;

@@ -41,3 +41,32 @@ impl RawParent {
         self.registries.first().map(drop).ok_or_else(no_hosts)
     }
 }
+
+/// What a parent cache may deliver for a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ParentAccess {
+    /// Only public content, since the child serves the repository to everybody.
+    Public,
+    /// All that the child's account may read, since the child holds the repository as private.
+    Private,
+}
+
+impl ParentAccess {
+    /// Reads it from the query of a request; `None` if the client is no child cache.
+    pub fn of_query(query: Option<&str>) -> Option<Self> {
+        let is_in_query = |access: &Self| {
+            query
+                .unwrap_or_default()
+                .split('&')
+                .any(|pair| pair == access.parameter())
+        };
+        [Self::Public, Self::Private].into_iter().find(is_in_query)
+    }
+
+    pub(crate) fn parameter(self) -> &'static str {
+        match self {
+            Self::Public => "public=1",
+            Self::Private => "public=0",
+        }
+    }
+}

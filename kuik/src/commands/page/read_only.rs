@@ -7,7 +7,7 @@ use proto::tag_rules::{Edit, WrittenRule};
 use reports::ReportError;
 use reports::tags::RuleStore;
 
-use crate::target::remote_nodes::READ_ONLY;
+use crate::args::READ_ONLY;
 
 pub(super) struct ReadOnly;
 

@@ -22,15 +22,6 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Number of blobs whose origin is remembered: twice as many as a cache node fetches at once.
 const BLOBS_MAX: usize = 512;
 
-/// What a parent cache may deliver for a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ParentAccess {
-    /// Only public content, since the child serves the repository to everybody.
-    Public,
-    /// All that the child's account may read, since the child holds the repository as private.
-    Private,
-}
-
 /// What a client has got from its parent cache.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -53,26 +44,6 @@ struct State {
     blob_bytes: u64,
     /// The recent blobs that have not broken off, oldest first.
     blobs: VecDeque<Digest>,
-}
-
-impl ParentAccess {
-    /// Reads it from the query of a request; `None` if the client is no child cache.
-    pub fn of_query(query: Option<&str>) -> Option<Self> {
-        let is_in_query = |access: &Self| {
-            query
-                .unwrap_or_default()
-                .split('&')
-                .any(|pair| pair == access.parameter())
-        };
-        [Self::Public, Self::Private].into_iter().find(is_in_query)
-    }
-
-    pub(crate) fn parameter(self) -> &'static str {
-        match self {
-            Self::Public => "public=1",
-            Self::Private => "public=0",
-        }
-    }
 }
 
 impl MirroredClient {
