@@ -9,6 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{Resource, ResourceExt};
+use proto::report::{NO_CREDENTIALS, NO_USABLE_CREDENTIALS};
 use proto::shortage::NO_SPACE;
 use proto::v1::{ImagePhase, ImageState};
 use reports::images::{Cause, Outlook};
@@ -215,6 +216,9 @@ fn findings(image: &Image, state: Option<&ImageState>, status: &CachedImageStatu
 }
 
 fn ready_reason(state: &ImageState, status: &CachedImageStatus) -> (&'static str, String) {
+    let has_other_remedy = [NO_SPACE, NO_CREDENTIALS, NO_USABLE_CREDENTIALS]
+        .iter()
+        .any(|cause| state.error.contains(cause));
     let has_pods = status.used_by.as_ref().is_some_and(|users| users.count > 0);
     let copies = format!("{} of {} replicas", state.copies, state.copies_wanted);
     match state.phase() {
@@ -223,7 +227,7 @@ fn ready_reason(state: &ImageState, status: &CachedImageStatus) -> (&'static str
         ImagePhase::Complete => ("Copying", copies),
         ImagePhase::Ready => ("Ready", copies),
         ImagePhase::Lost => ("Lost", "some blobs were lost and are being pulled again".to_owned()),
-        ImagePhase::Failed if has_pods && !state.error.contains(NO_SPACE) => (
+        ImagePhase::Failed if has_pods && !has_other_remedy => (
             "ErrImagePull",
             format!(
                 "{}; if a node still has it, see kubectl kuik rescue",

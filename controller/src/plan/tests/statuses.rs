@@ -222,7 +222,10 @@ fn status_and_event_of_a_failed_pull_contain_the_error() {
         .find(|one| one.type_ == "Ready")
         .unwrap()
         .message;
-    assert_eq!(message, "no such tag", "on one line");
+    assert_eq!(
+        message, "no such tag; if a node still has it, see kubectl kuik rescue",
+        "on one line"
+    );
 }
 
 #[test]
