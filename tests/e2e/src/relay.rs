@@ -71,9 +71,8 @@ struct State {
     connection_limit: Option<ConnectionLimit>,
     /// When the bandwidth, which all connections share, allows the next chunk.
     free_at: Instant,
-    started: Instant,
-    /// The first line of each request, and its time since the start.
-    requests: Vec<(Duration, String)>,
+    /// The first line of each request.
+    requests: Vec<String>,
     answer_bytes: u64,
     closed: bool,
 }
@@ -91,7 +90,6 @@ impl Relay {
             bytes_per_second: None,
             connection_limit: None,
             free_at: Instant::now(),
-            started: Instant::now(),
             requests: Vec::new(),
             answer_bytes: 0,
             closed: false,
@@ -129,13 +127,8 @@ impl Relay {
 
     /// Returns the request lines so far that contain `part`.
     pub fn requests(&self, part: &str) -> Vec<String> {
-        self.timed_requests(part).into_iter().map(|(_, line)| line).collect()
-    }
-
-    /// Returns the same request lines with their times since the relay's start.
-    pub fn timed_requests(&self, part: &str) -> Vec<(Duration, String)> {
         let state = self.shared.lock();
-        let matches = state.requests.iter().filter(|(_, line)| line.contains(part));
+        let matches = state.requests.iter().filter(|line| line.contains(part));
         matches.cloned().collect()
     }
 
@@ -261,9 +254,8 @@ fn forward_requests(mut from: &TcpStream, mut to: &TcpStream, shared: &Shared) -
         for line in heads.read(&buffer[..n]) {
             thread::sleep(limit.map_or(Duration::ZERO, |limit| limit.latency));
             let mut state = shared.lock();
-            let at = state.started.elapsed();
             let fault = state.fault;
-            state.requests.push((at, line.clone()));
+            state.requests.push(line.clone());
             drop(state);
             if let Fault::Respond {
                 method,
