@@ -71,18 +71,8 @@ fn pull_without_the_source_and_each_node(clients: &[Client]) {
 }
 
 #[test]
-#[ignore = "long: 20 s"]
+#[ignore = "long: 25 s, needs root and crane"]
 fn one_node_of_three_is_enough_once_all_copies_are_made() {
-    pull_from_each_node_alone(Client::BASIC);
-}
-
-#[test]
-#[ignore = "long: 20 s, needs root and crane"]
-fn one_node_of_three_is_enough_once_all_copies_are_made_for_containerd_and_crane() {
-    pull_from_each_node_alone(Client::FURTHER);
-}
-
-fn pull_from_each_node_alone(clients: &[Client]) {
     let (mut source, mut cluster) = started(3);
     let expected = digests_at(&source);
     for (name, digests) in &expected {
@@ -101,7 +91,7 @@ fn pull_from_each_node_alone(clients: &[Client]) {
             let pulled = image::digests(cluster.proxy_url(), &format!("{HOST}/{name}")).unwrap();
             assert_eq!(pulled, *digests, "only node {left} is up");
         }
-        for &client in clients.iter().cycle().skip(left).take(1) {
+        for client in [Client::BASIC, Client::FURTHER].concat() {
             let (name, digests) = &expected[0];
             let pulled = client.pull(&format!("{}/{HOST}/{name}", cluster.authority())).unwrap();
             assert_same(client, &pulled, digests, &format!("only node {left} is up"));
