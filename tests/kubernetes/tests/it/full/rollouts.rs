@@ -176,8 +176,8 @@ impl Resize {
 }
 
 #[test]
-#[ignore = "long: 140 s, needs the test cluster"]
-fn upgrade_replaces_cache_nodes_without_volumes_and_loses_nothing() {
+#[ignore = "long: 230 s, needs the test cluster"]
+fn cache_nodes_without_volumes_lose_nothing_in_an_upgrade_or_if_all_are_deleted_at_once() {
     let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
     let images = ["kept-1", "kept-2", "kept-3"].map(|name| cached_image(&fixture, name));
     let before = fixture.must(disks::wait_whole(&fixture, 3, READY));
@@ -196,8 +196,24 @@ fn upgrade_replaces_cache_nodes_without_volumes_and_loses_nothing() {
         Ok(())
     }));
     fixture.must(tally.check());
+
+    fixture.must(fixture.infra().stop_sources());
+    fixture.must(delete_all_cache_nodes(fixture.cluster()));
+    let after = fixture.must(disks::wait_whole(&fixture, 3, READY));
+    assert_eq!(after, before, "the quorum was lost");
     fixture.must(disks::start_from_the_cache(&fixture, &images));
     fixture.remove_kuik();
+}
+
+/// Deletes the pods of all cache nodes at once, and waits until they are replaced.
+fn delete_all_cache_nodes(cluster: &Cluster) -> Result<()> {
+    let nodes = uids(cluster, "registry")?;
+    let selector = "--selector=app.kubernetes.io/component=registry";
+    cluster.kubectl(&["delete", "pods", "--namespace", NAMESPACE, selector, "--wait=false"])?;
+    let is_done = || Ok(is_replaced(&nodes, &uids(cluster, "registry")?).then_some(()));
+    let ((), took) = wait::until(REPLACED, "new pods of all cache nodes", is_done)?;
+    println!("all deleted and replaced after {took:.0?}");
+    Ok(())
 }
 
 #[test]
@@ -239,34 +255,6 @@ fn single_cache_node_without_a_volume_is_updated_with_the_help_of_two_others() {
     assert!(is_replaced(&first, &last), "the cache node was not updated");
     fixture.must(disks::wait_whole(&fixture, 1, READY));
     fixture.must(disks::start_from_the_cache(&fixture, &[image]));
-    fixture.remove_kuik();
-}
-
-#[test]
-#[ignore = "long: 180 s, needs the test cluster"]
-fn all_cache_nodes_without_volumes_are_deleted_at_once_and_nothing_is_lost() {
-    let mut fixture = Fixture::own_with_values(&NO_VOLUMES);
-    let images = ["deleted-1", "deleted-2", "deleted-3"].map(|name| cached_image(&fixture, name));
-    let before = fixture.must(disks::wait_whole(&fixture, 3, READY));
-    let (nodes, _) = fixture.must(pods(fixture.cluster()));
-    fixture.must(fixture.infra().stop_sources());
-    let started = wait::now();
-    let delete = ["delete", "pods", "--namespace", NAMESPACE, "--selector"];
-    let selector = "app.kubernetes.io/component=registry";
-    fixture.must(
-        fixture
-            .cluster()
-            .kubectl(&[&delete[..], &[selector, "--wait=false"]].concat()),
-    );
-    let is_done = || Ok(is_replaced(&nodes, &pods(fixture.cluster())?.0).then_some(()));
-    fixture.must(wait::until(REPLACED, "new pods of all cache nodes", is_done));
-    assert_eq!(
-        fixture.must(disks::wait_whole(&fixture, 3, READY)),
-        before,
-        "the quorum was lost"
-    );
-    println!("replaced after {:.0?}", started.elapsed());
-    fixture.must(disks::start_from_the_cache(&fixture, &images));
     fixture.remove_kuik();
 }
 
