@@ -1,4 +1,6 @@
 //! Tests that drain every Kubernetes node in turn, as an upgrade of Kubernetes does.
+//!
+//! Helm and plain YAML create the same workloads and disruption budgets, so each installs one kind of storage.
 
 use anyhow::{Context, Result, ensure};
 use kubernetes_e2e::pods::node_of;
@@ -9,21 +11,13 @@ use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, pod
 #[test]
 #[ignore = "long: 200 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_and_the_cache_has_volumes() {
-    drain_installed(Installer::Helm3, &VOLUMES);
+    drain_installed(Installer::PlainYaml, &VOLUMES);
 }
 
 #[test]
 #[ignore = "long: 180 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_although_the_cache_has_no_volumes() {
     drain_installed(Installer::Helm3, &NO_VOLUMES);
-}
-
-#[test]
-#[ignore = "long: 350 s, needs the test cluster"]
-fn all_nodes_are_drained_in_turn_with_kuik_from_plain_yaml() {
-    for values in [VOLUMES, NO_VOLUMES] {
-        drain_installed(Installer::PlainYaml, &values);
-    }
 }
 
 #[test]
