@@ -218,11 +218,6 @@ impl FakeRegistry {
         self.shared.gate.close(self.address).await
     }
 
-    /// Revokes every token issued so far.
-    pub fn revoke_tokens(&self) {
-        self.shared.authenticator.revoke();
-    }
-
     /// Returns the requests so far, oldest first.
     pub fn requests(&self) -> Vec<Seen> {
         self.shared.requests.all()

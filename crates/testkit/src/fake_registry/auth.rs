@@ -64,10 +64,6 @@ impl Authenticator {
         }
     }
 
-    pub(super) fn revoke(&self) {
-        self.issued().clear();
-    }
-
     pub(super) fn allows(&self, request: &Seen) -> bool {
         let authorization = request.header(AUTHORIZATION);
         match &self.auth {

@@ -78,15 +78,6 @@ impl Seen {
     pub fn header(&self, name: HeaderName) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
-
-    /// Returns all values of a header, in order.
-    pub fn header_values(&self, name: HeaderName) -> Vec<&str> {
-        self.headers
-            .get_all(name)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
-            .collect()
-    }
 }
 
 #[derive(Debug, Default)]

@@ -37,9 +37,6 @@ async fn tokens_are_required_and_valid_for_one_repository() {
         .await
         .unwrap();
     assert!(head(&other).starts_with("http/1.1 401"));
-    registry.revoke_tokens();
-    let revoked = raw(registry.address(), "GET", &target, &bearer).await.unwrap();
-    assert!(head(&revoked).starts_with("http/1.1 401"));
 }
 
 #[tokio::test]
