@@ -20,6 +20,8 @@ use crate::transport::body::BodyStream;
 
 /// Maximum length of a blob that is verified in memory. It covers configurations, small layers and error pages.
 const VERIFIED_BYTES_MAX: u64 = 4 << 20;
+/// The same for a parent cache, which sends hundreds of blobs at once. It still covers error pages.
+const PARENT_VERIFIED_BYTES_MAX: u64 = 128 << 10;
 
 impl MirroredClient {
     /// Like [`RegistryClient::get_blob`]. A caller that finds the bytes wrong must call
@@ -188,18 +190,18 @@ pub(super) async fn checked(
     (repository, digest): (Repository, &Digest),
     part: BlobPart,
 ) -> Result<BlobStream, UpstreamError> {
+    let mut bytes_max = VERIFIED_BYTES_MAX;
     if client.is_for_parent() {
         blob.stream = client.watch_parent(blob.stream, digest);
+        bytes_max = PARENT_VERIFIED_BYTES_MAX;
     }
     let (target, mut read) = (blob_target(&repository, digest), Vec::new());
-    // A parent verifies its blobs itself, and sends so many at once that they would not fit into memory.
-    if !client.is_for_parent()
-        && part == BlobPart::from(0)
-        && blob.total_bytes.is_none_or(|total| total <= VERIFIED_BYTES_MAX)
-    {
-        while read.len() as u64 <= VERIFIED_BYTES_MAX {
+    if part == BlobPart::from(0) && blob.total_bytes.is_none_or(|total| total <= bytes_max) {
+        while read.len() as u64 <= bytes_max {
             let Some(bytes) = blob.stream.next().await else {
-                verify(&read, digest, &target)?;
+                verify(&read, digest, &target).inspect_err(|_| {
+                    client.take_parent_delivery(digest);
+                })?;
                 return Ok(preceded(read.into(), blob));
             };
             read.extend_from_slice(&bytes?);

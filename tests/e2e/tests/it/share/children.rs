@@ -91,6 +91,29 @@ fn source_continues_where_the_parent_fails() {
 }
 
 #[test]
+#[ignore = "long: 5 s"]
+fn short_response_of_the_parent_with_wrong_bytes_fails_no_pull() {
+    let (runtime, world) = (tokio::runtime::Runtime::new().unwrap(), shared(OPEN).0);
+    let parent = runtime.block_on(FakeRegistry::start());
+    let image = image("app").random_layer(120_000, 1).build();
+    world.source.push(&image);
+    parent.push(&image);
+    parent.fault(On::blobs(), Fault::FlipByte { at: 1 });
+    parent.fault(
+        On::blobs(),
+        Fault::Rate {
+            bytes_per_second: 200_000,
+        },
+    );
+    let child = child(&world, &parent.url(), "").start().unwrap();
+
+    cache(&child, &image);
+
+    assert!(parent.count(&On::blob(image.largest_blob().0)) > 0);
+    assert_eq!(n_downloads(&world, &image), 1);
+}
+
+#[test]
 #[ignore = "long: 10 s"]
 fn loop_of_parents_fails_no_pull() {
     let (world, first, second) = (shared(OPEN).0, port(OPEN), port(OPEN));
