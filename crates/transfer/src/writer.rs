@@ -198,7 +198,6 @@ impl ArchiveWriter {
     fn replace(&self, path: &Path, write: impl FnOnce(&File) -> io::Result<()>) -> Result<()> {
         let file = tempfile::Builder::new()
             .prefix(UNFINISHED)
-            .rand_bytes(0)
             .tempfile_in(&self.directory)?;
         write(file.as_file())?;
         file.as_file().sync_all()?;
@@ -233,7 +232,12 @@ fn claim(directory: &Path) -> Result<File> {
     if matches!(marker.try_lock(), Err(fs::TryLockError::WouldBlock)) {
         return fail("another command is writing it");
     }
-    fs::remove_file(directory.join(UNFINISHED)).ok();
+    // Without locks, this makes a running command fail. That command cannot publish our file, whose name is random.
+    for entry in fs::read_dir(directory)?.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+            fs::remove_file(entry.path()).ok();
+        }
+    }
     if marker.metadata()?.len() == 0 {
         marker.write_all(MARKER_CONTENT)?;
     }
@@ -267,4 +271,42 @@ fn manifest_digests(image: &Image) -> impl Iterator<Item = &Digest> {
 
 fn blob_digests(image: &Image) -> impl Iterator<Item = &Digest> {
     image.with_attachments().flat_map(|image| image.blobs.keys())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_never_publishes_the_unfinished_file_of_another_if_locks_do_not_work() {
+        let directory = tempfile::tempdir().unwrap();
+        let start = || {
+            let marker = claim(directory.path()).unwrap();
+            marker.unlock().unwrap();
+            ArchiveWriter {
+                marker,
+                directory: directory.path().to_owned(),
+                tar: None,
+                previous: None,
+                may_overwrite: true,
+            }
+        };
+        let (path, turn) = (directory.path().join("index.json"), std::sync::Barrier::new(2));
+        let write_slowly = |mut file: &File| {
+            turn.wait();
+            turn.wait();
+            file.write_all(b"first")
+        };
+        std::thread::scope(|scope| {
+            let first = scope.spawn(|| start().replace(&path, write_slowly));
+            turn.wait();
+            let second = start().replace(&path, |mut file| {
+                turn.wait();
+                assert!(first.join().unwrap().is_err());
+                file.write_all(b"second")
+            });
+            second.unwrap();
+        });
+        assert_eq!(fs::read(&path).unwrap(), b"second");
+    }
 }
