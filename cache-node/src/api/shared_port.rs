@@ -139,13 +139,17 @@ impl SharedPort {
         Body::stream(paced.boxed(), size_bytes)
     }
 
-    /// Returns `None` for a blob that is on this node, or arriving. The server's limit of silence ends the wait.
+    /// Returns `None` if the request starts no fill. The server's limit of silence ends the wait.
     async fn wait_for_turn(&self, repository: &Repository, digest: &Digest) -> Option<Ticket> {
-        let is_filling = |digest: &Digest| self.blobs.fill_status(digest).is_some();
-        while !is_filling(digest) && !self.blobs.is_readable(digest).await {
-            let is_cached = matches!(self.blobs.known_size(digest).await, Ok(Some(_)));
+        let is_filling = |repository: &Repository, digest: &Digest| self.blobs.is_filling(repository, digest);
+        while !is_filling(repository, digest) {
+            let may_use_copy = self.blobs.may_use_copy(repository, digest);
+            if may_use_copy && self.blobs.find(digest).await.is_some() {
+                break;
+            }
+            let is_cached = may_use_copy && matches!(self.blobs.known_size(digest).await, Ok(Some(_)));
             let origin = (!is_cached).then(|| repository.host.clone());
-            if let Some(ticket) = self.downloads.try_start(digest, origin, is_filling) {
+            if let Some(ticket) = self.downloads.try_start((repository, digest), origin, is_filling) {
                 return Some(ticket);
             }
             sleep(POLL_INTERVAL).await;

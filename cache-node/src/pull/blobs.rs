@@ -288,6 +288,16 @@ impl Blobs {
         self.parts.fills.status_of(digest)
     }
 
+    /// Whether a fill is in flight that may serve the blob to a client of `repository`.
+    pub(crate) fn is_filling(&self, repository: &Repository, digest: &Digest) -> bool {
+        self.parts.fills.statuses_for(repository, digest).next().is_some()
+    }
+
+    /// Returns `false` if the source registry of `repository` must send the blob even if it is cached.
+    pub(crate) fn may_use_copy(&self, repository: &Repository, digest: &Digest) -> bool {
+        matches!(self.sharing(repository, digest), Ok(Sharing::Shared))
+    }
+
     /// Whether a blob is being fetched for another repository. That fetch does not show that `repository` has the blob.
     fn is_fetched_for_another(&self, repository: &Repository, digest: &Digest) -> bool {
         self.fill_status(digest)

@@ -1,11 +1,15 @@
 //! Who gets private images from the shared port, and from a child cache.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::join_all;
 use proto::access::Role;
 use proto::v1::Admission;
 use tempfile::TempDir;
-use testkit::{FakeRegistry, Fault, On, Pull, eventually, free_port, image};
+use testkit::{FakeRegistry, Fault, On, Pull, Stage, eventually, free_port, image};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -112,6 +116,35 @@ async fn private_image_without_a_rule_looks_like_one_that_does_not_exist() {
     assert_eq!(parent.get("edge", &format!("team/absent/blobs/{layer}")).await, refusal);
     source.fault(On::manifests(), Fault::Status(404));
     assert_eq!(parent.get("edge", "team/hidden/manifests/1").await, refusal);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn downloads_that_prove_access_to_a_cached_layer_are_limited_too() {
+    let (source, layer) = (private_source().await, secret_image().largest_blob().0.clone());
+    let parent = Parent::start(&source, "", false).await;
+    cache_secret(&parent.cluster).await;
+    source.forget_requests();
+    source.fault(On::blobs(), Fault::Hang(Stage::Headers));
+    let paths = Vec::from_iter((0..30).map(|number| format!("copy-{number}/blobs/{layer}")));
+    let n_downloads = || {
+        BTreeSet::from_iter(
+            source
+                .requests()
+                .into_iter()
+                .map(|request| request.target)
+                .filter(|target| target.contains("/blobs/")),
+        )
+        .len()
+    };
+    let settled = async {
+        eventually(SOON, "the downloads", || async { (n_downloads() >= 16).then_some(()) }).await;
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    };
+
+    tokio::select! {
+        answers = join_all(paths.iter().map(|path| parent.get("edge", path))) => panic!("{answers:?}"),
+        () = settled => assert_eq!(n_downloads(), 16),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
