@@ -50,6 +50,12 @@ impl<K: Hash + Eq + Clone> Retries<K> {
         true
     }
 
+    /// Returns whether the last attempt for `key` began less than the shortest pause ago.
+    pub(crate) fn was_just_tried(&self, key: &K, now: Instant) -> bool {
+        let last = self.attempts.get(key);
+        last.is_some_and(|last| now + last.pause < last.next_at + self.backoff.first)
+    }
+
     /// Returns whether `key` has been tried so often that its pause no longer grows.
     pub(crate) fn has_longest_pause(&self, key: &K) -> bool {
         self.attempts
@@ -76,6 +82,8 @@ mod tests {
             .filter(|second| backoff.try_now(&"a", start + *second * SECOND))
             .collect();
         assert_eq!(tried, [0, 1, 3, 6, 9, 12]);
+        assert!(backoff.was_just_tried(&"a", start + 12 * SECOND));
+        assert!(!backoff.was_just_tried(&"a", start + 13 * SECOND));
         backoff.forget(&"a");
         assert!(backoff.try_now(&"a", start));
         assert!(!backoff.try_now(&"a", start));

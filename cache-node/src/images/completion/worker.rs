@@ -36,8 +36,8 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 const FIRST_IN_LINE: usize = 16;
 /// Maximum number of blobs per image with a remembered backoff. No stored manifest names this many.
 const RETRIES_MAX: usize = 16_384;
-/// Maximum number of blobs or manifests of one image that are requested in one step. Each arrival leads to another
-/// step.
+/// Maximum number of blobs or manifests of one image that are requested at once. Each arrival leads to another step.
+/// An owner would have no fill for more blobs, which would then wait for their backoff.
 const REQUESTS_AT_ONCE_MAX: usize = 64;
 /// Pause before a proposal is repeated.
 const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);
@@ -273,10 +273,11 @@ impl Completion {
         let Some(retries) = self.images.get_mut(image) else {
             return Fetching::UnderWay;
         };
-        let due = blobs
-            .into_iter()
-            .filter(|blob| retries.try_now(&blob.digest, Instant::now()));
-        let due: Vec<MissingBlob> = due.take(REQUESTS_AT_ONCE_MAX).collect();
+        let now = Instant::now();
+        let requested = blobs.iter().filter(|blob| retries.was_just_tried(&blob.digest, now));
+        let n_further = REQUESTS_AT_ONCE_MAX.saturating_sub(requested.count());
+        let due = blobs.into_iter().filter(|blob| retries.try_now(&blob.digest, now));
+        let due: Vec<MissingBlob> = due.take(n_further).collect();
         let mut by_owner: HashMap<Owner, Vec<(Digest, Option<u64>)>> = HashMap::new();
         for blob in &due {
             let owner = self.parts.peers.view().owner(blob.digest.as_str());
