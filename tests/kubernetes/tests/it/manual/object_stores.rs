@@ -14,9 +14,13 @@ const OWN_S3: &str = "--set registry.persistence.s3.regionendpoint=store.default
 /// Sends all requests for a cloud to a closed port of the test cluster.
 const NO_CLOUD: &str = "--set 'registry.env[0].name=HTTPS_PROXY,registry.env[0].value=http://source.kuik.test:9'";
 
-fn page(name: &str, title: &str, placeholders: &[(&str, &str)]) -> Result<String> {
-    let commands = block(&format!("docs/guides/object-store/{name}.md"), title, "sh")?;
-    fill_in(&commands, &[placeholders, &[REGISTRY]].concat())
+/// Writes the values of a page's section to a file, and returns the commands of that section.
+fn page(terminal: &Terminal<'_>, (path, title): (&str, &str), placeholders: &[(&str, &str)]) -> Result<String> {
+    let file = terminal.write("values.yaml", &block(path, title, "yaml")?)?;
+    fill_in(
+        &block(path, title, "sh")?,
+        &[placeholders, &[REGISTRY, ("values.yaml", &file)]].concat(),
+    )
 }
 
 /// Runs the commands, and checks that the cache can then use an S3 server.
@@ -49,17 +53,19 @@ fn assert_tries(location: &str, commands: impl FnOnce(&Terminal<'_>) -> Result<S
 #[test]
 #[ignore = "long: 80 s, needs the test cluster and an object store"]
 fn values_of_the_readme_keep_blobs_in_s3() {
-    assert_uses_s3(|terminal| {
-        let file = terminal.write("values.yaml", &block("README.md", "### With S3", "yaml")?)?;
-        let commands = fill_in(&block("README.md", "### With S3", "sh")?, &KEYS)?;
-        fill_in(&commands, &[REGISTRY, ("values.yaml", &file)])
-    });
+    assert_uses_s3(|terminal| page(terminal, ("README.md", "### With S3"), &KEYS));
 }
 
 #[test]
 #[ignore = "long: 70 s, needs the test cluster and an object store"]
 fn page_of_s3_works_on_a_new_cluster() {
-    assert_uses_s3(|_| page("s3", "# Amazon S3 and compatible stores", &KEYS));
+    assert_uses_s3(|terminal| {
+        page(
+            terminal,
+            ("docs/guides/object-store/s3.md", "# Amazon S3 and compatible stores"),
+            &KEYS,
+        )
+    });
 }
 
 #[test]
@@ -73,15 +79,23 @@ fn page_of_gcs_works_on_a_new_cluster() {
             "private_key": terminal.run("openssl genpkey -quiet -algorithm RSA")?,
         });
         let file = terminal.write("key.json", &key.to_string())?;
-        page("gcs", "# Google Cloud Storage", &[("key.json", &file)])
+        page(
+            terminal,
+            ("docs/guides/object-store/gcs.md", "# Google Cloud Storage"),
+            &[("key.json", &file)],
+        )
     });
 }
 
 #[test]
 #[ignore = "long: 120 s, needs the test cluster"]
 fn page_of_azure_works_on_a_new_cluster() {
-    assert_tries("az://images/kuik", |_| {
+    assert_tries("az://images/kuik", |terminal| {
         let keys = [("ACCOUNT_NAME", "tester"), ("ACCOUNT_KEY", "Y2FuYXJ5")];
-        page("azure", "# Azure Blob Storage", &keys)
+        page(
+            terminal,
+            ("docs/guides/object-store/azure.md", "# Azure Blob Storage"),
+            &keys,
+        )
     });
 }
