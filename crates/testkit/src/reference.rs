@@ -15,15 +15,24 @@ const WRITE_VARIABLE: &str = "KUIK_WRITE_DOCS";
 /// # Panics
 /// If the page is out of date.
 pub fn assert_current(page: &str, text: &str) {
+    assert_alike(page, text, str::to_owned);
+}
+
+/// Like [`assert_current`], for a text that differs between runs. `essence` returns what must not differ.
+///
+/// # Panics
+/// If the page is out of date.
+pub fn assert_alike<T: PartialEq>(page: &str, text: &str, essence: impl Fn(&str) -> T) {
     let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the test"));
     let mut files = package.ancestors().map(|directory| directory.join(page));
     let file = files.find(|file| file.exists()).expect("the page exists");
     let written = std::fs::read_to_string(&file).expect("the page is readable");
-    let (introduction, _) = written.split_once(MARK).expect("the page has a generated part");
-    let current = format!("{introduction}{MARK}\n{text}");
-    match std::env::var_os(WRITE_VARIABLE) {
-        Some(_) => std::fs::write(file, current).expect("the page is writable"),
-        None => assert!(written == current, "{page} is out of date: run make docs"),
+    let (introduction, generated) = written.split_once(MARK).expect("the page has a generated part");
+    let current = format!("\n{text}");
+    if essence(generated) != essence(&current) {
+        let may_write = std::env::var_os(WRITE_VARIABLE).is_some();
+        assert!(may_write, "{page} is out of date: run make docs\n{current}");
+        std::fs::write(file, format!("{introduction}{MARK}{current}")).expect("the page is writable");
     }
 }
 

@@ -29,6 +29,7 @@ mod relay;
 mod releases;
 mod resize;
 mod rollouts;
+mod samples;
 mod scrub;
 mod share;
 mod source;

@@ -20,7 +20,7 @@ fn version(seed: u64) -> Image {
 }
 
 impl World {
-    fn publish(&self, image: &Image) {
+    pub(crate) fn publish(&self, image: &Image) {
         self.source.push(image);
         sleep(CHECK_EXPIRED);
     }
@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Waits until the tag has moved to an image, and every node knows that.
-    fn wait_served(&self, image: &Image) {
+    pub(crate) fn wait_served(&self, image: &Image) {
         let is_served = |node: &e2e::NodeStatus| {
             let report = http::get_bytes(&format!("{}/images", node.admin)).unwrap_or_default();
             let rows = serde_json::from_slice::<Value>(&report).unwrap_or_default()["images"].take();

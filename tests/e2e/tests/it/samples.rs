@@ -1,0 +1,57 @@
+//! Generates the manual's samples of output from a real cluster.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+
+use e2e::wait;
+use testkit::{image, reference};
+
+use crate::faults::world::{CHECK_EXPIRED, RECOVERY_MAX, World};
+
+const IMAGE: &str = "registry.test/shop/web:stable";
+
+#[test]
+fn reference_page_has_the_output_of_a_cluster() {
+    let mut world = World::start(|cluster, _| cluster.with_copies());
+    let versions = [1, 2].map(|seed| image("shop/web").tag("stable").random_layer(2_000_000, seed).build());
+    for version in &versions {
+        world.publish(version);
+        world.assert_pulls(version);
+        world.wait_served(version);
+    }
+    let mut sections = vec![
+        section(&world, "A healthy cache", &["status"], "12 of 12 made"),
+        section(&world, "The images", &["images"], "complete"),
+        section(&world, "One image", &["explain", IMAGE], IMAGE),
+        section(&world, "The history of a tag", &["history", IMAGE], "replaced"),
+    ];
+
+    world.cluster.kill(2).unwrap();
+    world.stop_source();
+    sleep(CHECK_EXPIRED);
+    world.assert_pulls(&versions[1]);
+    sections.push(section(
+        &world,
+        "A cache node and a registry are down",
+        &["status"],
+        "registry.test",
+    ));
+    reference::assert_alike("docs/reference/output.md", &sections.join("\n"), columns);
+}
+
+/// Runs a command until its output has the `expected` text.
+fn section(world: &World, title: &str, arguments: &[&str], expected: &str) -> String {
+    let run = || {
+        let output = String::from_utf8(world.cluster.kuik_output(arguments)?.stdout)?;
+        anyhow::ensure!(output.contains(expected), "{output}");
+        Ok(Some(output))
+    };
+    let output = wait::until(RECOVERY_MAX, title, run).unwrap();
+    format!("## {title}\n```console\n$ kuik {}\n{output}```\n", arguments.join(" "))
+}
+
+/// Returns the headings of all tables. Their rows differ between runs.
+fn columns(page: &str) -> BTreeSet<String> {
+    let is_heading = |word: &&str| word.len() > 1 && word.chars().all(|letter| letter.is_ascii_uppercase());
+    page.split_whitespace().filter(is_heading).map(str::to_owned).collect()
+}
