@@ -99,12 +99,6 @@ fn short_response_of_the_parent_with_wrong_bytes_fails_no_pull() {
     world.source.push(&image);
     parent.push(&image);
     parent.fault(On::blobs(), Fault::FlipByte { at: 1 });
-    parent.fault(
-        On::blobs(),
-        Fault::Rate {
-            bytes_per_second: 200_000,
-        },
-    );
     let child = child(&world, &parent.url(), "").start().unwrap();
 
     cache(&child, &image);
