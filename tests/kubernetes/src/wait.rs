@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// How often a condition is checked; most checks start a process.
-const INTERVAL: Duration = Duration::from_millis(200);
+/// The pause between two checks is a tenth of the wait so far, within these limits. Most checks start kubectl, which
+/// takes CPU time from the cluster.
+const INTERVAL_MIN: Duration = Duration::from_millis(200);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Calls `check` until it returns a value, and returns that value and how long it took.
 ///
@@ -26,7 +28,7 @@ pub fn until<T>(deadline: Duration, what: &str, mut check: impl FnMut() -> Resul
                 None => bail!("timed out after {deadline:?} waiting for {what}"),
             }
         }
-        sleep(INTERVAL);
+        sleep((started.elapsed() / 10).clamp(INTERVAL_MIN, INTERVAL_MAX));
     }
 }
 
