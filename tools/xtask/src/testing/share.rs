@@ -13,16 +13,19 @@ const SHARE_SECONDS: u32 = 240;
 const SHORT_TEST_SECONDS: u32 = 10;
 
 /// The end-to-end tests whose result a store cannot change, so that they are not repeated with one.
-const NEVER_WITH_A_STORE: [&str; 12] = [
+const NEVER_WITH_A_STORE: [&str; 15] = [
     // Their clusters have a store of their own, or cannot have one.
+    "docker::office::",
     "object_store::",
     "packages::",
+    "platforms::",
     "releases::",
     // They start no cluster.
     "relay::",
     "source::",
     // They test how something is shown.
     "page::",
+    "samples::",
     "terminal::",
     // They test requests that never reach a store.
     "faults::bad_input::",
