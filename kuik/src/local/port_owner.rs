@@ -1,4 +1,6 @@
 //! Finds the process that listens on a TCP port, if this user may see it. Error messages name it.
+//!
+//! Printing an `ss` command for the user would not be enough, because this search also finds orphaned processes.
 
 use std::fmt;
 use std::fs;

@@ -7,6 +7,8 @@
 //! fetches it again. This node must know all nodes for that, so it rereads the list of nodes after each such count. If
 //! a node that is down may still have the blob, the blob is also shown as lost and fetched again, but not recorded as
 //! lost: the node may return with its replica.
+//!
+//! The daily scan of a disk cannot give these counts: they need every node's answer within seconds of a change.
 
 mod counts;
 mod nodes;

@@ -1,4 +1,6 @@
 //! Builds the sample images: an index with two architectures, with the same bytes at every start.
+//!
+//! Ready-made executables would be binaries in the repository without their source.
 
 use std::io::{self, Write};
 
