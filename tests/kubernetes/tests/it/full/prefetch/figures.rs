@@ -116,7 +116,7 @@ fn pods_start_without_source_and_cache(fixture: &Fixture, images: &[String]) -> 
 }
 
 #[test]
-#[ignore = "long: 280 s, needs the test cluster"]
+#[ignore = "long: 400 s, needs the test cluster"]
 fn figures_of_a_pod_with_a_large_prefetched_image() {
     with_prefetching(|fixture| {
         let (cluster, infra) = (fixture.cluster(), fixture.infra());
@@ -129,6 +129,7 @@ fn figures_of_a_pod_with_a_large_prefetched_image() {
             let pod = |name: &str| Pod::new(name, &image).on(node);
             let direct = time_to_run(fixture, &pod("direct").direct())?;
             infra.remove_image(node, &image)?;
+            let first = time_of_a_first_pull(fixture, node)?;
             let cached = time_to_run(fixture, &pod("cached"))?;
             infra.remove_image(node, &image)?;
             let selector = json!({"matchLabels": {"kubernetes.io/hostname": node}});
@@ -141,10 +142,20 @@ fn figures_of_a_pod_with_a_large_prefetched_image() {
             wait_without_pods(fixture)?;
             ensure_on(fixture, std::slice::from_ref(node), std::slice::from_ref(&image))?;
             let prefetched = time_to_run(fixture, &pod("prefetched"))?;
-            println!("{node}: direct {direct:.1?}, from the cache {cached:.1?}, prefetched {prefetched:.1?}");
+            println!(
+                "{node}: direct {direct:.1?}, first pull {first:.1?}, cached {cached:.1?}, prefetched {prefetched:.1?}"
+            );
         }
         infra.limit_sources(None)
     });
+}
+
+fn time_of_a_first_pull(fixture: &Fixture, node: &str) -> Result<Duration> {
+    let image = publish(fixture, &format!("new-for-{node}"), 1, LARGE_MEGABYTES)?.remove(0);
+    let took = time_to_run(fixture, &Pod::new("first", &image).on(node))?;
+    fixture.cluster().wait_cached(&image, READY)?;
+    fixture.infra().remove_image(node, &image)?;
+    Ok(took)
 }
 
 fn time_to_run(fixture: &Fixture, pod: &Pod) -> Result<Duration> {
