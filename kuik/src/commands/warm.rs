@@ -16,6 +16,7 @@ use futures::{StreamExt, stream};
 use indicatif::MultiProgress;
 use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use proto::object_store::Home;
 use proto::report::{NodeStatus, RATE_LIMIT_EXCEEDED};
 use proto::units::size;
 use reports::cached_images::{CachedImage, CachedImages};
@@ -191,7 +192,8 @@ async fn was_evicted(cluster: Option<&RunningCluster>, image: &ImageReference) -
 async fn check_size(cluster: &RunningCluster, image: &ImageReference) -> Result<(), WarmError> {
     let answers = cluster.ask::<NodeStatus>("/status").await.unwrap_or_default();
     let statuses: Vec<&NodeStatus> = answers.iter().flat_map(|answer| &answer.result).collect();
-    if statuses.len() < answers.len() || statuses.iter().any(|node| node.object_store.is_some()) {
+    let mut stores = statuses.iter().flat_map(|node| &node.object_store);
+    if statuses.len() < answers.len() || stores.any(|store| store.home == Home::Store) {
         return Ok(());
     }
     let n_replicas = statuses
