@@ -37,7 +37,7 @@ const FIRST_IN_LINE: usize = 16;
 /// Maximum number of blobs per image with a remembered backoff. No stored manifest names this many.
 const RETRIES_MAX: usize = 16_384;
 /// Maximum number of blobs or manifests of one image that are requested at once. Each arrival leads to another step.
-/// An owner would have no fill for more blobs, which would then wait for their backoff.
+/// More blobs would exceed their owner's limit of background fills, and would then wait for a retry.
 const REQUESTS_AT_ONCE_MAX: usize = 64;
 /// Pause before a proposal is repeated.
 const PROPOSE_AGAIN_AFTER: Duration = Duration::from_secs(1);

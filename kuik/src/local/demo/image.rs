@@ -1,6 +1,6 @@
 //! Builds the sample images: an index with two architectures, with the same bytes at every start.
 //!
-//! Ready-made executables would be binaries in the repository without their source.
+//! Their executables are generated too, so that the repository has no binaries without source code.
 
 use std::io::{self, Write};
 

@@ -200,6 +200,7 @@ pub(super) async fn checked(
         while read.len() as u64 <= bytes_max {
             let Some(bytes) = blob.stream.next().await else {
                 verify(&read, digest, &target).inspect_err(|_| {
+                    // `kuik explain` must not name the parent as the origin of this blob.
                     client.take_parent_delivery(digest);
                 })?;
                 return Ok(preceded(read.into(), blob));
