@@ -97,7 +97,7 @@ fn nodes_join_although_one_dies_at_any_point() {
 }
 
 #[test]
-#[ignore = "long: 310 s"]
+#[ignore = "long: 640 s"]
 fn nodes_leave_although_one_dies_at_any_point() {
     let mut source = SourceRegistry::start().unwrap();
     let points = KillPoints::new();

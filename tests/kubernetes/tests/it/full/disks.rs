@@ -106,14 +106,24 @@ fn volume_on_a_lost_machine_is_replaced_with_the_command_of_kuik_status() {
     let command = volume["replacement"].as_str().expect("a command");
     let arguments: Vec<&str> = command.split(' ').skip(1).collect();
     fixture.must(cluster.kubectl(&arguments));
-    fixture.must(wait_redundant(cluster, "true"));
+    // Two machines are left for three cache nodes.
+    fixture.must(wait_shared_machine(cluster));
     fixture.must(infra.start_node(machine));
     fixture.must(wait_whole(&fixture, 3, READY));
 }
 
 /// Waits until the condition on the pods of all cache nodes has this status.
 pub(super) fn wait_redundant(cluster: &Cluster, status: &str) -> Result<()> {
-    let condition = format!("--for=condition=kuik.enix.io/Redundant={status}");
+    wait_cache_nodes(cluster, &format!("--for=condition=kuik.enix.io/Redundant={status}"))
+}
+
+/// Waits until the cache can lose a cache node, but not a machine.
+pub(super) fn wait_shared_machine(cluster: &Cluster) -> Result<()> {
+    let shared = r#"--for=jsonpath={.status.conditions[?(@.type=="kuik.enix.io/Redundant")].reason}=SharedMachine"#;
+    wait_cache_nodes(cluster, shared)
+}
+
+fn wait_cache_nodes(cluster: &Cluster, condition: &str) -> Result<()> {
     let selector = "--selector=app.kubernetes.io/component=registry";
     let wait = [
         "wait",
@@ -121,7 +131,7 @@ pub(super) fn wait_redundant(cluster: &Cluster, status: &str) -> Result<()> {
         selector,
         "--namespace",
         NAMESPACE,
-        &condition,
+        condition,
         "--timeout=100s",
     ];
     cluster.kubectl(&wait).map(drop)

@@ -11,13 +11,13 @@ use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, n_rounds, pod
 #[test]
 #[ignore = "long: 200 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_and_the_cache_has_volumes() {
-    drain_installed(Installer::PlainYaml, &VOLUMES);
+    drain_installed(Installer::Helm3, &VOLUMES);
 }
 
 #[test]
 #[ignore = "long: 180 s, needs the test cluster"]
 fn all_nodes_are_drained_in_turn_although_the_cache_has_no_volumes() {
-    drain_installed(Installer::Helm3, &NO_VOLUMES);
+    drain_installed(Installer::PlainYaml, &NO_VOLUMES);
 }
 
 #[test]
@@ -40,17 +40,7 @@ fn cache_is_not_redundant_while_a_drain_has_left_two_cache_nodes_on_one_machine(
     fixture.must(disks::wait_whole(&fixture, 3, READY));
     fixture.must(cluster.kubectl(&["uncordon", node]));
 
-    let shared = r#"--for=jsonpath={.status.conditions[?(@.type=="kuik.enix.io/Redundant")].reason}=SharedMachine"#;
-    let selector = "--selector=app.kubernetes.io/component=registry";
-    fixture.must(cluster.kubectl(&[
-        "wait",
-        "pods",
-        selector,
-        "--namespace",
-        NAMESPACE,
-        shared,
-        "--timeout=60s",
-    ]));
+    fixture.must(disks::wait_shared_machine(cluster));
     fixture.must(disks::wait_redundant(cluster, "false"));
     let text = status();
     println!("{text}");
