@@ -393,6 +393,15 @@ fn image_name_is_built_from_registry_repository_tag_and_digest() {
 
 #[test]
 #[ignore = "needs Helm"]
+fn install_with_docker_runs_the_image_that_its_guide_loads() {
+    let guide = std::fs::read_to_string(workspace_root().join("docs/start/install.md")).unwrap();
+    let after = |start: &str| guide.split_once(start).unwrap().1.lines().next().unwrap();
+    let objects = chart().set(after("--set ").trim_matches('"')).text().unwrap();
+    assert!(objects.contains(after("kind load docker-image ")));
+}
+
+#[test]
+#[ignore = "needs Helm"]
 fn upgrade_to_the_default_image_is_refused() {
     let chart = chart().upgrade().set("image.registry=kuik.invalid");
     for chart in [chart.clone(), chart.set("image.tag=mine")] {
