@@ -13,7 +13,7 @@
 {{- end }}
 {{- end }}
 {{- if $old }}
-{{- fail (printf "\n\nkube-image-keeper v1 is installed here, and Kubernetes cannot upgrade its workloads in place.\nThe cache is down until the upgrade is done, so build the new image first (make build) and log in to your registry.\nThen delete them:\n\n  kubectl --namespace %s delete %s\n\nRun the same command again with --take-ownership, because Helm does not own v1's CRDs yet.\nRunning pods are not affected. See docs/start/migrate-from-v1.md.\n" .Release.Namespace (join " " $old)) }}
+{{- fail (printf "\n\nkube-image-keeper v1 is installed here, and Kubernetes cannot upgrade its workloads in place.\nThe cache is down until the upgrade is done, so build the new image first (make image) and log in to your registry.\nSave v1's images first, as the page below describes: without persistent storage, the next command destroys them.\nThen delete v1's workloads:\n\n  kubectl --namespace %s delete %s\n\nRun the same command again with --take-ownership, because Helm does not own v1's CRDs yet.\nRunning pods are not affected. See docs/start/migrate-from-v1.md.\n" .Release.Namespace (join " " $old)) }}
 {{- end }}
 
 {{- if include "kuik.onAutopilot" . }}

@@ -41,7 +41,7 @@ impl Proxies {
         let daemon_set = daemon_set(&kubectl, &installation).await?;
         let Some(admin_port) = daemon_set.metadata.port(ANNOTATION_ADMIN_PORT) else {
             return Err(Failure::failed(
-                "kuik is not a mirror, because its mode is rewrite: upgrade the release with --set mode=both first",
+                "kuik is not a mirror, because its mode is rewrite: set mode=both in your values (docs/guides/upgrade.md)",
             ));
         };
         Ok(Self {

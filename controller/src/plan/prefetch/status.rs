@@ -89,7 +89,7 @@ pub(super) fn of_inactive(state: &State, now: Timestamp) -> impl Iterator<Item =
                 (PHASE_INVALID_SPEC, PHASE_INVALID_SPEC, problems.join("; "))
             }
             Ok(_) if !state.prefetches.is_enabled => {
-                let message = "prefetching is off: upgrade the Helm release with --set prefetch.enabled=true";
+                let message = "prefetching is off: set prefetch.enabled=true in your values (docs/guides/upgrade.md)";
                 (PHASE_DISABLED, PHASE_DISABLED, message.to_owned())
             }
             Ok(_) if state.prefetches.excess.contains(&object.name_any()) => {
