@@ -180,6 +180,9 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       - uses: ./.github/actions/prepare
       - run: make site
+        env:
+          # The 404 page is served at any depth, so it cannot use relative links.
+          MDBOOK_OUTPUT__HTML__SITE_URL: /${{ github.event.repository.name }}/
       - name: Push the site
         run: |
           export GIT_INDEX_FILE=$PWD/target/site.index
