@@ -26,6 +26,19 @@ fn reference_page_has_the_output_of_a_cluster() {
         section(&world, "The history of a tag", &["history", IMAGE], "replaced"),
     ];
 
+    sections.push(section(&world, "A rollback", &["rollback", IMAGE], "sha256:"));
+    assert!(
+        world
+            .cluster
+            .kuik_output(&["unfreeze", IMAGE])
+            .unwrap()
+            .status
+            .success()
+    );
+    sleep(CHECK_EXPIRED);
+    world.assert_pulls(&versions[1]);
+    world.wait_served(&versions[1]);
+
     world.cluster.kill(2).unwrap();
     world.stop_source();
     sleep(CHECK_EXPIRED);
@@ -35,6 +48,15 @@ fn reference_page_has_the_output_of_a_cluster() {
         "A cache node and a registry are down",
         &["status"],
         "registry.test",
+    ));
+
+    world.restart_source();
+    world.source.remove("shop/web");
+    sections.push(section(
+        &world,
+        "A registry has lost an image",
+        &["check", IMAGE],
+        "1 gone",
     ));
     reference::assert_alike("docs/reference/output.md", &sections.join("\n"), columns);
 }
