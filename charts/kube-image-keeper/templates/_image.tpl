@@ -30,7 +30,7 @@
 {{- $isMissing = or $isMissing (hasPrefix "kuik.invalid/" $image) -}}
 {{- end -}}
 {{- if $isMissing -}}
-image: no pod can start, because the default image is not published. Run `make install` in the clone, or set image.registry, image.repository and image.tag. If the nodes have the image under the default name of an earlier chart, set image.registry=ghcr.io and image.pullPolicy=Never, since anybody could publish an image there
+image: no pod can start, because the default image is not published. Run `make install` in the clone, or set image.registry, image.repository and image.tag in your values file, and pass that file to every upgrade with --values. If the nodes have the image under the default name of an earlier chart, set image.registry=ghcr.io and image.pullPolicy=Never, since anybody could publish an image there
 {{- end -}}
 {{- end -}}
 

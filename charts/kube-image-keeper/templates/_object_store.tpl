@@ -168,6 +168,13 @@ credentials_dir = "/etc/kuik/object-store"
 - registry.persistence.{{ $other }}: not used: {{ if has $other (include "kuik.storeProviders" $ | splitList " ") }}there is one object store, and {{ $provider }} takes precedence{{ else }}it has no {{ ternary "container" "bucket" (eq $other "azure") }}{{ end }}
 {{- end -}}
 {{- end -}}
+{{- $hadStore := false -}}
+{{- range include "kuik.existingRegistry" . | fromJson | dig "spec" "template" "spec" "volumes" list -}}
+{{- $hadStore = or $hadStore (eq .name "object-store") -}}
+{{- end -}}
+{{- if and $hadStore (not $provider) }}
+- registry.persistence: these values remove the object store, so images that only its bucket has are no longer served. If you forgot your values file, upgrade again with --values
+{{- end -}}
 {{- if $provider -}}
 {{- $store := include "kuik.storeValues" . | fromJson -}}
 {{- $known := dict
@@ -175,7 +182,7 @@ credentials_dir = "/etc/kuik/object-store"
   "gcs" (list "bucket" "credentials" "keyfile")
   "azure" (list "container" "accountname" "accountkey" "realm" "serviceurl") -}}
 {{- range keys $store | sortAlpha }}{{ if not (has . (append (get $known $provider) "rootdirectory")) }}
-- registry.persistence.{{ $provider }}.{{ . }}: not used: it was for v1's registry
+- registry.persistence.{{ $provider }}.{{ . }}: not used: it is misspelt, or only v1's registry knew it. The keys are {{ get $known $provider | join ", " }} and rootdirectory
 {{- end }}{{ end -}}
 {{- if and $store.keyid (eq $provider "s3") (ne (get $store "encrypt") "true") }}
 - registry.persistence.s3.keyid: not used: it needs encrypt=true

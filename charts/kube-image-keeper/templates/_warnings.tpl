@@ -36,6 +36,10 @@ registry.livenessProbe.httpGet: the chart sets the handler; only the timing is u
 {{- with include "kuik.missingImage" . }}
 - {{ . }}
 {{- end -}}
+{{- $version := toString .Values.image.tag | trimPrefix "v" | regexFind "^\\d+\\.\\d+\\.\\d+" -}}
+{{- if and $version (ne $version (splitList "-" .Chart.AppVersion | first)) }}
+- image.tag: the pods run {{ .Values.image.tag }}, but this chart is for version {{ .Chart.AppVersion }}
+{{- end -}}
 {{- range include "kuik.obsoleteValues" . | splitList "\n" -}}
 {{- $parts := regexSplit ": " . 2 -}}
 {{- if include "kuik.valueAt" (dict "values" $root.Values "path" (first $parts)) }}

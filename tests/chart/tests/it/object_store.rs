@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
+use super::cluster::Cluster;
 use super::helm::Chart;
+use super::platforms::installed;
 use super::{Objects, chart};
 
 fn with(persistence: &Value) -> Chart {
@@ -137,7 +139,8 @@ fn notes_name_unused_values_and_missing_keys() {
     let chart = with(&values);
     let warnings = chart.warnings();
     for expected in [
-        "s3.chunksize: not used",
+        "s3.chunksize: not used: it is misspelt",
+        "The keys are bucket, region, regionendpoint",
         "s3.keyid: not used: it needs encrypt=true",
         "gcs: not used: there is one object store",
         "azure: not used: it has no container",
@@ -145,6 +148,23 @@ fn notes_name_unused_values_and_missing_keys() {
     ] {
         assert!(warnings.contains(expected), "{warnings}");
     }
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn notes_warn_if_an_upgrade_removes_the_store() {
+    let (with_store, note) = (
+        with(&json!({ "s3": { "bucket": "images" } })),
+        "remove the object store",
+    );
+    let warns = |before: &Chart, after: &Chart| {
+        let spec = before.render().of("StatefulSet").next().unwrap()["spec"].clone();
+        let cluster = Cluster::new("1.34.0", [installed(&spec, &json!({}))]);
+        after.clone().with_cluster(&cluster).warnings().contains(note)
+    };
+    assert!(warns(&with_store, &chart()));
+    assert!(!warns(&with_store, &with_store));
+    assert!(!warns(&chart(), &chart()));
 }
 
 #[test]

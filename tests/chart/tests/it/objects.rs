@@ -425,6 +425,20 @@ fn notes_say_how_to_get_an_image_unless_one_is_named() {
 
 #[test]
 #[ignore = "needs Helm"]
+fn notes_warn_about_the_image_of_another_version() {
+    let warns = |tag: &str| {
+        chart()
+            .set(&format!("image.tag={tag}"))
+            .warnings()
+            .contains("this chart is for")
+    };
+    assert!(warns("0.2.0"));
+    assert!(!warns(concat!(env!("CARGO_PKG_VERSION"), "-0a1b2c")));
+    assert!(!warns("1"));
+}
+
+#[test]
+#[ignore = "needs Helm"]
 fn notes_warn_about_unsafe_values() {
     let chart = chart();
     let table = [
