@@ -125,7 +125,9 @@ async fn run_shared(command: AdminCommand<ConfigFile>) -> Result<String, Failure
             let level = finalize_upgrade::finalize_upgrade(config)
                 .await
                 .map_err(Failure::failed)?;
-            Ok(format!("all nodes of the cluster now use feature level {level}"))
+            Ok(format!(
+                "all nodes of the cluster now use feature level {level}, so a rollback to a version without it is no longer possible"
+            ))
         }
     }
 }

@@ -148,7 +148,7 @@ fn summary(result: &CleanupReport) -> Notice {
             .map(String::as_str)
             .collect();
         parts.push(format!(
-            "{} pods still run from images named through the proxy, delete them to recreate them: {}",
+            "{} pods still run from images named through the proxy; recreate them once their registries have these images: {}",
             result.running.len(),
             running.join(", ")
         ));

@@ -191,7 +191,9 @@ async fn clean_up(path: PathBuf) -> Result<Ended, Failure> {
         println!("pod {pod}: original images restored");
     }
     for pod in &cleanup.running {
-        println!("pod {pod}: still runs from images named through the proxy; delete it to recreate it");
+        println!(
+            "pod {pod}: still runs from images named through the proxy; recreate it once its registries have them"
+        );
     }
     for failure in &cleanup.failures {
         println!("not done: {failure}");

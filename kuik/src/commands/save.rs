@@ -28,7 +28,7 @@ use crate::target::tunnels;
 const IMAGES_AT_ONCE: usize = 4;
 
 #[derive(Debug, Args)]
-#[command(mut_arg("images", |images| images.required_unless_present("cached")))]
+#[command(mut_arg("images", |images| images.required_unless_present_any(["cached", "only"])))]
 pub(crate) struct SaveArguments {
     /// The tar file to write, or a directory with a slash at its end
     #[arg(long, short, value_name = "PATH", value_parser = parse_output)]
@@ -44,7 +44,7 @@ pub(crate) struct SaveArguments {
     /// Leave out signatures and other referrers
     #[arg(long)]
     no_signatures: bool,
-    /// Read from the cache of a running cluster: the named images, or else all
+    /// Read from the cache of a running cluster: the named images, or else all but the earlier versions of tags
     #[arg(long, conflicts_with_all = ["from", "config", "tags"])]
     cached: bool,
     /// Take only the cached images that meet this condition (repeatable)
@@ -61,7 +61,7 @@ pub(crate) struct SaveArguments {
     cluster: ClusterArguments,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Condition {
     /// Its registry has lost it, denies access, or is offline
     OnlyCopy,
@@ -82,6 +82,12 @@ pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
         let cache = tunnels::cache(&running, &arguments.cluster).await?;
         if names.is_empty() {
             names = cached_images(&cache, &arguments).await?;
+            eprintln!(
+                "note: earlier versions of tags are left out; to save one that kuik history lists, name it as NAME@DIGEST"
+            );
+        }
+        if arguments.only.contains(&Condition::OnlyCopy) {
+            eprintln!("note: only copies that the cache has not noticed yet are left out; kuik check finds them");
         }
         Box::new(cache)
     } else {

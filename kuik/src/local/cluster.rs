@@ -75,7 +75,7 @@ pub(crate) enum ClusterError {
         found: String,
         expected: String,
     },
-    #[error("no cluster in {}: start one with kuik up, or name its directory with --data DIR", path.display())]
+    #[error("no cluster in {}: start one with kuik up, or name its directory with --data DIR; on Kubernetes, use kubectl kuik", path.display())]
     Absent { path: PathBuf },
     #[error(transparent)]
     DataDir(#[from] DataDirError),

@@ -241,3 +241,27 @@ fn archive_brings_back_what_a_recovery_has_forgotten() {
     expect(&cluster, &load, (0, "is loaded"));
     assert_serves(&cluster, &app);
 }
+
+#[test]
+fn earlier_version_of_a_tag_is_saved_by_its_digest() {
+    let (laptop, mut world) = (Laptop::with(&[]), World::start(|cluster, _| cluster.nodes(1)));
+    let versions = [app("1", 1), app("1", 2)];
+    for version in &versions {
+        world.publish(version);
+        world.assert_pulls(version);
+        world.wait_served(version);
+    }
+    world.stop_source();
+    let save = |file| format!("save --cached -o {}", laptop.path(file).display());
+    expect(
+        &world.cluster,
+        &save("all.tar"),
+        (0, "earlier versions of tags are left out"),
+    );
+    let earlier = format!("{HOST}/app@{}", versions[0].root());
+    expect(
+        &world.cluster,
+        &format!("{} {earlier}", save("old.tar")),
+        (0, &format!("{earlier} is saved")),
+    );
+}
