@@ -148,7 +148,7 @@ fn summary(result: &CleanupReport) -> Notice {
             .map(String::as_str)
             .collect();
         parts.push(format!(
-            "{} pods still run from images named through the proxy; recreate them once their registries have these images: {}",
+            "{} pods still run from images named through the proxy; make sure that the registries have these images, then recreate the pods: {}",
             result.running.len(),
             running.join(", ")
         ));

@@ -192,7 +192,7 @@ async fn clean_up(path: PathBuf) -> Result<Ended, Failure> {
     }
     for pod in &cleanup.running {
         println!(
-            "pod {pod}: still runs from images named through the proxy; recreate it once its registries have them"
+            "pod {pod}: still runs from images named through the proxy; make sure that the registries have these images, then recreate the pod"
         );
     }
     for failure in &cleanup.failures {

@@ -28,7 +28,7 @@ use crate::target::tunnels;
 const IMAGES_AT_ONCE: usize = 4;
 
 #[derive(Debug, Args)]
-#[command(mut_arg("images", |images| images.required_unless_present_any(["cached", "only"])))]
+#[command(mut_arg("images", |images| images.required_unless_present("cached")))]
 pub(crate) struct SaveArguments {
     /// The tar file to write, or a directory with a slash at its end
     #[arg(long, short, value_name = "PATH", value_parser = parse_output)]
@@ -87,7 +87,9 @@ pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
             );
         }
         if arguments.only.contains(&Condition::OnlyCopy) {
-            eprintln!("note: only copies that the cache has not noticed yet are left out; kuik check finds them");
+            eprintln!(
+                "note: a registry may have lost more images than the cache knows of; run kuik check before you save"
+            );
         }
         Box::new(cache)
     } else {
