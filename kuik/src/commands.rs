@@ -219,6 +219,7 @@ mod tests {
         assert!(error_of(&["up", "--replicas", "3"]).contains("--replicas"));
         assert!(error_of(&["explain", "No Image"]).contains("<IMAGE>"));
         assert!(error_of(&["explain", "NGINX"]).contains("lower-case"));
+        assert!(error_of(&["save", "-o=a.tar", "--only=pinned", "--from=http://a.test"]).contains("required"));
         assert!(error_of(&["status", "--output", "yaml"]).contains("possible values: text, json"));
     }
 
