@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use kubernetes_e2e::Fixture;
-use kubernetes_e2e::manual::Terminal;
+use kubernetes_e2e::manual::{Terminal, block, fill_in};
 use serde_json::json;
 
 use super::{REGISTRY, new_cluster, remove_all, terminal};
@@ -112,6 +112,15 @@ fn install_twice(fixture: &Fixture) -> Result<()> {
     assert!(
         !values.contains("partition"),
         "the quorum is not protected again: {values}"
+    );
+
+    assert!(values.contains("bukket"), "{values}");
+    terminal.replace("vi", "sed -i /bukket/d $1")?;
+    let change = block("docs/guides/upgrade.md", "## Change a value without an upgrade", "sh")?;
+    let notes = in_kind(&fill_in(&change, &[("values.yaml", "$XDG_DATA_HOME/values.yaml")])?)?;
+    assert!(
+        !notes.contains("s3: not used"),
+        "the deleted value is still set: {notes}"
     );
     assert!(!before.is_empty() && in_kind(pods)? == before, "pods were replaced");
     Ok(())
