@@ -253,7 +253,7 @@ grafanaDashboard:
 extraObjects: []
 
 registry:
-  # -- Number of cache nodes; use an odd number, as an even one tolerates no more failures. It can be changed at any time, except during an upgrade from 0.1.0: no other pod restarts, and removed cache nodes hand over their replicas first. `null` leaves it to an autoscaler, but only with Helm
+  # -- Number of cache nodes. A fourth or sixth adds bandwidth and space, but tolerates no more failures. The number can be changed at any time, except during an upgrade from 0.1.0: no other pod restarts, and removed cache nodes hand over their replicas first. `null` leaves it to an autoscaler, but only with Helm
   replicas: 3
   # -- Number of replicas of each blob, at most one per cache node
   copies: 3

@@ -28,7 +28,7 @@
 {{- end }}
 {{- $claims := not (empty $existing.spec.volumeClaimTemplates) }}
 {{- if and (ne (toString $persistence.enabled) "auto") (ne (toString $claims) (toString $persistence.enabled)) }}
-{{- fail (printf "\n\nregistry.persistence.enabled: the installed release has %[1]t, and Kubernetes cannot change that; set it to %[1]t, or uninstall first\n" $claims) }}
+{{- fail (printf "\n\nregistry.persistence.enabled: the installed release has %[1]t, and Kubernetes cannot change that; set it to %[1]t, or save the only copies and uninstall first (docs/guides/uninstall.md)\n" $claims) }}
 {{- end }}
 {{- end }}
 
