@@ -8,6 +8,8 @@
 //! pull proposes the manifest again. Only the proposal of a manifest waits for free disk space, since images may be
 //! evicted for its blobs.
 
+mod pending_blobs;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,15 +21,15 @@ use daemon::task::TaskSet;
 use meta::{Candidate, Command, CommitBlob, Outcome, PutManifest, ReadError, Rejected, TagRecord, view};
 use oci::{Digest, Repository, Tag};
 use raft::{MetaHandle, WriteError};
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use self::pending_blobs::{NotQueued, PENDING_BLOBS_MAX, PendingBlob, PendingBlobs};
 use crate::clock::now_ms;
 
-/// Limit of queued proposals. A pull adds one for each manifest and blob.
-const QUEUE_MAX: usize = 4096;
+/// Limit of queued proposals. Blobs cannot take all of it.
+const QUEUE_MAX: usize = PENDING_BLOBS_MAX + 1024;
 /// Proposals written concurrently. The log combines them into one fsync.
 const IN_FLIGHT_MAX: usize = 32;
 /// Attempts with a quorum before a proposal is dropped.
@@ -58,6 +60,7 @@ pub(crate) trait StoredReplicas: Send + Sync {
 #[derive(Clone)]
 pub(crate) struct Proposals {
     writer: Writer,
+    pending_blobs: PendingBlobs,
 }
 
 /// Writes proposals to the log. Clones share their state.
@@ -76,6 +79,7 @@ struct Writer {
 struct QueuedProposal {
     command: Command,
     queued_at_ms: u64,
+    _pending: Option<PendingBlob>,
 }
 
 impl Proposals {
@@ -111,7 +115,13 @@ impl Proposals {
                     // become its candidate.
                     let queued_at_ms = proposal.queued_at_ms;
                     if let Some(command) = check_old(&writer.metadata, proposal, &mut replayed).await {
-                        writer.write(QueuedProposal { command, queued_at_ms }).await;
+                        writer
+                            .write(QueuedProposal {
+                                command,
+                                queued_at_ms,
+                                _pending: None,
+                            })
+                            .await;
                     }
                     continue;
                 }
@@ -122,7 +132,10 @@ impl Proposals {
                 });
             }
         });
-        Self { writer: own }
+        Self {
+            writer: own,
+            pending_blobs: PendingBlobs::default(),
+        }
     }
 
     /// Sets the replicas that proposals of blobs refer to. Must be called before the first such proposal.
@@ -147,15 +160,25 @@ impl Proposals {
         self.writer.prepared(command).await
     }
 
-    /// Queues a proposal. Returns `false` if the queue is full.
+    /// Queues a proposal, unless it repeats the pending proposal of a blob. Returns `false` if the queue is full.
     pub(crate) fn propose(&self, command: Command) -> bool {
-        let queued_at_ms = now_ms();
-        let queued = self.writer.queue.try_send(QueuedProposal { command, queued_at_ms });
-        if let Err(TrySendError::Full(proposal) | TrySendError::Closed(proposal)) = &queued {
-            tracing::warn!("proposal queue full, left to the background workers");
-            self.writer.note_lost(&proposal.command);
+        match (self.pending_blobs.add(&command), self.writer.queue.try_reserve()) {
+            (Ok(pending), Ok(slot)) => slot.send(QueuedProposal {
+                command,
+                queued_at_ms: now_ms(),
+                _pending: pending,
+            }),
+            (Err(NotQueued::Duplicate), _) => {}
+            (Err(NotQueued::Full), _) | (_, Err(_)) => {
+                tracing::warn!(
+                    command = command.name(),
+                    "proposal queue full, left to the background workers"
+                );
+                self.writer.note_lost(&command);
+                return false;
+            }
         }
-        queued.is_ok()
+        true
     }
 }
 
@@ -364,6 +387,7 @@ mod tests {
         let proposal = |command| QueuedProposal {
             command,
             queued_at_ms: 10,
+            _pending: None,
         };
         for (checked_at_ms, expected) in [(None, true), (Some(9), true), (Some(11), false)] {
             let record = checked_at_ms.map(|checked_at_ms| TagRecord {
@@ -420,6 +444,7 @@ mod tests {
             let proposal = QueuedProposal {
                 command,
                 queued_at_ms: 10,
+                _pending: None,
             };
             if !needs_check(&proposal, &mut replayed, now_ms) {
                 continue;
@@ -444,6 +469,7 @@ mod tests {
         let proposal = QueuedProposal {
             command: Command::PutManifest(put(b"first")),
             queued_at_ms: 10,
+            _pending: None,
         };
         let left = without_outdated(proposal, &mut replayed, |_, _| record.clone());
         assert!(matches!(left, Some(Command::PutManifest(left)) if left.candidate_of.is_none()));
