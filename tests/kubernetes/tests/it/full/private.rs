@@ -189,12 +189,20 @@ fn plugin_lists_and_explains_private_images_and_those_without_a_tag() {
     let kuik = |words: &[&str]| {
         let text = fixture.must(cluster.kubectl_kuik(words));
         println!("{text}");
-        assert!(text.lines().all(|line| line.len() <= 120), "{text}");
+        // Sentences are wrapped, but the rows of the table are as long as their names and states.
+        assert!(
+            words == ["images"] || text.lines().all(|line| line.len() <= 120),
+            "{text}"
+        );
         text
     };
     let images = kuik(&["images"]);
     let row = |name: &str| images.lines().find(|line| line.contains(name)).unwrap_or_default();
-    assert!(row("team/listed").ends_with("complete, desired, private"), "{images}");
+    // The first pod of a namespace pulls a private image directly.
+    assert!(
+        row("team/listed").ends_with("complete, desired, private, bypassed"),
+        "{images}"
+    );
     assert!(row("team/by-digest").ends_with("complete, desired"), "{images}");
     for image in [&private, &by_digest, digest.trim(), &digest[..19]] {
         let text = kuik(&["explain", image]);
