@@ -1,7 +1,7 @@
 //! Circuit breakers: one per cache node, and one per failing source registry.
 //!
-//! Guarantees that a backend with an open breaker is queried only after all other backends. No request is delayed to
-//! find out whether a cache node has recovered: [`Breakers::run_probes`] pings unhealthy nodes in the background.
+//! Guarantees that a backend with an open breaker is queried only after all other backends. To find out whether a
+//! cache node has recovered, [`Breakers::run_probes`] pings it in the background.
 //! Source registries are not pinged, since the proxy may not need them any more. Instead one request per pause is let
 //! through.
 

@@ -73,6 +73,9 @@ impl<S: BackendClient> Pull<S> {
             .and_then(|tag| self.tag_versions.get(&request.repository, tag));
         let key = manifest_key(&request.repository, &request.reference);
         let mut search = self.search(&self.cache_nodes.ranked(&key), &request.repository, &request.client);
+        if tag.is_some() {
+            search = search.for_tag();
+        }
         let mut behind = None;
         loop {
             let result = self

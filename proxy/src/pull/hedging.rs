@@ -9,8 +9,9 @@ use std::future::{Future, pending, ready};
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::future::try_join;
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt, TryFutureExt};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
 use node_client::CONNECT_TIMEOUT;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use upstream::liveness::DOWN_AFTER;
@@ -58,10 +59,9 @@ impl<S: BackendClient> Pull<S> {
                 }
                 Backend::Upstream => {
                     let answer = hedge.take().unwrap_or_else(|| query(chosen));
-                    tokio::select! {
-                        biased;
-                        result = within(limit, answer) => result.map(|content| (chosen, content)),
-                        node = self.recovered_node(search.skipped_nodes()) => {
+                    match self.source_or_recovered_node(within(limit, answer), search).await {
+                        Ok(result) => result.map(|content| (chosen, content)),
+                        Err(node) => {
                             search.set_suspect(Backend::Node(node), false);
                             continue;
                         }
@@ -87,6 +87,35 @@ impl<S: BackendClient> Pull<S> {
                 Err(failure) => self.failed(chosen, failure, search),
             }
         }
+    }
+
+    /// Waits for `source`, the request to the source registry. The error is a skipped cache node that is up after all.
+    async fn source_or_recovered_node<T>(
+        &self,
+        source: impl Future<Output = T>,
+        search: &Search,
+    ) -> Result<T, Ordinal> {
+        let recheck = async {
+            match timeout(CONNECT_TIMEOUT, self.ping_all(&search.nodes_to_recheck()).next()).await {
+                Ok(Some(node)) => Err(node),
+                Ok(None) | Err(_) => Ok(()),
+            }
+        };
+        let answer = async {
+            tokio::select! {
+                biased;
+                answer = source => Ok(answer),
+                node = self.recovered_node(search.skipped_nodes()) => Err(node),
+            }
+        };
+        try_join(recheck, answer).await.map(|((), answer)| answer)
+    }
+
+    /// Pings `nodes` together, and yields each node that answers.
+    fn ping_all(&self, nodes: &[Ordinal]) -> impl Stream<Item = Ordinal> + Unpin {
+        let ping = |&node| self.backends.ping(node).map(move |is_alive| is_alive.then_some(node));
+        let pings: FuturesUnordered<_> = nodes.iter().map(ping).collect();
+        pings.filter_map(ready)
     }
 
     /// Returns one of `nodes` once it is up. Its breaker may stay open for seconds longer, and the source registry, which
@@ -123,12 +152,7 @@ impl<S: BackendClient> Pull<S> {
         if nodes.is_empty() {
             return;
         }
-        let ping = |&node| self.backends.ping(node).map(move |is_alive| is_alive.then_some(node));
-        let mut answers = nodes
-            .iter()
-            .map(ping)
-            .collect::<FuturesUnordered<_>>()
-            .filter_map(ready);
+        let mut answers = self.ping_all(&nodes);
         let mut alive: Vec<Ordinal> = answers.by_ref().take_until(sleep(CONNECT_TIMEOUT)).collect().await;
         if alive.is_empty() {
             let was_hedged = hedge.is_some();

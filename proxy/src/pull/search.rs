@@ -27,6 +27,7 @@ pub(crate) struct Search {
     nodes: Vec<Ordinal>,
     repository: oci::Repository,
     content: Content,
+    is_for_tag: bool,
     uses_tokens: bool,
     uses_source: bool,
     /// The cache nodes' answer to the request for a delegated token; `None` before it.
@@ -75,6 +76,7 @@ impl Search {
             nodes,
             repository: repository.clone(),
             content: Content::Document,
+            is_for_tag: false,
             uses_tokens: true,
             uses_source: true,
             token_reply: None,
@@ -92,6 +94,14 @@ impl Search {
     pub(crate) fn for_blob(self) -> Self {
         Self {
             content: Content::Blob,
+            ..self
+        }
+    }
+
+    /// Makes this the search for a tag.
+    pub(crate) fn for_tag(self) -> Self {
+        Self {
+            is_for_tag: true,
             ..self
         }
     }
@@ -189,6 +199,16 @@ impl Search {
             }
         }
         skipped
+    }
+
+    /// Returns the skipped cache nodes that must fail a ping before the source registry's answer counts. The source
+    /// registry knows no rules for tags, so an open breaker is not reason enough to let it resolve a tag.
+    pub(crate) fn nodes_to_recheck(&self) -> Vec<Ordinal> {
+        if self.is_for_tag && !self.has_pinged {
+            self.skipped_nodes()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Makes a backend a last resort: it broke off, but only after it had sent something.

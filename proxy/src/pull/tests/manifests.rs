@@ -53,6 +53,52 @@ async fn source_registry_answers_if_all_cache_nodes_are_down() {
     assert_eq!(get(&pull).await.unwrap().bytes, BYTES);
 }
 
+/// Returns a proxy whose breakers are all open, and whose source registry answers after `delay`.
+fn after_an_outage(delay: Duration) -> Arc<Pull<ScriptedBackends>> {
+    let pull = pull();
+    for node in nodes(&pull) {
+        pull.breakers
+            .failed(node, &repository().host, Failure::Unreachable, Instant::now());
+    }
+    let source = Behaviour::Thinks(delay, Behaviour::Answers(answer(None)).into());
+    pull.backends.set(Backend::Upstream, source);
+    pull
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovered_node_resolves_a_tag_before_its_breaker_closes() {
+    let pull = after_an_outage(Duration::ZERO);
+    let slower_than_source = Behaviour::Busy(Duration::from_millis(200), Behaviour::Answers(answer(Some(7))).into());
+    pull.backends.set(nodes(&pull)[2], slower_than_source);
+    assert_eq!(
+        get(&pull).await.unwrap().notes.cache_index,
+        answer(Some(7)).notes.cache_index
+    );
+    assert!(!pull.breakers.suspects_all_nodes());
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_nodes_delay_only_a_tag_that_the_source_resolves_within_300_ms() {
+    let by_digest = ManifestRequest {
+        reference: ManifestReference::Digest(Digest::sha256(BYTES)),
+        ..by_tag()
+    };
+    let silent = Behaviour::Busy(Duration::from_secs(60), Behaviour::Hangs.into());
+    let refusing = Behaviour::Fails(Failure::Unreachable);
+    for (request, node, source_ms, expected_ms) in [
+        (by_tag(), &silent, 10, 300),
+        (by_tag(), &silent, 400, 400),
+        (by_tag(), &refusing, 10, 10),
+        (by_digest, &silent, 10, 10),
+    ] {
+        let pull = after_an_outage(Duration::from_millis(source_ms));
+        pull.backends.set(nodes(&pull)[0], node.clone());
+        let started = Instant::now();
+        pull.manifest(request).await.unwrap();
+        assert_eq!(started.elapsed(), Duration::from_millis(expected_ms));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn cache_miss_counts_only_if_the_source_registry_confirms_it() {
     let pull = pull();

@@ -126,6 +126,25 @@ fn rollback_serves_the_good_image_until_the_tag_is_unfrozen() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
+fn freeze_applies_as_soon_as_a_cache_node_is_back() {
+    // It ends in a pause of eight seconds between the proxy's probes.
+    const OUTAGE: Duration = Duration::from_secs(13);
+    let (world, good, bad) = (World::start(|cluster, _| cluster.nodes(1)), version(1), version(2));
+    world.source.push(&good);
+    world.cache(&good);
+    world.say(&["freeze", SCANNER]);
+    world.publish(&bad);
+
+    world.cluster.pause(0).unwrap();
+    world.assert_pulls(&bad);
+    sleep(OUTAGE);
+    world.cluster.resume(0).unwrap();
+    world.cluster.wait_ready(0).unwrap();
+    world.assert_pulls(&good);
+}
+
+#[test]
 fn cool_down_holds_a_new_image_back_until_the_source_has_had_it_for_long_enough() {
     const COOL_DOWN: Duration = Duration::from_secs(4);
     let world = World::start(|cluster, _| cluster);
