@@ -1,5 +1,7 @@
 //! The disk of a node: its data directory and identity, its health, and what its RocksDB databases share.
 
+#[cfg(feature = "rocksdb")]
+pub(crate) mod check_request;
 pub(crate) mod data_dir;
 pub(crate) mod health;
 pub(crate) mod identity;

@@ -15,6 +15,7 @@ use std::sync::{PoisonError, RwLock};
 use bytes::Bytes;
 use daemon::defect::Defect;
 
+use crate::disk::check_request::CheckRequest;
 use crate::disk::rocks::to_io;
 use crate::log::io::{LogIo, LogOp, Recovered};
 use database::Database;
@@ -30,9 +31,11 @@ pub(crate) struct RocksLog {
 
 impl RocksLog {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let database = Database::open(path)?;
+        CheckRequest::of(path).run("log", || database.verify())?;
         Ok(RocksLog {
             path: path.to_owned(),
-            database: RwLock::new(Some(Database::open(path)?)),
+            database: RwLock::new(Some(database)),
             purged_upto: AtomicU64::new(0),
         })
     }
@@ -40,7 +43,11 @@ impl RocksLog {
     fn with_database<T>(&self, work: impl Fn(&Database) -> io::Result<T>) -> io::Result<T> {
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
         let database = database.as_ref();
-        work(database.ok_or_else(|| io::Error::other("the log could not be reopened"))?)
+        work(database.ok_or_else(|| io::Error::other("the log could not be reopened"))?).inspect_err(|error| {
+            if error.kind() == io::ErrorKind::InvalidData {
+                CheckRequest::of(&self.path).set();
+            }
+        })
     }
 
     /// Runs `work`, a write or a sync, which may run twice.

@@ -67,6 +67,20 @@ impl Database {
         })
     }
 
+    /// Reads all records, which verifies their checksums. That includes purged entries, because compactions read them.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        for name in [ENTRIES, HARD] {
+            let mut options = ReadOptions::default();
+            #[expect(deprecated, reason = "the bindings have no other way to read every block")]
+            options.set_ignore_range_deletions(true);
+            let mut records = self
+                .db
+                .iterator_cf_opt(family(&self.db, name)?, options, IteratorMode::Start);
+            records.try_for_each(|record| record.map(drop)).map_err(to_io)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn write(&self, ops: &[LogOp]) -> io::Result<()> {
         let (entries, hard_state) = (self.entries()?, family(&self.db, HARD)?);
         let mut batch = WriteBatch::default();

@@ -233,3 +233,40 @@ fn corruption_before_the_tail_fails_the_open() {
 
     assert!(RocksLog::open(temp.path()).is_err());
 }
+
+#[test]
+fn corrupt_table_fails_the_next_open_after_it_has_failed_a_read_or_a_write() {
+    let read: fn(&RocksLog) -> io::Result<()> = |log| log.read(1..1001, usize::MAX).map(drop);
+    let compact_purged_entries: fn(&RocksLog) -> io::Result<()> = |log| {
+        let record = b"p"[..].into();
+        log.write(&[LogOp::Purge { upto: 990, record }]).unwrap();
+        log.with_database(|log| {
+            log.db.compact_range_cf(log.entries()?, None::<&[u8]>, None::<&[u8]>);
+            Ok(())
+        })?;
+        log.write(&[put(1001, 1)])
+    };
+    for fail in [read, compact_purged_entries] {
+        let temp = tempfile::tempdir().unwrap();
+        let log = RocksLog::open(temp.path()).unwrap();
+        let all: Vec<_> = (1..1001).map(|index| put(index, 1)).collect();
+        log.write(&all).unwrap();
+        flush(&log);
+        drop(log);
+        let table = files(temp.path(), "sst").pop().unwrap();
+        let intact = std::fs::read(&table).unwrap();
+        let mut flipped = intact.clone();
+        flipped[intact.len() / 3] ^= 1;
+        std::fs::write(&table, flipped).unwrap();
+
+        let failure = fail(&RocksLog::open(temp.path()).unwrap()).unwrap_err();
+        assert_eq!(failure.kind(), io::ErrorKind::InvalidData);
+        let refusal = RocksLog::open(temp.path()).map(drop).unwrap_err();
+        assert!(crate::OpenError::log(refusal).is_lost_disk());
+
+        // A read error that does not repeat costs no disk.
+        std::fs::write(&table, intact).unwrap();
+        RocksLog::open(temp.path()).unwrap();
+        assert!(!temp.path().join("CHECK").exists());
+    }
+}

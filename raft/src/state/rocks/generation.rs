@@ -8,12 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use super::database::Database;
+use crate::disk::check_request::CheckRequest;
 use crate::disk::sync_dir;
 
 const CURRENT: &str = "CURRENT";
 const CURRENT_UNFINISHED: &str = "CURRENT.tmp";
-/// An empty file; see [`Generation::request_check`].
-const CHECK: &str = "CHECK";
 const FIRST: u64 = 1;
 
 /// One database of the state. Once retired, it is deleted with its last reader.
@@ -47,25 +46,22 @@ impl Generation {
         self.db().applied_record()
     }
 
-    /// Makes the next start read the whole state. RocksDB opens a corrupt table without an error, so the node would
-    /// otherwise fail on the same block after each restart.
+    /// Makes the next start read the whole state.
     pub(super) fn request_check(&self) {
-        if let Err(error) = fs::write(self.path.with_file_name(CHECK), "") {
-            tracing::warn!(%error, "cannot request a check of the state");
-        }
+        self.check_request().set();
     }
 
     /// Reads the whole state, if that was requested or `is_needed`.
     pub(super) fn check(&self, is_needed: bool) -> io::Result<()> {
-        let request = self.path.with_file_name(CHECK);
-        if request.exists() {
-            tracing::info!("verifying the state, because it has failed before this start");
-            self.db().verify()?;
-            fs::remove_file(request)?;
-        } else if is_needed {
+        let is_verified = self.check_request().run("state", || self.db().verify())?;
+        if is_needed && !is_verified {
             self.db().verify()?;
         }
         Ok(())
+    }
+
+    fn check_request(&self) -> CheckRequest {
+        CheckRequest::of(self.path.parent().expect("a generation is in a directory"))
     }
 
     pub(super) fn retire(&self) {
