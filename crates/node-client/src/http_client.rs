@@ -24,10 +24,10 @@ use hyper::body::Incoming;
 use oci::{Digest, Endpoint, MANIFEST_SIZE_BYTES_MAX, ManifestReference, MediaType, Repository};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{LOGIN_HEADER, NO_LOGIN};
-use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, URGENCY_HEADER, Urgency};
+use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, Source, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
 use tokio::time::Instant;
-use upstream::liveness::{DOWN_AFTER, SilencePolicy, answer, guard};
+use upstream::liveness::{CONNECTION_LOST_AFTER, DOWN_AFTER, Silence, SilencePolicy, answer, guard};
 use upstream::low_level::body::BodyError;
 use upstream::low_level::{
     Arrivals, Outgoing, RegistryFailures, Transport, USER_AGENT_DEFAULT, body, content_length, found, range_headers,
@@ -217,7 +217,7 @@ impl NodeClient {
         let notes = node_notes(response.headers());
         match found(&response, wanted, &target)? {
             Some(found) => {
-                let body = self.body_with_pings(node.clone(), response.into_body(), target);
+                let body = self.body_with_pings(node.clone(), notes.source, response.into_body(), target);
                 Ok(NodeBlob {
                     blob: found.stream(body),
                     notes,
@@ -321,9 +321,10 @@ impl NodeClient {
             .request(node, method, (repository, endpoint), HeaderMap::new(), call, &target)
             .await?;
         let (parts, incoming) = response.into_parts();
+        let source = node_notes(&parts.headers).source;
         Ok(Response::from_parts(
             parts,
-            self.body_with_pings(node.clone(), incoming, target),
+            self.body_with_pings(node.clone(), source, incoming, target),
         ))
     }
 
@@ -390,19 +391,27 @@ impl NodeClient {
         }
     }
 
-    fn body_with_pings(&self, node: NodeUrl, incoming: Incoming, target: Target) -> BodyStream {
+    /// Content from the node's own disk waits for no source, so its silence is the connection's fault. After congestion, the
+    /// node's kernel may send nothing on one connection for half a minute, and still answer its keepalive probes.
+    fn body_with_pings(&self, node: NodeUrl, source: Option<Source>, incoming: Incoming, target: Target) -> BodyStream {
+        let is_stored = source == Some(Source::Local);
+        let mut silence = self.silence;
+        if is_stored {
+            silence.progress_deadline = CONNECTION_LOST_AFTER;
+        }
         let client = self.clone();
         let ping = move || {
             let (client, node) = (client.clone(), node.clone());
             async move { client.ping(&node).await }
         };
-        let body = guard(body::frames(incoming), self.silence, ping.clone());
+        let body = guard(body::frames(incoming), silence, ping.clone());
         BodyStream::new(body.or_else(move |error| {
             let is_broken = matches!(error, BodyError::Connection(_));
+            let is_lost = is_stored && matches!(error, BodyError::Silent(Silence::Stalled { .. }));
             let error = error.named(&target);
             let is_up = ping();
             async move {
-                Err(if is_broken && is_up.await {
+                Err(if is_lost || (is_broken && is_up.await) {
                     of_live_node(&error)
                 } else {
                     error
@@ -417,7 +426,8 @@ impl NodeClient {
         response: Response<Incoming>,
         target: &Target,
     ) -> Result<Bytes, UpstreamError> {
-        let body = self.body_with_pings(node.clone(), response.into_body(), target.clone());
+        let source = node_notes(response.headers()).source;
+        let body = self.body_with_pings(node.clone(), source, response.into_body(), target.clone());
         body::collect(body, MANIFEST_SIZE_BYTES_MAX, target).await
     }
 }

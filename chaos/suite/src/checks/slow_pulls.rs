@@ -9,6 +9,7 @@ use crate::history::{History, InjectedFault, Pull, PullResult};
 /// The time for the pull itself, with programs of the dev profile that share two cores.
 const WITHOUT_FAULT: Duration = Duration::from_secs(2);
 const HUNG_NODE: Duration = Duration::from_millis(2200);
+const LOST_CONNECTION: Duration = Duration::from_secs(6);
 const HUNG_DISK: Duration = Duration::from_secs(5);
 const HUNG_SOURCE: Duration = Duration::from_millis(1800);
 const STORM: Duration = Duration::from_secs(2);
@@ -34,11 +35,12 @@ pub(super) fn of_cached_images(history: &History, promise: Promise) -> Vec<Viola
 
 /// Returns the time that a fault may add to a pull.
 fn cost(fault: &InjectedFault, pull: &Pull) -> Duration {
+    // A node that still sends sets the pace of its readers.
+    let until_end = fault.ended.saturating_sub(pull.began.max(fault.began));
     match (fault.fault.kind, fault.fault.kind.scope()) {
-        // A node that still sends sets the pace of its readers.
-        (Kind::Drip | Kind::PacketLoss | Kind::Delay | Kind::Starved, _) => {
-            fault.ended.saturating_sub(pull.began.max(fault.began)) + HUNG_NODE
-        }
+        // Its queue makes TCP's retransmission timeout several seconds long.
+        (Kind::Drip, _) => until_end + LOST_CONNECTION,
+        (Kind::PacketLoss | Kind::Delay | Kind::Starved, _) => until_end + HUNG_NODE,
         (Kind::HungDisk, _) => HUNG_DISK,
         (Kind::ReplaceAll, _) => HUNG_NODE + HUNG_SOURCE,
         (_, Scope::OneNode | Scope::Majority | Scope::AllNodes | Scope::Highest) => HUNG_NODE,
@@ -79,7 +81,8 @@ mod tests {
         assert_eq!(allowed_seconds(true, &[]), Some(2));
         assert_eq!(allowed_seconds(true, &[(Kind::Storm, &[])]), Some(4));
         assert_eq!(allowed_seconds(true, &[(Kind::Pause, &[0]), no_source]), Some(6));
-        assert_eq!(allowed_seconds(true, &[(Kind::Drip, &[0])]), Some(12));
+        assert_eq!(allowed_seconds(true, &[(Kind::Drip, &[0])]), Some(16));
+        assert_eq!(allowed_seconds(true, &[(Kind::Delay, &[0])]), Some(12));
         assert_eq!(allowed_seconds(true, &[(Kind::KillAll, &[0, 1, 2]), no_source]), None);
         assert_eq!(allowed_seconds(false, &[]), None);
     }

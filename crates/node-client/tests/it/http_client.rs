@@ -9,7 +9,7 @@ use futures::{FutureExt, TryStreamExt};
 use http::Method;
 use node_client::{NodeCall, NodeClient, NodeManifest, NodeTransport, NodeUrl};
 use oci::{Digest, ManifestReference, Repository};
-use proto::node_http::{CacheIndex, Hops, NodeFailure, Notes, Source, Warning};
+use proto::node_http::{CacheIndex, Hops, NodeFailure, Notes, SOURCE_HEADER, Source, Warning};
 use rustls::ClientConfig;
 use rustls::crypto::ring::default_provider;
 use testkit::Authority;
@@ -18,6 +18,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
+use upstream::liveness::CONNECTION_LOST_AFTER;
 use upstream::{BodyStream, SilencePolicy, UpstreamError};
 
 const BLOB: &[u8] = b"0123456789";
@@ -154,6 +155,28 @@ async fn the_client_waits_for_a_slow_node_that_responds_to_pings() {
     assert_eq!(fetch_with(&client, &slow_headers, 0).await.unwrap(), BLOB);
     let slow_body = node_pinged_twice(|pinged| reply(200).body(&BLOB[..5]).then_hold(pinged).body(&BLOB[5..])).await;
     assert_eq!(fetch_with(&client, &slow_body, 0).await.unwrap(), BLOB);
+}
+
+#[tokio::test]
+async fn a_silent_connection_is_given_up_only_if_the_node_has_the_blob() {
+    let stalled = async |source: &'static str| {
+        let begun = move || reply(200).header(SOURCE_HEADER, source).body(&BLOB[..5]);
+        let node = node(move || begun().then_wait(CONNECTION_LOST_AFTER + PING * 3).body(&BLOB[5..])).await;
+        fetch_with(&client_that_waits(LONG_TIMEOUT), &node, 0).await
+    };
+    let (stored, fetched) = tokio::join!(stalled("local"), stalled("upstream"));
+    assert_eq!(fetched.unwrap(), BLOB);
+    // With this failure, the caller continues at another node.
+    assert!(
+        matches!(
+            stored,
+            Err(UpstreamError::Node {
+                failure: NodeFailure::Unavailable,
+                ..
+            })
+        ),
+        "{stored:?}"
+    );
 }
 
 #[tokio::test]

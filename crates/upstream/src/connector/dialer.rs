@@ -50,7 +50,7 @@ pub(super) async fn dial(
             connector.set_keepalive(Some(DOWN_AFTER));
             connector.set_keepalive_interval(Some(DOWN_AFTER));
             #[cfg(target_os = "linux")]
-            connector.set_tcp_user_timeout(Some(DOWN_AFTER * 4));
+            connector.set_tcp_user_timeout(Some(crate::liveness::CONNECTION_LOST_AFTER));
         }
     }
     connector.set_connect_timeout(Some(limit));
