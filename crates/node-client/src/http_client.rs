@@ -3,8 +3,8 @@
 //! It speaks the same protocol as towards registries, without tokens, redirects, proxies and address rules, and with
 //! the headers that only kuik's own components exchange. Every request names the registry in `?ns=<host>`, since a path
 //! cannot contain a host with a port. The hop header tells the server which way the request has come. The client
-//! keeps waiting for a node that is up. A node that is [down](liveness) is [`UpstreamError::Unavailable`] within 1.5 s,
-//! and no other node is.
+//! keeps waiting for a node that is up, unless stored content stalls. A node that is [down](liveness) is
+//! [`UpstreamError::Unavailable`] within 1.5 s, and no other node is.
 
 mod documents;
 mod liveness;

@@ -20,7 +20,7 @@ use crate::config::Timeouts;
 pub const QUIET_AFTER: Duration = Duration::from_millis(500);
 /// A cache node that sends nothing for this long, although it was pinged, is down.
 pub const DOWN_AFTER: Duration = Duration::from_millis(1500);
-/// A connection to a cache node that is up counts as lost if what the node has ready does not arrive for this long.
+/// A connection to a cache node counts as lost if keepalive probes fail, or stored content stalls, for this long.
 pub const CONNECTION_LOST_AFTER: Duration = Duration::from_secs(6);
 
 /// The timeouts for pings and for the complete wait.

@@ -38,7 +38,7 @@ fn cost(fault: &InjectedFault, pull: &Pull) -> Duration {
     // A node that still sends sets the pace of its readers.
     let until_end = fault.ended.saturating_sub(pull.began.max(fault.began));
     match (fault.fault.kind, fault.fault.kind.scope()) {
-        // Its queue makes TCP's retransmission timeout several seconds long.
+        // The queue of the slow link makes TCP's retransmission timeout several seconds long.
         (Kind::Drip, _) => until_end + LOST_CONNECTION,
         (Kind::PacketLoss | Kind::Delay | Kind::Starved, _) => until_end + HUNG_NODE,
         (Kind::HungDisk, _) => HUNG_DISK,
