@@ -4,11 +4,11 @@
 {{- $rules := (.Values.access | default dict).rules | default list -}}
 {{- $clouds := list -}}
 {{- range $rules }}{{ $clouds = append $clouds (.credentials | default "") }}{{ end -}}
-{{- $own := .Values.registry.serviceAccount.annotations | default dict -}}
+{{- $own := (.Values.registry.serviceAccount | default dict).annotations | default dict -}}
 {{- $annotations := dict "aws" "eks.amazonaws.com/role-arn" "gcp" "iam.gke.io/gcp-service-account" "azure" "azure.workload.identity/client-id" -}}
 {{- range $cloud, $key := $annotations -}}
 {{- /* In v1 the controllers fetched images, so their service account had the identity. */ -}}
-{{- if and (hasKey ($.Values.serviceAccount.annotations | default dict) $key) (not (and (hasKey $own $key) (has $cloud $clouds))) }}
+{{- if and (hasKey (($.Values.serviceAccount | default dict).annotations | default dict) $key) (not (and (hasKey $own $key) (has $cloud $clouds))) }}
 - serviceAccount.annotations: not used: the cache nodes fetch images now. Move {{ $key }} to registry.serviceAccount.annotations, let that identity trust the service account {{ $.Release.Namespace }}/{{ include "kuik.serviceAccount" (dict "root" $ "component" "registry") }}, and add a rule with "credentials: {{ $cloud }}" to access.rules (docs/start/migrate-from-v1.md)
 {{- end -}}
 {{- end -}}

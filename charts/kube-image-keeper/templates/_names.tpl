@@ -98,11 +98,8 @@ app.kubernetes.io/part-of: kube-image-keeper
 
 {{/* As in v1, the controllers' service account is a top-level value. */}}
 {{- define "kuik.serviceAccountValues" -}}
-{{- if eq .component "controllers" -}}
-{{- toYaml .root.Values.serviceAccount -}}
-{{- else -}}
-{{- toYaml (index .root.Values .component).serviceAccount -}}
-{{- end -}}
+{{- $parent := ternary .root.Values (index .root.Values .component) (eq .component "controllers") -}}
+{{- toYaml ($parent.serviceAccount | default (dict "create" true)) -}}
 {{- end -}}
 
 {{- define "kuik.kubeVersion" -}}

@@ -83,6 +83,8 @@ fn key_without_a_value_has_its_default() {
     let mut keys = Vec::new();
     empty_values(&values, "", &mut keys);
     assert!(keys.contains(&"registry.podAnnotations".to_owned()), "{keys:?}");
+    keys.retain(|key| !key.contains("serviceAccount."));
+    keys.extend(["", "registry.", "proxy.", "webhook."].map(|parent| format!("{parent}serviceAccount")));
     let without = keys
         .iter()
         .fold(chart.clone(), |chart, key| chart.set(&format!("{key}=null")));
