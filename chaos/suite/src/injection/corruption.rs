@@ -106,7 +106,8 @@ impl FlippedDatabase {
         Ok(Self { node, old_id, flipped })
     }
 
-    /// Replaces the disk as the runbook says, unless the node has given up its databases by itself.
+    /// Replaces the disk as the runbook says, unless the node has given up its databases by itself. Fails if the node
+    /// stays down.
     pub(super) fn end(self, targets: &mut Targets<'_, '_>) -> Result<Evidence> {
         let Self { node, old_id, flipped } = self;
         let (machine, mut runs) = (&targets.site.nodes[node], false);
@@ -119,11 +120,14 @@ impl FlippedDatabase {
         if let Ok(id) = rejoined {
             return Ok(format!("{flipped}; the node rejoined as member {id}"));
         }
+        if !runs {
+            let ready = targets.processes.wait_ready();
+            ready.with_context(|| format!("node {node} stayed down with a flipped bit in {flipped}"))?;
+        }
         targets.processes.kill(node)?;
         targets.acknowledged.disk_lost();
         replacement::start_with_empty_disk(node, targets)?;
-        let reaction = if runs { "kept running" } else { "stayed down" };
-        Ok(format!("{flipped}; the node {reaction}, and got a new disk"))
+        Ok(format!("{flipped}; the node was running, and got a new disk"))
     }
 }
 
