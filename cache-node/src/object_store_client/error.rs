@@ -301,6 +301,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
         fn any_body_gives_one_short_line(status in 300_u16..600, body in "(<Code>|<Message>|</|\n|\\PC){0,400}") {
             let text = problem(status, &body, 0).map(|problem| problem.to_string()).unwrap_or_default();

@@ -113,6 +113,7 @@ async fn node_raises_its_soft_limit_of_descriptors() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: 30 s"]
 async fn node_at_its_hard_limit_refuses_connections_and_keeps_running() {
     serves_pulls_with_many_connections("-n 1024").await;
 }

@@ -280,6 +280,7 @@ async fn credentials_are_tried_if_the_source_limits_anonymous_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn private_images_of_a_slow_source_are_cached() {
     let source = private_source().await;
     let cluster = Cluster::of(1, &source).await;

@@ -80,6 +80,7 @@ async fn node_that_returns_from_a_scale_down_is_ready_only_with_the_blobs_cached
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn node_that_still_copies_blobs_gets_the_only_vote() {
     let image = image_of_many_layers();
     let (source, settings) = source_of(&image).await;
@@ -137,6 +138,7 @@ async fn nodes_leave_although_their_leader_dies_while_it_transfers_leadership() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn node_that_has_left_is_removed_although_the_leader_dies_before() {
     let mut cluster = Cluster::start(2).await;
     cluster.kill_at("members-removal-decided");

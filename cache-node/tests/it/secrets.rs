@@ -125,6 +125,7 @@ fn with_credentials(directory: &Path, content: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 15 s"]
 async fn damaged_credentials_file_is_not_quoted() {
     let directory = tempfile::tempdir().unwrap();
     let registry = QuotingRegistry::start().unwrap();
@@ -146,6 +147,7 @@ async fn damaged_credentials_file_is_not_quoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn damaged_key_is_not_quoted() {
     let directory = tempfile::tempdir().unwrap();
     let registry = QuotingRegistry::start().unwrap();

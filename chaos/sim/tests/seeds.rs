@@ -15,13 +15,13 @@ fn text(output: &Output) -> String {
 
 #[test]
 fn acknowledged_writes_survive_crashes_and_partitions() {
-    assert_pass(&["1", "2"]);
+    assert_pass(&["1"]);
 }
 
 #[test]
-#[ignore = "long: 15 s"]
+#[ignore = "long: 30 s"]
 fn acknowledged_writes_survive_with_further_seeds() {
-    assert_pass(&["3", "4", "5"]);
+    assert_pass(&["2", "3", "4", "5"]);
 }
 
 fn assert_pass(seeds: &[&str]) {

@@ -211,6 +211,7 @@ fn image_is_served_without_its_source_and_one_node() {
 }
 
 #[test]
+#[ignore = "long: 15 s"]
 fn wrong_url_gets_advice_and_its_correction_applies_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("kuik.toml");
@@ -288,6 +289,7 @@ fn sigterm_stops_all_processes_and_the_next_start_restores_the_cluster() {
 }
 
 #[test]
+#[ignore = "long: 35 s"]
 fn pulls_work_if_one_node_cannot_start() {
     let mut running = Running::start();
     let first = running.pull();

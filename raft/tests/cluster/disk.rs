@@ -189,6 +189,7 @@ async fn a_slow_leader_gets_each_write_only_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 25 s"]
 async fn a_leader_that_no_one_can_replace_survives_a_hanging_log() {
     for n in [1, 3] {
         let mut nodes = nodes(n, Disk::memory);

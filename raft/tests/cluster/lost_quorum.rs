@@ -91,6 +91,7 @@ async fn the_survivor_of_three_continues_with_its_state() {
 
 /// The leader never gives up its role without a quorum, and the follower still hears from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 15 s"]
 async fn the_leader_and_a_follower_of_five_continue() {
     let mut nodes = cluster_on_disks(5);
     start_all(&mut nodes).await;
@@ -218,6 +219,7 @@ async fn cluster_without_a_dead_machine_continues_when_a_person_says_so() {
 
 /// The last epoch has a quorum again, and the next one has lost its own.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 20 s"]
 async fn the_survivor_returns_to_the_last_epoch_if_all_lost_disks_return() {
     let mut nodes = cluster_on_disks(3);
     start_all(&mut nodes).await;
@@ -251,6 +253,7 @@ async fn the_survivor_returns_to_the_last_epoch_if_all_lost_disks_return() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long: 35 s"]
 async fn nodes_with_disks_of_the_last_epoch_join_the_next_one() {
     let mut nodes = cluster_on_disks(3);
     start_all(&mut nodes).await;

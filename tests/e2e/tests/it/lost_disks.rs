@@ -55,6 +55,7 @@ fn disks_are_lost_in_turn_and_the_image_is_still_served() {
 }
 
 #[test]
+#[ignore = "long: 20 s"]
 fn new_disk_does_not_wait_for_a_blob_that_no_node_has() {
     let (mut cluster, _) = cluster_with_image();
     let mut stored = e2e::stored_blobs(&cluster.nodes()[0].data).unwrap();

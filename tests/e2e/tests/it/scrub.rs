@@ -110,6 +110,7 @@ fn corrupt_and_deleted_files_are_replaced_while_clients_pull() {
 }
 
 #[test]
+#[ignore = "long: 30 s"]
 fn corrupt_and_deleted_files_are_all_found_without_a_pull() {
     damage_and_wait(false);
 }

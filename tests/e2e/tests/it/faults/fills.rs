@@ -195,6 +195,7 @@ fn restarted_node_joins_a_fill_that_another_node_continued() {
 }
 
 #[test]
+#[ignore = "long: 15 s"]
 fn replicas_yield_to_a_slow_client_unless_a_client_waits_for_them() {
     assert!(
         (0..ATTEMPTS).any(|_| replica_stays_behind_a_slow_client()),

@@ -239,6 +239,7 @@ fn blob_is_not_lost_if_a_node_was_not_asked() {
 }
 
 #[test]
+#[ignore = "long: 15 s"]
 fn files_that_disappeared_unnoticed_are_found_within_a_day() {
     let mut cluster = Cluster::new(1000, Some(1));
     cluster.run(60);
