@@ -4,13 +4,12 @@
 //! information from a source is applied only if the cluster has no newer information. An old report of a lost blob is
 //! dropped, because the blob's replicas are counted again.
 //!
-//! If a proposal is lost, background replication proposes the blob again ([`Proposals::has_lost_blob`]), and the next
-//! pull proposes the manifest again. Only the proposal of a manifest waits for free disk space, since images may be
-//! evicted for its blobs.
+//! If a proposal is lost, background replication proposes the blob again ([`Proposals::has_lost_blob`]). Only the next
+//! pull would propose a manifest again, so its proposal also waits for free disk space and for a stable leader.
 
+mod outdated;
 mod pending_blobs;
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,12 +18,13 @@ use async_trait::async_trait;
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use meta::{Candidate, Command, CommitBlob, Outcome, PutManifest, ReadError, Rejected, TagRecord, view};
-use oci::{Digest, Repository, Tag};
+use oci::Digest;
 use raft::{MetaHandle, WriteError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use self::outdated::{Replayed, check_old, needs_check};
 use self::pending_blobs::{NotQueued, PENDING_BLOBS_MAX, PendingBlob, PendingBlobs};
 use crate::clock::now_ms;
 
@@ -36,14 +36,12 @@ const IN_FLIGHT_MAX: usize = 32;
 const ATTEMPTS_MAX: u32 = 5;
 /// Pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// If the log has no space for a manifest, its proposal is queued again after this pause, until it is `REQUEUE_FOR_MS`
-/// old. Evictions take a minute.
+/// If the log has no space for a manifest, or its last attempt times out, its proposal is queued again after this pause,
+/// until it is `REQUEUE_FOR_MS` old. Evictions take a minute.
 const REQUEUE_AFTER: Duration = Duration::from_secs(2);
 const REQUEUE_FOR_MS: u64 = 300_000;
 /// Maximum number of manifests that wait at a time to be queued again.
 const REQUEUED_MAX: usize = 256;
-/// After this time, other nodes may have newer information from the source.
-const OLD_AFTER_MS: u64 = 30_000;
 
 /// The replicas on this disk, some of which may be about to be deleted.
 #[async_trait]
@@ -187,7 +185,8 @@ impl Writer {
     async fn write(&self, proposal: QueuedProposal) {
         let command = &proposal.command;
         let name = command.name();
-        for _ in 0..ATTEMPTS_MAX {
+        let is_manifest = matches!(command, Command::PutManifest(_));
+        for attempt in 1..=ATTEMPTS_MAX {
             if !self.has_quorum().await {
                 return;
             }
@@ -210,8 +209,9 @@ impl Writer {
                     return;
                 }
                 Ok(_) => return,
-                Err(WriteError::NoRoom) if matches!(proposal.command, Command::PutManifest(_)) => {
-                    return self.requeue(proposal);
+                Err(error @ WriteError::NoRoom) if is_manifest => return self.requeue(proposal, &error),
+                Err(error @ WriteError::TimedOut) if is_manifest && attempt == ATTEMPTS_MAX => {
+                    return self.requeue(proposal, &error);
                 }
                 Err(error) => {
                     tracing::debug!(command = name, error = one_line(&error), "proposal failed");
@@ -225,11 +225,11 @@ impl Writer {
 
     /// Queues a proposal again after a pause, so that it blocks no other proposals, and is checked like any old
     /// proposal.
-    fn requeue(&self, proposal: QueuedProposal) {
+    fn requeue(&self, proposal: QueuedProposal, error: &WriteError) {
         let is_recent = now_ms().abs_diff(proposal.queued_at_ms) < REQUEUE_FOR_MS;
         let slot = Arc::clone(&self.requeue_slots).try_acquire_owned();
         let Some(slot) = slot.ok().filter(|_| is_recent) else {
-            tracing::warn!("manifest not recorded, the disks are full");
+            tracing::warn!(error = one_line(error), "manifest not recorded until its next pull");
             return;
         };
         let (queue, stop) = (self.queue.clone(), self.stop.clone());
@@ -300,178 +300,5 @@ impl Writer {
         if matches!(command, Command::CommitBlob(_)) {
             self.has_lost_blob.store(true, Ordering::Relaxed);
         }
-    }
-}
-
-/// The candidates from old proposals that were just replayed, by tag. The state records them with the time of the
-/// replay.
-type Replayed = HashMap<(Repository, Tag), Digest>;
-
-/// Whether the state may have newer information than a proposal. The first proposal that is not old ends the replay.
-fn needs_check(proposal: &QueuedProposal, replayed: &mut Replayed, now_ms: u64) -> bool {
-    let is_old = now_ms.saturating_sub(proposal.queued_at_ms) > OLD_AFTER_MS;
-    if !is_old {
-        replayed.clear();
-    }
-    is_old && may_be_outdated(&proposal.command)
-}
-
-/// Whether a proposal contains information from a source or about replicas, which may have changed since.
-fn may_be_outdated(command: &Command) -> bool {
-    match command {
-        Command::PutManifest(put) => put.candidate_of.is_some(),
-        Command::SetVisibility(_) | Command::MarkGrants(_) | Command::NoteOnlyCopy(_) | Command::MarkLost(_) => true,
-        _ => false,
-    }
-}
-
-/// Returns the part of an old proposal that is still valid.
-async fn check_old(metadata: &MetaHandle, proposal: QueuedProposal, replayed: &mut Replayed) -> Option<Command> {
-    if let Err(error) = metadata.linearizable().await {
-        tracing::debug!(error = one_line(&error), "old proposal checked against a stale state");
-    }
-    without_outdated(proposal, replayed, |repository, tag| {
-        view::tag_by_name(&metadata.local(), repository, tag).ok().flatten()
-    })
-}
-
-/// Removes outdated information from an old proposal. A manifest is always recorded, but not as the candidate of a tag
-/// that was checked since. Changes of visibility, grants and only copies are dropped, because the next pull checks them
-/// again. Reports of lost blobs are dropped too, because other nodes may have returned with their replicas.
-fn without_outdated(
-    proposal: QueuedProposal,
-    replayed: &mut Replayed,
-    tag: impl Fn(&Repository, &Tag) -> Option<TagRecord>,
-) -> Option<Command> {
-    match proposal.command {
-        Command::SetVisibility(_) | Command::MarkGrants(_) | Command::NoteOnlyCopy(_) | Command::MarkLost(_) => None,
-        Command::PutManifest(mut put) => {
-            let candidate = put.candidate_of.take();
-            put.candidate_of = candidate.filter(|candidate| {
-                let key = (put.repository.clone(), candidate.tag.clone());
-                let is_newest = tag(&key.0, &key.1).is_none_or(|record| {
-                    let newest = record.candidate.as_ref().or(record.serving.as_ref());
-                    let is_replayed = newest.is_some() && replayed.get(&key) == newest;
-                    is_replayed || record.checked_before(now_ms()) <= proposal.queued_at_ms
-                });
-                if is_newest {
-                    replayed.insert(key, put.digest.clone());
-                }
-                is_newest
-            });
-            Some(Command::PutManifest(put))
-        }
-        command => Some(command),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use meta::{ManifestContent, MarkLost, SetVisibility};
-
-    #[test]
-    fn old_candidate_is_dropped_if_the_tag_was_checked_since() {
-        let repository: Repository = "reg.test/app".parse().unwrap();
-        let candidate = Candidate {
-            tag: "latest".parse().unwrap(),
-            upstream_etag: None,
-        };
-        let put = PutManifest {
-            repository: repository.clone(),
-            digest: Digest::sha256(b"{}"),
-            media_type: "application/vnd.oci.image.manifest.v1+json".parse().unwrap(),
-            content: ManifestContent::Inline { bytes: b"{}".to_vec() },
-            candidate_of: Some(candidate),
-        };
-        let proposal = |command| QueuedProposal {
-            command,
-            queued_at_ms: 10,
-            _pending: None,
-        };
-        for (checked_at_ms, expected) in [(None, true), (Some(9), true), (Some(11), false)] {
-            let record = checked_at_ms.map(|checked_at_ms| TagRecord {
-                checked_at_ms,
-                ..TagRecord::default()
-            });
-            let command = proposal(Command::PutManifest(put.clone()));
-            let left = without_outdated(command, &mut Replayed::default(), |_, _| record.clone());
-            let Some(Command::PutManifest(left)) = left else {
-                panic!("the manifest is kept")
-            };
-            assert_eq!(left.candidate_of.is_some(), expected, "{checked_at_ms:?}");
-        }
-        let public = true;
-        let visible = Command::SetVisibility(SetVisibility { repository, public });
-        let lost = Command::MarkLost(MarkLost {
-            digest: Digest::sha256(b"layer"),
-            generation: "1-1-1-1".parse().unwrap(),
-        });
-        for command in [visible, lost] {
-            assert!(may_be_outdated(&command));
-            let left = without_outdated(proposal(command), &mut Replayed::default(), |_, _| None);
-            assert!(left.is_none());
-        }
-    }
-
-    #[test]
-    fn last_manifest_of_a_tag_during_an_outage_becomes_its_candidate() {
-        let put = |content: &[u8]| PutManifest {
-            repository: "reg.test/app".parse().unwrap(),
-            digest: Digest::sha256(content),
-            media_type: "application/vnd.oci.image.manifest.v1+json".parse().unwrap(),
-            content: ManifestContent::Inline {
-                bytes: content.to_vec(),
-            },
-            candidate_of: Some(Candidate {
-                tag: "latest".parse().unwrap(),
-                upstream_etag: None,
-            }),
-        };
-        let blob = Command::CommitBlob(CommitBlob {
-            digest: Digest::sha256(b"layer"),
-            size: 5,
-            generation: "1-1-1-1".parse().unwrap(),
-            repository: "reg.test/app".parse().unwrap(),
-            collection: None,
-        });
-        let (now_ms, mut replayed, mut record) = (OLD_AFTER_MS + 100, Replayed::default(), None);
-        for command in [
-            Command::PutManifest(put(b"first")),
-            blob,
-            Command::PutManifest(put(b"last")),
-        ] {
-            let proposal = QueuedProposal {
-                command,
-                queued_at_ms: 10,
-                _pending: None,
-            };
-            if !needs_check(&proposal, &mut replayed, now_ms) {
-                continue;
-            }
-            let left = without_outdated(proposal, &mut replayed, |_, _| record.clone());
-            let Some(Command::PutManifest(left)) = left else {
-                panic!("the manifest is kept")
-            };
-            assert!(left.candidate_of.is_some());
-            // The state sets the time of the commit.
-            record = Some(TagRecord {
-                checked_at_ms: now_ms,
-                serving: Some(left.digest),
-                ..TagRecord::default()
-            });
-        }
-        // Another node has newer information.
-        record = record.map(|record| TagRecord {
-            serving: Some(Digest::sha256(b"from another node")),
-            ..record
-        });
-        let proposal = QueuedProposal {
-            command: Command::PutManifest(put(b"first")),
-            queued_at_ms: 10,
-            _pending: None,
-        };
-        let left = without_outdated(proposal, &mut replayed, |_, _| record.clone());
-        assert!(matches!(left, Some(Command::PutManifest(left)) if left.candidate_of.is_none()));
     }
 }
