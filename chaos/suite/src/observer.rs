@@ -65,7 +65,7 @@ impl Observer<'_> {
     /// Records the clusters and images that the nodes report, and returns the status of each node that answers.
     fn observe(&self) -> Vec<NodeStatus> {
         let observation = self.acknowledged.observe();
-        let (mut statuses, mut complete) = (Vec::new(), BTreeMap::new());
+        let mut statuses = Vec::new();
         for node in &self.site.nodes {
             let Ok(status) = node.status() else { continue };
             if let Some(id) = &status.cluster_id {
@@ -76,11 +76,19 @@ impl Observer<'_> {
                 }
             }
             statuses.push(status);
-            let images = node.images().map(|report| report.images).unwrap_or_default();
-            let images = images.into_iter().filter(|image| image.complete);
-            complete.extend(images.map(|image| (format!("{}:{}", image.repository, image.tag), image)));
         }
         self.note_leader(&statuses);
+        // Only the node with the newest state lists its images, because the lists take much of the CPU in a long run.
+        let newest = statuses
+            .iter()
+            .max_by_key(|status| (status.epoch, status.applied_index));
+        let report = newest.and_then(|status| self.site.nodes[status.ordinal as usize].images().ok());
+        let complete: BTreeMap<_, _> = report
+            .into_iter()
+            .flat_map(|report| report.images)
+            .filter(|image| image.complete)
+            .map(|image| (format!("{}:{}", image.repository, image.tag), image))
+            .collect();
         let disks = self.stored();
         let images = self.site.source.images().clone();
         for image in images {

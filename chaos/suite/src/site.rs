@@ -28,6 +28,8 @@ const COPIES_MAX: usize = 3;
 
 /// Timeout for a node's reports, which come from its memory. A paused node never answers.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the list of images, which a node reads from its state. A long run has hundreds of images.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 2);
 const PROXY_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 90, 0, 3);
@@ -140,26 +142,26 @@ impl NodeMachine {
     }
 
     pub(crate) fn status(&self) -> Result<NodeStatus> {
-        self.report("status")
+        self.report("status", REPORT_TIMEOUT)
     }
 
     pub(crate) fn images(&self) -> Result<ImagesReport> {
-        self.report("images")
+        self.report("images", LIST_TIMEOUT)
     }
 
     /// Whether the node says that it is ready, and knows a leader.
     pub(crate) fn is_ready(&self) -> bool {
-        self.ask("readyz").is_ok() && self.status().is_ok_and(|status| status.leader.is_some())
+        self.ask("readyz", REPORT_TIMEOUT).is_ok() && self.status().is_ok_and(|status| status.leader.is_some())
     }
 
-    fn report<T: DeserializeOwned>(&self, document: &str) -> Result<T> {
-        serde_json::from_slice(&self.ask(document)?).with_context(|| format!("parse a node's {document}"))
+    fn report<T: DeserializeOwned>(&self, document: &str, timeout: Duration) -> Result<T> {
+        serde_json::from_slice(&self.ask(document, timeout)?).with_context(|| format!("parse a node's {document}"))
     }
 
     /// Requests a document on the node's own host, so that partitions have no effect.
-    fn ask(&self, document: &str) -> Result<Vec<u8>> {
+    fn ask(&self, document: &str, timeout: Duration) -> Result<Vec<u8>> {
         let url = format!("http://{}:{ADMIN_PORT}/{document}", self.host.address);
-        self.host.enter(|| http::get_bytes_within(REPORT_TIMEOUT, &url))?
+        self.host.enter(|| http::get_bytes_within(timeout, &url))?
     }
 }
 
