@@ -37,8 +37,9 @@ const ATTEMPTS_MAX: u32 = 5;
 /// Pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// If the log has no space for a manifest, or its last attempt times out, its proposal is queued again after this pause,
-/// until it is `REQUEUE_FOR_MS` old. Evictions take a minute.
-const REQUEUE_AFTER: Duration = Duration::from_secs(2);
+/// until it is `REQUEUE_FOR_MS` old. Evictions take a minute. Five timeouts take 27 s, so the proposal is old after this
+/// pause, and is checked against newer information.
+const REQUEUE_AFTER: Duration = Duration::from_secs(4);
 const REQUEUE_FOR_MS: u64 = 300_000;
 /// Maximum number of manifests that wait at a time to be queued again.
 const REQUEUED_MAX: usize = 256;
