@@ -7,6 +7,7 @@
 //! [`UpstreamError::Unavailable`] within 1.5 s, and no other node is.
 
 mod documents;
+mod errors;
 mod liveness;
 mod node_url;
 mod notes;
@@ -14,32 +15,31 @@ mod offer;
 mod swarm;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response};
 use hyper::body::Incoming;
 use oci::{Digest, Endpoint, MANIFEST_SIZE_BYTES_MAX, ManifestReference, MediaType, Repository};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::access::{LOGIN_HEADER, NO_LOGIN};
-use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, NodeFailure, Notes, Source, URGENCY_HEADER, Urgency};
+use proto::node_http::{CAUSE_HEADER, CONTINUES_HEADER, Notes, Source, URGENCY_HEADER, Urgency};
 use rustls::ClientConfig;
 use tokio::time::Instant;
 use upstream::liveness::{CONNECTION_LOST_AFTER, DOWN_AFTER, Silence, SilencePolicy, answer, guard};
 use upstream::low_level::body::BodyError;
 use upstream::low_level::{
     Arrivals, Outgoing, RegistryFailures, Transport, USER_AGENT_DEFAULT, body, content_length, found, range_headers,
-    retry_after,
 };
-use upstream::{
-    BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Phase, Shown, Target, Timeouts, UpstreamError,
-};
+use upstream::{BlobPart, BlobStream, BodyStream, Connector, KnownAddresses, Target, Timeouts, UpstreamError};
 
+use errors::{failure, is_attempt_dropped, of_live_node};
 use liveness::Liveness;
 use notes::text;
 
+pub use errors::is_node_down;
 pub use node_url::{NodeUrl, NodeUrlError};
 pub use notes::{NodeCall, node_failure, node_notes};
 pub use offer::{Offer, OfferReply};
@@ -429,67 +429,6 @@ impl NodeClient {
         let source = node_notes(response.headers()).source;
         let body = self.body_with_pings(node.clone(), source, response.into_body(), target.clone());
         body::collect(body, MANIFEST_SIZE_BYTES_MAX, target).await
-    }
-}
-
-/// Whether the error of a request for a manifest, a blob or a list means that the node is down.
-pub fn is_node_down(error: &UpstreamError) -> bool {
-    match error {
-        UpstreamError::Unavailable { .. } => true,
-        UpstreamError::Timeout { phase, .. } => phase.is_before_request(),
-        _ => false,
-    }
-}
-
-/// Whether an attempt to connect got no answer, which also happens on a congested link.
-fn is_attempt_dropped(error: &UpstreamError) -> bool {
-    matches!(
-        error,
-        UpstreamError::Timeout {
-            phase: Phase::Connect,
-            ..
-        }
-    )
-}
-
-/// Converts the failure of one connection to a node that is up.
-fn of_live_node(error: &UpstreamError) -> UpstreamError {
-    UpstreamError::Node {
-        target: error.target().clone(),
-        failure: NodeFailure::Unavailable,
-        status: StatusCode::SERVICE_UNAVAILABLE.as_u16(),
-        cause: Some(error.explanation().into()),
-        after: None,
-    }
-}
-
-/// Converts an error response of a node.
-async fn failure(response: Response<Incoming>, target: &Target) -> UpstreamError {
-    let (status, headers) = (response.status().as_u16(), response.headers());
-    let after = retry_after(headers, SystemTime::now());
-    let cause: Option<Arc<str>> = text(headers, CAUSE_HEADER).map(Arc::from);
-    let failure = node_failure(response.status(), headers);
-    body::discard(response.into_body()).await;
-    let target = target.clone();
-    match status {
-        404 if failure != NodeFailure::LastSeenMissing => UpstreamError::NotFound { target },
-        401 | 403 => UpstreamError::Denied {
-            target,
-            status,
-            reason: None,
-            shown: Shown::Nothing,
-            relayed: cause,
-        },
-        // A node gives the cause; without one, something in front of it limits the rate.
-        429 if cause.is_none() => UpstreamError::RateLimited { target, after },
-        404 | 429 | 500..=599 => UpstreamError::Node {
-            target,
-            failure,
-            status,
-            cause,
-            after,
-        },
-        other => UpstreamError::protocol(&target, format!("unexpected status {other}")),
     }
 }
 
