@@ -136,6 +136,13 @@ credentials_dir = "/etc/kuik/object-store"
 {{- define "kuik.checkStore" -}}
 {{- $store := include "kuik.storeValues" . | fromJson -}}
 {{- $problem := "" -}}
+{{- $addressKey := "" -}}
+{{- range $key, $value := $store -}}
+{{- /* A misspelt key selects the cloud's own address. Values that name this address work, so they only get a warning. */ -}}
+{{- $isMisspelt := regexMatch "^((region.?)?endpoint.*|(service.?)?url)$" $key -}}
+{{- $isCloud := regexMatch "amazonaws[.]com|googleapis[.]com|windows[.]net" (toString $value) -}}
+{{- if and $value (or (eq $key "endpoint") (and $isMisspelt (not $isCloud))) }}{{ $addressKey = $key }}{{ end -}}
+{{- end -}}
 {{- if eq (get $store "skipverify") "true" -}}
 {{- $problem = "skipverify is not supported: put the store's CA into rootCertificateAuthorities" -}}
 {{- else if eq (get $store "v4auth") "false" -}}
@@ -144,8 +151,8 @@ credentials_dir = "/etc/kuik/object-store"
 {{- $problem = "the bucket's name may only have letters, digits, dots, dashes and underscores; a prefix goes in rootdirectory" -}}
 {{- else if not (regexMatch "^(https?://[A-Za-z0-9\\[][A-Za-z0-9._:/\\[\\]-]*)?$" (include "kuik.storeEndpoint" .)) -}}
 {{- $problem = "the endpoint must be HOST, http://HOST:PORT or https://HOST, without a user" -}}
-{{- else if and $store.endpoint (not $store.regionendpoint) (not $store.serviceurl) -}}
-{{- $problem = "the key for the store's address is regionendpoint (S3) or serviceurl (Azure), not endpoint" -}}
+{{- else if and $addressKey (not $store.regionendpoint) (not $store.serviceurl) -}}
+{{- $problem = printf "the key for the store's address is regionendpoint (S3) or serviceurl (Azure), not %s" $addressKey -}}
 {{- else if and $store.realm (not $store.accountname) (not $store.serviceurl) -}}
 {{- $problem = "realm needs accountname in the values: set it, or serviceurl" -}}
 {{- else if not (regexMatch "^([A-Za-z0-9][A-Za-z0-9_-]*)?$" (get $store "region")) -}}
@@ -184,6 +191,9 @@ credentials_dir = "/etc/kuik/object-store"
 {{- range keys $store | sortAlpha }}{{ if not (has . (append (get $known $provider) "rootdirectory")) }}
 - registry.persistence.{{ $provider }}.{{ . }}: not used: it is misspelt, or only v1's registry knew it. The keys are {{ get $known $provider | join ", " }} and rootdirectory
 {{- end }}{{ end -}}
+{{- if and (hasKey $store "regionendpoint") (not $store.regionendpoint) }}
+- registry.persistence.s3.regionendpoint: it is empty, so the store is Amazon S3
+{{- end -}}
 {{- if and $store.keyid (eq $provider "s3") (ne (get $store "encrypt") "true") }}
 - registry.persistence.s3.keyid: not used: it needs encrypt=true
 {{- end -}}

@@ -116,6 +116,14 @@ fn values_that_cannot_work_are_refused_with_the_way_out() {
             json!({ "bucket": "images", "endpoint": "store.test" }),
             "regionendpoint",
         ),
+        (
+            json!({ "bucket": "images", "region_endpoint": "store.test" }),
+            "not region_endpoint",
+        ),
+        (
+            json!({ "bucket": "images", "endpointUrl": "store.test" }),
+            "not endpointurl",
+        ),
         (json!({ "bucket": "images/kuik" }), "rootdirectory"),
         (
             json!({ "bucket": "images", "rootdirectory": "a/../b" }),
@@ -135,12 +143,14 @@ fn values_that_cannot_work_are_refused_with_the_way_out() {
 #[test]
 #[ignore = "needs Helm"]
 fn notes_name_unused_values_and_missing_keys() {
-    let values = json!({ "s3": { "bucket": "images", "chunksize": 5, "keyid": "a" }, "gcs": { "bucket": "images" }, "azure": { "realm": "a" } });
+    let values = json!({ "s3": { "bucket": "images", "chunksize": 5, "keyid": "a", "regionendpoint": "", "url": "s3.amazonaws.com" }, "gcs": { "bucket": "images" }, "azure": { "realm": "a" } });
     let chart = with(&values);
     let warnings = chart.warnings();
     for expected in [
         "s3.chunksize: not used: it is misspelt",
         "The keys are bucket, region, regionendpoint",
+        "s3.regionendpoint: it is empty",
+        "s3.url: not used",
         "s3.keyid: not used: it needs encrypt=true",
         "gcs: not used: there is one object store",
         "azure: not used: it has no container",
