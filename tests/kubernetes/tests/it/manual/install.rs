@@ -117,7 +117,12 @@ fn install_twice(fixture: &Fixture) -> Result<()> {
     assert!(values.contains("bukket"), "{values}");
     terminal.replace("vi", "sed -i /bukket/d $1")?;
     let change = block("docs/guides/upgrade.md", "## Change a value without an upgrade", "sh")?;
-    let notes = in_kind(&fill_in(&change, &[("values.yaml", "$XDG_DATA_HOME/values.yaml")])?)?;
+    let package = concat!("kube-image-keeper-", env!("CARGO_PKG_VERSION"), ".tgz");
+    let paths = [
+        ("values.yaml", "$XDG_DATA_HOME/values.yaml"),
+        (package, "charts/kube-image-keeper"),
+    ];
+    let notes = in_kind(&fill_in(&change, &paths)?)?;
     assert!(
         !notes.contains("s3: not used"),
         "the deleted value is still set: {notes}"
