@@ -47,6 +47,6 @@ fn run() -> ExitCode {
         if std::env::var_os(daemon::telemetry::LOG_ENV).is_some() {
             daemon::telemetry::init().map_err(runtime::Failure::bad_start)?;
         }
-        arguments.command.run().await
+        arguments.command.run().await.map_err(output::hints::adapted_failure)
     })
 }

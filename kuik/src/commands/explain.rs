@@ -12,6 +12,7 @@ use reports::proxy_name;
 use reports::status::Proxies;
 
 use crate::args::{ClusterArguments, QueryArguments};
+use crate::output::hints;
 use crate::target::installation::Installation;
 use crate::target::query::{self, RunningCluster};
 
@@ -48,7 +49,7 @@ pub(crate) async fn run(arguments: ExplainArguments) -> Result<Ended, Failure> {
                 FindError::None(_) if arguments.exit_code => EXIT_NOT_CACHED,
                 _ => return Err(Failure::failed(error)),
             };
-            eprintln!("error: {}", one_line(&error));
+            eprintln!("error: {}", hints::adapted(&one_line(&error)));
             return Err(Failure::ExitCode(code));
         }
     };

@@ -20,6 +20,7 @@ use transfer::{
 use super::image_list::ImageList;
 use crate::args::ClusterArguments;
 use crate::output::console::Console;
+use crate::output::hints;
 use crate::output::transfer::{Failures, describe, with_bar};
 use crate::target::query::{self, RunningCluster};
 use crate::target::tunnels;
@@ -82,14 +83,13 @@ pub(crate) async fn run(arguments: SaveArguments) -> Result<Ended, Failure> {
         let cache = tunnels::cache(&running, &arguments.cluster).await?;
         if names.is_empty() {
             names = cached_images(&cache, &arguments).await?;
-            eprintln!(
-                "note: earlier versions of tags are left out; to save one that kuik history lists, name it as NAME@DIGEST"
-            );
+            let note =
+                "earlier versions of tags are left out; to save one that kuik history lists, name it as NAME@DIGEST";
+            eprintln!("note: {}", hints::adapted(note));
         }
         if arguments.only.contains(&Condition::OnlyCopy) {
-            eprintln!(
-                "note: a registry may have lost more images than the cache knows of; run kuik check before you save"
-            );
+            let note = "a registry may have lost more images than the cache knows of; run kuik check before you save";
+            eprintln!("note: {}", hints::adapted(note));
         }
         Box::new(cache)
     } else {

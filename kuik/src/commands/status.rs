@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::args::{ClusterArguments, QueryArguments, duration};
 use crate::local::port_owner::PortOwner;
 use crate::output::console::Console;
+use crate::output::hints;
 use crate::target::query::{self, RunningCluster};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,7 +50,7 @@ pub(crate) async fn run(arguments: StatusArguments) -> Result<Ended, Failure> {
     let mut status = match ask(&arguments.query.cluster).await {
         Ok(status) => status,
         Err(error) if arguments.exit_code => {
-            eprintln!("error: {}", one_line(&error));
+            eprintln!("error: {}", hints::adapted(&one_line(&error)));
             return Err(Failure::ExitCode(EXIT_NO_RESPONSE));
         }
         Err(error) => return Err(Failure::failed(error)),

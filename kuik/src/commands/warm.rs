@@ -28,6 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::image_list::ImageList;
 use crate::args::{ClusterArguments, duration};
 use crate::output::console::{self, Console};
+use crate::output::hints;
 use crate::target::kubectl::Kubectl;
 use crate::target::query::{self, RunningCluster};
 use crate::target::tunnels;
@@ -136,7 +137,7 @@ async fn report(
             && let Ok(explained) = explain_replicas(cluster, &image, &PlatformFilter::Pulled).await
             && let Some(why) = why_maybe_old(&explained, &name)
         {
-            bars.suspend(|| eprintln!("note: {why}"));
+            bars.suspend(|| eprintln!("note: {}", hints::adapted(&why)));
         }
         (image, result.unwrap_or(Err(WarmError::Timeout)))
     });

@@ -7,6 +7,8 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use reports::text::size;
 
+use super::hints;
+
 const SPINNER_INTERVAL: Duration = Duration::from_millis(120);
 /// Interval between two measurements for a progress bar.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(400);
@@ -100,7 +102,7 @@ impl Console {
 
     /// Prints a line that stays.
     pub(crate) fn note(&self, line: &str) {
-        self.spinner.suspend(|| eprintln!("{line}"));
+        self.spinner.suspend(|| eprintln!("{}", hints::adapted(line)));
     }
 
     /// Prints a line to standard output.

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::args::{ClusterArguments, Output};
 use crate::local::cluster::Cluster;
 use crate::local::data_dir::DataDir;
-use crate::output::console;
+use crate::output::{console, hints};
 use crate::target::forwarded_nodes::ForwardedNodes;
 use crate::target::installation::Installation;
 use crate::target::kubectl::Kubectl;
@@ -122,7 +122,7 @@ impl Deref for RunningCluster {
 /// Prints `document` in the requested format; its `Display` is the text output.
 pub(crate) fn print<T: Serialize + Display>(document: &T, output: Output) -> Result<Ended, Failure> {
     let text = match output {
-        Output::Text => document.to_string(),
+        Output::Text => hints::adapted(&document.to_string()),
         Output::Json => serde_json::to_string_pretty(document).map_err(Failure::failed)? + "\n",
     };
     console::print(&text).map_err(Failure::failed)?;

@@ -115,7 +115,7 @@ impl Explanation {
         } else if self.desired {
             writeln!(
                 f,
-                "desired  it stays cached: fetched before the first pull, and again if it is lost"
+                "desired  the cache fetches it before the first pull, and again if it is lost"
             )?;
         }
         if self.manifests.len() == 1 && !self.manifests[0].is_index {

@@ -203,7 +203,7 @@ fn desired_and_private_images_are_marked() {
     let explained = explain(&[answer], "linux/amd64");
     let text = explained.to_string();
     assert!(
-        text.contains("desired  it stays cached") && text.contains("private  only namespaces"),
+        text.contains("desired  the cache fetches it") && text.contains("private  only namespaces"),
         "{text}"
     );
     let json = serde_json::to_value(&explained).unwrap();
