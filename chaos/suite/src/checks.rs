@@ -111,10 +111,12 @@ fn failed_pulls(history: &History, promise: Promise) -> Vec<Violation> {
 /// healthy nodes, or if only the source is stopped and it has a mirror.
 fn broken_promise(history: &History, pull: &Pull, promise: Promise) -> Option<&'static str> {
     let direct_works = matches!(pull.result, PullResult::Failed { direct_works: true, .. });
-    if has_source(history, pull) {
-        return direct_works.then_some("failed, but a direct one works");
-    }
     let mut faults = history.faults.iter().filter(|fault| overlaps(pull.period(), fault));
+    if has_source(history, pull) {
+        // A source that lies corrupts every blob. The direct pull follows the failed one, so the fault may end between them.
+        let needed_lying_source = !pull.was_copied && faults.any(|fault| fault.fault.kind == Kind::SourceLies);
+        return (direct_works && !needed_lying_source).then_some("failed, but a direct one works");
+    }
     if promise.has_mirror && faults.all(|fault| fault.fault.kind == Kind::SourceStopped) {
         return Some("failed, although the mirror has the image");
     }
@@ -285,6 +287,14 @@ mod tests {
         let away = || vec![fault(Kind::SourceStopped, &[])];
         assert_eq!(n_violations(vec![failed(19, true, false)], away()), 0);
         assert_eq!(n_violations(vec![failed(21, true, false)], away()), 1);
+    }
+
+    #[test]
+    fn source_that_lies_excuses_only_the_pulls_that_needed_it() {
+        let lies = || vec![fault(Kind::SourceLies, &[])];
+        assert_eq!(n_violations(vec![failed(19, true, false)], lies()), 0);
+        assert_eq!(n_violations(vec![failed(19, true, true)], lies()), 1);
+        assert_eq!(n_violations(vec![failed(21, true, false)], lies()), 1);
     }
 
     #[test]
