@@ -23,6 +23,7 @@ fn arguments() -> Arguments {
     let mut command = commands::help::grouped(Arguments::command());
     if args::is_kubectl_plugin() {
         command = command.bin_name("kubectl kuik");
+        output::hints::enable(&command);
     }
     let parsed = Arguments::from_arg_matches(&command.get_matches_mut());
     parsed.unwrap_or_else(|error| error.format(&mut command).exit())

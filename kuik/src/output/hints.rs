@@ -2,18 +2,24 @@
 //!
 //! Messages say `kuik status`, because cache nodes and reports do not know how this program was called.
 
-use clap::Subcommand;
+use std::sync::OnceLock;
+
 use daemon::runtime::{Failure, one_line};
 
-use crate::args::is_kubectl_plugin;
-use crate::commands::Command;
+/// The names of the subcommands. It is set only in the plugin.
+static PLUGIN_COMMANDS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Makes all later messages suggest the subcommands of `program` with `kubectl`.
+pub(crate) fn enable(program: &clap::Command) {
+    let names = program.get_subcommands().map(|command| command.get_name().to_owned());
+    PLUGIN_COMMANDS.get_or_init(|| names.collect());
+}
 
 /// Returns a message with the commands that its reader can run.
 pub(crate) fn adapted(message: &str) -> String {
-    if is_kubectl_plugin() {
-        with_kubectl(message)
-    } else {
-        message.to_owned()
+    match PLUGIN_COMMANDS.get() {
+        Some(commands) => with_kubectl(message, commands),
+        None => message.to_owned(),
     }
 }
 
@@ -27,14 +33,14 @@ pub(crate) fn adapted_failure(failure: Failure) -> Failure {
 }
 
 /// Puts `kubectl` before each command except `kuik up`, which is never about Kubernetes.
-fn with_kubectl(message: &str) -> String {
+fn with_kubectl(message: &str, commands: &[String]) -> String {
     const PROGRAM: &str = "kuik ";
     let mut parts = message.split(PROGRAM);
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let word = part.split([' ', '\n', ',', ';', '.', ')']).next().unwrap_or_default();
         let begins_word = text.is_empty() || text.ends_with([' ', '\n', '(']);
-        if begins_word && !text.ends_with("kubectl ") && word != "up" && Command::has_subcommand(word) {
+        if begins_word && !text.ends_with("kubectl ") && word != "up" && commands.iter().any(|name| name == word) {
             text.push_str("kubectl ");
         }
         text.extend([PROGRAM, part]);
@@ -44,7 +50,10 @@ fn with_kubectl(message: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    fn with_kubectl(message: &str) -> String {
+        let commands = ["check", "finalize-upgrade", "gc", "history", "images", "status", "up"];
+        super::with_kubectl(message, &commands.map(String::from))
+    }
 
     #[test]
     fn suggested_commands_get_kubectl() {
