@@ -15,6 +15,7 @@ mod grpc;
 mod low_priority;
 mod servers;
 mod shared_server;
+mod tcp_options;
 pub(crate) mod tls;
 
 use std::sync::{Arc, OnceLock};

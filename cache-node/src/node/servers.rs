@@ -18,13 +18,13 @@ use proto::v1::control_server::ControlServer;
 use proto::v1::peer_server::PeerServer;
 use proto::v1::transfer_server::TransferServer;
 use raft::Opened;
-use socket2::SockRef;
 use tokio::net::TcpListener;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 
 use super::backup_service::BackupService;
 use super::grpc;
+use super::tcp_options::{avoid_bbr, limit_unsent_bytes};
 use super::tls::NodeTls;
 use super::{CLUSTER_GATE, Member, NOT_A_MEMBER, StartError};
 use crate::access::AccessConfig;
@@ -35,10 +35,6 @@ use crate::api::registry::Registry;
 use crate::api::reports::Page;
 use crate::api::{ControlApi, PeerApi};
 use crate::config::Listen;
-
-/// Limit of the bytes that wait in a socket before they are sent. With the default of megabytes, a node would notice a
-/// second late that a client's connection is congested, and copies of a blob could not yield to that client.
-const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Maximum size of a message from the controller. It sends a long list of desired images in several messages.
 const CONTROL_MESSAGE_BYTES_MAX: usize = 16 << 20;
@@ -57,20 +53,15 @@ pub(super) struct Listeners {
 impl Listeners {
     pub(super) fn open(listen: &Listen) -> Result<Self, StartError> {
         Ok(Self {
-            registry: open(listen.registry, "registry")?,
+            registry: open(listen.registry, "registry").inspect(avoid_bbr)?,
             client: match listen.client {
                 Some(address) => Some(open(address, "client registry")?),
                 None => None,
             },
-            grpc: open(listen.grpc, "gRPC")?,
+            grpc: open(listen.grpc, "gRPC").inspect(avoid_bbr)?,
             admin: open(listen.admin, "admin")?,
         })
     }
-}
-
-/// Accepted connections inherit the limit. A kernel that lacks the option only shows congestion later.
-pub(super) fn limit_unsent_bytes(listener: &TcpListener) {
-    SockRef::from(listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
 }
 
 fn open(address: SocketAddr, purpose: &'static str) -> Result<TcpListener, StartError> {

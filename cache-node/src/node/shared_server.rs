@@ -12,6 +12,7 @@ use proto::share::ShareSettings;
 use tokio::net::TcpSocket;
 
 use super::low_priority::with_low_priority;
+use super::tcp_options::limit_unsent_bytes;
 use super::{StartError, servers};
 use crate::api::registry::Registry;
 use crate::api::shared_port::SharedPort;
@@ -34,7 +35,7 @@ pub(super) fn start(
     let listener = socket
         .listen(listener::BACKLOG)
         .map_err(|source| not_open(settings.listen, source))?;
-    servers::limit_unsent_bytes(&listener);
+    limit_unsent_bytes(&listener);
     let mut server = Server::new(registry).limits(Limits {
         connections_max: settings.connection_limit().min(limits.connections_max),
         idle: IDLE_TIMEOUT,
