@@ -136,7 +136,14 @@ impl Domain {
         );
         let (completion, manifests) = start_completion(config, base, &blobs);
         let (peers, gc_requests) = (base.peers.clone(), base.gc_requests.clone());
-        collector::start(source_checks(base), peers, config.retention, gc_requests, &base.workers);
+        collector::start(
+            source_checks(base),
+            peers,
+            Arc::clone(&blobs),
+            config.retention,
+            gc_requests,
+            &base.workers,
+        );
         let usage = UsageLog::new(config.retention.unused);
         base.workers.start(UsageRecorder {
             log: usage.clone(),

@@ -6,6 +6,7 @@ mod expiring;
 mod runs;
 mod survey;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use super::requests::Collected;
 pub(crate) use super::requests::GcRequests;
 use super::scan::Scan;
 use crate::peers::{Ordinal, Peers};
+use crate::pull::blobs::Blobs;
 use crate::pull::source_checks::SourceChecks;
 use crate::worker::{Next, Worker, WorkerError, Workers};
 
@@ -42,10 +44,18 @@ const URGENT_SEARCH_SHARE: u32 = 5;
 const CHECKING_MAX: Duration = Duration::from_secs(15);
 
 /// Starts the collector. It does nothing while another node is the leader.
-pub(crate) fn start(checks: SourceChecks, peers: Peers, retention: Retention, requests: GcRequests, workers: &Workers) {
+pub(crate) fn start(
+    checks: SourceChecks,
+    peers: Peers,
+    blobs: Arc<Blobs>,
+    retention: Retention,
+    requests: GcRequests,
+    workers: &Workers,
+) {
     workers.start(Collector {
         metadata: checks.metadata.clone(),
         peers,
+        blobs,
         retention,
         requests,
         confirmations: Confirmations::new(checks, retention.keeps_only_copies),
@@ -68,6 +78,7 @@ pub(crate) fn start(checks: SourceChecks, peers: Peers, retention: Retention, re
 struct Collector {
     metadata: MetaHandle,
     peers: Peers,
+    blobs: Arc<Blobs>,
     retention: Retention,
     requests: GcRequests,
     confirmations: Confirmations,

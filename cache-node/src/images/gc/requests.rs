@@ -143,6 +143,14 @@ impl GcRequests {
         requested.evicted_at = Some(Instant::now());
     }
 
+    /// Discards a node's request for free space, and lets the collector consider the remaining requests again.
+    pub(super) fn discard(&self, node: Ordinal) {
+        self.change(|requested| {
+            requested.short.remove(&node);
+            requested.is_space_requested = requested.has_new_blobs();
+        });
+    }
+
     /// Whether images are being evicted, or soon will be.
     pub(super) fn is_filling(&self) -> bool {
         let short_at = lock(&self.requested).short_at;
@@ -216,6 +224,8 @@ mod tests {
         assert_eq!(nodes(&requests, 4), [0; 0], "no new request");
         requests.note_short(2, room(false), false);
         assert_eq!(nodes(&requests, 4), [0, 1, 2]);
+        requests.discard(0);
+        assert_eq!(nodes(&requests, 4), [1]);
         assert!(requests.remove_now().await.is_none(), "no collector runs");
         assert!(requests.take(1).0 && !requests.take(1).0);
     }

@@ -203,9 +203,10 @@ fn status_names_the_pinned_image_that_does_not_fit() {
     world.pull(&too_much);
 }
 
-/// Fills the disk of the last node with another program's file. Returns how many images are left
-/// of eight, once the nodes have had the time to ask for room twice.
-fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> usize {
+/// Fills the disks of the nodes `earlier` with another program's file, one at a time, and then the disk of the last
+/// node. Returns how many images are left of eight, once the nodes have had the time to ask for room twice.
+fn n_images_beside_a_foreign_file(cluster: ClusterBuilder, earlier: &[usize]) -> usize {
+    const ASKED_AFTER: Duration = Duration::from_secs(4);
     const ASKED_TWICE_AFTER: Duration = Duration::from_secs(50);
     let mut world = World::start(cluster);
     let node = world.cluster.nodes().len() - 1;
@@ -215,6 +216,11 @@ fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> usize {
         .iter()
         .for_each(|image| world.cluster.wait_complete(&name(image)).unwrap());
     world.cluster.wait_copies_made().unwrap();
+    for &node in earlier {
+        world.cluster.fill_disk(node, VOLUME_BYTES / 25).unwrap();
+        std::thread::sleep(ASKED_AFTER);
+        world.cluster.empty_disk(node).unwrap();
+    }
     world.cluster.fill_disk(node, VOLUME_BYTES / 25).unwrap();
     std::thread::sleep(ASKED_TWICE_AFTER);
     assert_eq!(
@@ -230,16 +236,18 @@ fn n_images_beside_a_foreign_file(cluster: ClusterBuilder) -> usize {
 }
 
 #[test]
-#[ignore = "long: 60 s, needs root"]
-fn foreign_file_on_one_of_three_disks_removes_no_image() {
-    let n_images = n_images_beside_a_foreign_file(Cluster::builder().small_disk(2, VOLUME_BYTES));
-    assert_eq!(n_images, 8);
+#[ignore = "long: 70 s, needs root"]
+fn foreign_file_on_one_disk_at_a_time_removes_no_image() {
+    let cluster = (1..3).fold(Cluster::builder(), |cluster, node| {
+        cluster.small_disk(node, VOLUME_BYTES)
+    });
+    assert_eq!(n_images_beside_a_foreign_file(cluster, &[1]), 8);
 }
 
 #[test]
 #[ignore = "long: 60 s, needs root"]
 fn foreign_file_on_the_only_disk_leaves_a_tenth_of_it_to_the_images() {
-    let n_images = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES));
+    let n_images = n_images_beside_a_foreign_file(Cluster::builder().nodes(1).shared_disk(VOLUME_BYTES), &[]);
     // With an object store, the disk drops copies instead of images.
     assert_eq!(n_images, if is_store_mode() { 8 } else { 6 });
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::panic::resume_unwind;
 use std::time::Duration;
 
+use futures::future::join_all;
 use meta::{Command, EarlierVersion, ReleaseVersions, RemovalReason, USAGE_AT_ONCE_MAX};
 use oci::{Digest, ImageReference};
 use tokio::task::spawn_blocking;
@@ -62,12 +63,31 @@ impl Collector {
             let is_unavailable = |image: &_| self.confirmations.answer(image) != Some(Answer::Confirmed);
             unavailable.extend(awaited.into_iter().filter(is_unavailable));
             if is_settled && unavailable.len() == n_unavailable {
-                self.confirmations.answers.void_confirmations();
-                self.take(victims).await?;
+                let checks = short.iter().map(|(node, request)| self.recheck(*node, request));
+                if !join_all(checks).await.contains(&false) {
+                    self.confirmations.answers.void_confirmations();
+                    self.take(victims).await?;
+                }
                 break;
             }
         }
         Ok(true)
+    }
+
+    /// Returns whether a node's request still holds, and otherwise discards it. The request may be half a minute old,
+    /// and another program's file may be gone by now. Nodes before version 0.3.0 do not report their free space.
+    async fn recheck(&self, node: Ordinal, request: &EvictionRequest) -> bool {
+        let free_bytes = if node == self.peers.view().own() {
+            Ok(self.blobs.spare_bytes().await)
+        } else {
+            let reply = self.peers.blobs_and_spare_bytes(node, &[]).await;
+            reply.map(|(_, bytes)| bytes)
+        };
+        let holds = free_bytes.is_ok_and(|bytes| bytes.is_none_or(|bytes| bytes <= request.free_bytes));
+        if !holds {
+            self.requests.discard(node);
+        }
+        holds
     }
 
     /// Returns the size of the largest blob of an image that has lately got no space.
