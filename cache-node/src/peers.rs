@@ -34,6 +34,7 @@ pub(crate) type Connect = dyn Fn(&Endpoint) -> Channel + Send + Sync;
 #[derive(Clone)]
 pub(crate) struct Peers {
     view: watch::Receiver<Arc<PeerView>>,
+    metadata: MetaHandle,
     http: NodeClient,
     connect: Arc<Connect>,
 }
@@ -51,7 +52,12 @@ impl Peers {
         let updates = Updates::new(view, metadata.clone(), http.clone(), workers.tasks());
         let view = updates.subscribe();
         workers.start(updates);
-        Self { view, http, connect }
+        Self {
+            view,
+            metadata: metadata.clone(),
+            http,
+            connect,
+        }
     }
 
     /// Returns the leader of the cluster, if there is one.

@@ -13,6 +13,7 @@ pub const NODE_HEADER: &str = "kuik-node";
 pub const LOGIN_HEADER: &str = "x-kuik-login";
 
 /// The value of [`LOGIN_HEADER`] for a request without a login. A private repository is then refused with 401.
+/// A cache node sends it for a repository that it does not know to be private, and gets 503 if the repository is private.
 pub const NO_LOGIN: &str = "none";
 
 /// Path of the [`TierFacts`].

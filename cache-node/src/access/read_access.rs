@@ -1,6 +1,6 @@
 //! Decides which clients of the registry port may read a private repository.
 //!
-//! Other cache nodes may read it, because they have already checked the client on whose behalf they ask. The proxy of a
+//! Other cache nodes may read it if they know that it is private, because they have then checked their client. The proxy of a
 //! Kubernetes node may read it while an admitted pod on that node uses the repository. A newly scheduled pod is
 //! recorded a moment later, so an early request of its proxy waits. Any pod on a node can cause a mirror request, so
 //! such a request needs the login of a grant instead.

@@ -106,10 +106,13 @@ impl Registry {
         if self.share.is_some() {
             return Ok(());
         }
-        self.parts
-            .read_access
-            .authorize(&Reader::of(context), repository, by_digest)
-            .await
+        let (reader, read_access) = (Reader::of(context), &self.parts.read_access);
+        if reader == Reader::CacheNode && context.login.is_some() && !read_access.is_open(repository) {
+            return Err(PullError::unavailable(
+                "the requesting cache node does not know yet that the repository is private",
+            ));
+        }
+        read_access.authorize(&reader, repository, by_digest).await
     }
 
     /// Takes the report of a swarm's member. A proxy that is not a member yet passes the checks of a request for the blob.
@@ -226,6 +229,8 @@ impl Registry {
         } else {
             self.parts.blobs.answer(&repository, &query.digest, request).await?
         };
+        // This node may have learned meanwhile that the repository is private, and have used its credentials.
+        self.authorize(&repository, &query.context, true).await?;
         Ok((repository, answer))
     }
 
@@ -273,6 +278,9 @@ impl Registry {
                 manifest_answer(&answer.raw, notes, query.head)
             }
         };
+        // This node may have learned meanwhile that the repository is private, and have used its credentials.
+        let by_digest = query.reference.digest().is_some();
+        self.authorize(&repository, &query.context, by_digest).await?;
         self.parts.traffic.manifest(&repository, query, &answer, request);
         Ok(answer)
     }

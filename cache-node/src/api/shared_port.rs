@@ -85,6 +85,8 @@ impl SharedPort {
         } else {
             response.await
         };
+        // The repository may have become private meanwhile.
+        self.authorize(&repository, account.as_ref(), child)?;
         match response.status() {
             StatusCode::FORBIDDEN | StatusCode::NOT_FOUND if self.read_access.is_unknown(&repository) => {
                 Err(private_or_absent(account.is_some()))

@@ -2,6 +2,7 @@
 
 use daemon::runtime::one_line;
 use http::Method;
+use meta::{Visibility, view};
 use node_client::{NodeBlob, NodeCall, NodeClient, is_node_down};
 use oci::{Digest, ManifestReference, RawManifest, Repository};
 use proto::node_http::{NodeFailure, Notes};
@@ -28,7 +29,7 @@ impl Peers {
             hop: Hops::Peer,
             cache_index: request.cache_index,
         };
-        let http = self.http_with(request.urgency());
+        let http = self.http_for(repository, request.urgency());
         let manifest = http.manifest(&address.registry, Method::GET, repository, reference, &call);
         let manifest = manifest.await.map_err(|error| self.failed(peer, error))?;
         let raw = RawManifest::verified(manifest.bytes, manifest.media_type, &manifest.digest)
@@ -52,17 +53,23 @@ impl Peers {
         let view = self.view();
         let address = view.peer(peer).ok_or_else(|| unknown(peer))?;
         let call = NodeCall { hop, cache_index: None };
-        let http = self.http_with(urgency);
+        let http = self.http_for(repository, urgency);
         let blob = http.get_blob(&address.registry, repository, digest, part, &call);
         blob.await.map_err(|error| self.failed(peer, error))
     }
 
-    fn http_with(&self, urgency: Urgency) -> NodeClient {
-        match urgency {
+    /// This node has checked its client only if it knows that `repository` is private. Its state may lag, so all other
+    /// requests are marked as having no login.
+    fn http_for(&self, repository: &Repository, urgency: Urgency) -> NodeClient {
+        let http = match urgency {
             Urgency::Needed | Urgency::Resumed => self.http.clone(),
             Urgency::Fresher | Urgency::Background | Urgency::CachedOnly | Urgency::Probe => {
                 self.http.with_urgency(urgency)
             }
+        };
+        match view::visibility(&self.metadata.local(), repository) {
+            Ok(Some(Visibility::Private { .. })) => http,
+            _ => http.with_login(None),
         }
     }
 

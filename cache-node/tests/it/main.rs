@@ -17,6 +17,7 @@ mod fsck;
 mod grants;
 mod joining;
 mod keeping;
+mod lagging_node;
 mod leaving;
 mod listings;
 mod loads;

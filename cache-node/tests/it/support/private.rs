@@ -141,6 +141,19 @@ impl Cluster {
         self.start_node(own, &peers, source, "", "").await
     }
 
+    /// Restarts a node with a gRPC port that the leader does not know, so that its state stays as it is.
+    pub(crate) async fn stop_replication_to(&mut self, ordinal: usize) {
+        let mut config = Config::load(&self.dir(&format!("node-{ordinal}/node.toml"))).unwrap();
+        config.listen.grpc.set_port(free_port());
+        let shutdown = &mut self.nodes[ordinal].shutdown;
+        super::end(&[shutdown]);
+        *shutdown = Shutdown::new();
+        let readiness = Readiness::new(shutdown);
+        start(config, Metrics::install().unwrap(), shutdown, &readiness)
+            .await
+            .unwrap();
+    }
+
     async fn start_node(
         &mut self,
         [registry, grpc, admin]: [String; 3],
