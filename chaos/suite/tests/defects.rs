@@ -15,9 +15,10 @@ const FOUND_WITHIN_SECONDS: f64 = 120.0;
 fn trial(defect: Defect) -> (&'static str, &'static str) {
     let lost = "was acknowledged and is lost";
     match defect {
+        // Nodes that have lost parts of their logs may also crash, and then the last write cannot be read at all.
         Defect::UnsyncedLog => (
             "--duration 25s --faults power-cut-all",
-            "the last write before the power cut is lost",
+            "the last write before the power cut is lost|waiting for a read",
         ),
         Defect::UnsyncedBlob => ("--duration 20s --faults power-cut-all", lost),
         Defect::SkippedDigest => ("--duration 60s --faults source-lies", "has wrong bytes"),
