@@ -41,6 +41,9 @@ const SUPERVISION_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for the first commit after all nodes are ready and know a leader, on a busy machine.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(30);
 
+/// A proxy asks for the list of nodes every five seconds. Until then, it cannot fall back to a node that was just added.
+const NODES_DISCOVERED_WITHIN: Duration = Duration::from_secs(6);
+
 /// Checks that the programs exist, and builds those of the first release if they are needed, which takes the network.
 ///
 /// # Errors
@@ -253,6 +256,9 @@ impl<'site> Run<'site> {
         faults.iter_mut().for_each(|fault| fault.recovered = now);
         self.recorder.history().faults.extend(faults);
         recovered?;
+        if round.faults.iter().any(|fault| fault.kind == Kind::Resize) {
+            sleep(NODES_DISCOVERED_WITHIN);
+        }
         last_write.map_or(Ok(()), |write| write.check(self.site))
     }
 
