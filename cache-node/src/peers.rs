@@ -24,7 +24,7 @@ pub(crate) use ownership::Owner;
 pub(crate) use replica_nodes::assigned_replicas;
 use updates::Updates;
 #[cfg(test)]
-pub(crate) use view::tests::view as test_view;
+pub(crate) use view::tests::{view as test_view, views_while_scaling};
 pub(crate) use view::{Ordinal, Peer, PeerUrlError, PeerView};
 
 /// Opens gRPC connections to other nodes.

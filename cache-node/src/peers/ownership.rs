@@ -30,6 +30,12 @@ impl PeerView {
         self.owner(key) == Owner::ThisNode || self.ranking(key).first() == Some(&self.own)
     }
 
+    /// Whether this node may wait for `peer` to fetch the blob `key`. The request joins any fill of `peer`, which must not
+    /// be waiting for this node. So only the hashes count: nodes may disagree about who is being decommissioned.
+    pub(crate) fn may_wait_for(&self, peer: Ordinal, key: &str) -> bool {
+        placement::rank([self.own, peer], key.as_bytes()).first() != Some(&self.own)
+    }
+
     /// The first node for `key` that is up.
     pub(crate) fn owner(&self, key: &str) -> Owner {
         let first = self.ranking(key).into_iter().find(|ordinal| self.is_up(*ordinal));

@@ -190,6 +190,13 @@ pub(crate) mod tests {
         PeerView::new(own, NonZeroU8::new(3).unwrap(), &peers).unwrap()
     }
 
+    /// All views that node `own` can have while `n` nodes join and are decommissioned.
+    pub(crate) fn views_while_scaling(own: Ordinal, n: u32) -> Vec<PeerView> {
+        let sets = || (0..1u32 << n).map(|bits| (0..n).filter(move |ordinal| bits >> ordinal & 1 == 1));
+        let with = |listed: Vec<_>| sets().map(move |leaving| view(own, n).with_nodes(&listed, leaving.collect()));
+        sets().flat_map(|listed| with(listed.map(address).collect())).collect()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_restart_is_recent_for_a_while() {
         assert!(!view(0, 3).has_restarted_recently(), "its first start");

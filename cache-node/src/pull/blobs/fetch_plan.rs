@@ -370,7 +370,7 @@ impl Attempts {
         }
         if allowed.owner
             && let Some(owner) = ranking.iter().copied().find(is_usable)
-            && owner != view.own()
+            && view.may_wait_for(owner, digest.as_str())
         {
             return Some(FetchFrom::Owner(owner));
         }

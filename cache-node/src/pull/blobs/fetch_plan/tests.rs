@@ -1,5 +1,5 @@
 use super::*;
-use crate::peers::test_view as view;
+use crate::peers::{test_view as view, views_while_scaling};
 
 /// For a blob that no node has.
 const UNCACHED: AllowedSources = AllowedSources {
@@ -50,6 +50,22 @@ async fn the_owner_fetches_from_the_source_registry_and_the_others_from_the_owne
             FetchFrom::Owner(owner)
         };
         assert_eq!(next, Some(expected), "node {own}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_disagree_about_the_members_never_wait_for_each_other() {
+    let asked_by = |own| {
+        let views = views_while_scaling(own, 3).into_iter();
+        let owners = views.filter_map(|view| match attempts().choose_next(&view, &digest(), UNCACHED)? {
+            FetchFrom::Owner(owner) => Some(owner),
+            _ => None,
+        });
+        owners.collect::<BTreeSet<_>>()
+    };
+    let ranking = view(0, 3).ranking(digest().as_str());
+    for (rank, own) in ranking.iter().enumerate() {
+        assert_eq!(asked_by(*own), ranking[..rank].iter().copied().collect(), "node {own}");
     }
 }
 
