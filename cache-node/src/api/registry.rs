@@ -20,7 +20,7 @@ use crate::access::read_access::{ReadAccess, Reader};
 use crate::access::share::Share;
 use crate::api::metrics::Answers;
 use crate::balance::Balancer;
-use crate::error::{PullError, RequestedObject};
+use crate::error::{PullError, RequestedObject, SOURCE_RETRY_AFTER};
 use crate::images::gc::usage_log::UsageLog;
 use crate::pull::blobs::Blobs;
 use crate::pull::listings::Listings;
@@ -222,13 +222,27 @@ impl Registry {
         }
     }
 
+    /// A proxy takes one node's refusal for that of all nodes. Without a quorum, this node may lack credentials that the
+    /// other nodes have, so it reports the source's refusal as a failure of the source.
+    fn soften_refusal(&self, error: PullError, request: RequestScope) -> PullError {
+        let may_lag = || self.parts.read_access.is_enforced() && !self.parts.metadata.status().borrow().has_quorum;
+        match error {
+            PullError::Denied(why) if request.is_from_proxy() && may_lag() => PullError::Unavailable {
+                why,
+                after: Some(SOURCE_RETRY_AFTER),
+            },
+            other => other,
+        }
+    }
+
     async fn find_blob(&self, query: &BlobQuery, request: RequestScope) -> Result<(Repository, BlobAnswer), PullError> {
         let repository = self.repository(&query.name, &query.context, true).await?;
         let answer = if query.head {
-            self.parts.blobs.stat(&repository, &query.digest, request).await?
+            self.parts.blobs.stat(&repository, &query.digest, request).await
         } else {
-            self.parts.blobs.answer(&repository, &query.digest, request).await?
+            self.parts.blobs.answer(&repository, &query.digest, request).await
         };
+        let answer = answer.map_err(|error| self.soften_refusal(error, request))?;
         // This node may have learned meanwhile that the repository is private, and have used its credentials.
         self.authorize(&repository, &query.context, true).await?;
         Ok((repository, answer))
@@ -262,12 +276,14 @@ impl Registry {
     ) -> Result<ManifestAnswer, PullError> {
         let answer = match &query.reference {
             ManifestReference::Digest(digest) => {
-                let found = self.parts.manifests.by_digest(&repository, digest, request).await?;
+                let found = self.parts.manifests.by_digest(&repository, digest, request).await;
+                let found = found.map_err(|error| self.soften_refusal(error, request))?;
                 self.note_use(&repository, query, digest, request);
                 manifest_answer(&found.raw, Notes::from_source(found.source), query.head)
             }
             ManifestReference::Tag(tag) => {
-                let answer = self.parts.tags.by_tag(&repository, tag, request).await?;
+                let answer = self.parts.tags.by_tag(&repository, tag, request).await;
+                let answer = answer.map_err(|error| self.soften_refusal(error, request))?;
                 self.note_use(&repository, query, answer.raw.digest(), request);
                 let notes = Notes {
                     cache_index: answer.cache_index,

@@ -4,19 +4,23 @@ use http::Method;
 use node_client::NodeCall;
 use oci::ManifestReference;
 use proto::access::Role;
-use proto::node_http::Hops;
+use proto::node_http::{Hops, NodeFailure};
 use proto::v1::GrantOutcome;
-use testkit::{eventually, image};
-use upstream::UpstreamError;
+use testkit::{Fault, On, Stage, eventually, image};
+use upstream::{BlobPart, UpstreamError};
 
 use crate::support::SOON;
-use crate::support::private::{Cluster, REPOSITORY, grant, private_source};
+use crate::support::private::{Cluster, REPOSITORY, grant, private_source, secret_image};
 
 /// Enough tags that the other nodes own some of them.
 const N_TAGS: u64 = 8;
+const CALL: NodeCall = NodeCall {
+    hop: Hops::Proxy,
+    cache_index: None,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lagging_node_relays_no_private_image() {
+async fn lagging_node_relays_no_private_image_and_leaves_the_refusal_to_others() {
     let source = private_source().await;
     let mut cluster = Cluster::start(&source).await;
     cluster.stop_replication_to(2).await;
@@ -28,22 +32,45 @@ async fn lagging_node_relays_no_private_image() {
     .await;
     let (stranger, url) = (cluster.client(Role::Proxy, None), cluster.url(2));
     let repository = REPOSITORY.parse().unwrap();
-    let call = NodeCall {
-        hop: Hops::Proxy,
-        cache_index: None,
-    };
 
     for seed in 0..N_TAGS {
         let tag = format!("v{seed}");
         source.push(&image("team/secret").tag(&tag).random_layer(100, seed).build());
         let tag = ManifestReference::Tag(tag.parse().unwrap());
-        let refusal = eventually(SOON, "the node denies access", || async {
-            let answer = stranger.manifest(&url, Method::GET, &repository, &tag, &call).await;
-            Some(answer.expect_err("the image was served"))
-                .filter(|error| matches!(error, UpstreamError::Denied { .. }))
+        let refusal = eventually(SOON, "the node has asked the source", || async {
+            let answer = stranger.manifest(&url, Method::GET, &repository, &tag, &CALL).await;
+            let error = answer.expect_err("the image was served");
+            // A node that knows the repository would refuse by itself.
+            let is_of_source = error.explanation().contains("source.example refuses access");
+            is_of_source.then_some(error)
         });
-        // A node that knows the repository would refuse by itself.
-        let reason = refusal.await.explanation();
-        assert!(reason.contains("source.example refuses access"), "{reason}");
+        // After a 403, the proxy of an admitted pod would not try the nodes that have the credentials.
+        let refusal = refusal.await;
+        let UpstreamError::Node { failure, .. } = refusal else {
+            panic!("{refusal:?}");
+        };
+        assert_eq!(failure, NodeFailure::SourceFailed);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_that_began_before_the_first_grant_gets_no_private_image() {
+    let mut source = private_source().await;
+    let cluster = Cluster::of(1, &source).await;
+    let mut control = cluster.control(0, Role::Controller).await;
+    let hanging = source.fault(On::token().times(1), Fault::Hang(Stage::Headers));
+    let (stranger, url) = (cluster.client(Role::Proxy, None), cluster.url(0));
+    let (repository, image) = (REPOSITORY.parse().unwrap(), secret_image());
+    let layer = stranger.get_blob(&url, &repository, image.largest_blob().0, BlobPart::from(0), &CALL);
+
+    let (layer, ()) = tokio::join!(layer, async {
+        let is_asked = || async { (hanging.hits() > 0).then_some(()) };
+        eventually(SOON, "the node asks the source", is_asked).await;
+        assert_eq!(grant(&mut control).await.unwrap(), GrantOutcome::Granted);
+        // The node repeats its request, and has credentials by now.
+        source.restart().await.unwrap();
+    });
+
+    let refusal = layer.err().expect("the layer was served").explanation();
+    assert!(refusal.contains("the cache denies access"), "{refusal}");
 }
