@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use e2e::{Process, http, wait};
 
 use crate::configuration::LEAVE_SECONDS;
-use crate::site::{PROXY_ADMIN_PORTS, Site};
+use crate::site::{NodeMachine, PROXY_ADMIN_PORTS, Site};
 
 /// Timeout for a node to be ready after its start, on a busy machine with programs of the dev profile.
 pub(crate) const READY_DEADLINE: Duration = Duration::from_secs(90);
@@ -159,11 +159,7 @@ impl<'site> Processes<'site> {
     pub(crate) fn wait_ready(&mut self) -> Result<()> {
         wait::until(READY_DEADLINE, "all nodes to be ready", || {
             self.restart_ended()?;
-            let unready = self.site.nodes.iter().find(|machine| !machine.is_ready());
-            match unready {
-                None => Ok(Some(())),
-                Some(machine) => anyhow::bail!("{} is not ready", machine.host.name),
-            }
+            self.site.nodes.iter().try_for_each(NodeMachine::check_ready).map(Some)
         })
     }
 

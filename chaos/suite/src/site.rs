@@ -149,9 +149,13 @@ impl NodeMachine {
         self.report("images", LIST_TIMEOUT)
     }
 
-    /// Whether the node says that it is ready, and knows a leader.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.ask("readyz", REPORT_TIMEOUT).is_ok() && self.status().is_ok_and(|status| status.leader.is_some())
+    /// Checks that the node says that it is ready, and knows a leader. The error has the node's own reason.
+    pub(crate) fn check_ready(&self) -> Result<()> {
+        let name = &self.host.name;
+        self.ask("readyz", REPORT_TIMEOUT)
+            .with_context(|| format!("{name} is not ready"))?;
+        self.status()?.leader.with_context(|| format!("{name} has no leader"))?;
+        Ok(())
     }
 
     fn report<T: DeserializeOwned>(&self, document: &str, timeout: Duration) -> Result<T> {
