@@ -250,6 +250,12 @@ mod tests {
     }
 
     #[test]
+    fn reference_page_shows_a_preflight() {
+        let nodes = ["n1", "n2"].map(|node| check(node, "v1.34.0", json!({"probes": ["probe"]})));
+        testkit::reference::assert_sample("docs/guides/mirror.md", &Preflight::new(nodes.into()).to_string());
+    }
+
+    #[test]
     fn registry_that_bypasses_the_mirror_fails_its_own_check_only() {
         let report = json!({"probes": ["probe"], "files": {"skipped": [{"host": "corp.test", "reason": "skip"}]}});
         let verdict = |registry| {

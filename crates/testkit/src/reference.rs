@@ -7,6 +7,8 @@ use clap::{Arg, Command};
 
 /// The line of a page after which its generated part begins.
 const MARK: &str = "<!-- The rest of this page is generated from the code by `make docs`. -->\n";
+/// The line before a generated sample of output.
+const SAMPLE_MARK: &str = "<!-- `make docs` generates this sample. -->\n";
 /// `make docs` sets this variable.
 const WRITE_VARIABLE: &str = "KUIK_WRITE_DOCS";
 
@@ -23,17 +25,45 @@ pub fn assert_current(page: &str, text: &str) {
 /// # Panics
 /// If the page is out of date.
 pub fn assert_alike<T: PartialEq>(page: &str, text: &str, essence: impl Fn(&str) -> T) {
+    let (file, written) = read(page);
+    let (introduction, generated) = written.split_once(MARK).expect("the page has a generated part");
+    let current = format!("\n{text}");
+    if essence(generated) != essence(&current) {
+        assert_may_write(page, &current);
+        std::fs::write(file, format!("{introduction}{MARK}{current}")).expect("the page is writable");
+    }
+}
+
+/// Like [`assert_current`], for the lines of the code block that `page` marks as a generated sample.
+///
+/// # Panics
+/// If the page is out of date.
+pub fn assert_sample(page: &str, text: &str) {
+    let (file, written) = read(page);
+    let (_, block) = written.split_once(SAMPLE_MARK).expect("the page has a sample");
+    let (fence, rest) = block.split_once('\n').expect("a code block follows the mark");
+    let indent = fence.split_once("```").expect("a code block follows the mark").0;
+    let (sample, _) = rest.split_once(&format!("{indent}```")).expect("the code block ends");
+    let current: String = text.lines().map(|line| format!("{indent}{line}\n")).collect();
+    if sample != current {
+        assert_may_write(page, &current);
+        let (before, after) = (&written[..written.len() - rest.len()], &rest[sample.len()..]);
+        std::fs::write(file, format!("{before}{current}{after}")).expect("the page is writable");
+    }
+}
+
+/// Returns the path and the text of a page.
+fn read(page: &str) -> (PathBuf, String) {
     let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the test"));
     let mut files = package.ancestors().map(|directory| directory.join(page));
     let file = files.find(|file| file.exists()).expect("the page exists");
     let written = std::fs::read_to_string(&file).expect("the page is readable");
-    let (introduction, generated) = written.split_once(MARK).expect("the page has a generated part");
-    let current = format!("\n{text}");
-    if essence(generated) != essence(&current) {
-        let may_write = std::env::var_os(WRITE_VARIABLE).is_some();
-        assert!(may_write, "{page} is out of date: run make docs\n{current}");
-        std::fs::write(file, format!("{introduction}{MARK}{current}")).expect("the page is writable");
-    }
+    (file, written)
+}
+
+fn assert_may_write(page: &str, current: &str) {
+    let may_write = std::env::var_os(WRITE_VARIABLE).is_some();
+    assert!(may_write, "{page} is out of date: run make docs\n{current}");
 }
 
 /// Returns a section for each subcommand of `program`. The `common` flags are described once, at the end.

@@ -169,6 +169,14 @@ fn excluded_image_does_not_affect_the_others() {
 }
 
 #[test]
+fn reference_page_shows_the_reason_of_a_private_image() {
+    let refused = [("quay.io/private:1", Admission::NoGrant)];
+    let done = done(&pod("quay.io/private:1"), Operation::Create, "", &refused);
+    let reasons = annotation(&done, ANNOTATION_NOT_REWRITTEN).unwrap();
+    testkit::reference::assert_sample("docs/runbooks/not-rewritten.md", reasons);
+}
+
+#[test]
 fn pod_of_a_frozen_tag_names_the_digest_also_in_its_original() {
     let digest = oci::Digest::sha256(b"good");
     let frozen = ImageAdmission {

@@ -4,6 +4,7 @@ mod faults;
 mod figures;
 
 use anyhow::{Context, Result, ensure};
+use kubernetes_e2e::manual::block;
 use kubernetes_e2e::pods::{image_of, name_of};
 use kubernetes_e2e::{Fixture, NAMESPACE, Page, Pod, Source, pull_secret, wait};
 use serde_json::{Value, json};
@@ -173,6 +174,14 @@ fn users_see_the_status(fixture: &Fixture) -> Result<()> {
     let listed = cluster.kubectl(&["get", "prefetches", "--output=wide"])?;
     let frame = cluster.kubectl_kuik(&["top", "prefetches"])?;
     println!("{listed}\n{frame}");
+    let sample = block("docs/guides/prefetch.md", "## Write a Prefetch", "console")?;
+    let headings = sample.lines().find(|line| !line.starts_with('$')).unwrap_or_default();
+    let printed = cluster.kubectl(&["get", "prefetches"])?;
+    let printed = printed.lines().next().unwrap_or_default();
+    ensure!(
+        printed.split_whitespace().eq(headings.split_whitespace()),
+        "the guide shows {headings:?}, not {printed:?}"
+    );
     for text in [&listed, &frame] {
         ensure!(
             text.contains("Incomplete") && text.contains(r#"spec.images[1]: "No Image""#),
