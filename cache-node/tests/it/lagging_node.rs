@@ -71,6 +71,6 @@ async fn request_that_began_before_the_first_grant_gets_no_private_image() {
         source.restart().await.unwrap();
     });
 
-    let refusal = layer.err().expect("the layer was served").explanation();
+    let refusal = layer.expect_err("the layer was served").explanation();
     assert!(refusal.contains("the cache denies access"), "{refusal}");
 }
