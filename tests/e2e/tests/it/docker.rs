@@ -38,7 +38,7 @@ fn docker_26_works_with_the_containerd_store() {
 fn mirror_entry_of_the_manual_lets_skopeo_and_podman_turn_to_the_registry() {
     Machine::run_test(OLD, |machine| {
         let mut world = start_cache();
-        let manual = include_str!("../../../../docs/guides/mirror.md");
+        let manual = include_str!("../../../../docs/start/local.md");
         let entry = manual
             .split("```")
             .find_map(|block| block.strip_prefix("toml").filter(|text| text.contains("[[registry]]")));
