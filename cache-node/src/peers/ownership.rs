@@ -36,6 +36,11 @@ impl PeerView {
         placement::rank([self.own, peer], key.as_bytes()).first() != Some(&self.own)
     }
 
+    /// Whether this node would download the blob `key` itself, instead of asking another node for it.
+    pub(crate) fn downloads_itself(&self, key: &str) -> bool {
+        !matches!(self.owner(key), Owner::Peer(owner) if self.may_wait_for(owner, key))
+    }
+
     /// The first node for `key` that is up.
     pub(crate) fn owner(&self, key: &str) -> Owner {
         let first = self.ranking(key).into_iter().find(|ordinal| self.is_up(*ordinal));

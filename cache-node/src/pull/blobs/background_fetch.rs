@@ -144,7 +144,7 @@ impl Blobs {
     fn would_be_throttled(&self, host: &SourceHost, digest: &Digest) -> bool {
         let limits = self.parts.sources.client().download_limits(host);
         limits.background_bytes_per_second.is_some()
-            && self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode
+            && self.parts.peers.view().downloads_itself(digest.as_str())
             && !self.recorded(digest).is_ok_and(|blob| blob.is_cached())
     }
 
@@ -182,10 +182,10 @@ impl Blobs {
             && view::images_of_blob(&state, digest).is_ok_and(|images| !images.iter().any(is_desired))
     }
 
-    /// Whether this node owns the blob, its source registry is currently rate limiting, and has no mirror.
+    /// Whether this node would download the blob, its source registry is currently rate limiting, and has no mirror.
     fn is_rate_limited(&self, repository: &Repository, digest: &Digest) -> bool {
         let sources = &self.parts.sources;
-        self.parts.peers.view().owner(digest.as_str()) == Owner::ThisNode
+        self.parts.peers.view().downloads_itself(digest.as_str())
             && sources.is_limiting(repository)
             && !sources.has_mirrors(repository, Some(digest))
     }

@@ -29,7 +29,7 @@ use super::fill_sources::{PeerSource, UpstreamSource};
 use super::object_source::ObjectSource;
 use crate::error::PullError;
 use crate::fill::{Class, FillLimits, FillStatus, Fills, Sharing, Source, SourceFailure, SourceName, SourcePlan};
-use crate::peers::{Ordinal, Owner, PeerView, Peers};
+use crate::peers::{Ordinal, PeerView, Peers};
 use crate::request::Hops;
 use crate::sources::Sources;
 
@@ -275,7 +275,7 @@ impl SourcePlan for FetchPlan {
             ..
         } = &self.parts;
         let is_cached = allowed.copies && !object.as_ref().is_some_and(is_out_of_reach);
-        let has_other_owner = allowed.owner && peers.view().owner(digest.as_str()) != Owner::ThisNode;
+        let has_other_owner = allowed.owner && !peers.view().downloads_itself(digest.as_str());
         match (is_cached || !allowed.source_registry, has_other_owner) {
             (false, true) => Class::DownloadAtOwner,
             (false, false) => Class::Download,
