@@ -222,12 +222,13 @@ impl Registry {
         }
     }
 
-    /// A proxy takes one node's refusal for that of all nodes. Without a quorum, this node may lack credentials that the
-    /// other nodes have, so it reports the source's refusal as a failure of the source.
+    /// Proxies and cache nodes take one node's refusal for that of all nodes. Without a quorum, this node may lack
+    /// credentials that the other nodes have, so it reports the source's refusal as a failure of the source.
     fn soften_refusal(&self, error: PullError, request: RequestScope) -> PullError {
         let may_lag = || self.parts.read_access.is_enforced() && !self.parts.metadata.status().borrow().has_quorum;
+        let has_other_nodes = request.is_from_proxy() || request.is_from_cache_node();
         match error {
-            PullError::Denied(why) if request.is_from_proxy() && may_lag() => PullError::Unavailable {
+            PullError::Denied(why) if has_other_nodes && may_lag() => PullError::Unavailable {
                 why,
                 after: Some(SOURCE_RETRY_AFTER),
             },
@@ -366,10 +367,8 @@ impl distribution::Registry for Registry {
         let request = self.scope(&query.context);
         let answer = async {
             let repository = self.repository(&query.name, &query.context, false).await?;
-            self.parts
-                .listings
-                .tags(&repository, query.limit, query.last.as_ref())
-                .await
+            let list = self.parts.listings.tags(&repository, query.limit, query.last.as_ref());
+            list.await.map_err(|error| self.soften_refusal(error, request))
         };
         within_client_timeout(request, answer)
             .await
@@ -386,7 +385,8 @@ impl distribution::Registry for Registry {
                 artifact_type: query.artifact_type,
                 last: query.last,
             };
-            self.parts.referrers.list(list, request).await
+            let list = self.parts.referrers.list(list, request);
+            list.await.map_err(|error| self.soften_refusal(error, request))
         };
         let answer = within_client_timeout(request, answer).await;
         let answer = answer.map_err(|error| error.into_registry_error(RequestedObject::Repository))?;

@@ -6,11 +6,11 @@ use oci::ManifestReference;
 use proto::access::Role;
 use proto::node_http::{Hops, NodeFailure};
 use proto::v1::GrantOutcome;
-use testkit::{Fault, On, Stage, eventually, image};
+use testkit::{FakeRegistry, Fault, On, Stage, eventually, image};
 use upstream::{BlobPart, UpstreamError};
 
 use crate::support::SOON;
-use crate::support::private::{Cluster, REPOSITORY, grant, private_source, secret_image};
+use crate::support::private::{Cluster, REPOSITORY, grant, place, private_source, secret_image};
 
 /// Enough tags that the other nodes own some of them.
 const N_TAGS: u64 = 8;
@@ -19,10 +19,8 @@ const CALL: NodeCall = NodeCall {
     cache_index: None,
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lagging_node_relays_no_private_image_and_leaves_the_refusal_to_others() {
-    let source = private_source().await;
-    let mut cluster = Cluster::start(&source).await;
+async fn grant_without_node_2(source: &FakeRegistry) -> Cluster {
+    let mut cluster = Cluster::start(source).await;
     cluster.stop_replication_to(2).await;
     let control = cluster.control(0, Role::Controller).await;
     eventually(SOON, "the grant is recorded", || async {
@@ -30,6 +28,41 @@ async fn lagging_node_relays_no_private_image_and_leaves_the_refusal_to_others()
         outcome.filter(|outcome| *outcome == GrantOutcome::Granted)
     })
     .await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lagging_owner_fails_no_pull_of_an_admitted_pod() {
+    let source = private_source().await;
+    let cluster = grant_without_node_2(&source).await;
+    place(&mut cluster.control(0, Role::Controller).await, "worker-1").await;
+    let (proxy, url) = (cluster.proxy("worker-1"), cluster.url(0));
+    let repository = REPOSITORY.parse().unwrap();
+
+    for seed in 0..N_TAGS {
+        let tag = format!("v{seed}");
+        let image = image("team/secret").tag(&tag).random_layer(100, seed).build();
+        source.push(&image);
+        let tag = ManifestReference::Tag(tag.parse().unwrap());
+        let pull = || async {
+            proxy.manifest(&url, Method::GET, &repository, &tag, &CALL).await?;
+            let layer = proxy.get_blob(&url, &repository, image.largest_blob().0, BlobPart::from(0), &CALL);
+            layer.await.map(drop)
+        };
+        // A proxy tries other nodes after any failure but a refusal.
+        eventually(SOON, "the image is served", || async {
+            let pulled = pull().await;
+            assert!(!matches!(pulled, Err(UpstreamError::Denied { .. })), "{pulled:?}");
+            pulled.ok()
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lagging_node_relays_no_private_image_and_leaves_the_refusal_to_others() {
+    let source = private_source().await;
+    let cluster = grant_without_node_2(&source).await;
     let (stranger, url) = (cluster.client(Role::Proxy, None), cluster.url(2));
     let repository = REPOSITORY.parse().unwrap();
 
