@@ -189,6 +189,11 @@ pub struct NewerCommand {
 
 impl Command {
     /// Returns the lowest level that a cluster needs before this may be proposed.
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants,
+        reason = "older nodes stop at a command whose level is too low"
+    )]
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
             Self::Newer(newer) => newer.feature_level,
@@ -222,7 +227,20 @@ impl Command {
             Self::Merge(_) | Self::NoteSaves(_) => FeatureLevel::KEEPING,
             Self::SetTagRules(_) | Self::NoteOnlyCopy(_) => FeatureLevel::TAG_RULES,
             Self::SetZones(_) => FeatureLevel::ZONES,
-            _ => FeatureLevel::FIRST,
+            Self::InitCluster(_)
+            | Self::SetFeatureLevel(_)
+            | Self::RegisterNode(_)
+            | Self::BootNode(_)
+            | Self::SetLayout(_)
+            | Self::PutManifest(_)
+            | Self::CommitBlob(_)
+            | Self::AbandonGens(_)
+            | Self::CompleteManifest(_)
+            | Self::MarkLost(_)
+            | Self::SetCandidate(_)
+            | Self::PromoteTag(_)
+            | Self::TagChecked(_)
+            | Self::Link(_) => FeatureLevel::FIRST,
         }
     }
 
