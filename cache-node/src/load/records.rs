@@ -64,8 +64,8 @@ impl Loads {
         }
         for (raw, _) in &load.manifests {
             let parts = self.manifests.stored_parts(raw).map_err(unavailable)?;
-            for (digest, bytes) in parts.blobs {
-                let size_bytes = bytes.len() as u64;
+            if let Some(bytes) = parts.blob {
+                let (digest, size_bytes) = (raw.digest().clone(), bytes.len() as u64);
                 self.put_blob((repository, &digest), Some(size_bytes), stream::iter([Ok(bytes)]))
                     .await?;
                 self.catch_up().await?;

@@ -220,7 +220,7 @@ impl Manifests {
         };
         let bytes = match content {
             EntryContent::Inline(bytes) => Some(bytes),
-            EntryContent::Blob(blob) => self.blobs.read_small_anywhere(repository, &blob, source_error).await,
+            EntryContent::Blob => self.blobs.read_small_anywhere(repository, digest, source_error).await,
         };
         let Some(bytes) = bytes else { return Ok(None) };
         let raw = match RawManifest::verified(bytes, media_type, digest) {
@@ -301,7 +301,7 @@ impl Manifests {
         if raw.parse().is_ok() {
             self.cache(repository, raw);
         }
-        let StoredParts { content, blobs } = match self.stored_parts(raw) {
+        let StoredParts { content, blob } = match self.stored_parts(raw) {
             Ok(parts) => parts,
             Err(why) => {
                 tracing::debug!(%repository, digest = %raw.digest(), %why, "manifest not cached");
@@ -311,13 +311,14 @@ impl Manifests {
         };
         self.lock_not_stored().pop(&key);
         let put = put_command(repository, raw, content, candidate);
-        if blobs.is_empty() {
-            self.proposals.propose(put);
-        } else {
+        if let Some(bytes) = blob {
             let proposals = self.proposals.clone();
-            self.blobs.store_small(repository, blobs, move || {
-                proposals.propose(put);
-            });
+            self.blobs
+                .store_small(repository, raw.digest().clone(), bytes, move || {
+                    proposals.propose(put);
+                });
+        } else {
+            self.proposals.propose(put);
         }
         self.completion.complete(repository, raw.digest());
     }

@@ -283,31 +283,30 @@ impl Blobs {
         read_to_end(self.attach(plan).ok()?).await
     }
 
-    /// Stores blobs of `repository` that are in memory, in the background. Calls `stored` after all of them were stored
-    /// and proposed to the cluster.
+    /// Stores a blob of `repository` that is in memory, in the background. Calls `stored` after the blob was stored and
+    /// proposed to the cluster.
     pub(crate) fn store_small(
         self: &Arc<Self>,
         repository: &Repository,
-        blobs: Vec<(Digest, Bytes)>,
+        digest: Digest,
+        bytes: Bytes,
         stored: impl FnOnce() + Send + 'static,
     ) {
         let (own, repository) = (Arc::clone(self), repository.clone());
         self.parts.tasks.spawn_request(async move {
-            for (digest, bytes) in blobs {
-                let generation = own.parts.generations.next();
-                let (key, size) = (BlobKey { digest, generation }, bytes.len() as u64);
-                if let Err(error) = write_blob(own.parts.store.as_ref(), &key, bytes).await {
-                    tracing::warn!(blob = %key, error, "manifest not stored");
-                    return;
-                }
-                own.parts.proposals.propose(Command::CommitBlob(CommitBlob {
-                    digest: key.digest,
-                    size,
-                    generation,
-                    repository: repository.clone(),
-                    collection: None,
-                }));
+            let generation = own.parts.generations.next();
+            let (key, size) = (BlobKey { digest, generation }, bytes.len() as u64);
+            if let Err(error) = write_blob(own.parts.store.as_ref(), &key, bytes).await {
+                tracing::warn!(blob = %key, error, "manifest not stored");
+                return;
             }
+            own.parts.proposals.propose(Command::CommitBlob(CommitBlob {
+                digest: key.digest,
+                size,
+                generation,
+                repository,
+                collection: None,
+            }));
             stored();
         });
     }

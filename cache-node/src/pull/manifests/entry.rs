@@ -4,8 +4,6 @@ use bytes::Bytes;
 use meta::{Read, ReadError, view};
 use oci::{Digest, MediaType, Repository};
 
-use super::storage;
-
 /// A manifest in the replicated state.
 pub(crate) struct ManifestEntry {
     pub(super) media_type: MediaType,
@@ -17,8 +15,8 @@ pub(crate) struct ManifestEntry {
 pub(super) enum EntryContent {
     /// The state itself has the bytes.
     Inline(Bytes),
-    /// The blob with this digest has the bytes.
-    Blob(Digest),
+    /// The blob with the manifest's digest has the bytes.
+    Blob,
 }
 
 impl ManifestEntry {
@@ -35,7 +33,7 @@ impl ManifestEntry {
         };
         let content = match inline {
             Some(bytes) => EntryContent::Inline(bytes.into()),
-            None => EntryContent::Blob(storage::content_blob(digest, &record)),
+            None => EntryContent::Blob,
         };
         let media_type = record.media_type;
         let is_proven = links.is_proven(digest)?;
