@@ -40,7 +40,7 @@ use crate::kubernetes::workload::{Template, WorkloadKey, WorkloadKind};
 
 pub(crate) use acknowledged::Acknowledged;
 pub(crate) use cached_images::{CachedImages, image_of, is_deleting};
-pub(crate) use failed_pulls::{FailedPulls, THROUGH_A_READY_PROXY};
+pub(crate) use failed_pulls::FailedPulls;
 pub(crate) use grants::{GRANT_KEPT_FOR, Grant, GrantKey, GrantList, GrantResult, Grants, SecretName};
 pub(crate) use image_states::ImageStates;
 pub(crate) use mirrors::{MirrorSurvey, Mirrors};

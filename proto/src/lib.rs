@@ -11,6 +11,7 @@ pub mod object_store;
 pub mod pod;
 pub mod prefetch;
 pub mod prepared_restore;
+pub mod reason;
 pub mod report;
 pub mod shared_machine;
 pub mod shortage;

@@ -204,7 +204,8 @@ pub fn source_of_reason(reason: &str) -> Option<&str> {
     (what != "is down").then_some(registry)
 }
 
-/// Returns the reason in [`NodeStatus::degraded`] for another node that does not respond.
+/// Returns the reason in [`NodeStatus::degraded`] for another node that does not respond. Other releases compare this
+/// text, so it must not change.
 pub fn reason_about_peer(ordinal: impl std::fmt::Display) -> String {
     format!("node-{ordinal} is unreachable")
 }
@@ -243,7 +244,8 @@ pub enum FailureKind {
     Unknown,
 }
 
-/// Part of the cause of a [`FailureKind::MissingCredentials`], for CachedImages, whose status has no kind.
+/// Part of the cause of a [`FailureKind::MissingCredentials`]. Programs recognise a message by its
+/// [`Reason`](crate::reason::Reason), and not by these constants.
 pub const NO_CREDENTIALS: &str = "no credentials for it were sent";
 /// Replaces [`NO_CREDENTIALS`] if the credentials file has an entry that cannot be used.
 pub const NO_USABLE_CREDENTIALS: &str = "the credentials file has no usable entry for it";
@@ -358,6 +360,15 @@ mod tests {
         for other in ["source docker.io is down", "disk full"] {
             assert_eq!(source_of_reason(other), None);
         }
+    }
+
+    #[test]
+    fn reasons_that_other_releases_compare_keep_their_text() {
+        assert_eq!(
+            NO_QUORUM,
+            "no quorum: cached images are served, but no new ones are recorded"
+        );
+        assert_eq!(reason_about_peer(2), "node-2 is unreachable");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use futures::StreamExt;
 use futures::stream;
 use node_client::Offer;
 use oci::{ByteRange, Repository, RepositoryName, SourceHost, only_host_and_port};
+use proto::reason::Reason;
 use tokio::time::Instant;
 
 use crate::backend_client::{
@@ -288,7 +289,7 @@ fn why(refusal: Refusal, host: &SourceHost, reasons: &FailureReasons) -> String 
     // The cache nodes' reason comes first: they have the credentials, and rules of their own.
     if refusal == Refusal::Denied {
         return match nodes.as_ref().or(upstream.as_ref()) {
-            Some(known) if known.ends_with(proto::report::NO_CREDENTIALS) => format!(
+            Some(known) if Reason::NoCredentials.is_in(known) => format!(
                 "{known}. Log in to {host}, not to kuik, and name Docker's config.json as credentials_file in kuik's \
                  settings, or on Kubernetes use a pull secret; kuik explain says how"
             ),
@@ -296,7 +297,7 @@ fn why(refusal: Refusal, host: &SourceHost, reasons: &FailureReasons) -> String 
             None => format!("{host} refuses access"),
         };
     }
-    if let Some(offline) = nodes.as_ref().filter(|why| why.contains(proto::report::OFFLINE)) {
+    if let Some(offline) = nodes.as_ref().filter(|why| Reason::Offline.is_in(why)) {
         return offline.to_string();
     }
     let of_nodes = match nodes {
@@ -325,7 +326,7 @@ mod tests {
             };
             why(refusal, &host, &reasons)
         };
-        assert!(text(Refusal::Denied, Some(proto::report::NO_CREDENTIALS), None).contains("credentials_file"));
+        assert!(text(Refusal::Denied, Some("no [NoCredentials]"), None).contains("credentials_file"));
         let table = [
             (Refusal::Denied, None, None, "reg.test refuses access"),
             (Refusal::Denied, None, Some("b"), "b"),

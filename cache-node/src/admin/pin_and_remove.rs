@@ -5,6 +5,7 @@ use std::time::Duration;
 use daemon::runtime::Failure;
 use oci::ImageReference;
 use proto::irreplaceable::REMOVING_ONLY_COPY;
+use proto::reason::Reason;
 use proto::v1::{ChangeImagesReply, ChangeImagesRequest};
 
 use super::leader_request::{LeaderRequestError, ask_leader};
@@ -100,6 +101,9 @@ fn report(change: Change, images: &[ImageReference], reply: &ChangeImagesReply) 
                  kuik gc deletes it immediately"
             }
         };
+        if is_kept {
+            return format!("{name} {result} {}\n", Reason::NotRemoved);
+        }
         if is_only_copy {
             return format!("{name} {result}. {REMOVING_ONLY_COPY}\n");
         }
@@ -130,6 +134,8 @@ mod tests {
         let lines: Vec<&str> = lines.lines().collect();
         assert_eq!(lines.len(), 3);
         assert!(lines[0].starts_with("docker.io/library/nginx:latest is removed"));
-        assert!(lines[1].contains("stays") && lines[2].ends_with("is not cached"));
+        // `kuik` before version 0.4.0 takes its exit code from these words.
+        assert!(lines[1].contains(" stays, since ") && lines[1].ends_with(" [NotRemoved]"));
+        assert!(lines[2].ends_with("is not cached"));
     }
 }

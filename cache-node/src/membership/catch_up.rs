@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use daemon::readiness::Gate;
 use meta::view;
+use proto::reason::Reason;
 use proto::report::{CopyCount, NEW_DISK};
 use raft::{DataDir, IdentityStore, MetaHandle, RaftStatus};
 use tokio::time::{sleep, timeout};
@@ -71,7 +72,7 @@ impl CatchUp {
     /// Waits until the node has its vote and its replicas. `gate` reports what is missing.
     pub(crate) async fn run(self, metadata: &MetaHandle, (scans, peers): (ReplicaScans, &Peers), gate: &Gate) {
         if self.was_decommissioned {
-            gate.close(format!("{NEW_DISK}: waiting for the ordinal of this node"));
+            gate.close(not_ready("waiting for the ordinal of this node"));
             // A node that is not wanted, or has no quorum, can only serve its old replicas.
             if !timeout(STATE_MAX, gets_ordinal(metadata, peers)).await.unwrap_or(false) {
                 tracing::warn!("this decommissioned node has no ordinal yet, ready with its old replicas only");
@@ -79,7 +80,7 @@ impl CatchUp {
             }
         }
         let wait_for = async |missing: &str, condition: fn(&RaftStatus) -> bool| {
-            let text = format!("{NEW_DISK}: waiting for {missing}");
+            let text = not_ready(&format!("waiting for {missing}"));
             let mut status = metadata.status();
             // An error means that the node is stopping.
             let waited = async { status.wait_for(condition).await.map(drop).ok() };
@@ -141,7 +142,7 @@ async fn copy_all(metadata: &MetaHandle, scans: &ReplicaScans, peers: &Peers, ga
         let progress = |inventory: &Inventory| {
             let CopyCount { expected, missing, .. } = inventory.copies;
             most.fetch_max(missing, Ordering::Relaxed);
-            gate.close(format!("{NEW_DISK}: {missing} of {expected} replicas are missing"));
+            gate.close(not_ready(&format!("{missing} of {expected} replicas are missing")));
         };
         let complete = scans.wait_complete(progress, |blobs| async move { has_no_node_any(peers, &blobs).await });
         if timeout(NO_PROGRESS_MAX, complete).await.is_ok() {
@@ -151,5 +152,20 @@ async fn copy_all(metadata: &MetaHandle, scans: &ReplicaScans, peers: &Peers, ga
         if now >= n_missing.replace(now).unwrap_or(most.load(Ordering::Relaxed)) {
             return false;
         }
+    }
+}
+
+/// Returns why a node with a new disk is not ready.
+fn not_ready(why: &str) -> String {
+    format!("{NEW_DISK}: {why} {}", Reason::NewDisk)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_disk_is_reported_with_its_code_and_in_the_words_of_version_0_3_0() {
+        assert_eq!(not_ready("waiting"), "new disk: waiting [NewDisk]");
     }
 }

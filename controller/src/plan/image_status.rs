@@ -9,8 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{Resource, ResourceExt};
-use proto::report::{NO_CREDENTIALS, NO_USABLE_CREDENTIALS};
-use proto::shortage::NO_SPACE;
+use proto::reason::Reason;
 use proto::v1::{ImagePhase, ImageState};
 use reports::images::{Cause, Outlook};
 
@@ -216,9 +215,9 @@ fn findings(image: &Image, state: Option<&ImageState>, status: &CachedImageStatu
 }
 
 fn ready_reason(state: &ImageState, status: &CachedImageStatus) -> (&'static str, String) {
-    let has_other_remedy = [NO_SPACE, NO_CREDENTIALS, NO_USABLE_CREDENTIALS]
+    let has_other_remedy = [Reason::NoSpace, Reason::NoCredentials, Reason::UnusableCredentials]
         .iter()
-        .any(|cause| state.error.contains(cause));
+        .any(|reason| reason.is_in(&state.error));
     let has_pods = status.used_by.as_ref().is_some_and(|users| users.count > 0);
     let copies = format!("{} of {} replicas", state.copies, state.copies_wanted);
     match state.phase() {

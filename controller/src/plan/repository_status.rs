@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Resource;
+use proto::reason::Reason;
 use proto::tag_rules::{CONDITION_APPLIED, ONLY_FOR_PULLS};
 
 use super::View;
@@ -122,7 +123,7 @@ fn rules_applied(
     };
     if is_applied && !view.policy.rewrites {
         let separator = if message.is_empty() { "" } else { "; " };
-        message.extend([separator, ONLY_FOR_PULLS]);
+        message += &format!("{separator}{ONLY_FOR_PULLS} {}", Reason::OnlyForPulls);
     }
     let finding = Finding {
         kind: CONDITION_APPLIED,

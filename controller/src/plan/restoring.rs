@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use proto::reason::Reason;
 use proto::v1::ImagePhase;
 
 use super::View;
 use super::action::{Action, Restoration, RestoredImage};
 use crate::kubernetes::pod::{PodFacts, PodImage, PodKey, Waiting};
-use crate::state::{GrantKey, GrantResult, THROUGH_A_READY_PROXY};
+use crate::state::{GrantKey, GrantResult};
 
 /// How long a node may have no ready proxy before original images are restored: the proxy may be starting or being
 /// replaced. The kubelet retries automatically after ten seconds.
@@ -116,8 +117,9 @@ fn reason(view: &View<'_>, key: &PodKey, pod: &PodFacts, image: &PodImage) -> Op
     };
     has_failed_for(timeout).then(|| {
         format!(
-            "node {node} cannot pull {original} {THROUGH_A_READY_PROXY}: the pod's events have the runtime's message \
-             (CRI-O needs `insecure = true` for `localhost:{}` in registries.conf)",
+            "node {node} cannot pull {original} through its proxy, which is ready {}: the pod's events have the \
+             runtime's message (CRI-O needs `insecure = true` for `localhost:{}` in registries.conf)",
+            Reason::ProxyUnusable,
             view.policy.proxy_port
         )
     })

@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use proto::pod::ImageField;
+use proto::reason::Reason;
 
 use super::pods::Pods;
 use crate::kubernetes::pod::{PodFacts, PodImage, Waiting};
-
-/// Part of the reason in the annotation of pods whose original image was restored although a proxy was ready.
-pub(crate) const THROUGH_A_READY_PROXY: &str = "through its proxy, which is ready";
 
 /// Containers that fail to pull, and since when.
 #[derive(Debug, Default)]
@@ -67,9 +65,7 @@ fn has_pulled(pod: &PodFacts) -> bool {
 }
 
 fn has_failed(pod: &PodFacts) -> bool {
-    pod.restored
-        .values()
-        .any(|reason| reason.contains(THROUGH_A_READY_PROXY))
+    pod.restored.values().any(|why| Reason::ProxyUnusable.is_in(why))
 }
 
 fn key(pod: &PodFacts, image: &PodImage) -> (String, String, bool) {

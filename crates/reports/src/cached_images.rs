@@ -104,6 +104,11 @@ impl CachedImages {
         Ok(result)
     }
 
+    /// Whether [`Self::remove`] refuses the image.
+    pub fn must_stay(&self, image: &ImageReference) -> bool {
+        self.of(image).iter().any(|object| object.why_it_stays().is_some())
+    }
+
     /// Removes an image, unless it is used or pinned. `None` if it has no object; the cache nodes may still have it.
     pub async fn remove(&self, image: &ImageReference) -> Result<Option<String>, ReportError> {
         let objects = self.of(image);

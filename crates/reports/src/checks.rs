@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
+use proto::reason::Reason;
 use proto::report::{SourceCheck, Verdict};
 use serde::Serialize;
 
@@ -75,7 +76,7 @@ impl Checks {
 }
 
 fn is_offline(check: &SourceCheck) -> bool {
-    check.detail.contains(proto::report::OFFLINE)
+    Reason::Offline.is_in(&check.detail)
 }
 
 impl fmt::Display for Checks {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use proto::object_names::object_name;
-use proto::tag_rules::{CONDITION_APPLIED, Edit, ONLY_FOR_PULLS, WrittenRule};
+use proto::reason::Reason;
+use proto::tag_rules::{CONDITION_APPLIED, Edit, WrittenRule};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -103,7 +104,7 @@ impl RuleStore for Repositories {
     }
 
     async fn clients(&self) -> Clients {
-        let is_only_for_pulls = |condition: &Condition| condition.message.contains(ONLY_FOR_PULLS);
+        let is_only_for_pulls = |condition: &Condition| Reason::OnlyForPulls.is_in(&condition.message);
         match self.0.list().await {
             Ok(objects) if !objects.iter().filter_map(Repository::condition).any(is_only_for_pulls) => {
                 Clients::RewrittenPods

@@ -25,6 +25,7 @@ use std::time::Duration;
 use docker_config::Entry;
 use http::{HeaderValue, Uri};
 use oci::{Endpoint, Repository, SourceHost};
+use proto::reason::Reason;
 use proto::report::OFFLINE;
 use tokio::time::Instant;
 
@@ -338,7 +339,10 @@ impl RegistryClient {
             configured,
             uri: None,
             unusable: if self.is_offline(&repository.host) {
-                Some(format!("{OFFLINE}, so images that are not cached need kuik load"))
+                Some(format!(
+                    "{OFFLINE}, so images that are not cached need kuik load {}",
+                    Reason::Offline
+                ))
             } else {
                 rule.and_then(|rule| rule.unusable.clone())
             },

@@ -11,6 +11,7 @@ use admin_commands::{AdminCommand, Images};
 use daemon::runtime::Failure;
 use daemon::shutdown::Ended;
 use oci::ImageReference;
+use proto::reason::Reason;
 use reports::cached_images::CachedImages;
 use reports::proxy_name;
 
@@ -22,8 +23,6 @@ use crate::target::query::{self, RunningCluster};
 
 /// The exit code if an image was not removed.
 const EXIT_REFUSED: u8 = 3;
-/// How the cache nodes of all releases, and the CachedImages, say that.
-const REFUSAL: &str = " stays, since ";
 
 /// A change of how long images stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,15 +35,13 @@ pub(crate) enum Change {
 pub(crate) async fn run(change: Change, arguments: Images<ClusterArguments>) -> Result<Ended, Failure> {
     let Images { mut images, target } = arguments;
     let mut is_refused = false;
-    let mut print = |results: &str| {
-        is_refused |= results.contains(REFUSAL);
-        console::print(results).map_err(Failure::failed)
-    };
     if target.is_on_kubernetes() {
-        images = change_objects(&target, change, images, &mut print).await?;
+        (images, is_refused) = change_objects(&target, change, images).await?;
     }
     if !images.is_empty() {
-        print(&change_in_cache(target, change, images).await?)?;
+        let results = change_in_cache(target, change, images).await?;
+        is_refused |= Reason::NotRemoved.is_in(&results);
+        console::print(&Reason::NotRemoved.remove_from(&results)).map_err(Failure::failed)?;
     }
     if is_refused && change == Change::Remove {
         return Err(Failure::ExitCode(EXIT_REFUSED));
@@ -78,26 +75,29 @@ async fn change_in_cache(
     .await
 }
 
-/// Changes the CachedImages. Returns the images that have no CachedImage to change: the cache nodes may still have such
-/// an image, or a pin for it that came from a backup.
+/// Changes the CachedImages. Returns the images that have no CachedImage to change, and whether a removal was refused.
+/// The cache nodes may still have an image without a CachedImage, or a pin for it that came from a backup.
 async fn change_objects(
     cluster: &ClusterArguments,
     change: Change,
     images: Vec<ImageReference>,
-    mut print: impl FnMut(&str) -> Result<(), Failure>,
-) -> Result<Vec<ImageReference>, Failure> {
+) -> Result<(Vec<ImageReference>, bool), Failure> {
     let listed = CachedImages::list(Arc::new(Kubectl::new(cluster))).await;
     let (mut objects, mut left) = (listed.map_err(Failure::failed)?, Vec::new());
+    let mut is_refused = false;
     for image in images.into_iter().map(|image| proxy_name::without_proxy(image, &[])) {
         let result = match change {
             Change::Pin => objects.pin(&image).await.map(Some),
             Change::Unpin => objects.unpin(&image).await,
-            Change::Remove => objects.remove(&image).await,
+            Change::Remove => {
+                is_refused |= objects.must_stay(&image);
+                objects.remove(&image).await
+            }
         };
         match result.map_err(Failure::failed)? {
-            Some(result) => print(&format!("{} {result}\n", image.canonical()))?,
+            Some(result) => console::print(&format!("{} {result}\n", image.canonical())).map_err(Failure::failed)?,
             None => left.push(image),
         }
     }
-    Ok(left)
+    Ok((left, is_refused))
 }

@@ -17,7 +17,8 @@ use indicatif::MultiProgress;
 use oci::{Digest, ImageReference, Repository, RepositoryName};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::object_store::Home;
-use proto::report::{NodeStatus, RATE_LIMIT_EXCEEDED};
+use proto::reason::Reason;
+use proto::report::NodeStatus;
 use proto::units::size;
 use reports::cached_images::{CachedImage, CachedImages};
 use reports::client::{self, RequestError};
@@ -287,7 +288,7 @@ async fn pull(cluster: &RunningCluster, image: ImageReference) -> Result<(), War
     };
     for n_failures in 1..=RETRIES_MAX {
         match attempt().await {
-            Err(WarmError::Proxy(RequestError::Refused(why))) if why.contains(RATE_LIMIT_EXCEEDED) => {
+            Err(WarmError::Proxy(RequestError::Refused(why))) if Reason::RateLimited.is_in(&why) => {
                 sleep(BACKOFF.jittered_pause(n_failures, fastrand::f64())).await;
             }
             result => return result,

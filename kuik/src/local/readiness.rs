@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::report::{NEW_DISK, NodeStatus};
+use proto::reason::Reason;
+use proto::report::NodeStatus;
 use reports::client::{RequestError, ask, readiness};
 use reports::text::{RECOVER_ADVICE, size};
 use tokio::time::Instant;
@@ -141,8 +142,10 @@ async fn wait_for_all(
                 data.root().display()
             );
         }
+        let has_new_disk = Reason::NewDisk.is_in(&missing);
+        let missing = Reason::NewDisk.remove_from(&missing);
         // A node that copies blobs to a new disk makes progress, and is ready after half an hour at most.
-        if waited >= after && !missing.contains(NEW_DISK) {
+        if waited >= after && !has_new_disk {
             let logs = data.root().join("log").display().to_string();
             return Err(FormationError::Timeout {
                 lacking,
@@ -155,11 +158,8 @@ async fn wait_for_all(
             hinted = true;
             console.note(&format!("no {lacking} yet, still waiting: {missing}"));
         }
-        match if missing.contains(NEW_DISK) {
-            missing_bytes(cluster).await
-        } else {
-            0
-        } {
+        let bytes_left = if has_new_disk { missing_bytes(cluster).await } else { 0 };
+        match bytes_left {
             0 => console.awaiting(&format!("waiting for {missing}")),
             left => console.counting_down("filling new disks", left, &format!("{} left", size(left))),
         }

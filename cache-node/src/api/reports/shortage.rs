@@ -2,7 +2,8 @@
 
 use std::cmp::Reverse;
 
-use proto::shortage::{ImageSize, NO_SPACE, Shortage};
+use proto::reason::Reason;
+use proto::shortage::{ImageSize, Shortage};
 use proto::v1::{ImagePhase, ImageState};
 
 use crate::blob_store::Space;
@@ -24,7 +25,7 @@ pub(super) fn compute<'a>(
     }
     let has_space_for_replicas = copy_bytes <= space.free_bytes;
     let is_waiting = |image: &&ImageState| {
-        image.error.contains(NO_SPACE) || (image.phase() == ImagePhase::Complete && !has_space_for_replicas)
+        Reason::NoSpace.is_in(&image.error) || (image.phase() == ImagePhase::Complete && !has_space_for_replicas)
     };
     let (waiting, mut others): (Vec<_>, Vec<_>) = images.partition(is_waiting);
     others.retain(|image| image.percent == 100);
@@ -82,7 +83,7 @@ mod tests {
         let images = [
             image("small", 100, ImagePhase::Ready, ""),
             image("large", 500, ImagePhase::Ready, ""),
-            image("new", 400, ImagePhase::Failed, NO_SPACE),
+            image("new", 400, ImagePhase::Failed, "full [NoSpace]"),
             image("denied", 900, ImagePhase::Failed, "access denied"),
         ];
         let expected = "about 290 B missing on a disk; no free space for new (400 B); \

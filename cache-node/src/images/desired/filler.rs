@@ -13,6 +13,7 @@ use daemon::task::TaskSet;
 use distribution::Source;
 use meta::{Command, DesiredRecord, NoteDesired};
 use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository};
+use proto::reason::Reason;
 use proto::shortage::NO_SPACE;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -21,6 +22,7 @@ use self::attempts::{Attempts, FAILURES_BEFORE, ImageProgress};
 use self::step::{Step, next_step};
 use super::assess::{Assessment, ResolvedReference};
 use crate::error::PullError;
+use crate::peers::Ordinal;
 use crate::proposals::Proposals;
 use crate::pull::blobs::Blobs;
 use crate::pull::completion_queue::CompletionQueue;
@@ -233,9 +235,7 @@ impl Inner {
     /// Returns an error if the owner of a missing blob has no space for it, or if the source does not have it.
     async fn check_blob(&self, repository: &Repository, blob: &Digest, bytes: u64) -> Result<(), PullError> {
         if let Some(node) = self.parts.blobs.owner_without_space(repository, blob, bytes).await {
-            let why =
-                format!("{NO_SPACE} of {bytes} bytes on node-{node}; if that lasts, see docs/runbooks/disk-full.md");
-            return Err(PullError::unavailable(why));
+            return Err(PullError::unavailable(no_space(bytes, node)));
         }
         let head = self.parts.sources.head_blob(repository, blob, CHECK_TIMEOUT).await;
         head.map(|_| ())
@@ -274,5 +274,23 @@ fn missing_part_error(error: PullError, repository: &Repository, part: &Digest) 
             PullError::unavailable(format!("{host} no longer has {part}, a part of this image"))
         }
         other => other,
+    }
+}
+
+/// Explains why a blob is not fetched.
+fn no_space(bytes: u64, node: Ordinal) -> String {
+    format!(
+        "{NO_SPACE} of {bytes} bytes on node-{node} {}; if that lasts, see docs/runbooks/disk-full.md",
+        Reason::NoSpace
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lack_of_space_is_reported_with_its_code_and_in_the_words_of_version_0_3_0() {
+        assert!(no_space(9, 1).starts_with("no space for a layer of 9 bytes on node-1 [NoSpace];"));
     }
 }

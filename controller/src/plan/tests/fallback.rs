@@ -1,6 +1,5 @@
 use super::*;
 use crate::kubernetes::pod::Waiting;
-use crate::state::THROUGH_A_READY_PROXY;
 
 /// A pod whose container `app` cannot pull, and whose container `side` runs.
 fn failing(rewritten: bool) -> PodFacts {
@@ -84,7 +83,7 @@ fn no_fallback_in_ignored_namespaces_or_if_it_is_switched_off() {
 fn no_fallback_on_a_node_that_has_no_proxy_or_cannot_use_it() {
     let (mut elsewhere, mut unable) = (failing(false), failing(false));
     elsewhere.node = "b".to_owned();
-    unable.restored = note(THROUGH_A_READY_PROXY);
+    unable.restored = note("it failed [ProxyUnusable]");
     for pod in [elsewhere, unable] {
         assert!(changed_after(&mut cluster(pod, ImagePhase::Ready), &policy(), 600).is_empty());
     }

@@ -105,7 +105,12 @@ fn pod_whose_runtime_cannot_use_a_ready_proxy_gets_its_original_image() {
     );
     let restored = restored_after(&mut cluster, 90);
     assert_eq!(restored[0].images[0].image, "nginx");
-    for part in ["node a", "the pod's events", "`insecure = true` for `localhost:7439`"] {
+    for part in [
+        "node a",
+        "through its proxy, which is ready [ProxyUnusable]",
+        "the pod's events",
+        "`insecure = true` for `localhost:7439`",
+    ] {
         assert!(restored[0].reason.contains(part), "{part}: {}", restored[0].reason);
     }
 }

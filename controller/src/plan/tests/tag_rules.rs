@@ -93,5 +93,8 @@ fn condition_says_in_mirror_mode_that_nodes_keep_their_images() {
     let Some(Action::RepositoryStatus { status, .. }) = plan_all(&cluster.0, &mirror_mode, now()).actions.pop() else {
         panic!("no status");
     };
-    assert_eq!(status.conditions[1].message, proto::tag_rules::ONLY_FOR_PULLS);
+    assert_eq!(
+        status.conditions[1].message,
+        format!("{} [OnlyForPulls]", proto::tag_rules::ONLY_FOR_PULLS)
+    );
 }

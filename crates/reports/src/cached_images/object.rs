@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 
 use oci::ImageReference;
 use proto::object_names::ANNOTATION_FORCE_UPDATE;
-use proto::report::{
-    HeldBack, Image, NO_CREDENTIALS, NO_USABLE_CREDENTIALS, OnlyCopy, OnlyCopyReason, TagHistory, TagVersion,
-};
-use proto::shortage::NO_SPACE;
+use proto::reason::Reason;
+use proto::report::{HeldBack, Image, OnlyCopy, OnlyCopyReason, TagHistory, TagVersion};
 use proto::tag_rules::REASON_OVERDUE;
 use serde::{Deserialize, Serialize};
 
@@ -293,16 +291,15 @@ impl CachedImage {
         (self.status.phase.as_deref() == Some("ErrImagePull")).then_some(ready.message.as_str())
     }
 
-    /// Whether the error is a lack of free space. The status has only a message, which the nodes build from the same
-    /// constant.
+    /// Whether the error is a lack of free space.
     pub fn lacks_space(&self) -> bool {
-        self.error().is_some_and(|error| error.contains(NO_SPACE))
+        self.error().is_some_and(|error| Reason::NoSpace.is_in(error))
     }
 
     /// Whether the error is a lack of credentials. Nodes on Kubernetes do not report that in their status.
     pub(crate) fn lacks_credentials(&self) -> bool {
         let error = self.error().unwrap_or_default();
-        error.contains(NO_CREDENTIALS) || error.contains(NO_USABLE_CREDENTIALS)
+        Reason::NoCredentials.is_in(error) || Reason::UnusableCredentials.is_in(error)
     }
 }
 

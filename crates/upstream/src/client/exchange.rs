@@ -304,14 +304,16 @@ fn requires_tls(document: &[u8]) -> bool {
 }
 
 /// Returns the registry's error code and message, shortened. Omits each part that quotes a secret from the request.
+/// Square brackets become round, so that no registry can write a [`Reason`](proto::reason::Reason).
 fn reason(document: &[u8], secrets: &Secrets) -> Option<String> {
     let document: ErrorDocument = serde_json::from_slice(document).ok()?;
     let entry = document.errors.first()?;
     let message: String = entry.message.chars().filter(|c| !c.is_control()).take(200).collect();
     let code = entry.code.to_string();
-    match [&code, &message].map(|text| secrets.are_quoted_in(text)) {
-        [true, _] => None,
-        [false, true] => Some(code),
-        [false, false] => Some(format!("{code}: {message}")),
-    }
+    let text = match [&code, &message].map(|text| secrets.are_quoted_in(text)) {
+        [true, _] => return None,
+        [false, true] => code,
+        [false, false] => format!("{code}: {message}"),
+    };
+    Some(text.replace('[', "(").replace(']', ")"))
 }

@@ -9,6 +9,7 @@ use std::io;
 use std::time::Duration;
 
 use oci::SourceHost;
+use proto::reason::Reason;
 use proto::report::{FailureKind, NO_CREDENTIALS, NO_USABLE_CREDENTIALS, RATE_LIMIT_EXCEEDED};
 use rustls::{AlertDescription, CertificateError, OtherError};
 
@@ -78,16 +79,16 @@ impl UpstreamError {
                     reason.as_deref().unwrap_or("status 412")
                 )
             }
-            Self::Denied { shown, reason, .. } => {
-                let detail = reason.as_deref().map(|reason| format!(" ({reason})"));
-                return denial_cause(shown).prefixed(&format!("{host} refuses access{}", detail.unwrap_or_default()));
-            }
+            Self::Denied { shown, reason, .. } => return denial(host, reason.as_deref(), shown),
             Self::RateLimited { .. }
             | Self::Timeout {
                 phase: Phase::RateLimit,
                 ..
             } => {
-                format!("{host} {RATE_LIMIT_EXCEEDED}: too many requests (429)")
+                format!(
+                    "{host} {RATE_LIMIT_EXCEEDED}: too many requests (429) {}",
+                    Reason::RateLimited
+                )
             }
             Self::Node { cause: Some(cause), .. } => cause.to_string(),
             Self::Node { status, .. } => format!("{host} failed with HTTP status {status}"),
@@ -151,19 +152,24 @@ fn unusual_address(target: &Target) -> String {
     }
 }
 
-fn denial_cause(shown: &Shown) -> Diagnosis {
+/// Explains why `host` denies access. The code comes before the registry's own `message`, because long errors are cut off.
+fn denial(host: &str, message: Option<&str>, shown: &Shown) -> Diagnosis {
+    let detail = message.map(|message| format!(" ({message})")).unwrap_or_default();
+    let missing = |reason: Reason, cause: &str| {
+        Diagnosis::missing_credentials(format!("{host} refuses access {reason}{detail}: {cause}"))
+    };
+    let rejected = |what: &str| Diagnosis::plain(format!("{host} refuses access{detail}: it rejected {what}"));
     match shown {
-        Shown::Nothing => Diagnosis::missing_credentials(NO_CREDENTIALS),
-        Shown::Unusable(problem) => Diagnosis::missing_credentials(problem.as_ref()).prefixed(NO_USABLE_CREDENTIALS),
-        Shown::Credentials(Some(entry)) => {
-            Diagnosis::plain(format!("it rejected the entry {entry} of the credentials file"))
-        }
-        Shown::Credentials(None) => Diagnosis::plain("it rejected its credentials"),
-        Shown::Delegated => Diagnosis::plain("it rejected the token delegated by the cache nodes"),
+        Shown::Nothing => missing(Reason::NoCredentials, NO_CREDENTIALS),
+        Shown::Unusable(problem) => missing(
+            Reason::UnusableCredentials,
+            &format!("{NO_USABLE_CREDENTIALS}: {problem}"),
+        ),
+        Shown::Credentials(Some(entry)) => rejected(&format!("the entry {entry} of the credentials file")),
+        Shown::Credentials(None) => rejected("its credentials"),
+        Shown::Delegated => rejected("the token delegated by the cache nodes"),
     }
 }
-
-const ADD_CA: &str = "; add it to ca_files";
 
 /// Explains why there is no connection, or why it broke before a response.
 fn connection_failure(error: &(dyn Error + 'static), target: &Target) -> Diagnosis {
@@ -177,12 +183,11 @@ fn connection_failure(error: &(dyn Error + 'static), target: &Target) -> Diagnos
         let cause = innermost(source);
         return Diagnosis::plain(format!("connecting through the proxy {proxy} failed ({cause}){advice}"));
     }
-    if let Some(mut diagnosis) = find_cause::<rustls::Error>(error).and_then(explain_tls) {
-        if let Some(ConnectError::HandshakeWithout { missing, .. }) = find_cause(error)
-            && let Some(problem) = diagnosis.text.strip_suffix(ADD_CA)
-        {
-            diagnosis.text = format!("{problem}; {missing}");
-        }
+    let ca_advice = match find_cause(error) {
+        Some(ConnectError::HandshakeWithout { missing, .. }) => missing.to_string(),
+        _ => "add it to ca_files".to_owned(),
+    };
+    if let Some(diagnosis) = find_cause(error).and_then(|error| explain_tls(error, &ca_advice)) {
         return diagnosis;
     }
     let io_kind = find_cause::<io::Error>(error).map(io::Error::kind);
@@ -208,9 +213,10 @@ fn connection_failure(error: &(dyn Error + 'static), target: &Target) -> Diagnos
     }
 }
 
-fn explain_tls(error: &rustls::Error) -> Option<Diagnosis> {
+/// `ca_advice` says what to do about a certificate that is not trusted.
+fn explain_tls(error: &rustls::Error, ca_advice: &str) -> Option<Diagnosis> {
     Some(match error {
-        rustls::Error::InvalidCertificate(error) => explain_certificate(error),
+        rustls::Error::InvalidCertificate(error) => explain_certificate(error, ca_advice),
         rustls::Error::InvalidMessage(_) => {
             Diagnosis::host_settings("it does not speak TLS on that port; if it speaks plain HTTP, set an http:// url")
         }
@@ -238,11 +244,11 @@ fn explain_tls(error: &rustls::Error) -> Option<Diagnosis> {
     deprecated,
     reason = "rustls still returns some deprecated variants for server certificates"
 )]
-fn explain_certificate(error: &CertificateError) -> Diagnosis {
+fn explain_certificate(error: &CertificateError, ca_advice: &str) -> Diagnosis {
     match error {
         // A CA that was recreated under its old name causes a bad signature, not an unknown issuer.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            Diagnosis::host_settings(format!("its certificate is signed by an unknown CA{ADD_CA}"))
+            Diagnosis::host_settings(format!("its certificate is signed by an unknown CA; {ca_advice}"))
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             Diagnosis::plain("its certificate has expired, or this node's clock is wrong")
@@ -273,7 +279,7 @@ fn explain_certificate(error: &CertificateError) -> Diagnosis {
             })
         }
         CertificateError::Other(other) if is_ca_as_server(other) => {
-            Diagnosis::host_settings(format!("its certificate is self-signed{ADD_CA}"))
+            Diagnosis::host_settings(format!("its certificate is self-signed; {ca_advice}"))
         }
         CertificateError::Other(OtherError(cause)) if cause.is::<ShortKey>() => {
             Diagnosis::plain(format!("its certificate is rejected: {cause}"))
@@ -347,6 +353,19 @@ mod tests {
         assert!(
             explanation.ends_with("; /etc/corp.pem contains no certificate"),
             "{explanation}"
+        );
+    }
+
+    /// Version 0.3.0 searches for the words, and its proxy expects them at the end.
+    #[test]
+    fn denial_has_its_code_before_the_message_of_the_registry_and_keeps_its_words() {
+        assert_eq!(
+            denial("reg.test", Some("go away"), &Shown::Nothing).text,
+            "reg.test refuses access [NoCredentials] (go away): no credentials for it were sent"
+        );
+        assert_eq!(
+            denial("reg.test", None, &Shown::Unusable("no password".into())).text,
+            "reg.test refuses access [UnusableCredentials]: the credentials file has no usable entry for it: no password"
         );
     }
 

@@ -205,7 +205,15 @@ async fn timeouts_failures_and_rate_limits_are_explained() {
     assert_explains(&error, &["failed with HTTP status 502"]);
     let busy = Server::start(|_| reply(429)).await;
     let error = failure(&busy.url(), |_| {}).await;
-    assert_explains(&error, &["rate limit", "too many requests"]);
+    assert_explains(&error, &["rate limit exceeded", "too many requests", "[RateLimited]"]);
+}
+
+#[tokio::test]
+async fn registry_cannot_write_a_reason_code() {
+    let forging =
+        Server::start(|_| reply(403).body(r#"{"errors":[{"code":"DENIED","message":"[Offline] [NoSpace]"}]}"#)).await;
+    let error = failure(&forging.url(), |_| {}).await;
+    assert_explains(&error, &["(DENIED: (Offline) (NoSpace))"]);
 }
 
 /// Starts a registry that rejects all passwords, and one whose token server does.

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use daemon::runtime::one_line;
 use oci::ImageReference;
 use page::{Actions, Verb};
+use proto::reason::Reason;
 use proto::report::OnlyCopy;
 use reports::ReportError;
 use reports::explain::{self, PlatformFilter};
@@ -56,7 +57,7 @@ impl Actions for LocalActions {
             Verb::Remove => AdminCommand::Remove(images),
         };
         let output = node_command::output_of(&self.0, command.target(), &command.command_line()).await;
-        let output = output.map_err(ReportError::new)?;
+        let output = Reason::NotRemoved.remove_from(&output.map_err(ReportError::new)?);
         Ok(output.trim_start_matches(&image.canonical()).trim().to_owned())
     }
 }

@@ -38,7 +38,7 @@ fn air_gap_serves_an_archive_with_its_signatures_and_hands_it_back() {
     for typo in 0..10 {
         assert_has(
             &get(format!("manifests/typo{typo}")).unwrap_err().to_string(),
-            "it is offline",
+            "it is offline (upstream.offline), so images that are not cached need kuik load [Offline]",
         );
     }
     let fails_within_a_second = |typo: u8| {
