@@ -20,10 +20,6 @@ pub(crate) fn lint() -> Vec<Step> {
             run: layers::check,
         },
         Step {
-            name: "public-items",
-            run: public_items::check,
-        },
-        Step {
             name: "links",
             run: links::check,
         },
@@ -53,7 +49,12 @@ pub(crate) fn lint() -> Vec<Step> {
         },
         Step {
             name: "clippy",
-            run: clippy,
+            run: || run(clippy("human")),
+        },
+        // After clippy, whose build has generated the gRPC code.
+        Step {
+            name: "public-items",
+            run: || public_items::check(clippy("json")),
         },
     ]
 }
@@ -63,6 +64,14 @@ pub(crate) fn chart_readme() -> Vec<Step> {
     vec![Step {
         name: "chart-readme",
         run: chart::write_readme,
+    }]
+}
+
+/// Returns the step that records the public items of a release.
+pub(crate) fn record_items() -> Vec<Step> {
+    vec![Step {
+        name: "record-items",
+        run: || public_items::record(clippy("json")),
     }]
 }
 
@@ -114,16 +123,10 @@ fn shellcheck() -> Result<()> {
     run(command)
 }
 
-fn clippy() -> Result<()> {
-    run(cargo(&[
-        "clippy",
-        "--locked",
-        "--workspace",
-        "--all-targets",
-        "--",
-        "-D",
-        "warnings",
-    ]))
+fn clippy(message_format: &str) -> Command {
+    let mut command = cargo(&["clippy", "--locked", "--workspace", "--all-targets"]);
+    command.args(["--message-format", message_format, "--", "-D", "warnings"]);
+    command
 }
 
 #[cfg(test)]

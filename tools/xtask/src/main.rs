@@ -25,7 +25,7 @@ use testing::Group;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  lint     fmt, layers, public-items, links, deny, shared-build, chart, biome, tsc, shellcheck, clippy
+  lint     fmt, layers, links, deny, shared-build, chart, biome, tsc, shellcheck, clippy, public-items
   fmt | layers | ...                one part of it
   test           the tests that need only Rust and Debian's packages
   test-system    the tests that need root, Kubernetes or an object store
@@ -37,7 +37,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   image --output DIR --tag REF [--programs [ARCH=]DIR]... [--compression best|fast] [--label K=V]...
            container image of the built programs, as an OCI image layout
   chart-readme    update the tables in the chart's README from its values
-  record-items DIR    add the public items of a release's checkout to those that lint protects
+  record-items    record the current public items as released, so that lint protects them
   licences        print the licence texts of the dependencies
   fix      format, and apply clippy's suggestions";
 
@@ -54,12 +54,7 @@ fn main() -> ExitCode {
         ["image", rest @ ..] => return finish("image", image::run(rest).map(|()| ExitCode::SUCCESS)),
         ["chart-readme"] => step::run_all(&check::chart_readme()),
         ["licences"] => return finish("licences", print_licences()),
-        ["record-items", root] => {
-            return finish(
-                "record-items",
-                public_items::record(root.as_ref()).map(|()| ExitCode::SUCCESS),
-            );
-        }
+        ["record-items"] => step::run_all(&check::record_items()),
         ["fix"] => step::run_all(&check::fix()),
         ["test", rest @ ..] => return finish("test", testing::run(Group::Quick, rest)),
         ["test-system", rest @ ..] => return finish("test-system", testing::run(Group::System, rest)),

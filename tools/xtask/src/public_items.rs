@@ -1,131 +1,115 @@
-//! Checks that no public item of a product crate has disappeared since a release.
+//! Checks that a Rust program that was written against the last release still compiles.
 //!
-//! It compares paths, not signatures, and does not expand macros. cargo-semver-checks does both, but documents each crate
-//! of each release first, which takes longer than all other checks together.
+//! The check reads the sources of the product crates, and compares what they offer with a record of the release. It sees
+//! neither auto traits such as `Send`, nor a new major version of a dependency whose types are public. cargo-semver-checks
+//! is no substitute: it compares no types, and reports an item that has moved to another crate even if an alias remains.
 
+mod breaks;
+mod describe;
+mod fact;
 mod index;
+mod signature;
+mod source;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::workspace::workspace_root;
-use index::{Index, Items};
+use fact::Facts;
+use index::Index;
 
-/// A line for each module, type or trait: its path, and the names in it.
-const RELEASED: &str = "tools/xtask/released-items.txt";
+/// The record of the last release: a file for each crate, with a line for each fact.
+const RELEASED: &str = "tools/xtask/released-items";
 
+/// Checks this checkout. `build` is a cargo command that prints JSON messages, and so tells where the code is that
+/// the build has generated from the `.proto` files.
+///
 /// # Errors
-/// Names all released items that are gone.
-pub(crate) fn check() -> Result<()> {
-    let gone = gone(&released()?, &public_items(workspace_root())?);
+/// Names each change that breaks a caller, and each new type that could never grow.
+pub(crate) fn check(build: Command) -> Result<()> {
+    check_checkout(workspace_root(), &generated_by(build)?)
+}
+
+/// Records the public items of this checkout as released. `build` is as for [`check`].
+///
+/// # Errors
+/// If that would hide a break of the last release, or if a file cannot be read, parsed or written.
+pub(crate) fn record(build: Command) -> Result<()> {
+    record_checkout(workspace_root(), &generated_by(build)?)
+}
+
+fn check_checkout(root: &Path, generated: &Path) -> Result<()> {
+    let released = released(root)?;
+    let current = describe::crates(&read_product(root, generated)?, &released);
+    refuse(breaks::of_callers(&released, &current).chain(breaks::of_future_callers(&released, &current)))
+}
+
+fn record_checkout(root: &Path, generated: &Path) -> Result<()> {
+    let (released, index) = (released(root)?, read_product(root, generated)?);
+    refuse(breaks::of_callers(&released, &describe::crates(&index, &released)))?;
+    let mut files: BTreeMap<String, String> = BTreeMap::new();
+    for fact in describe::crates(&index, &Facts::new()) {
+        let text = files.entry(format!("{}.txt", fact.crate_name())).or_default();
+        *text += &format!("{fact}\n");
+    }
+    files.into_iter().try_for_each(|(name, text)| {
+        std::fs::write(root.join(RELEASED).join(&name), text).with_context(|| format!("write {RELEASED}/{name}"))
+    })
+}
+
+fn refuse(problems: impl Iterator<Item = String>) -> Result<()> {
+    let problems: BTreeSet<String> = problems.collect();
     ensure!(
-        gone.is_empty(),
-        "keep these released items, as deprecated aliases if they have moved:\n    {}",
-        gone.join("\n    ")
+        problems.is_empty(),
+        "these public items break the rules for Rust in docs/develop/compatibility.md:\n    {}",
+        Vec::from_iter(problems).join("\n    ")
     );
     Ok(())
 }
 
-/// Adds the public items of the checkout at `root` to the released ones.
-///
-/// # Errors
-/// If a source file cannot be read or parsed.
-pub(crate) fn record(root: &Path) -> Result<()> {
-    let mut lines: BTreeMap<String, String> = BTreeMap::new();
-    for (parent, name) in released()?.union(&public_items(root)?) {
-        lines
-            .entry(parent.clone())
-            .or_insert_with(|| parent.clone())
-            .extend([" ", name]);
+fn released(root: &Path) -> Result<Facts> {
+    let mut facts = Facts::new();
+    for file in entries(&root.join(RELEASED))? {
+        let text = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
+        for line in text.lines().filter(|line| !line.is_empty()) {
+            facts.insert(line.parse().with_context(|| format!("read {}", file.display()))?);
+        }
     }
-    let text: String = lines.into_values().map(|line| line + "\n").collect();
-    std::fs::write(workspace_root().join(RELEASED), text).with_context(|| format!("write {RELEASED}"))
-}
-
-fn released() -> Result<Items> {
-    let text = std::fs::read_to_string(workspace_root().join(RELEASED)).with_context(|| format!("read {RELEASED}"))?;
-    let lines = text.lines().filter_map(|line| line.split_once(' '));
-    Ok(lines
-        .flat_map(|(parent, names)| names.split(' ').map(move |name| (parent.to_owned(), name.to_owned())))
-        .collect())
-}
-
-fn gone(released: &Items, current: &Items) -> Vec<String> {
-    released
-        .difference(current)
-        .map(|(parent, name)| format!("{parent}::{name}"))
-        .collect()
+    Ok(facts)
 }
 
 /// The product crates are the libraries in `root` and in its `crates`, except for `testkit`.
-fn public_items(root: &Path) -> Result<Items> {
+fn read_product(root: &Path, generated: &Path) -> Result<Index> {
     let mut index = Index::default();
-    for directory in [root, &root.join("crates")] {
-        for entry in directory
-            .read_dir()
-            .with_context(|| format!("list {}", directory.display()))?
-        {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().replace('-', "_");
-            let source = entry.path().join("src");
-            if name != "testkit" && source.join("lib.rs").exists() {
-                index.add_file(&name, &source.join("lib.rs"), &source)?;
-            }
+    for directory in [entries(root)?, entries(&root.join("crates"))?].concat() {
+        let name = directory.file_name().unwrap_or_default().to_string_lossy();
+        let library = directory.join("src/lib.rs");
+        if name != "testkit" && library.exists() {
+            source::add_crate(&mut index, &name.replace('-', "_"), &library, generated)?;
         }
     }
-    Ok(index.public_items())
+    Ok(index)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
+    let list = || -> std::io::Result<_> { directory.read_dir()?.map(|entry| Ok(entry?.path())).collect() };
+    list().with_context(|| format!("list {}", directory.display()))
+}
 
-    const BEFORE: &str = "mod inner { pub struct Peer { pub id: u8, port: u8 } pub fn hidden() {} }
-        mod more { use crate::inner::Peer; impl Peer { pub fn ask() {} fn private() {} } }
-        pub use inner::Peer;
-        pub mod kinds { pub enum Kind { A, B } }";
-
-    fn items(crates: &[(&str, &str)]) -> Items {
-        let root = tempfile::tempdir().unwrap();
-        for (name, text) in crates {
-            let source = root.path().join("crates").join(name).join("src");
-            std::fs::create_dir_all(&source).unwrap();
-            std::fs::write(source.join("lib.rs"), text).unwrap();
-        }
-        public_items(root.path()).unwrap()
-    }
-
-    #[test]
-    fn item_that_users_can_no_longer_name_is_gone() {
-        for (old, new, expected) in [
-            ("pub fn ask", "pub(crate) fn ask", "a::Peer::ask"),
-            ("pub fn ask", "#[cfg(test)] pub fn ask", "a::Peer::ask"),
-            ("pub id", "id", "a::Peer::id"),
-            ("A, B", "A", "a::kinds::Kind::B"),
-            ("pub use", "use", "a::Peer a::Peer::ask a::Peer::id"),
-            ("hidden", "renamed", ""),
-            ("private", "renamed", ""),
-        ] {
-            let gone = gone(&items(&[("a", BEFORE)]), &items(&[("a", &BEFORE.replace(old, new))]));
-            assert_eq!(gone.join(" "), expected, "{new}");
-        }
-    }
-
-    #[test]
-    fn item_that_has_moved_stays_with_an_alias() {
-        for aliases in [
-            "pub use b::*;",
-            "mod b {} pub use ::b::*;",
-            "pub use b::{Peer, kinds::{self}};",
-            "pub type Peer = b::Peer; use b as c; pub use c::kinds;",
-        ] {
-            assert_eq!(
-                gone(&items(&[("a", BEFORE)]), &items(&[("a", aliases), ("b", BEFORE)])),
-                [""; 0],
-                "{aliases}"
-            );
-        }
-    }
+/// Returns the output directory of the build script of `proto`. The build may fail after that script has run.
+fn generated_by(mut build: Command) -> Result<PathBuf> {
+    let output = build.output().context("start cargo")?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let mut messages = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let directory = messages.find_map(|message| {
+        let is_proto = message["package_id"].as_str()?.contains("/proto#");
+        is_proto.then_some(PathBuf::from(message["out_dir"].as_str()?))
+    });
+    directory.with_context(|| format!("build the crate proto: {}", String::from_utf8_lossy(&output.stderr)))
 }

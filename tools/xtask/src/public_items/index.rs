@@ -1,244 +1,323 @@
-//! Reads the names in the modules, types and traits of some crates, and follows their re-exports.
+//! The items of some crates, and what a path means in one of their modules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
-use anyhow::{Context, Result};
-use syn::{Attribute, Ident, ImplItem, Item, TraitItem, Type, UseTree, Visibility};
+use syn::{Attribute, Ident, Item, ItemImpl, Type, UseTree, Visibility};
 
-/// Public items, each as the path of its parent and its name.
-pub(super) type Items = BTreeSet<(String, String)>;
-
-/// The longest chain of re-exports. It ends cycles such as `use anyhow::anyhow`.
+/// The longest chain of imports and aliases. It ends cycles.
 const DEPTH_MAX: usize = 12;
 const GLOB: &str = "*";
 
-/// A scope is a module, a type or a trait, under the path of its definition.
-#[derive(Default)]
-pub(super) struct Index {
-    scopes: BTreeMap<String, Vec<Entry>>,
-    /// `pub use` cannot export these scopes. If it names one, it means a function of the same name.
-    private: BTreeSet<String>,
-    /// The public members of each `impl`, with its module and the path of its type there.
-    members: Vec<(String, String, Ident)>,
+/// A module and a function can have the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Namespace {
+    Type,
+    Value,
 }
 
-struct Entry {
+/// Where an item is defined.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Id {
+    /// Empty for the root of a crate.
+    pub(super) module: String,
+    pub(super) name: String,
+    namespace: Namespace,
+}
+
+/// What a path means.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Local(Id),
+    /// The whole path of an item of another crate, or a name that needs no import, such as `u8` or `T`.
+    Foreign(String),
+}
+
+#[derive(Default)]
+pub(super) struct Index {
+    crates: BTreeSet<String>,
+    items: BTreeMap<Id, Item>,
+    /// The imports of each module.
+    imports: BTreeMap<String, Vec<Import>>,
+    /// Each `impl`, with its module.
+    pub(super) impls: Vec<(String, ItemImpl)>,
+}
+
+struct Import {
     name: String,
     is_public: bool,
-    /// The path that the name stands for, as written in its module. `None` for functions, constants and members.
-    target: Option<String>,
+    /// As it is written. The first segment is empty after a leading `::`.
+    path: Vec<String>,
+}
+
+impl Id {
+    fn new(module: &str, name: &str, namespace: Namespace) -> Self {
+        Self {
+            module: module.to_owned(),
+            name: name.to_owned(),
+            namespace,
+        }
+    }
+
+    fn of_module(path: &str) -> Self {
+        let (parent, name) = path.rsplit_once("::").unwrap_or(("", path));
+        Self::new(parent, name, Namespace::Type)
+    }
+
+    fn path(&self) -> String {
+        format!("{}::{}", self.module, self.name)
+            .trim_start_matches(':')
+            .to_owned()
+    }
 }
 
 impl Index {
-    /// Adds a module's file. `directory` has the files of its submodules.
-    pub(super) fn add_file(&mut self, module: &str, file: &Path, directory: &Path) -> Result<()> {
-        let text = std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
-        let parsed = syn::parse_file(&text).with_context(|| format!("parse {}", file.display()))?;
-        parsed
-            .items
-            .iter()
-            .try_for_each(|item| self.add_item(module, item, directory))
+    pub(super) fn add_crate(&mut self, name: &str) {
+        self.crates.insert(name.to_owned());
     }
 
-    /// Returns everything that another crate can name.
-    pub(super) fn public_items(mut self) -> Items {
-        for (module, owner, name) in std::mem::take(&mut self.members) {
-            if let Some(scope) = self.resolve(&module, &owner, DEPTH_MAX) {
-                self.add(&scope, &name, true, None);
+    /// Adds an item, but not the items inside it.
+    pub(super) fn add(&mut self, module: &str, item: Item) {
+        match item {
+            Item::Impl(block) => self.impls.push((module.to_owned(), block)),
+            Item::Use(import) => {
+                let prefix = Vec::from_iter(import.leading_colon.map(|_| String::new()));
+                self.add_use(module, prefix, &import.tree, is_pub(&import.vis));
+            }
+            item => {
+                let Some((name, namespace, _)) = declaration(&item) else {
+                    return;
+                };
+                // An exported macro is in the root of its crate, wherever it is defined.
+                let root = module.split("::").next().unwrap_or_default();
+                let module = if matches!(item, Item::Macro(_)) { root } else { module };
+                self.items.insert(Id::new(module, &name, namespace), item);
             }
         }
-        let mut items = Items::new();
-        for root in self.scopes.keys().filter(|scope| !scope.contains("::")) {
-            self.list(root, root, DEPTH_MAX, &mut items);
-        }
-        items
     }
 
-    fn add_item(&mut self, module: &str, item: &Item, directory: &Path) -> Result<()> {
-        match item {
-            Item::Mod(item) if !is_for_tests(&item.attrs) => {
-                let inner = self.add_scope(module, &item.ident, is_public(&item.vis, &item.attrs), []);
-                let directory = directory.join(item.ident.to_string());
-                match &item.content {
-                    Some((_, items)) => items
-                        .iter()
-                        .try_for_each(|item| self.add_item(&inner, item, &directory))?,
-                    None => self.add_file(&inner, &directory.with_extension("rs"), &directory)?,
+    /// Returns the definition of an item; `None` for the root of a crate.
+    pub(super) fn item(&self, id: &Id) -> Option<&Item> {
+        self.items.get(id)
+    }
+
+    /// Whether the item is declared `pub`. The module around it may still be private.
+    pub(super) fn is_public(&self, id: &Id) -> bool {
+        let declared = self.item(id).and_then(declaration);
+        declared.is_none_or(|(_, _, is_public)| is_public)
+    }
+
+    pub(super) fn is_module(&self, id: &Id) -> bool {
+        matches!(self.item(id), None | Some(Item::Mod(_)))
+    }
+
+    /// Returns each path by which another crate can name an item, with its meaning. The meaning is `None` if a macro of a
+    /// dependency generates the item.
+    pub(super) fn exports(&self) -> Vec<(String, Option<Target>)> {
+        let mut exports = Vec::new();
+        for name in &self.crates {
+            self.list(name, name, DEPTH_MAX, &mut exports);
+        }
+        exports
+    }
+
+    /// Returns what a path in a type or a bound means in `module`.
+    pub(super) fn resolve_type(&self, module: &str, path: &syn::Path) -> Option<Target> {
+        self.resolve(module, &segments(path), Namespace::Type, DEPTH_MAX)
+    }
+
+    fn add_use(&mut self, module: &str, mut path: Vec<String>, tree: &UseTree, is_public: bool) {
+        let (last, rename) = match tree {
+            UseTree::Path(inner) => {
+                path.push(inner.ident.to_string());
+                return self.add_use(module, path, &inner.tree, is_public);
+            }
+            UseTree::Group(group) => {
+                let add = |tree| self.add_use(module, path.clone(), tree, is_public);
+                return group.items.iter().for_each(add);
+            }
+            UseTree::Name(leaf) => (Some(&leaf.ident), None),
+            UseTree::Rename(leaf) => (Some(&leaf.ident), Some(leaf.rename.to_string())),
+            UseTree::Glob(_) => (None, Some(GLOB.to_owned())),
+        };
+        path.extend(last.filter(|last| *last != "self").map(Ident::to_string));
+        let name = rename.or_else(|| path.last().cloned()).unwrap_or_default();
+        let imports = self.imports.entry(module.to_owned()).or_default();
+        imports.push(Import { name, is_public, path });
+    }
+
+    /// Adds the exports of `module`, which callers reach as `path`.
+    fn list(&self, path: &str, module: &str, depth: usize, exports: &mut Vec<(String, Option<Target>)>) {
+        let Some(depth) = depth.checked_sub(1) else { return };
+        let own = self.items.range(Id::new(module, "", Namespace::Type)..);
+        let own = own.map(|(id, _)| id).take_while(|id| id.module == module);
+        let mut named: Vec<(&str, Option<Target>)> = own
+            .filter(|id| self.is_public(id))
+            .map(|id| (id.name.as_str(), self.unalias(id.clone(), DEPTH_MAX)))
+            .collect();
+        for import in self.imports_of(module).filter(|import| import.is_public) {
+            let targets = [Namespace::Type, Namespace::Value]
+                .map(|namespace| self.resolve(module, &import.path, namespace, DEPTH_MAX));
+            // `pub use start::start` exports the function, but not a private module of the same name.
+            let is_exported = |target: &Target| !matches!(target, Target::Local(id) if !self.is_public(id));
+            match targets {
+                [Some(Target::Local(id)), _] if import.name == GLOB => self.list(path, &id.path(), depth, exports),
+                [None, None] => named.push((&import.name, None)),
+                targets => {
+                    let exported = targets.into_iter().flatten().filter(is_exported);
+                    named.extend(exported.map(|target| (import.name.as_str(), Some(target))));
                 }
             }
-            Item::Struct(item) => {
-                let fields = item.fields.iter().filter(|field| is_public(&field.vis, &field.attrs));
-                let names = fields.filter_map(|field| field.ident.as_ref());
-                self.add_scope(module, &item.ident, is_public(&item.vis, &item.attrs), names);
-            }
-            Item::Enum(item) => {
-                let names = item.variants.iter().map(|variant| &variant.ident);
-                self.add_scope(module, &item.ident, is_public(&item.vis, &item.attrs), names);
-            }
-            Item::Trait(item) => {
-                let names = item.items.iter().filter_map(trait_member);
-                self.add_scope(module, &item.ident, is_public(&item.vis, &item.attrs), names);
-            }
-            Item::Impl(item) if !is_for_tests(&item.attrs) => {
-                let Some(owner) = path_of(&item.self_ty) else {
-                    return Ok(());
-                };
-                let names = item.items.iter().filter_map(public_member);
-                self.members
-                    .extend(names.map(|name| (module.to_owned(), owner.clone(), name.clone())));
-            }
-            Item::Use(item) => {
-                let prefix = if item.leading_colon.is_some() { "::" } else { "" };
-                self.add_use(module, prefix, &item.tree, is_public(&item.vis, &item.attrs));
-            }
-            Item::Type(item) => self.add(
-                module,
-                &item.ident,
-                is_public(&item.vis, &item.attrs),
-                path_of(&item.ty),
-            ),
-            Item::Fn(item) => self.add(module, &item.sig.ident, is_public(&item.vis, &item.attrs), None),
-            Item::Const(item) => self.add(module, &item.ident, is_public(&item.vis, &item.attrs), None),
-            Item::Static(item) => self.add(module, &item.ident, is_public(&item.vis, &item.attrs), None),
-            _ => {}
         }
-        Ok(())
-    }
-
-    /// `prefix` is empty, or ends with `::`.
-    fn add_use(&mut self, module: &str, prefix: &str, tree: &UseTree, is_public: bool) {
-        let mut add = |name: &dyn ToString, last: &dyn ToString| {
-            self.add(module, name, is_public, Some(prefix.to_owned() + &last.to_string()))
-        };
-        match tree {
-            UseTree::Name(name) if name.ident == "self" => {
-                add(&prefix.rsplit("::").nth(1).unwrap_or_default(), &"self")
-            }
-            UseTree::Name(name) => add(&name.ident, &name.ident),
-            UseTree::Rename(name) => add(&name.rename, &name.ident),
-            UseTree::Glob(_) => add(&GLOB, &"self"),
-            UseTree::Path(path) => self.add_use(module, &format!("{prefix}{}::", path.ident), &path.tree, is_public),
-            UseTree::Group(group) => group
-                .items
-                .iter()
-                .for_each(|tree| self.add_use(module, prefix, tree, is_public)),
-        }
-    }
-
-    fn add_scope<'a>(
-        &mut self,
-        module: &str,
-        name: &Ident,
-        is_public: bool,
-        members: impl IntoIterator<Item = &'a Ident>,
-    ) -> String {
-        self.add(module, name, is_public, Some(name.to_string()));
-        let scope = format!("{module}::{name}");
-        self.scopes.entry(scope.clone()).or_default();
-        if !is_public {
-            self.private.insert(scope.clone());
-        }
-        for member in members {
-            self.add(&scope, member, true, None);
-        }
-        scope
-    }
-
-    fn add(&mut self, scope: &str, name: &dyn ToString, is_public: bool, target: Option<String>) {
-        let name = name.to_string();
-        self.scopes.entry(scope.to_owned()).or_default().push(Entry {
-            name,
-            is_public,
-            target,
-        });
-    }
-
-    /// Adds the public items of `scope`, which users reach as `path`.
-    fn list(&self, path: &str, scope: &str, depth: usize, items: &mut Items) {
-        for entry in self.scopes[scope].iter().filter(|entry| entry.is_public) {
-            let path = if entry.name == GLOB {
-                path.to_owned()
-            } else {
-                items.insert((path.to_owned(), entry.name.clone()));
-                format!("{path}::{}", entry.name)
-            };
-            if let Some(inner) = self.follow(scope, entry, depth)
-                && (entry.name == GLOB || !self.private.contains(&inner))
+        for (name, target) in named {
+            let path = format!("{path}::{name}");
+            if let Some(Target::Local(id)) = &target
+                && self.is_module(id)
             {
-                self.list(&path, &inner, depth - 1, items);
+                self.list(&path, &id.path(), depth, exports);
             }
+            exports.push((path, target));
         }
     }
 
-    fn follow(&self, module: &str, entry: &Entry, depth: usize) -> Option<String> {
-        self.resolve(module, entry.target.as_ref()?, depth.checked_sub(1)?)
+    /// Returns `None` if the path leads into these crates, but to no item in this namespace.
+    fn resolve(&self, module: &str, path: &[String], namespace: Namespace, depth: usize) -> Option<Target> {
+        let (name, prefix) = path.split_last()?;
+        let in_module = |path: &str| Some(Target::Local(Id::of_module(path)));
+        let scope = match prefix {
+            [] => Target::Local(Id::of_module(module)),
+            [root] if root.is_empty() => return Some(self.crate_or_foreign(name)),
+            _ => self.resolve(module, prefix, Namespace::Type, depth)?,
+        };
+        let scope = match scope {
+            Target::Local(id) => id.path(),
+            Target::Foreign(path) => return Some(Target::Foreign(format!("{path}::{name}"))),
+        };
+        match name.as_str() {
+            "self" => in_module(&scope),
+            "super" => in_module(scope.rsplit_once("::")?.0),
+            "crate" => in_module(scope.split("::").next()?),
+            _ => self
+                .look_up(&scope, name, namespace, depth)
+                .or_else(|| prefix.is_empty().then(|| self.crate_or_foreign(name))),
+        }
     }
 
-    /// Returns the scope that `path` names in `module`; `None` if it is no scope of these crates.
-    fn resolve(&self, module: &str, path: &str, depth: usize) -> Option<String> {
-        path.split("::")
-            .enumerate()
-            .try_fold(module.to_owned(), |scope, (position, name)| match name {
-                "" => Some(String::new()),
-                // The path began with `::`.
-                _ if scope.is_empty() => self.existing(name.to_owned()),
-                "self" => Some(scope),
-                "super" => Some(scope.rsplit_once("::")?.0.to_owned()),
-                "crate" => scope.split("::").next().map(str::to_owned),
-                _ if position == 0 => self
-                    .look_up(&scope, name, depth)
-                    .or_else(|| self.existing(name.to_owned())),
-                _ => self.look_up(&scope, name, depth).or_else(|| {
-                    self.imports(&scope, GLOB, depth)
-                        .find_map(|glob| self.look_up(&glob, name, depth - 1))
-                }),
-            })
+    fn look_up(&self, module: &str, name: &str, namespace: Namespace, depth: usize) -> Option<Target> {
+        let depth = depth.checked_sub(1)?;
+        let id = Id::new(module, name, namespace);
+        if self.items.contains_key(&id) {
+            return self.unalias(id, depth);
+        }
+        // In `use anyhow::anyhow`, the first name is the crate and not the import itself.
+        let is_circular = |import: &Import| namespace == Namespace::Type && import.path[0] == name;
+        let mut named = self
+            .imports_of(module)
+            .filter(|import| import.name == name && !is_circular(import));
+        let mut globs = self.imports_of(module).filter(|import| import.name == GLOB);
+        let in_glob = |glob: &Import| match self.resolve(module, &glob.path, Namespace::Type, depth / 2)? {
+            Target::Local(inner) => self.look_up(&inner.path(), name, namespace, depth),
+            Target::Foreign(_) => None,
+        };
+        named
+            .find_map(|import| self.resolve(module, &import.path, namespace, depth))
+            .or_else(|| globs.find_map(in_glob))
     }
 
-    fn look_up(&self, scope: &str, name: &str, depth: usize) -> Option<String> {
-        self.existing(format!("{scope}::{name}"))
-            .or_else(|| self.imports(scope, name, depth).next())
+    /// Follows `type Old = New`, which is the same as an import. An alias with type arguments is an item of its own. So is
+    /// a public alias of an enum or a tuple struct, with which a caller can neither write `use Old::A` nor `Old(1)`.
+    fn unalias(&self, id: Id, depth: usize) -> Option<Target> {
+        if let Some(Item::Type(alias)) = self.item(&id)
+            && let Type::Path(target) = &*alias.ty
+            && target.qself.is_none()
+            && target.path.segments.iter().all(|segment| segment.arguments.is_none())
+        {
+            let target = self.resolve(&id.module, &segments(&target.path), Namespace::Type, depth)?;
+            if !is_pub(&alias.vis) || !self.has_constructors(&target) {
+                return Some(target);
+            }
+        }
+        Some(Target::Local(id))
     }
 
-    fn imports(&self, scope: &str, name: &str, depth: usize) -> impl Iterator<Item = String> {
-        let entries = self.scopes[scope].iter().filter(move |entry| entry.name == name);
-        entries.filter_map(move |entry| self.follow(scope, entry, depth))
+    fn has_constructors(&self, target: &Target) -> bool {
+        let Target::Local(id) = target else { return false };
+        match self.item(id) {
+            Some(Item::Struct(item)) => !matches!(item.fields, syn::Fields::Named(_)),
+            other => matches!(other, Some(Item::Enum(_))),
+        }
     }
 
-    fn existing(&self, scope: String) -> Option<String> {
-        self.scopes.contains_key(&scope).then_some(scope)
+    fn crate_or_foreign(&self, name: &str) -> Target {
+        if self.crates.contains(name) {
+            Target::Local(Id::of_module(name))
+        } else {
+            Target::Foreign(name.to_owned())
+        }
+    }
+
+    fn imports_of(&self, module: &str) -> impl Iterator<Item = &Import> {
+        self.imports.get(module).into_iter().flatten()
     }
 }
 
-fn trait_member(item: &TraitItem) -> Option<&Ident> {
+fn segments(path: &syn::Path) -> Vec<String> {
+    let names = path.segments.iter().map(|segment| segment.ident.to_string());
+    path.leading_colon
+        .map(|_| String::new())
+        .into_iter()
+        .chain(names)
+        .collect()
+}
+
+/// Returns the name of an item, its namespace, and whether it is declared public.
+fn declaration(item: &Item) -> Option<(String, Namespace, bool)> {
+    let (name, namespace, visibility) = match item {
+        Item::Mod(item) => (&item.ident, Namespace::Type, &item.vis),
+        Item::Struct(item) => (&item.ident, Namespace::Type, &item.vis),
+        Item::Enum(item) => (&item.ident, Namespace::Type, &item.vis),
+        Item::Trait(item) => (&item.ident, Namespace::Type, &item.vis),
+        Item::Type(item) => (&item.ident, Namespace::Type, &item.vis),
+        Item::Fn(item) => (&item.sig.ident, Namespace::Value, &item.vis),
+        Item::Const(item) => (&item.ident, Namespace::Value, &item.vis),
+        Item::Static(item) => (&item.ident, Namespace::Value, &item.vis),
+        Item::Macro(item) => {
+            let name = format!("{}!", item.ident.as_ref()?);
+            return Some((name, Namespace::Value, has_attribute(&item.attrs, "macro_export")));
+        }
+        _ => return None,
+    };
+    Some((name.to_string(), namespace, is_pub(visibility)))
+}
+
+pub(super) fn attributes_of(item: &Item) -> &[Attribute] {
     match item {
-        TraitItem::Fn(item) => Some(&item.sig.ident),
-        TraitItem::Const(item) => Some(&item.ident),
-        TraitItem::Type(item) => Some(&item.ident),
-        _ => None,
+        Item::Mod(item) => &item.attrs,
+        Item::Struct(item) => &item.attrs,
+        Item::Enum(item) => &item.attrs,
+        Item::Trait(item) => &item.attrs,
+        Item::Type(item) => &item.attrs,
+        Item::Fn(item) => &item.attrs,
+        Item::Const(item) => &item.attrs,
+        Item::Static(item) => &item.attrs,
+        Item::Macro(item) => &item.attrs,
+        Item::Impl(item) => &item.attrs,
+        Item::Use(item) => &item.attrs,
+        _ => &[],
     }
 }
 
-fn public_member(item: &ImplItem) -> Option<&Ident> {
-    match item {
-        ImplItem::Fn(item) if is_public(&item.vis, &item.attrs) => Some(&item.sig.ident),
-        ImplItem::Const(item) if is_public(&item.vis, &item.attrs) => Some(&item.ident),
-        _ => None,
-    }
+pub(super) fn is_pub(visibility: &Visibility) -> bool {
+    matches!(visibility, Visibility::Public(_))
 }
 
-fn path_of(written: &Type) -> Option<String> {
-    let Type::Path(written) = written else { return None };
-    let segments = written.path.segments.iter().map(|segment| segment.ident.to_string());
-    Some(segments.collect::<Vec<_>>().join("::"))
+pub(super) fn has_attribute(attributes: &[Attribute], name: &str) -> bool {
+    let mut names = attributes
+        .iter()
+        .filter_map(|attribute| attribute.path().segments.last());
+    names.any(|last| last.ident == name)
 }
 
-fn is_public(visibility: &Visibility, attributes: &[Attribute]) -> bool {
-    matches!(visibility, Visibility::Public(_)) && !is_for_tests(attributes)
-}
-
-fn is_for_tests(attributes: &[Attribute]) -> bool {
+pub(super) fn is_for_tests(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("cfg") && attribute.parse_args().is_ok_and(|condition: Ident| condition == "test")
     })
