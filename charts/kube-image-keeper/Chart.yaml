@@ -2,8 +2,8 @@ apiVersion: v2
 name: kube-image-keeper
 description: A highly available image cache - pods start even if their registry is down
 type: application
-version: 0.3.0
-appVersion: 0.3.0
+version: 0.4.0
+appVersion: 0.4.0
 kubeVersion: ">=1.24.0-0"
 keywords:
   - registry
@@ -16,22 +16,10 @@ annotations:
   artifacthub.io/category: storage
   artifacthub.io/license: Apache-2.0
   artifacthub.io/prerelease: "true"
-  artifacthub.io/containsSecurityUpdates: "true"
+  artifacthub.io/containsSecurityUpdates: "false"
   artifacthub.io/changes: |
-    - kind: added
-      description: Pulls of a popular layer spread over all cache nodes
     - kind: changed
-      description: A cache node requests 200m of CPU
-    - kind: fixed
-      description: Hundreds of first pulls at once no longer cost the quorum, and cached pulls go first
-    - kind: fixed
-      description: Cache nodes run on the default CPU of Proxmox
-    - kind: changed
-      description: An image expires or is evicted only if its registry still has it
-    - kind: security
-      description: An access rule with an invalid pattern no longer opens its repositories
-    - kind: security
-      description: A layer of a private image is no longer served through another repository that only names it, as in the early build of 0.2.0
+      description: Messages that programs act on have a reason code, such as [NoSpace]
   artifacthub.io/crds: |
     - kind: CachedImage
       version: v1alpha1
