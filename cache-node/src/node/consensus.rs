@@ -1,5 +1,6 @@
 //! The configuration of Raft.
 
+use daemon::patience::lengthened;
 use meta::Addresses;
 
 use crate::config::Config;
@@ -18,6 +19,12 @@ pub(crate) fn settings(config: &Config) -> raft::Config {
     };
     let mut settings = raft::Config::new(config.ordinal, config.peers.iter().map(peer).collect(), addresses);
     settings.search = config.searched.iter().map(peer).collect();
+    settings.timing = raft::Timing {
+        heartbeat: lengthened(settings.timing.heartbeat),
+        election_min: lengthened(settings.timing.election_min),
+        election_max: lengthened(settings.timing.election_max),
+        quorum_loss_probe: lengthened(settings.timing.quorum_loss_probe),
+    };
     settings.allow_genesis = config.allow_genesis;
     settings.retention = config.log_retention.clone();
     settings.feature_level = config.feature_level;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use daemon::patience::lengthened;
 use daemon::task::TaskSet;
 use daemon::tls::{Protocol, Tls, TlsError};
 use node_client::NodeTransport;
@@ -27,7 +28,7 @@ impl NodeTls {
         let TlsFiles { ca, cert, key } = files;
         let tls = Tls::load(daemon::tls::TlsFiles { ca, cert, key })?;
         // The channels have a shorter timeout of their own.
-        let grpc = Connector::to_one_component(tls.client_config(Protocol::Http2), DOWN_AFTER);
+        let grpc = Connector::to_one_component(tls.client_config(Protocol::Http2), lengthened(DOWN_AFTER));
         Ok(Self { tls, grpc })
     }
 

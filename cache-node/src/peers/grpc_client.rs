@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use daemon::patience::lengthened;
 use oci::{Digest, Repository};
 use proto::v1::peer_client::PeerClient;
 use proto::v1::{
@@ -46,7 +47,9 @@ impl PeerError {
 pub(super) fn endpoint(address: &PeerAddress) -> Result<Endpoint, tonic::transport::Error> {
     // The connection decides whether to use TLS, whatever the scheme is.
     let endpoint = Endpoint::from_shared(format!("http://{}", address.grpc_address()))?;
-    Ok(endpoint.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT))
+    Ok(endpoint
+        .connect_timeout(lengthened(CONNECT_TIMEOUT))
+        .timeout(lengthened(REQUEST_TIMEOUT)))
 }
 
 impl Peers {

@@ -87,7 +87,7 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
         .with_writer(move || writer.clone())
         .init();
     let mut source = private_source().await;
-    let cluster = Cluster::start(&source).await;
+    let cluster = Cluster::for_failover(&source).await;
     let mut controller = cluster.control(0, Role::Controller).await;
 
     // Each role may call only its own methods.

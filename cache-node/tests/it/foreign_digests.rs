@@ -431,6 +431,7 @@ impl Story {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn no_sequence_of_pulls_decoys_grants_and_outages_gives_a_node_a_private_byte_without_access() {
+    daemon::patience::set(false);
     let seed = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("PROPTEST_RNG_SEED={seed}");
     let (mut random, world) = (fastrand::Rng::with_seed(seed), World::start().await);

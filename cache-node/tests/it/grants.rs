@@ -121,7 +121,7 @@ async fn node_access_can_be_added_without_replacing_the_existing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn private_images_reach_new_nodes_without_quorum_and_source() {
     let mut source = private_source().await;
-    let cluster = Cluster::start(&source).await;
+    let cluster = Cluster::for_failover(&source).await;
     let mut controller = cluster.control(2, Role::Controller).await;
     grant_with(&mut controller, "team", PASSWORD).await.unwrap();
     desire(&mut controller).await;

@@ -20,7 +20,7 @@ const CALL: NodeCall = NodeCall {
 };
 
 async fn grant_without_node_2(source: &FakeRegistry) -> Cluster {
-    let mut cluster = Cluster::start(source).await;
+    let mut cluster = Cluster::for_failover(source).await;
     cluster.stop_replication_to(2).await;
     let control = cluster.control(0, Role::Controller).await;
     eventually(SOON, "the grant is recorded", || async {

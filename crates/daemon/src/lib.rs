@@ -15,6 +15,7 @@ pub mod heap;
 pub mod http_server;
 pub mod kill_point;
 pub mod listener;
+pub mod patience;
 pub mod policy_timer;
 pub mod readiness;
 pub mod reload;

@@ -1,7 +1,8 @@
 //! Lets tests shorten the periods for which a component waits by policy, such as the time before it deletes a replica.
 //! Release builds always wait for the whole period.
 //!
-//! Timeouts do not belong here, because a busy machine would exceed a shortened timeout.
+//! Timeouts do not belong here, because a busy machine would exceed a shortened timeout. Tests lengthen those
+//! with [`patience`](crate::patience).
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -11,6 +11,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 
+use daemon::patience;
 use futures::stream::{self, Stream, StreamExt};
 use tokio::time::{Instant, timeout};
 
@@ -57,7 +58,7 @@ impl SilencePolicy {
     pub fn until(progress_deadline: Duration) -> Self {
         Self {
             quiet_after: QUIET_AFTER,
-            ping_deadline: DOWN_AFTER - QUIET_AFTER,
+            ping_deadline: patience::lengthened(DOWN_AFTER - QUIET_AFTER),
             progress_deadline,
         }
     }

@@ -9,6 +9,7 @@ use std::future::{Future, pending, ready};
 use std::pin::pin;
 use std::time::Duration;
 
+use daemon::patience::lengthened;
 use futures::future::try_join;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
@@ -96,7 +97,12 @@ impl<S: BackendClient> Pull<S> {
         search: &Search,
     ) -> Result<T, Ordinal> {
         let recheck = async {
-            match timeout(CONNECT_TIMEOUT, self.ping_all(&search.nodes_to_recheck()).next()).await {
+            match timeout(
+                lengthened(CONNECT_TIMEOUT),
+                self.ping_all(&search.nodes_to_recheck()).next(),
+            )
+            .await
+            {
                 Ok(Some(node)) => Err(node),
                 Ok(None) | Err(_) => Ok(()),
             }
@@ -153,7 +159,11 @@ impl<S: BackendClient> Pull<S> {
             return;
         }
         let mut answers = self.ping_all(&nodes);
-        let mut alive: Vec<Ordinal> = answers.by_ref().take_until(sleep(CONNECT_TIMEOUT)).collect().await;
+        let mut alive: Vec<Ordinal> = answers
+            .by_ref()
+            .take_until(sleep(lengthened(CONNECT_TIMEOUT)))
+            .collect()
+            .await;
         if alive.is_empty() {
             let was_hedged = hedge.is_some();
             let source = async {

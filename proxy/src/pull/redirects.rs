@@ -3,6 +3,7 @@
 //! A redirect never fails a pull. If the other node does not begin to send at once, for whatever reason, the first node
 //! gets the request again, and has to serve it.
 
+use daemon::patience;
 use tokio::time::{Instant, timeout};
 use upstream::liveness::DOWN_AFTER;
 
@@ -43,7 +44,7 @@ impl<S: BackendClient> Pull<S> {
     async fn follow(&self, node: Ordinal, request: &BlobRequest, part: Part) -> Option<OpenBlob> {
         let backend = Backend::Node(node);
         let host = &request.repository.host;
-        match timeout(DOWN_AFTER, self.open(backend, request, part)).await {
+        match timeout(patience::lengthened(DOWN_AFTER), self.open(backend, request, part)).await {
             Ok(Ok(opened)) => {
                 self.breakers.answered(backend, host);
                 return Some(opened);

@@ -86,10 +86,11 @@ async fn credentials_are_encrypted_again_with_a_new_key() {
     let name = reference(&image);
     grant(&mut control, "team-a", &name, &[PASSWORD]).await;
     write_key(keys.path(), "k2", 2);
-    // Keys are read, and credentials encrypted again, every five seconds. The API does not show when that is done.
+    // Credentials are encrypted again every five seconds. The API does not show when that is done.
     tokio::time::sleep(Duration::from_secs(20)).await;
     std::fs::remove_file(keys.path().join("k1")).unwrap();
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    // Keys are read every half second.
+    tokio::time::sleep(Duration::from_secs(3)).await;
     desire(&mut control, std::slice::from_ref(&name), &["linux/amd64"]).await;
     let mut watch = ImageWatch::start(&mut control, b"").await;
     watch.until_ready(&name).await;

@@ -89,6 +89,12 @@ impl Cluster {
         Self::of(3, source).await
     }
 
+    /// Starts three nodes with the real timeouts, for a test in which some fail. All other clusters are patient.
+    pub(crate) async fn for_failover(source: &FakeRegistry) -> Self {
+        daemon::patience::set(false);
+        Self::start(source).await
+    }
+
     pub(crate) async fn of(n_nodes: usize, source: &FakeRegistry) -> Self {
         Self::with_settings(n_nodes, source, "").await
     }
@@ -100,6 +106,7 @@ impl Cluster {
 
     /// Does the same as [`Self::with_settings`], with additional keys in the table `access`.
     pub(crate) async fn with_access(n_nodes: usize, source: &FakeRegistry, access: &str, settings: &str) -> Self {
+        daemon::patience::set(true);
         let (ca, data) = (CertificateAuthority::new(), tempfile::tempdir().unwrap());
         let keys = data.path().join("keys");
         std::fs::create_dir(&keys).unwrap();

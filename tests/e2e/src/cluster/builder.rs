@@ -41,6 +41,7 @@ pub struct ClusterBuilder {
     nodes: u8,
     copies: Option<u8>,
     restart: bool,
+    is_about_failover: bool,
     upstreams: Vec<(String, String)>,
     arguments: Vec<String>,
     settings: Option<String>,
@@ -60,6 +61,7 @@ impl Default for ClusterBuilder {
             nodes: 3,
             copies: None,
             restart: false,
+            is_about_failover: false,
             upstreams: Vec::new(),
             arguments: Vec::new(),
             settings: None,
@@ -93,6 +95,16 @@ impl ClusterBuilder {
     #[must_use]
     pub fn restart(mut self, restart: bool) -> Self {
         self.restart = restart;
+        self
+    }
+
+    /// Gives the cluster the real timeouts instead of patient ones (`daemon::patience`), for a test that kills or pauses nodes.
+    ///
+    /// The options that only such tests use imply this one: `restart`, `programs`, `kill_points`, small disks and existing
+    /// data. A patient cluster also gets the real timeouts when it is started again.
+    #[must_use]
+    pub fn failover(mut self) -> Self {
+        self.is_about_failover = true;
         self
     }
 
@@ -162,7 +174,7 @@ impl ClusterBuilder {
     /// Lets the nodes die at the points that have a file in this directory (`daemon::kill_point`).
     #[must_use]
     pub fn kill_points(self, directory: &Path) -> Self {
-        self.variable("KUIK_KILL_POINTS", directory)
+        self.failover().variable("KUIK_KILL_POINTS", directory)
     }
 
     /// Lets the nodes reclaim space and report stuck images sooner (`daemon::policy_timer`).
@@ -214,7 +226,10 @@ impl ClusterBuilder {
         let default_ports = lock.transpose()?;
         let listen = format!("127.0.0.1:{}", free_port());
         let small_disks = self.mount_small_disks(directory.path())?;
+        self.is_about_failover |= self.restart || !is_new || !small_disks.is_empty();
         let (kuik, ready) = self.up(directory.path(), &listen)?;
+        // Every later start is a restart, which needs an election.
+        self.is_about_failover = true;
         Ok(Cluster {
             builder: self,
             directory,
@@ -261,6 +276,9 @@ impl ClusterBuilder {
         };
         command.envs(self.programs.iter().map(|programs| ("KUIK_BIN_DIR", programs)));
         command.env("KUIK_PORTS", self.ports.to_string());
+        if !self.is_about_failover {
+            command.env("KUIK_PATIENT_TIMEOUTS", "1");
+        }
         command.envs(self.variables.iter().cloned());
         command.args(["up", "--listen", listen, "--nodes", &self.nodes.to_string()]);
         command

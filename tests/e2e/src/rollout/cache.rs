@@ -31,6 +31,8 @@ pub struct Cache {
     /// The section of a configuration with the source registry.
     upstream: String,
     settings: String,
+    /// Whether the nodes have patient timeouts (`daemon::patience`). Earlier releases have none, and all nodes need the same.
+    is_patient: bool,
     nodes: Vec<Node>,
     /// The processes, by ordinal.
     pub processes: Vec<Process>,
@@ -79,6 +81,7 @@ impl Cache {
             authority: CertificateAuthority::create(directory)?,
             upstream: format!("[upstream.hosts.{SOURCE_HOST:?}]\nurl = {source_url:?}\n"),
             settings: settings.to_owned(),
+            is_patient: programs == current_programs()?,
             nodes: hosts.iter().map(node).collect(),
             processes: Vec::new(),
         };
@@ -156,6 +159,9 @@ impl Cache {
         fs::write(data.with_extension("toml"), text).context("write a configuration")?;
         let mut command = Command::new(programs.join("kuik-cache-node"));
         command.arg("--config").arg(data.with_extension("toml"));
+        if self.is_patient {
+            command.env("KUIK_PATIENT_TIMEOUTS", "1");
+        }
         // Without keys, the client of an object store would look for them at a metadata service.
         command.envs(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "unchecked")));
         host.enter(|| Process::start(&mut command, &data.with_extension("log")))?

@@ -267,7 +267,10 @@ fn restore_without_a_quorum_forgets_no_image_and_expires_if_its_node_stays_down(
 #[test]
 #[ignore = "long: 20 s"]
 fn status_shows_a_restore_whose_node_does_not_start() {
-    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::builder().start().unwrap());
+    let (directory, cluster) = (
+        tempfile::tempdir().unwrap(),
+        Cluster::builder().failover().start().unwrap(),
+    );
     let backup = back_up(&cluster, &directory);
     let job = Job::new(&cluster);
     cluster.end(0).unwrap();

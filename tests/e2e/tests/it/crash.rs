@@ -28,6 +28,7 @@ fn download_of_a_cached_blob_continues_if_a_node_is_killed() {
     let mut source = SourceRegistry::start().unwrap();
     let (digest, _) = image::largest_blob(&source.url(), BIG).unwrap();
     let mut cluster = Cluster::builder()
+        .failover()
         .copies(3)
         .upstream(HOST, &source.url())
         .start()
@@ -50,7 +51,11 @@ fn download_of_an_uncached_blob_continues_if_a_node_is_killed() {
     for node in 0..3 {
         let relay = Relay::start(&source.authority()).unwrap();
         relay.set_rate(Some(2_000_000));
-        let cluster = Cluster::builder().upstream(HOST, &relay.url()).start().unwrap();
+        let cluster = Cluster::builder()
+            .failover()
+            .upstream(HOST, &relay.url())
+            .start()
+            .unwrap();
         http::get_bytes(&format!("{}/v2/{HOST}/library/app/manifests/1", cluster.proxy_url())).unwrap();
         let url = format!("{}/v2/{HOST}/library/app/blobs/{digest}", cluster.proxy_url());
         read_through(&url, &digest, 1_000_000, || cluster.kill(node).unwrap());
@@ -62,7 +67,11 @@ fn complete_images_survive_a_crash_of_all_nodes() {
     let mut source = SourceRegistry::start().unwrap();
     let relay = Relay::start(&source.authority()).unwrap();
     relay.set_rate(Some(10_000_000));
-    let mut cluster = Cluster::builder().upstream(HOST, &relay.url()).start().unwrap();
+    let mut cluster = Cluster::builder()
+        .failover()
+        .upstream(HOST, &relay.url())
+        .start()
+        .unwrap();
     let names = ["library/docker:1", "library/app:1", "library/app:2"];
     let url = cluster.proxy_url().to_owned();
     let puller = thread::spawn(move || {

@@ -28,15 +28,19 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn start() -> Self {
-        Self::with_auth(Auth::Anonymous)
+    fn start(n_nodes: u8) -> Self {
+        Self::with_auth(n_nodes, Auth::Anonymous)
     }
 
-    fn with_auth(auth: Auth) -> Self {
+    fn with_auth(n_nodes: u8, auth: Auth) -> Self {
         let runtime = Runtime::new().unwrap();
         let registry = FakeRegistry::builder().auth(auth).start();
         let registry = runtime.block_on(registry).unwrap();
-        let cluster = Cluster::builder().upstream(HOST, &registry.url()).start().unwrap();
+        let cluster = Cluster::builder()
+            .nodes(n_nodes)
+            .upstream(HOST, &registry.url())
+            .start()
+            .unwrap();
         Self {
             registry,
             cluster,
@@ -88,7 +92,7 @@ impl Fixture {
 
 #[test]
 fn moved_tag_is_current_while_other_requests_to_its_registry_fail() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start(3);
     fixture.cache(&fixture.push("team/app", 1000, 0));
     let faults = [
         (
@@ -110,7 +114,7 @@ fn moved_tag_is_current_while_other_requests_to_its_registry_fail() {
 
 #[test]
 fn new_pull_does_not_wait_for_a_request_that_hangs() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start(1);
     let images: Vec<_> = (0..4)
         .map(|n| fixture.push(&format!("team/app{n}"), 1 << 20, n))
         .collect();
@@ -129,14 +133,14 @@ fn new_pull_does_not_wait_for_a_request_that_hangs() {
 
 #[test]
 fn new_pull_does_not_wait_for_a_token_that_hangs() {
-    let fixture = Fixture::with_auth(Auth::anonymous_tokens());
+    let fixture = Fixture::with_auth(1, Auth::anonymous_tokens());
     fixture.push("team/app", 1000, 1);
     fixture.assert_retries_work(&[(On::token(), Stage::Headers, fixture.url("team/app/manifests/latest"))]);
 }
 
 #[test]
 fn mirror_misses_at_once_after_a_timeout_and_still_serves_what_is_cached() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start(3);
     let (cached, cold) = (fixture.push("team/cached", 1000, 1), fixture.push("team/cold", 1000, 2));
     fixture.cache(&cached);
     let get = |path: &str| {

@@ -12,6 +12,7 @@ const IMAGES: [&str; 2] = ["library/app:1", "library/docker:1"];
 fn started(copies: u8) -> (SourceRegistry, Cluster) {
     let source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder()
+        .failover()
         .copies(copies)
         .upstream(HOST, &source.url())
         .start()
@@ -105,7 +106,11 @@ fn one_node_of_three_is_enough_once_all_copies_are_made() {
 fn cluster_of_five_serves_without_its_source_and_two_nodes() {
     let clients = &[Client::BASIC, Client::FURTHER].concat();
     let mut source = SourceRegistry::start().unwrap();
-    let builder = Cluster::builder().nodes(5).copies(3).upstream(HOST, &source.url());
+    let builder = Cluster::builder()
+        .failover()
+        .nodes(5)
+        .copies(3)
+        .upstream(HOST, &source.url());
     let cluster = builder.start().unwrap();
     let expected = digests_at(&source);
     assert_clients_pull(clients, &cluster, &expected);

@@ -16,6 +16,7 @@ const COPIES_DEADLINE: Duration = Duration::from_secs(60);
 fn cluster_with_images(nodes: u8) -> Cluster {
     let mut source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder()
+        .failover()
         .with_copies()
         .nodes(nodes)
         .upstream(HOST, &source.url());

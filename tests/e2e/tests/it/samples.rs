@@ -12,7 +12,7 @@ const IMAGE: &str = "registry.test/shop/web:stable";
 
 #[test]
 fn reference_page_has_the_output_of_a_cluster() {
-    let mut world = World::start(|cluster, _| cluster.with_copies());
+    let mut world = World::start(|cluster, _| cluster.failover().with_copies());
     let versions = [1, 2].map(|seed| image("shop/web").tag("stable").random_layer(2_000_000, seed).build());
     for version in &versions {
         world.publish(version);

@@ -92,7 +92,11 @@ fn cluster_with(images: &[&Image]) -> Cluster {
     let runtime = Runtime::new().unwrap();
     let mut source = runtime.block_on(FakeRegistry::start());
     images.iter().for_each(|image| source.push(image));
-    let builder = Cluster::builder().with_copies().copies(3).upstream(HOST, &source.url());
+    let builder = Cluster::builder()
+        .failover()
+        .with_copies()
+        .copies(3)
+        .upstream(HOST, &source.url());
     let cluster = builder.settings(SETTINGS).start().unwrap();
     for image in images {
         image::digests(cluster.proxy_url(), &name(image)).unwrap();

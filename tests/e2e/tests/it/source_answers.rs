@@ -24,7 +24,7 @@ struct Fixture {
 }
 
 /// Starts a cluster and a source that can inject faults. One of the source's images is cached, the other is not.
-fn start() -> Fixture {
+fn start(n_nodes: u8) -> Fixture {
     let runtime = Runtime::new().unwrap();
     let registry = runtime.block_on(FakeRegistry::start());
     for (name, seed) in [("library/cached", 1), ("library/cold", 2)] {
@@ -34,7 +34,11 @@ fn start() -> Fixture {
             .build();
         registry.push(&image);
     }
-    let cluster = Cluster::builder().upstream(HOST, &registry.url()).start().unwrap();
+    let cluster = Cluster::builder()
+        .nodes(n_nodes)
+        .upstream(HOST, &registry.url())
+        .start()
+        .unwrap();
     image::digests(cluster.proxy_url(), CACHED).unwrap();
     cluster.wait_complete(CACHED).unwrap();
     Fixture {
@@ -62,7 +66,7 @@ impl Fixture {
 #[test]
 #[ignore = "long: 60 s"]
 fn refusals_and_errors_never_hide_what_is_cached_and_never_reach_a_runtime_as_429() {
-    let fixture = start();
+    let fixture = start(3);
     for status in [401, 403, 404, 429, 500, 502, 503] {
         let fault = Fault::Status(status);
         let handle = fixture.registry.fault(On::everything(), fault.clone());
@@ -84,7 +88,11 @@ fn images_are_cached_if_the_source_refuses_head_requests_or_digests() {
     registry.fault(On::manifest(by_tag.root().as_str()), Fault::Status(404));
     let images = [no_head, by_tag];
     images.iter().for_each(|image| registry.push(image));
-    let cluster = Cluster::builder().upstream(HOST, &registry.url()).start().unwrap();
+    let cluster = Cluster::builder()
+        .nodes(1)
+        .upstream(HOST, &registry.url())
+        .start()
+        .unwrap();
     let pull = |image: &testkit::Image| {
         let url = format!("{}/v2/{HOST}/{}", cluster.proxy_url(), image.repository());
         let manifest = http::get_bytes(&format!("{url}/manifests/latest")).unwrap();
@@ -108,7 +116,7 @@ fn images_are_cached_if_the_source_refuses_head_requests_or_digests() {
 
 #[test]
 fn cached_images_are_served_if_the_source_resets_connections_or_hangs() {
-    let fixture = start();
+    let fixture = start(3);
     let stages = [Stage::Headers, Stage::FirstByte, Stage::Body { after_bytes: 100 }];
     for fault in stages
         .into_iter()
@@ -122,7 +130,7 @@ fn cached_images_are_served_if_the_source_resets_connections_or_hangs() {
 
 #[test]
 fn wrong_data_of_the_source_never_makes_a_complete_response() {
-    let fixture = start();
+    let fixture = start(1);
     let manifest = http::get_bytes(&fixture.manifest_url("library/cold")).unwrap();
     let expected = oci::Digest::sha256(&manifest).to_string();
     let digest = layer_of(&manifest);
@@ -147,7 +155,7 @@ fn wrong_data_of_the_source_never_makes_a_complete_response() {
 
 #[test]
 fn unknown_repository_is_a_404_with_an_error_code() {
-    let fixture = start();
+    let fixture = start(1);
     let answer = http::get(&fixture.manifest_url("library/nowhere")).unwrap();
     assert_eq!(answer.status, 404);
     let document: serde_json::Value = serde_json::from_slice(&answer.bytes().unwrap()).unwrap();

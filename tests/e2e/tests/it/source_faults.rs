@@ -19,14 +19,17 @@ struct Fixture {
     cluster: Cluster,
 }
 
-fn start() -> Fixture {
-    start_with("")
+fn start(n_nodes: u8) -> Fixture {
+    start_with(n_nodes, "")
 }
 
-fn start_with(settings: &str) -> Fixture {
+fn start_with(n_nodes: u8, settings: &str) -> Fixture {
     let source = SourceRegistry::start().unwrap();
     let relay = Relay::start(&source.authority()).unwrap();
-    let cluster = Cluster::builder().upstream(HOST, &relay.url()).settings(settings);
+    let cluster = Cluster::builder()
+        .nodes(n_nodes)
+        .upstream(HOST, &relay.url())
+        .settings(settings);
     let cluster = cluster.start().unwrap();
     Fixture { source, relay, cluster }
 }
@@ -51,7 +54,7 @@ impl Fixture {
 
 #[test]
 fn cached_tag_is_served_in_time_during_network_faults() {
-    let fixture = start();
+    let fixture = start(3);
     let expected = fixture.digests().unwrap();
     fixture.cluster.wait_complete(APP).unwrap();
     for fault in [
@@ -71,7 +74,7 @@ fn cached_tag_is_served_in_time_during_network_faults() {
 
 #[test]
 fn cold_pull_from_a_hanging_source_times_out_and_sooner_for_a_mirror() {
-    let fixture = start_with("[upstream]\nheader_timeout_ms = 10000");
+    let fixture = start_with(3, "[upstream]\nheader_timeout_ms = 10000");
     fixture.relay.set_fault(Fault::Silence);
     let started = Instant::now();
     let mirrored = format!("{}/v2/library/app/manifests/1?ns={HOST}", fixture.cluster.proxy_url());
@@ -87,7 +90,7 @@ fn cold_pull_from_a_hanging_source_times_out_and_sooner_for_a_mirror() {
 
 #[test]
 fn flipped_bit_from_the_source_never_makes_a_complete_response() {
-    let fixture = start();
+    let fixture = start(3);
     let expected = image::digests(&fixture.source.url(), "library/app:1").unwrap();
     let (url, digest) = fixture.largest_blob_url();
     http::get_bytes(&fixture.tag_url("1")).unwrap();
@@ -101,7 +104,7 @@ fn flipped_bit_from_the_source_never_makes_a_complete_response() {
 
 #[test]
 fn download_resumes_if_the_source_closes_connections() {
-    let fixture = start();
+    let fixture = start(1);
     let (url, digest) = fixture.largest_blob_url();
     http::get_bytes(&fixture.tag_url("1")).unwrap();
     fixture.relay.set_fault(Fault::CutAfter(3_000_000));
@@ -110,7 +113,7 @@ fn download_resumes_if_the_source_closes_connections() {
 
 #[test]
 fn next_pull_sees_a_moved_tag_and_the_old_image_is_served_if_the_source_fails_halfway() {
-    let mut fixture = start();
+    let mut fixture = start(1);
     fixture.source.tag("library/app:1", "library/app:latest").unwrap();
     let latest = format!("{HOST}/library/app:latest");
     let old = image::digests(fixture.cluster.proxy_url(), &latest).unwrap();
@@ -135,7 +138,7 @@ fn next_pull_sees_a_moved_tag_and_the_old_image_is_served_if_the_source_fails_ha
 
 #[test]
 fn flipped_bit_on_disk_never_reaches_a_client() {
-    let fixture = start();
+    let fixture = start(3);
     let expected = fixture.digests().unwrap();
     fixture.cluster.wait_copies_made().unwrap();
     let (_, digest) = fixture.largest_blob_url();

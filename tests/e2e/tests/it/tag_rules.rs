@@ -130,7 +130,11 @@ fn rollback_serves_the_good_image_until_the_tag_is_unfrozen() {
 fn freeze_applies_as_soon_as_a_cache_node_is_back() {
     // It ends in a pause of eight seconds between the proxy's probes.
     const OUTAGE: Duration = Duration::from_secs(13);
-    let (world, good, bad) = (World::start(|cluster, _| cluster.nodes(1)), version(1), version(2));
+    let (world, good, bad) = (
+        World::start(|cluster, _| cluster.failover().nodes(1)),
+        version(1),
+        version(2),
+    );
     world.source.push(&good);
     world.cache(&good);
     world.say(&["freeze", SCANNER]);
@@ -147,7 +151,7 @@ fn freeze_applies_as_soon_as_a_cache_node_is_back() {
 #[test]
 fn cool_down_holds_a_new_image_back_until_the_source_has_had_it_for_long_enough() {
     const COOL_DOWN: Duration = Duration::from_secs(4);
-    let world = World::start(|cluster, _| cluster);
+    let world = World::start(|cluster, _| cluster.nodes(1));
     let (good, bad, next) = (version(1), version(2), version(3));
     let rules = world.say(&["tag-rule", "registry.test/tools/scanner", "--cool-down", "24h"]);
     assert!(rules.contains("scanner:*") && rules.contains("1d"), "{rules}");

@@ -64,7 +64,7 @@ impl Drop for Terminal {
 #[test]
 #[ignore = "needs tmux"]
 fn top_is_live_and_warm_shows_its_progress() {
-    let (world, terminal) = (scene::start(|builder| builder), Terminal::start());
+    let (world, terminal) = (scene::start(|builder| builder.failover()), Terminal::start());
     let slow = "registry.test/team/slow:1";
     world.source.push(&sized(slow, 8, 9));
     world.source.limit_rate(Some(1 << 20));

@@ -89,7 +89,7 @@ const REQUESTS: &[(&str, &str, u16, &str)] = &[
 
 #[test]
 fn wrong_requests_get_the_errors_of_the_specification() {
-    let world = World::start(|cluster, _| cluster);
+    let world = World::start(|cluster, _| cluster.nodes(1));
     let image = make("library/app").random_layer(100_000, 1).build();
     world.source.push(&image);
     world.cache(&image);
@@ -198,7 +198,7 @@ fn invalid_manifests_are_not_stored() {
 
 #[test]
 fn cached_images_are_served_if_their_source_became_a_login_page() {
-    let mut world = World::start(|cluster, _| cluster);
+    let mut world = World::start(|cluster, _| cluster.nodes(1));
     let image = make("library/app").random_layer(100_000, 1).build();
     world.source.push(&image);
     world.cache(&image);

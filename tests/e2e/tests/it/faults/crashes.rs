@@ -17,7 +17,7 @@ const VOLUME_BYTES: u64 = 2 << 30;
 
 #[test]
 fn download_continues_and_new_images_are_recorded_after_the_leader_is_killed() {
-    let world = World::start(|cluster, _| cluster);
+    let world = World::start(|cluster, _| cluster.failover());
     let (first, later) = (
         make("library/first").random_layer(16_000_000, 1).build(),
         make("library/later").random_layer(300_000, 2).build(),
@@ -38,7 +38,7 @@ fn download_continues_and_new_images_are_recorded_after_the_leader_is_killed() {
 
 #[test]
 fn frozen_node_delays_a_download_by_seconds_at_most() {
-    let mut world = World::start(|cluster, _| cluster.copies(3));
+    let mut world = World::start(|cluster, _| cluster.failover().copies(3));
     let image = make("library/app").random_layer(48_000_000, 1).build();
     let (digest, _) = image.largest_blob();
     world.source.push(&image);
@@ -66,7 +66,7 @@ fn frozen_node_delays_a_download_by_seconds_at_most() {
 
 #[test]
 fn cached_images_survive_a_crash_of_all_nodes() {
-    let world = World::start(|cluster, _| cluster.copies(1));
+    let world = World::start(|cluster, _| cluster.failover().copies(1));
     survives(world, |cluster| {
         for node in 0..cluster.nodes().len() {
             cluster.kill_without_waiting(node).unwrap();

@@ -132,7 +132,7 @@ fn parallel_range_requests_during_a_fill_return_the_layer() {
 #[ignore = "long: 20 s"]
 fn source_sends_less_than_5_percent_again_after_the_fetching_node_crashes() {
     const SIZE: u64 = 36_000_000;
-    let world = World::start(|cluster, _| cluster);
+    let world = World::start(|cluster, _| cluster.failover());
     let image = image("library/app").random_layer(SIZE as usize, 1).build();
     let (digest, _) = image.largest_blob();
     world.source.push(&image);

@@ -17,7 +17,7 @@ fn cache_index(node: &str, image: &Image) -> Option<String> {
 
 #[test]
 fn last_node_serves_the_old_image_if_the_nodes_that_saw_the_tag_move_are_down() {
-    let mut world = World::start(|cluster, _| cluster);
+    let mut world = World::start(|cluster, _| cluster.failover());
     let version = |seed| make("library/app").random_layer(2_000_000, seed).build();
     let (old, new) = (version(1), version(2));
     world.source.push(&old);

@@ -39,7 +39,7 @@ fn signature_tag(image: &Image) -> String {
 
 #[test]
 fn missing_signature_and_referrers_are_answered_without_the_source() {
-    let mut fixture = Fixture::start();
+    let mut fixture = Fixture::start(3);
     let image = fixture.push("team/app", 1000, 1);
     let without_api = fixture.push("team/old", 1000, 2);
     let no_api = On::route(Route::Referrers(without_api.root().clone()));
@@ -83,7 +83,7 @@ fn missing_signature_and_referrers_are_answered_without_the_source() {
 
 #[test]
 fn new_signature_is_found_although_the_source_is_slow() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start(1);
     let image = fixture.push("team/app", 1000, 1);
     let (tag, path) = (
         signature_tag(&image),

@@ -14,7 +14,7 @@ const N_PARTS: usize = 8;
 
 #[test]
 fn parallel_ranges_do_not_wait_for_one_connection_and_the_layer_is_cached() {
-    let mut fixture = Fixture::start();
+    let mut fixture = Fixture::start(1);
     let image = fixture.push("team/app", N_PARTS * PART_BYTES, 1);
     let ((digest, layer), url) = (image.largest_blob(), fixture.layer_url(&image));
     // The first connection is so slow that it delivers nothing beyond the first part.
@@ -46,7 +46,7 @@ fn parallel_ranges_do_not_wait_for_one_connection_and_the_layer_is_cached() {
 
 #[test]
 fn several_ranges_get_only_their_bytes_whether_the_layer_is_cached_or_not() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start(1);
     let image = fixture.push("team/app", 4 * PART_BYTES, 1);
     let ((_, layer), url) = (image.largest_blob(), fixture.layer_url(&image));
     let starts: Vec<usize> = (0..20).map(|n| n * 200_000).collect();
@@ -76,7 +76,7 @@ fn several_ranges_get_only_their_bytes_whether_the_layer_is_cached_or_not() {
 
 #[test]
 fn clients_with_parallel_ranges_share_one_download_through_any_node() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::start(3);
     let image = fixture.push("team/app", 4 * PART_BYTES, 1);
     let (digest, layer) = image.largest_blob();
     // One connection would need 100 s.

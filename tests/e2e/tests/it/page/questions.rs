@@ -164,7 +164,7 @@ fn tag_is_rolled_back_and_its_loss_is_shown() {
 #[test]
 #[ignore = "needs a browser"]
 fn open_page_follows_the_loss_of_nodes() {
-    let world = scene::start(|builder| builder.copies(2));
+    let world = scene::start(|builder| builder.failover().copies(2));
     let browser = Browser::start(Input::Keyboard);
     let (cluster, page) = (&world.cluster, world.cluster.page_url());
     browser.open(&format!("{page}/#/nodes"));

@@ -9,6 +9,7 @@ use crate::object_store::world::Store;
 
 fn child(world: &World, parent: &str, more: &str) -> ClusterBuilder {
     let cluster = Cluster::builder()
+        .failover()
         .nodes(1)
         .with_copies()
         .upstream(HOST, &world.source.url());

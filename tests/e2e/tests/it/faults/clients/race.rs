@@ -86,8 +86,8 @@ pub(super) struct Pair {
 /// Returns the outcomes of each client. Panics if a client stores anything but its image.
 pub(super) fn run(failure: Failure, timing: Timing, clients: &[Client]) -> Vec<Pair> {
     let mut world = World::start(|builder, _| match failure {
-        Failure::SourceHung => builder.settings(SHORT_TIMEOUT),
-        _ => builder.copies(3).restart(false),
+        Failure::SourceHung => builder.failover().settings(SHORT_TIMEOUT),
+        _ => builder.failover().copies(3).restart(false),
     });
     world.cluster.kill_proxy().unwrap();
     let mut proxies = vec![world.cluster.start_proxy().unwrap()];
