@@ -51,9 +51,7 @@ pub(crate) async fn run<H: Harness>(new: impl AsyncFn() -> H) {
 
 /// Returns bytes without a pattern, the same for each call with this length.
 pub(crate) fn content(length: usize) -> Bytes {
-    (0..length as u64)
-        .map(|n| (n ^ (n >> 8) ^ (n >> 20) ^ 0x5a) as u8)
-        .collect()
+    testkit::random_bytes(length, 1)
 }
 
 /// Returns the key of `content`, with `counter` in its generation.

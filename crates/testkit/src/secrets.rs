@@ -41,16 +41,15 @@ const PART_BYTES: usize = 8;
 /// Panics with the line of `text` that contains one.
 #[track_caller]
 pub fn assert_hides(text: &str, secret: &str, place: &str) {
-    let text = text.to_lowercase();
+    let text = text.to_ascii_lowercase();
     for part in secret.as_bytes().windows(PART_BYTES.min(secret.len())) {
         for spelling in spellings(part) {
-            let found = text.find(&spelling.to_lowercase());
-            let line = found.map(|at| {
-                let end = text[at..].find('\n').map_or(text.len(), |end| at + end);
-                let start = text[..at].rfind('\n').map_or(0, |start| start + 1);
-                &text[start..end]
-            });
-            assert_eq!(line, None, "{place} shows {spelling:?} of {secret:?}");
+            let lower = spelling.to_ascii_lowercase();
+            // `contains` is many times faster than `find`, and a log has megabytes.
+            if text.contains(&lower) {
+                let line = text.lines().find(|line| line.contains(&lower)).unwrap_or(&lower);
+                panic!("{place} shows {spelling:?} of {secret:?}: {line}");
+            }
         }
     }
 }

@@ -6,8 +6,12 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use tokio::time::Instant;
 
-/// How often a condition is checked.
-const INTERVAL: Duration = Duration::from_millis(50);
+/// The shortest and the longest pause between two checks of a condition.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// A pause is this many times as long as the check before it. A check that starts a program would otherwise take the CPU
+/// from the cluster that it waits for.
+const PAUSE_FACTOR: u32 = 4;
 
 /// Calls `check` until it returns a value.
 ///
@@ -16,6 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(50);
 pub fn until<T>(deadline: Duration, what: &str, mut check: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     let end = Instant::now() + deadline;
     loop {
+        let began = Instant::now();
         let last = match check() {
             Ok(Some(value)) => return Ok(value),
             Ok(None) => None,
@@ -27,6 +32,6 @@ pub fn until<T>(deadline: Duration, what: &str, mut check: impl FnMut() -> Resul
                 None => bail!("timed out after {deadline:?} waiting for {what}"),
             }
         }
-        sleep(INTERVAL);
+        sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }

@@ -106,8 +106,8 @@ async fn pull_detects_a_flipped_byte_of_a_blob() {
     let answer = raw(registry.address(), "GET", &format!("/v2/{NAME}/blobs/{layer}"), "")
         .await
         .unwrap();
-    let truth = &image.blobs()[&layer];
-    let wrong: Vec<usize> = (0..LAYER_BYTES).filter(|i| body(&answer)[*i] != truth[*i]).collect();
+    let (sent, truth) = (body(&answer), &image.blobs()[&layer]);
+    let wrong: Vec<usize> = (0..LAYER_BYTES).filter(|i| sent[*i] != truth[*i]).collect();
     assert_eq!(wrong, [70_000]);
     assert!(matches!(pull(&registry).run().await, Err(PullError::Wrong { .. })));
 }

@@ -167,7 +167,7 @@ fn start_proxy(configuration: &Path, shutdown: &Shutdown) -> SocketAddr {
 }
 
 pub(crate) fn content(length: usize) -> Bytes {
-    (0..length).map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8).collect()
+    testkit::random_bytes(length, 1)
 }
 
 pub(crate) fn config_text(nodes: &[SocketAddr], scheme: &str, tls: &TlsFiles, source: SocketAddr) -> String {
