@@ -14,6 +14,9 @@ const FIRST: u16 = 10_000;
 const N_RANGES: u16 = 100;
 /// More than twice what `kuik up` needs for nine nodes.
 const RANGE_SIZE: u16 = 100;
+/// The ranges that begin with these ports are never reserved. The clusters in `tests/e2e/tests/data/d649f581` have their
+/// addresses there.
+const RECORDED: [u16; 4] = [10_400, 11_100, 16_000, 19_300];
 
 /// Loopback ports that no other test gets until this is dropped. Prints as the value of `kuik up --ports`.
 #[derive(Debug)]
@@ -31,6 +34,9 @@ impl PortRange {
         let start = fastrand::u16(..N_RANGES);
         let try_range = |offset| {
             let first = FIRST + (start + offset) % N_RANGES * RANGE_SIZE;
+            if RECORDED.contains(&first) {
+                return None;
+            }
             Some(Self {
                 _reservation: TcpListener::bind((Ipv4Addr::LOCALHOST, first)).ok()?,
                 ports: first + 1..=first + RANGE_SIZE - 1,

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::fs::Permissions;
+use std::num::NonZero;
 use std::ops::AddAssign;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
 
 use super::catalogue::Test;
 use super::label::Group;
@@ -15,6 +19,12 @@ use crate::workspace::workspace_root;
 
 /// Always the whole workspace: for some packages only, cargo would enable other features and build everything again.
 pub(super) const TARGETS: [&str; 3] = ["--locked", "--workspace", "--tests"];
+
+const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
+/// The quick tests wait for most of their time, so it takes several to keep a core busy.
+const TESTS_PER_CORE: usize = 4;
+/// Each test may reserve several of the 96 ranges of ports in `testkit`.
+const TESTS_AT_ONCE_MAX: usize = 16;
 
 /// Where the clusters of the end-to-end tests keep their blobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +82,19 @@ pub(super) fn run(profile: &str, tests: &[&Test], blobs: Blobs) -> Result<Counts
     if blobs == Blobs::InAStore {
         command.env("KUIK_E2E_BLOBS", "store");
     }
+    if std::env::var_os(THREADS_VARIABLE).is_none() && profile == Group::Quick.profile() {
+        command.env(THREADS_VARIABLE, n_quick_tests_at_once().to_string());
+    }
+    // Otherwise cargo-nextest starts a copy of itself for each test, which costs more than most tests do.
+    command.env("NEXTEST_DOUBLE_SPAWN", "0");
+    let temporary = temporary_directory()?;
+    command.env("TMPDIR", temporary.path());
+    command.env("KUIK_CPU_TIMES", empty_file_for_cpu_times(&report)?);
     let status = command.status().context("start cargo-nextest")?;
+    // The messages of failed tests may name their logs. An empty directory can be removed in any case.
+    if !status.success() && std::fs::remove_dir(temporary.path()).is_err() {
+        eprintln!("The files of the failed tests are in {}", temporary.keep().display());
+    }
     let xml = std::fs::read_to_string(&report).with_context(|| format!("cargo-nextest ended with {status}"))?;
     let passed = n_passed(&xml).with_context(|| format!("read {}", report.display()))?;
     let failed = tests.len().saturating_sub(passed);
@@ -82,6 +104,29 @@ pub(super) fn run(profile: &str, tests: &[&Test], blobs: Blobs) -> Result<Counts
         failed,
         skipped: 0,
     })
+}
+
+fn n_quick_tests_at_once() -> usize {
+    let n_cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    (n_cores * TESTS_PER_CORE).min(TESTS_AT_ONCE_MAX)
+}
+
+/// Creates the directory for the temporary files of all tests. It is removed with everything that a killed process has left.
+/// Its name is short, because the paths of sockets have at most 107 bytes, and it is open to the other users that tests
+/// switch to.
+fn temporary_directory() -> Result<TempDir> {
+    let directory = tempfile::Builder::new().prefix("kuik").rand_bytes(4).tempdir();
+    let directory = directory.context("create a temporary directory")?;
+    std::fs::set_permissions(&directory, Permissions::from_mode(0o1777)).context("share the temporary directory")?;
+    Ok(directory)
+}
+
+/// Returns the file beside the `report` in which `tools/run-test` records the CPU time of each test.
+fn empty_file_for_cpu_times(report: &Path) -> Result<PathBuf> {
+    let file = report.with_file_name("cpu-seconds.txt");
+    let create = || std::fs::create_dir_all(report.with_file_name("")).and_then(|()| std::fs::write(&file, ""));
+    create().with_context(|| format!("create {}", file.display()))?;
+    Ok(file)
 }
 
 /// Renames the report of a share, so that the next share does not replace it.
