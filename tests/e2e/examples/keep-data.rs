@@ -1,7 +1,7 @@
 //! Records the data that the programs of a release leave on disks, in backups and in buckets, for `tests/it/releases.rs`:
 //!
 //! ```text
-//! KUIK_BIN_DIR=$(tools/build-release COMMIT) tools/with-env cargo run --package e2e --example keep-data -- COMMIT
+//! KUIK_BIN_DIR=$(tools/build-release COMMIT) tools/with-env cargo run --example keep-data -- COMMIT
 //! ```
 
 use std::fs;
@@ -10,7 +10,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, FIRST_RELEASE, StoreServer, image, released, wait};
+use e2e::{
+    Cluster, ClusterBuilder, DEMO_IMAGE, FIRST_RELEASE, SECOND_RELEASE, StoreServer, THIRD_RELEASE, image, released,
+    wait,
+};
 use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -49,7 +52,18 @@ fn main() -> Result<()> {
     if commit != FIRST_RELEASE {
         record_bucket(&programs, &directory).context("bucket")?;
     }
+    if ![FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE].contains(&commit.as_str()) {
+        record_versions(&programs, &directory).context("versions")?;
+        record_demo(&programs, &directory).context("demo")?;
+    }
     Ok(())
+}
+
+/// The recorded nodes keep their addresses, so they get the default ports of `kuik up`, which no other test takes.
+fn builder(programs: &Path) -> ClusterBuilder {
+    Cluster::builder()
+        .programs(programs)
+        .variable("KUIK_PORTS", "20000-31999")
 }
 
 fn cache(cluster: &Cluster, source: &FakeRegistry, tag: &str, seed: u64) -> Result<()> {
@@ -63,7 +77,7 @@ fn cache(cluster: &Cluster, source: &FakeRegistry, tag: &str, seed: u64) -> Resu
 fn record_bucket(programs: &Path, directory: &Path) -> Result<()> {
     let (runtime, store) = (Runtime::new()?, StoreServer::start()?);
     let source = runtime.block_on(FakeRegistry::start());
-    let cluster = Cluster::builder().programs(programs).upstream(HOST, &source.url());
+    let cluster = builder(programs).upstream(HOST, &source.url());
     let cluster = store
         .keys()
         .into_iter()
@@ -101,12 +115,55 @@ fn record_bucket(programs: &Path, directory: &Path) -> Result<()> {
     pack(objects.path(), &directory.join("bucket.tar.gz"))
 }
 
+/// Keeps the data of a tag that has had three images, and what `kuik history` says about it. The first image is
+/// removed, and the tag is rolled back to the second and pinned.
+fn record_versions(programs: &Path, directory: &Path) -> Result<()> {
+    let runtime = Runtime::new()?;
+    let source = runtime.block_on(FakeRegistry::start());
+    let cluster = builder(programs).nodes(1);
+    let mut cluster = cluster.upstream(HOST, &source.url()).start()?;
+    let name = format!("{HOST}/library/app:1");
+    let versions = |n_cached: usize| {
+        wait::until(DEADLINE, "the versions of the tag", || {
+            image::digests(cluster.proxy_url(), &name)?;
+            let history = cluster.kuik(&["history", &name])?;
+            let mut versions = history["versions"].as_array().context("a list")?.clone();
+            versions.retain(|version| version["cached"] == true);
+            ensure!(versions.len() == n_cached, "{history}");
+            Ok(Some(versions))
+        })
+    };
+    for seed in 1..=3 {
+        cache(&cluster, &source, "1", seed)?;
+        versions(seed.try_into()?)?;
+    }
+    let first = versions(3)?[2]["digest"].as_str().context("a digest")?.to_owned();
+    cluster.kuik_text(&["remove", &format!("{HOST}/library/app@{first}")])?;
+    cluster.kuik_text(&["gc"])?;
+    versions(2)?;
+    cluster.kuik_text(&["rollback", &name])?;
+    cluster.kuik_text(&["pin", &name])?;
+    let history = cluster.kuik(&["history", &name])?;
+    fs::write(directory.join("versions.json"), format!("{history:#}\n"))?;
+    cluster.stop()?;
+    pack(&cluster.data(), &directory.join("versions.tar.gz"))
+}
+
+/// Keeps the data of `kuik up --demo` after the smaller sample image was pulled.
+fn record_demo(programs: &Path, directory: &Path) -> Result<()> {
+    let mut cluster = builder(programs).nodes(3).argument("--demo").start()?;
+    image::digests(cluster.proxy_url(), DEMO_IMAGE)?;
+    cluster.wait_complete(DEMO_IMAGE)?;
+    cluster.wait_copies_made()?;
+    cluster.stop()?;
+    pack(&cluster.data(), &directory.join("demo.tar.gz"))
+}
+
 /// Runs a cluster, caches two images, the second after a disk was replaced, and packs the cluster's data.
 fn record(programs: &Path, nodes: u8, replaced: Option<usize>, archive: &Path) -> Result<()> {
     let runtime = Runtime::new()?;
     let source = runtime.block_on(FakeRegistry::start());
-    let mut cluster = Cluster::builder()
-        .programs(programs)
+    let mut cluster = builder(programs)
         .nodes(nodes)
         .restart(true)
         .upstream(HOST, &source.url())

@@ -33,6 +33,9 @@ const END_DEADLINE: Duration = Duration::from_secs(40);
 
 const READY_FILE: &str = "ready.json";
 
+/// The smaller sample image of `kuik up --demo`.
+pub const DEMO_IMAGE: &str = "demo.kuik.local/demo/hello:1";
+
 /// A cache node in the ready file.
 #[derive(Clone, Debug, Deserialize)]
 pub struct NodeStatus {
@@ -175,6 +178,20 @@ impl Cluster {
     /// If it cannot be killed.
     pub fn kill_proxy(&self) -> Result<()> {
         kill(self.ready.proxy.pid.context("the proxy runs")?)
+    }
+
+    /// Kills the sample registry of `kuik up --demo`, whose process id is in the banner.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn kill_demo_source(&self) -> Result<()> {
+        let pid = wait::until(READY_DEADLINE, "the banner", || {
+            let banner = self.kuik.log_tail();
+            Ok(banner
+                .lines()
+                .find_map(|line| line.trim().strip_prefix("kill ")?.parse().ok()))
+        })?;
+        kill(pid)
     }
 
     /// Waits until a killed node has restarted and is ready. For clusters that restart nodes.

@@ -24,12 +24,12 @@ mod store_server;
 pub mod wait;
 
 pub use certificates::CertificateAuthority;
-pub use cluster::{Cluster, ClusterBuilder, NodeStatus, is_store_mode};
+pub use cluster::{Cluster, ClusterBuilder, DEMO_IMAGE, NodeStatus, is_store_mode};
 pub use host::Host;
 pub use observe::{files_below, flip_bit, stored_blobs};
 pub use process::{Process, built_by, cpu_seconds, peak_resident_bytes, program, resident_bytes, with_children};
 pub use relay::{ConnectionLimit, Fault, Relay};
-pub use release::{FIRST_RELEASE, Programs, SECOND_RELEASE, THIRD_RELEASE, current_programs, released};
+pub use release::{FIRST_RELEASE, FOURTH_RELEASE, Programs, SECOND_RELEASE, THIRD_RELEASE, current_programs, released};
 pub use small_disk::SmallDisk;
 pub use source::SourceRegistry;
 pub use store_server::StoreServer;

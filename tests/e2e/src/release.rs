@@ -14,6 +14,8 @@ pub const FIRST_RELEASE: &str = "0cdc728";
 pub const SECOND_RELEASE: &str = "8a36b19e";
 /// The last version in which all proxies read a blob from the same cache node.
 pub const THIRD_RELEASE: &str = "d649f581";
+/// Version 0.3.0. It wrote data version 4, with feature level 13.
+pub const FOURTH_RELEASE: &str = "62c49fe4";
 
 /// Returns the directory of a commit's programs. Builds them the first time, which takes about ten minutes.
 ///

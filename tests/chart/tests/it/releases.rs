@@ -54,20 +54,35 @@ fn configuration_files_of_the_first_release_do_not_change() {
 #[test]
 #[ignore = "needs Helm"]
 fn configuration_files_of_the_second_release_get_no_new_key() {
+    assert_no_new_key("8a36b19e", 2);
+}
+
+#[test]
+#[ignore = "needs Helm"]
+fn configuration_files_of_the_fourth_release_get_no_new_key() {
+    assert_no_new_key("62c49fe4", 4);
+}
+
+/// Checks the ConfigMap with this `number`, which the pods of the release at `commit` read.
+fn assert_no_new_key(commit: &str, number: u8) {
     let objects = chart().file("ci/all-values.yaml").render();
     let files = objects
         .of("ConfigMap")
-        .filter(|map| map["metadata"]["name"] == "kuik-config-2");
+        .filter(|map| map["metadata"]["name"] == format!("kuik-config-{number}"));
     let mut keys = BTreeSet::new();
     for (file, text) in files.flat_map(|map| map["data"].as_object().unwrap()) {
         let table: toml::Table = text.as_str().unwrap().parse().unwrap();
         add_keys(&mut keys, file, &table.into());
     }
-    let released = workspace_root().join("tests/chart/tests/data/released/8a36b19e-keys.txt");
+    let released = workspace_root().join(format!("tests/chart/tests/data/released/{commit}-keys.txt"));
     let released = std::fs::read_to_string(released).unwrap();
     assert!(keys.contains("cache-node.toml access enforce"), "{keys:?}");
     keys.retain(|key| !released.lines().any(|line| line == key));
-    assert_eq!(keys, BTreeSet::new(), "leave their values out in configmap-2.yaml");
+    assert_eq!(
+        keys,
+        BTreeSet::new(),
+        "leave their values out of ConfigMap {number}: see docs/develop/compatibility.md"
+    );
 }
 
 #[test]

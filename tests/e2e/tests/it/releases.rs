@@ -9,8 +9,10 @@ use std::thread;
 
 use anyhow::Result;
 use e2e::{
-    Cluster, ClusterBuilder, FIRST_RELEASE, Programs, SECOND_RELEASE, THIRD_RELEASE, current_programs, image, released,
+    Cluster, ClusterBuilder, DEMO_IMAGE, FIRST_RELEASE, FOURTH_RELEASE, Programs, SECOND_RELEASE, THIRD_RELEASE,
+    current_programs, image, released,
 };
+use serde_json::Value;
 use testkit::FakeRegistry;
 use tokio::runtime::Runtime;
 
@@ -68,6 +70,40 @@ fn this_version_starts_with_the_data_of_the_third_release() {
 }
 
 #[test]
+fn this_version_starts_with_the_data_of_the_fourth_release() {
+    assert_data_opens(FOURTH_RELEASE);
+}
+
+/// The tag has had three images. The first was removed, and the tag was rolled back to the second and pinned.
+#[test]
+fn pin_rollback_and_earlier_versions_of_the_fourth_release_stay() {
+    let data = data_of(FOURTH_RELEASE);
+    let recorded: Value = serde_json::from_slice(&std::fs::read(data.join("versions.json")).unwrap()).unwrap();
+    let cluster = on(&data.join("versions.tar.gz")).nodes(1).start().unwrap();
+    let history = cluster.kuik(&["history", CACHED[0]]).unwrap();
+    assert_eq!(history["versions"], recorded["versions"]);
+    assert_eq!(history["frozen"], true);
+    let pinned = cluster.kuik(&["images", "--only", "pinned"]).unwrap();
+    assert_eq!(pinned["images"][0]["tag"], "1", "{pinned}");
+    for version in recorded["versions"].as_array().unwrap() {
+        let (repository, digest) = (format!("{HOST}/library/app"), version["digest"].as_str().unwrap());
+        let pulled = image::fetch_manifest_and_blobs(cluster.proxy_url(), &repository, digest);
+        assert_eq!(version["cached"], pulled.is_ok(), "{version}");
+    }
+}
+
+#[test]
+fn demo_serves_its_image_of_the_fourth_release_with_the_sample_registry_stopped() {
+    let builder = on(&data_of(FOURTH_RELEASE).join("demo.tar.gz"));
+    let cluster = builder.argument("--demo").start().unwrap();
+    // The sample registry is killed before anything is pulled, so the image can only come from the old data.
+    cluster.kill_demo_source().unwrap();
+    let served = image::digests(cluster.proxy_url(), DEMO_IMAGE).unwrap();
+    // An index, and for each of two platforms a manifest, a config and a layer.
+    assert_eq!(served.all.len(), 7);
+}
+
+#[test]
 #[ignore = "long: 40 s, needs an object store"]
 fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release() {
     assert_bucket_and_backup_open(SECOND_RELEASE);
@@ -77,6 +113,12 @@ fn this_version_continues_with_the_bucket_and_the_backup_of_the_second_release()
 #[ignore = "long: 40 s, needs an object store"]
 fn this_version_continues_with_the_bucket_and_the_backup_of_the_third_release() {
     assert_bucket_and_backup_open(THIRD_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 40 s, needs an object store"]
+fn this_version_continues_with_the_bucket_and_the_backup_of_the_fourth_release() {
+    assert_bucket_and_backup_open(FOURTH_RELEASE);
 }
 
 fn assert_bucket_and_backup_open(release: &str) {
@@ -193,8 +235,18 @@ fn assert_data_opens(release: &str) {
 #[test]
 #[ignore = "long: 100 s, needs earlier releases"]
 fn first_release_starts_with_the_data_of_this_version() {
-    let (old, new) = (released(FIRST_RELEASE).unwrap(), current_programs().unwrap());
-    for archive in archives(FIRST_RELEASE) {
+    assert_data_opens_after_a_rollback(FIRST_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 100 s, needs earlier releases"]
+fn fourth_release_starts_with_the_data_of_this_version() {
+    assert_data_opens_after_a_rollback(FOURTH_RELEASE);
+}
+
+fn assert_data_opens_after_a_rollback(release: &str) {
+    let (old, new) = (released(release).unwrap(), current_programs().unwrap());
+    for archive in archives(release) {
         let programs = Programs::of(&new).unwrap();
         let mut cluster = on(&archive).programs(programs.path()).start().unwrap();
         assert_served(&cluster);
@@ -249,6 +301,32 @@ fn no_pull_fails_while_nodes_of_the_second_release_are_upgraded_and_taken_back()
 #[ignore = "long: 60 s, needs earlier releases"]
 fn no_pull_fails_while_nodes_of_the_third_release_are_upgraded_and_taken_back() {
     upgrade_and_roll_back(THIRD_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 60 s, needs earlier releases"]
+fn no_pull_fails_while_nodes_of_the_fourth_release_are_upgraded_and_taken_back() {
+    upgrade_and_roll_back(FOURTH_RELEASE);
+}
+
+/// The cache nodes of that release send no reason codes, and its `kuik` knows none.
+#[test]
+#[ignore = "long: 20 s, needs earlier releases"]
+fn refused_removal_exits_with_3_between_the_fourth_release_and_this_version() {
+    let (old, new) = (released(FOURTH_RELEASE).unwrap(), current_programs().unwrap());
+    for (of_node, of_kuik) in [(&old, &new), (&new, &old)] {
+        let programs = Programs::of(of_node).unwrap();
+        let builder = on(&data_of(FOURTH_RELEASE).join("versions.tar.gz")).nodes(1);
+        let cluster = builder.programs(programs.path()).start().unwrap();
+        let mut kuik = Command::new(of_kuik.join("kuik"));
+        kuik.env("KUIK_BIN_DIR", programs.path());
+        let output = kuik
+            .args(["remove", CACHED[0], "--data"])
+            .arg(cluster.data())
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(3), "{output:?}");
+    }
 }
 
 #[test]

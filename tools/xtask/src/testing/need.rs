@@ -12,7 +12,7 @@ use crate::workspace::workspace_root;
 
 /// Names an existing cluster for the tests on Kubernetes.
 const KUBECONFIG_VARIABLE: &str = "KUIK_E2E_KUBECONFIG";
-const RELEASES: [&str; 3] = ["0cdc728", "8a36b19e", "d649f581"];
+const RELEASES: [&str; 4] = ["0cdc728", "8a36b19e", "d649f581", "62c49fe4"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Need {

@@ -10,7 +10,8 @@ use crate::full::{NO_VOLUMES, READY, VOLUMES, cached_image, disks, pods_of, traf
 
 const FIRST_RELEASE: (&str, Installer) = ("0cdc728", Installer::Helm3);
 const SECOND_RELEASE: &str = "8a36b19e";
-const THIRD_RELEASE: (&str, Installer) = ("d649f581", Installer::Helm3);
+const THIRD_RELEASE: &str = "d649f581";
+const FOURTH_RELEASE: &str = "62c49fe4";
 
 /// Settings with which an upgrade only replaces cache nodes whose pods are deleted by hand.
 const BY_HAND: [&str; 4] = [
@@ -43,16 +44,26 @@ fn no_pull_fails_during_an_upgrade_from_the_first_release_and_its_rollback() {
 #[test]
 #[ignore = "long: 200 s, needs the test cluster and earlier releases"]
 fn no_pull_fails_during_an_upgrade_from_the_third_release_with_the_source_down() {
+    upgrade_with_the_source_down(THIRD_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 200 s, needs the test cluster and earlier releases"]
+fn no_pull_fails_during_an_upgrade_from_the_fourth_release_with_the_source_down() {
+    upgrade_with_the_source_down(FOURTH_RELEASE);
+}
+
+fn upgrade_with_the_source_down(commit: &str) {
     let mut fixture = Fixture::bare_own();
     fixture.remove_kuik();
     let cluster = fixture.cluster();
     let kuik = fixture.must(Kuik::install_released(
         cluster,
         fixture.image(),
-        THIRD_RELEASE,
+        (commit, Installer::Helm3),
         &VOLUMES,
     ));
-    let tally = fixture.must(traffic::during(&fixture, "third-release", || {
+    let tally = fixture.must(traffic::during(&fixture, &format!("from-{commit}"), || {
         fixture.infra().stop_sources()?;
         kuik.upgrade(cluster, &VOLUMES, READY)
     }));
@@ -72,7 +83,13 @@ fn helm_4_upgrades_the_second_release_and_rolls_it_back() {
 #[test]
 #[ignore = "long: 400 s, needs the test cluster and earlier releases"]
 fn helm_4_upgrades_the_third_release_and_rolls_it_back() {
-    upgrade_and_roll_back_with_helm_4(THIRD_RELEASE.0);
+    upgrade_and_roll_back_with_helm_4(THIRD_RELEASE);
+}
+
+#[test]
+#[ignore = "long: 400 s, needs the test cluster and earlier releases"]
+fn helm_4_upgrades_the_fourth_release_and_rolls_it_back() {
+    upgrade_and_roll_back_with_helm_4(FOURTH_RELEASE);
 }
 
 fn upgrade_and_roll_back_with_helm_4(commit: &str) {
