@@ -44,9 +44,12 @@ async fn other_nodes_use_a_node_that_joins_later_without_a_restart() {
     assert_eq!(list.nodes[3].grpc, format!("https://{}", cluster.nodes[3].grpc));
     assert_eq!(list.nodes[3].registry, format!("https://{}", cluster.nodes[3].registry));
     let proxy = cluster.proxy("worker");
-    let facts = proxy.get_document(&cluster.url(1), FACTS_PATH, 1 << 20, SOON).await;
-    let facts: TierFacts = serde_json::from_slice(&facts.unwrap()).unwrap();
-    assert_eq!(facts.cache_nodes.unwrap().nodes, list.nodes);
+    eventually(SOON, "another node gives the same list to proxies", || async {
+        let facts = proxy.get_document(&cluster.url(1), FACTS_PATH, 1 << 20, SOON).await;
+        let facts: TierFacts = serde_json::from_slice(&facts.unwrap()).unwrap();
+        (facts.cache_nodes.unwrap().nodes == list.nodes).then_some(())
+    })
+    .await;
 
     let started = Instant::now();
     let repository: Repository = "source.example/team/app".parse().unwrap();

@@ -53,6 +53,7 @@ impl Workers {
                 fan_out,
                 content_store: None,
                 is_unreachable: false,
+                is_patient: false,
             })
         };
         Ok(Self {

@@ -10,6 +10,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::wait;
 
+/// The environment variable that gives a program patient timeouts (`daemon::patience`), with its value.
+pub(crate) const PATIENT_TIMEOUTS: (&str, &str) = ("KUIK_PATIENT_TIMEOUTS", "1");
+
 /// How long a process may take to stop before it is killed; `kuik up` gives its children 27 s.
 const GRACE: Duration = Duration::from_secs(40);
 

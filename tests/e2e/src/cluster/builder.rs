@@ -12,6 +12,7 @@ use proto::object_store::Home;
 use testkit::{PortRange, free_port};
 
 use super::{Cluster, READY_DEADLINE, READY_FILE, ReadyFile, read_ready_file};
+use crate::process::PATIENT_TIMEOUTS;
 use crate::process::{Process, program};
 use crate::small_disk::{Kind, SmallDisk};
 use crate::{StoreServer, wait};
@@ -277,7 +278,7 @@ impl ClusterBuilder {
         command.envs(self.programs.iter().map(|programs| ("KUIK_BIN_DIR", programs)));
         command.env("KUIK_PORTS", self.ports.to_string());
         if !self.is_about_failover {
-            command.env("KUIK_PATIENT_TIMEOUTS", "1");
+            command.envs([PATIENT_TIMEOUTS]);
         }
         command.envs(self.variables.iter().cloned());
         command.args(["up", "--listen", listen, "--nodes", &self.nodes.to_string()]);

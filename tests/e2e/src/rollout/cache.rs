@@ -16,6 +16,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{SOURCE_HOST, WorkerSettings};
+use crate::process::PATIENT_TIMEOUTS;
 use crate::{CertificateAuthority, Host, Process, current_programs, http, wait};
 
 const START_DEADLINE: Duration = Duration::from_secs(90);
@@ -159,9 +160,7 @@ impl Cache {
         fs::write(data.with_extension("toml"), text).context("write a configuration")?;
         let mut command = Command::new(programs.join("kuik-cache-node"));
         command.arg("--config").arg(data.with_extension("toml"));
-        if self.is_patient {
-            command.env("KUIK_PATIENT_TIMEOUTS", "1");
-        }
+        command.envs(self.is_patient.then_some(PATIENT_TIMEOUTS));
         // Without keys, the client of an object store would look for them at a metadata service.
         command.envs(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "unchecked")));
         host.enter(|| Process::start(&mut command, &data.with_extension("log")))?
@@ -189,6 +188,7 @@ impl Cache {
             fan_out,
             content_store: None,
             is_unreachable: false,
+            is_patient: false,
         })
     }
 

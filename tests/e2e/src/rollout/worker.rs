@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::{ImagePull, PeerFault, Rollout, SOURCE_HOST};
 use crate::image::WrongBytes;
+use crate::process::PATIENT_TIMEOUTS;
 use crate::{Host, Process, http, wait};
 
 const START_DEADLINE: Duration = Duration::from_secs(30);
@@ -41,6 +42,8 @@ pub struct WorkerSettings {
     pub content_store: Option<PathBuf>,
     /// Whether other proxies cannot connect to it, as behind a firewall.
     pub is_unreachable: bool,
+    /// Whether the proxy has patient timeouts (`daemon::patience`).
+    pub is_patient: bool,
 }
 
 /// A node with a running proxy.
@@ -73,6 +76,7 @@ impl WorkerSettings {
         let mut command = Command::new(self.programs.join("kuik-proxy"));
         command.arg("--config").arg(self.file("toml"));
         command.env("KUIK_NODE_NAME", &self.name);
+        command.envs(self.is_patient.then_some(PATIENT_TIMEOUTS));
         // An unreachable proxy advertises this address, and listens on IPv4 only.
         command.env("KUIK_NODE_ADDRESS", "::1");
         self.host.enter(|| Process::start(&mut command, &self.file("log")))?

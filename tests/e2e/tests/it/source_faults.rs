@@ -99,6 +99,12 @@ fn flipped_bit_from_the_source_never_makes_a_complete_response() {
         assert_eq!(found, digest, "a complete body with wrong bytes");
     }
     fixture.relay.set_fault(Fault::None);
+    // A pull would join a download that has already got the flipped bit.
+    let is_idle = |node| anyhow::Ok(fixture.cluster.node_status(node)?.fills.is_empty());
+    wait::until(RECOVERY_MAX, "the end of the damaged downloads", || {
+        Ok((is_idle(0)? && is_idle(1)? && is_idle(2)?).then_some(()))
+    })
+    .unwrap();
     assert_eq!(fixture.digests().unwrap(), expected);
 }
 

@@ -23,7 +23,10 @@ impl Scene {
         world.image = testkit::image("library/large").random_layer(LARGE_BYTES, 2).build();
         world.source.push(&world.image);
         world.source.refuse_parallel_ranges();
-        let worker = Worker::start(world.settings(0, None)).unwrap();
+        // The tests count the nodes that send, and a proxy asks a second node if the first seems to hang.
+        let mut settings = world.settings(0, None);
+        settings.is_patient = true;
+        let worker = Worker::start(settings).unwrap();
         Self { worker, world }
     }
 
