@@ -15,8 +15,8 @@ use bytes::Bytes;
 use meta::Family;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBWithThreadMode, IteratorMode, MultiThreaded, Options,
-    ReadOptions, SnapshotWithThreadMode,
+    BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBRecoveryMode, DBWithThreadMode, IteratorMode, MultiThreaded,
+    Options, ReadOptions, SnapshotWithThreadMode,
 };
 
 use crate::disk::rocks::{common, family_options, to_io};
@@ -57,7 +57,7 @@ impl Database {
         };
         // It is missing if the process died while it created the database.
         names.insert(APPLIED.to_owned());
-        let mut options = common();
+        let mut options = options();
         options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
         Self::with(names, |families| Inner::open_cf_descriptors(&options, path, families))
     }
@@ -70,7 +70,7 @@ impl Database {
     fn open_families_read_only(path: &Path, names: BTreeSet<String>) -> io::Result<Self> {
         // The latest records may be in the write-ahead log only; they are read from there.
         const FAIL_IF_LOG_EXISTS: bool = false;
-        let mut options = common();
+        let mut options = options();
         // All tables stay open, since a running node may delete them.
         options.set_max_open_files(-1);
         Self::with(names, |families| {
@@ -158,6 +158,14 @@ impl Deref for Database {
     fn deref(&self) -> &Inner {
         &self.inner
     }
+}
+
+/// The write-ahead log of the state is not synced, so a power cut may lose one of its pages and keep a later one. The
+/// state then ends before that page, and the snapshot and the Raft log supply the rest.
+fn options() -> Options {
+    let mut options = common();
+    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    options
 }
 
 fn initial_names() -> BTreeSet<String> {

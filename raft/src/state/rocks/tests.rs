@@ -122,6 +122,32 @@ async fn records_that_were_read_from_the_disk_are_in_memory() {
     assert_eq!(view.read_from_memory(read), Some(value));
 }
 
+#[test]
+fn state_ends_before_a_page_that_a_power_cut_has_lost() {
+    const PAGE: usize = 4096;
+    let temp = tempfile::tempdir().unwrap();
+    let open = || RocksState::open(temp.path().join("state"), temp.path().join("snap")).unwrap();
+    let state = open();
+    for number in 1..=200_u8 {
+        let (family, key, value) = (Family::Tags, vec![number], Some(vec![number; 500]));
+        let mutations = vec![Mutation { family, key, value }];
+        state.commit(mutations, vec![number].into()).unwrap();
+    }
+    drop(state);
+    let files = fs::read_dir(temp.path().join("state/1")).unwrap();
+    let mut paths = files.map(|file| file.unwrap().path());
+    let log = paths.find(|path| path.extension() == Some("log".as_ref())).unwrap();
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[10 * PAGE..11 * PAGE].fill(0);
+    fs::write(log, bytes).unwrap();
+
+    let state = open();
+    let n_applied = usize::from(state.applied().unwrap().unwrap()[0]);
+    assert!((60..80).contains(&n_applied), "{n_applied}");
+    let records = state.latest().scan(Family::Tags, b"", None, 200).unwrap();
+    assert_eq!(records.len(), n_applied);
+}
+
 fn flip_tables(generation: &std::path::Path) {
     for file in fs::read_dir(generation).unwrap() {
         let path = file.unwrap().path();
