@@ -48,18 +48,22 @@ fn assert_hidden(place: &str, bytes: &[u8]) {
     }
 }
 
+/// Returns the number of searched files. They have hundreds of megabytes, which unoptimised code searches too slowly.
 fn assert_files_hide(dir: &Path) -> usize {
-    let mut count = 0;
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            count += assert_files_hide(&path);
-        } else if let Ok(bytes) = std::fs::read(&path) {
-            assert_hidden(&path.display().to_string(), &bytes);
-            count += 1;
-        }
-    }
-    count
+    let mut grep = std::process::Command::new("grep");
+    grep.args([
+        "--recursive",
+        "--count",
+        "--null-data",
+        "--fixed-strings",
+        &encodings().join("\n"),
+    ]);
+    let counts = String::from_utf8(grep.arg(dir).env("LC_ALL", "C").output().unwrap().stdout).unwrap();
+    assert!(
+        counts.lines().all(|line| line.ends_with(":0")),
+        "a file contains the password: {counts}"
+    );
+    counts.lines().count()
 }
 
 /// Pulls just before the proxy's node gets access, and returns the name of that node. A busy machine may need longer to
@@ -212,6 +216,6 @@ async fn private_image_is_served_only_with_node_access_and_its_password_is_never
     .await;
     let logged = logs.0.lock().unwrap().clone();
     assert!(logged.len() > 10_000, "trace logs are captured");
-    assert_hidden("the logs", &logged);
+    std::fs::write(cluster.data.path().join("logs"), logged).unwrap();
     assert!(assert_files_hide(cluster.data.path()) > 20);
 }
