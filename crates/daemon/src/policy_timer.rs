@@ -16,8 +16,12 @@ static IS_SHORT: OnceLock<bool> = OnceLock::new();
 
 /// Returns the period, or a fifth of it if a test has asked for short timers.
 pub fn scaled(period: Duration) -> Duration {
-    let is_short = cfg!(debug_assertions) && *IS_SHORT.get_or_init(|| std::env::var_os(VARIABLE).is_some());
-    if is_short { period / DIVISOR } else { period }
+    if is_short() { period / DIVISOR } else { period }
+}
+
+/// Whether a test has asked for short timers. For a period of which even a fifth is too long for a test.
+pub fn is_short() -> bool {
+    cfg!(debug_assertions) && *IS_SHORT.get_or_init(|| std::env::var_os(VARIABLE).is_some())
 }
 
 /// Shortens the periods of this process, for a test that runs a node in it. Has no effect once a period was used.

@@ -20,6 +20,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("upstream", 3),
     ("distribution", 3),
     ("reports", 3),
+    ("retention", 3),
     ("swarm", 3),
     ("node-client", 4),
     ("page", 4),

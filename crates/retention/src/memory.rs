@@ -1,0 +1,72 @@
+//! What the leader remembers from one scan to the next. A new leader starts without it, which only delays deletions.
+
+use std::collections::HashMap;
+
+use oci::ImageReference;
+
+use crate::answers::{Answers, Topic};
+use crate::lineup::Lineup;
+use crate::rules::Rules;
+
+/// How long nodes go on reporting a blob that they have refused.
+const REFUSED_FOR_S: u64 = 3600;
+
+#[derive(Debug)]
+pub(crate) struct Memory {
+    /// The answers about images that may be deleted, and about images that wait for space.
+    pub(crate) deletions: Answers,
+    pub(crate) admissions: Answers,
+    /// Since when the status warns that only copies may be evicted.
+    pub(crate) warned_at_s: Option<u64>,
+    /// The first pull of each image that waits for space.
+    pub(crate) waiting_since_s: HashMap<ImageReference, u64>,
+    /// The size of the largest blob of an image that got no space, and when that was.
+    rejected_blob: (u64, u64),
+}
+
+impl Memory {
+    pub(crate) fn new(rules: Rules) -> Self {
+        Self {
+            deletions: Answers::new(rules),
+            admissions: Answers::new(rules),
+            warned_at_s: None,
+            waiting_since_s: HashMap::new(),
+            rejected_blob: (0, 0),
+        }
+    }
+
+    pub(crate) fn answers(&mut self, topic: Topic) -> &mut Answers {
+        match topic {
+            Topic::Deletion | Topic::Survey => &mut self.deletions,
+            Topic::Admission => &mut self.admissions,
+        }
+    }
+
+    pub(crate) fn note_waiting(&mut self, lineup: &Lineup) {
+        let before = std::mem::take(&mut self.waiting_since_s);
+        for image in lineup.waiting.iter().map(|waiting| &waiting.image) {
+            let since_s = before.get(&image.name).copied().unwrap_or(image.used_at_s);
+            self.waiting_since_s.insert(image.name.clone(), since_s);
+        }
+    }
+
+    pub(crate) fn note_rejected_blob(&mut self, size_bytes: u64, now_s: u64) {
+        if size_bytes >= self.rejected_blob_bytes(now_s) {
+            self.rejected_blob = (size_bytes, now_s);
+        }
+    }
+
+    /// Returns the size of the largest blob of an image that has lately got no space.
+    pub(crate) fn rejected_blob_bytes(&self, now_s: u64) -> u64 {
+        let (size_bytes, at_s) = self.rejected_blob;
+        if now_s < at_s + REFUSED_FOR_S { size_bytes } else { 0 }
+    }
+
+    /// Whether users have been warned for long enough, and no registry has failed so lately that it may soon confirm
+    /// other images.
+    pub(crate) fn may_evict_only_copies(&self, rules: &Rules, now_s: u64) -> bool {
+        let is_old = |at_s: u64| at_s + rules.warning_s() <= now_s;
+        let mut unanswered = self.deletions.unanswered(now_s);
+        self.warned_at_s.is_some_and(is_old) && unanswered.all(|(_, since_s)| is_old(since_s))
+    }
+}

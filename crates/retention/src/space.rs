@@ -1,0 +1,99 @@
+//! Disks, and the space that blobs take on them.
+
+use oci::Digest;
+
+/// The disk of a cache node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Disk {
+    /// Space that blobs may still take.
+    pub free_bytes: u64,
+    /// Space that must be reclaimed before blobs may take any.
+    pub overdrawn_bytes: u64,
+    /// The free space that the node wants to have, so that a new layer is stored while it is pulled.
+    pub reserve_bytes: u64,
+    /// The most that is reclaimed unless an image waits for the space. Other programs' files must not empty the cache.
+    pub spare_bytes: u64,
+    /// The size of a blob that the node could not store, such as a replica; 0 if there is none.
+    pub refused_bytes: u64,
+}
+
+/// A blob of an image.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Blob {
+    /// Its digest.
+    pub digest: Digest,
+    /// The size of one replica.
+    pub size_bytes: u64,
+    /// Whether it needs space, or could give space back.
+    pub state: BlobState,
+    /// The positions of the disks on which it has or needs a replica.
+    pub disks: Vec<usize>,
+}
+
+/// What a blob means for the free space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BlobState {
+    /// It has yet to be stored.
+    Absent,
+    /// Only candidates for eviction have it, so its space is free once they are gone.
+    Reclaimable,
+    /// An image that stays has it too.
+    Kept,
+}
+
+/// A number of bytes for each disk.
+pub(crate) type Sizes = Vec<u64>;
+
+impl Disk {
+    /// Returns the space that the disk lacks for new blobs of this size.
+    pub(crate) fn lacks_for(&self, bytes: u64) -> u64 {
+        let overdrawn_bytes = if bytes > 0 { self.overdrawn_bytes } else { 0 };
+        bytes.saturating_add(overdrawn_bytes).saturating_sub(self.free_bytes)
+    }
+}
+
+impl Blob {
+    /// Describes a blob.
+    pub fn new(digest: Digest, size_bytes: u64, state: BlobState, disks: Vec<usize>) -> Self {
+        Self {
+            digest,
+            size_bytes,
+            state,
+            disks,
+        }
+    }
+}
+
+/// Returns the space that each disk lacks for the absent `blobs`. An image is admitted once that is 0 everywhere: for a
+/// pull after evictions, and for a load at once.
+pub fn shortage<'a>(disks: &[Disk], blobs: impl IntoIterator<Item = &'a Blob>) -> Vec<u64> {
+    let absent = blobs.into_iter().filter(|blob| blob.state == BlobState::Absent);
+    let needed = sizes(disks.len(), absent).into_iter().zip(disks);
+    needed.map(|(bytes, disk)| disk.lacks_for(bytes)).collect()
+}
+
+/// Returns the space that these blobs take on each disk.
+pub(crate) fn sizes<'a>(n_disks: usize, blobs: impl IntoIterator<Item = &'a Blob>) -> Sizes {
+    let mut sizes = vec![0_u64; n_disks];
+    for blob in blobs {
+        for disk in &blob.disks {
+            sizes[*disk] = sizes[*disk].saturating_add(blob.size_bytes);
+        }
+    }
+    sizes
+}
+
+pub(crate) fn covers(available: &[u64], needed: &[u64]) -> bool {
+    available.iter().zip(needed).all(|(one, other)| one >= other)
+}
+
+/// Combines the numbers of each disk.
+pub(crate) fn each(one: &[u64], other: &[u64], combine: fn(u64, u64) -> u64) -> Sizes {
+    one.iter()
+        .zip(other)
+        .map(|(one, other)| combine(*one, *other))
+        .collect()
+}
