@@ -227,9 +227,6 @@ impl<R: Registry> Protocol<R> {
         digest: Digest,
         parts: &Parts,
     ) -> Result<Response<Body>, RegistryError> {
-        if context.hop == Hops::Client {
-            self.pulls.note_blob(&name);
-        }
         let requested = blob::RequestedPart::new(parts);
         let query = BlobQuery {
             context,
