@@ -19,6 +19,7 @@ use hyper::body::{Body as _, Incoming};
 use metrics::counter;
 use oci::mirror_path::{from_crio_path, is_path_of_docker_mirror};
 use oci::{Digest, Endpoint, Repository, RepositoryName};
+use proto::node_http::CONTINUES_HEADER;
 use tokio::time::{sleep, timeout};
 use upstream::ParentAccess;
 
@@ -32,7 +33,14 @@ use crate::pull::blobs::Blobs;
 use crate::request::NEXT_HOST_TIMEOUT;
 
 /// The registry API gets no other header, so no client can pass for a component of kuik.
-const HEADERS: [HeaderName; 4] = [RANGE, IF_RANGE, IF_MATCH, IF_NONE_MATCH];
+/// The last one is from child caches, and only keeps a request from counting as a pull.
+const HEADERS: [HeaderName; 5] = [
+    RANGE,
+    IF_RANGE,
+    IF_MATCH,
+    IF_NONE_MATCH,
+    HeaderName::from_static(CONTINUES_HEADER),
+];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Under a limited rate, the responses take turns with pieces of this size, so that none seems to be silent.
 const PIECE_BYTES: usize = 32 << 10;

@@ -9,12 +9,14 @@ use futures::{StreamExt, TryStreamExt};
 use meta::view::Links;
 use meta::{Completeness, ManifestReferences, view};
 use oci::{Digest, ImageReference, RangeHeader, RawManifest, Repository, ResolvedRange};
+use proto::node_http::Warning;
 use proto::v1::transfer_server::Transfer;
 use proto::v1::{
     BlobPiece, ContentRequest, FinishLoadReply, ImagesPage, LoadPlan, LoadRequest, ManifestBytes, NameList, NeededBlob,
     PutBlobReply,
 };
 use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::reports::{Page, Reports};
@@ -142,16 +144,16 @@ impl Transfer for TransferApi {
 
     async fn list_tags(&self, request: Request<ContentRequest>) -> Result<Response<NameList>, Status> {
         let after: ImageReference = request.get_ref().reference.parse().map_err(invalid)?;
-        let page = self
-            .parts()?
-            .loads
-            .client
-            .list_tags(&after.repository, None, after.tag.as_ref());
-        let page = page
-            .await
-            .map_err(|error| Status::failed_precondition(error.explanation()))?;
+        let client = &self.parts()?.loads.client;
+        let page = client.list_tags(&after.repository, None, after.tag.as_ref()).await;
+        let page = page.map_err(|error| Status::failed_precondition(error.explanation()))?;
         let names = page.tags.iter().map(ToString::to_string).collect();
-        Ok(Response::new(NameList { names }))
+        let mut response = Response::new(NameList { names });
+        if client.was_stale(&after.repository, None) {
+            let warning = MetadataValue::from_static(Warning::Stale.values()[0]);
+            response.metadata_mut().insert(http::header::WARNING.as_str(), warning);
+        }
+        Ok(response)
     }
 }
 

@@ -56,7 +56,14 @@ impl Listings {
             Ok(page) => Ok(TagList {
                 tags: page.tags,
                 more: page.has_more,
-                notes: Notes::from_source(Source::Upstream),
+                notes: Notes {
+                    warning: self
+                        .sources
+                        .client()
+                        .was_stale(repository, None)
+                        .then_some(Warning::Stale),
+                    ..Notes::from_source(Source::Upstream)
+                },
             }),
             Err(error) if !is_cached => Err(error),
             Err(error) => {

@@ -29,6 +29,8 @@ pub struct Cache {
     current: AtomicUsize,
     /// Whether a blob has failed to reach its owner. The current node then gets all blobs.
     avoids_owners: AtomicBool,
+    /// Whether the last page of tags was marked as stale.
+    is_list_stale: AtomicBool,
 }
 
 impl Cache {
@@ -43,6 +45,7 @@ impl Cache {
                 .collect(),
             current: AtomicUsize::new(0),
             avoids_owners: AtomicBool::new(false),
+            is_list_stale: AtomicBool::new(false),
         }
     }
 
@@ -120,10 +123,18 @@ impl Source for Cache {
             last.map_or(repository.to_string(), |last| format!("{repository}:{last}")),
             0,
         );
-        let NameList { names } = self
-            .ask(|mut node| async move { node.list_tags(request).await })
-            .await?;
+        let list = |mut node: TransferClient<Channel>| async move {
+            let response = node.list_tags(request).await?;
+            self.is_list_stale
+                .store(response.metadata().contains_key("warning"), Ordering::Relaxed);
+            Ok(response)
+        };
+        let NameList { names } = self.ask(list).await?;
         Ok(names.iter().flat_map(|name| name.parse()).collect())
+    }
+
+    fn is_list_stale(&self, _: &Repository) -> bool {
+        self.is_list_stale.load(Ordering::Relaxed)
     }
 }
 

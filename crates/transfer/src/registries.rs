@@ -81,6 +81,11 @@ impl Source for Registries {
     async fn tags_after(&self, repository: &Repository, last: Option<&Tag>) -> Result<Vec<Tag>> {
         Ok(self.client.list_tags(&self.remote(repository)?, None, last).await?.tags)
     }
+
+    fn is_list_stale(&self, repository: &Repository) -> bool {
+        self.remote(repository)
+            .is_ok_and(|remote| self.client.was_stale(&remote, None))
+    }
 }
 
 /// The client has already repeated the request.

@@ -51,6 +51,11 @@ pub trait Source: Send + Sync {
     async fn tags_after(&self, _repository: &Repository, _last: Option<&Tag>) -> Result<Vec<Tag>> {
         Ok(Vec::new())
     }
+
+    /// Whether the tags that were listed last came from a cache whose own source has not confirmed them.
+    fn is_list_stale(&self, _repository: &Repository) -> bool {
+        false
+    }
 }
 
 /// Verifies a manifest from a file, and finds its media type in its content.

@@ -16,6 +16,7 @@ mod mirrored;
 mod redirected;
 mod reload;
 pub(crate) mod retry;
+mod stale;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -89,6 +90,7 @@ struct Shared {
     referrer_cursors: Cursors<PageAddress>,
     failures: RegistryFailures,
     wrong_blobs: WrongBlobs,
+    stale: stale::StaleAnswers,
     parent: mirrored::ParentState,
 }
 
@@ -146,6 +148,7 @@ impl RegistryClient {
             referrer_cursors: Cursors::default(),
             failures: RegistryFailures::default(),
             wrong_blobs: WrongBlobs::default(),
+            stale: stale::StaleAnswers::default(),
             parent: mirrored::ParentState::default(),
         };
         Self {

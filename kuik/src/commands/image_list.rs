@@ -78,6 +78,11 @@ impl ImageList {
             let tags = tags.map_err(|error| format!("{repository}: {error}"))?;
             let names: Vec<&str> = tags.iter().map(|tag| tag.as_str()).collect();
             eprintln!("{repository}: chose {}", names.join(", "));
+            if source.is_list_stale(&repository) {
+                eprintln!(
+                    "warning: the tags of {repository} are from a cache that cannot reach its source, so some may be missing"
+                );
+            }
             images.extend(
                 tags.into_iter()
                     .map(|tag| ImageReference::new(repository.clone(), ManifestReference::Tag(tag))),

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, Method, Response, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 use oci::{Endpoint, ErrorDocument, Repository};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use proto::node_http::CONTINUES_HEADER;
 use tokio::time::Instant;
 
 use super::candidates::Exchanged;
@@ -194,6 +195,14 @@ impl RegistryClient {
         if let Some(authorization) = authorization {
             outgoing.headers.insert(AUTHORIZATION, authorization.header.clone());
         }
+        // Otherwise a parent would keep each version of a tag as an image of its own.
+        if self.is_for_parent()
+            && matches!(&request.endpoint, Endpoint::Manifest { reference, .. } if reference.digest().is_some())
+        {
+            outgoing
+                .headers
+                .insert(CONTINUES_HEADER, HeaderValue::from_static("true"));
+        }
         let answer = self
             .shared
             .transport
@@ -201,6 +210,9 @@ impl RegistryClient {
             .follow(outgoing, target, self.timeouts.headers)
             .await?;
         let (status, headers) = (answer.response.status(), answer.response.headers());
+        if status.is_success() && self.mirror.is_none() {
+            self.shared.stale.note(request.repository, &request.endpoint, headers);
+        }
         if answer.from_requested_host || status == StatusCode::TOO_MANY_REQUESTS {
             self.shared
                 .budgets

@@ -143,7 +143,7 @@ impl RegistryClient {
         self.parent_state().forget(digest)
     }
 
-    pub(super) fn is_for_parent(&self) -> bool {
+    pub(in crate::client) fn is_for_parent(&self) -> bool {
         self.mirror.as_ref().is_some_and(|mirror| mirror.parent.is_some())
     }
 
