@@ -1,5 +1,6 @@
 //! Fetches, copies and stores blobs in the background, while no client waits for them.
 
+use std::num::NonZeroU64;
 use std::sync::{Arc, PoisonError};
 
 use bytes::{Bytes, BytesMut};
@@ -206,6 +207,11 @@ impl Blobs {
         let blob = (digest.clone(), Some(size_bytes));
         let reply = self.parts.peers.keep(owner, repository, &[blob]).await.ok()?;
         (reply.no_room > 0).then_some(owner)
+    }
+
+    /// Returns the rate that all transfers from other cache nodes share.
+    pub(crate) fn copy_bytes_per_second(&self) -> NonZeroU64 {
+        self.parts.copy_rate.bytes_per_second
     }
 
     /// Copies a blob from another cache node at the limited copy rate, unless the blob is already stored. Returns

@@ -20,7 +20,7 @@ const SAVED_MAX: Duration = Duration::from_secs(10);
 
 /// The bandwidth that all transfers share.
 pub(crate) struct CopyRate {
-    bytes_per_second: NonZeroU64,
+    pub(super) bytes_per_second: NonZeroU64,
     bandwidth: Bandwidth,
 }
 

@@ -1,5 +1,6 @@
 //! Creates the missing replicas, a few at a time. Clients that wait for other blobs have priority.
 
+use std::num::NonZeroU64;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +18,9 @@ use super::missing::{MissingBlob, MissingCopies, Next};
 const COPIES_MAX: usize = 4;
 /// How often to check whether clients still wait for fills.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a transfer yields to clients. Even under constant load, a blob with one replica left must not wait forever.
+/// While clients wait, transfers get this fraction of their usual rate.
+const YIELDING_SHARE: u32 = 10;
+/// How long a large blob yields at most. Even under constant load, a blob with one replica left must not wait forever.
 const YIELD_MAX: Duration = Duration::from_secs(2);
 /// A failed transfer counts as running for this long. Otherwise thousands might fail as fast as the CPU allows.
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
@@ -39,6 +42,9 @@ pub(super) enum Attempt {
 pub(super) trait Copying: Send + Sync {
     /// Whether clients wait for blobs that this node is fetching.
     fn has_waiting_clients(&self) -> bool;
+
+    /// The configured rate of all transfers.
+    fn bytes_per_second(&self) -> NonZeroU64;
 
     /// Tries to copy a blob from another cache node.
     async fn copy(&self, blob: &MissingBlob) -> Attempt;
@@ -136,7 +142,7 @@ impl CopyQueue {
 /// Makes the replicas in `queue`. Never returns.
 pub(super) async fn run(queue: &CopyQueue, copying: &impl Copying) {
     let mut copies = FuturesUnordered::new();
-    let mut turn = Turn::default();
+    let mut turn = None;
     loop {
         tokio::select! {
             Some((digest, is_missing)) = copies.next() => queue.lock().end(&digest, is_missing, Instant::now()),
@@ -153,33 +159,23 @@ pub(super) async fn run(queue: &CopyQueue, copying: &impl Copying) {
     }
 }
 
-/// Waits until the next transfer may start. Cancel-safe.
-async fn next(queue: &CopyQueue, copying: &impl Copying, turn: &mut Turn) -> MissingBlob {
+/// Waits until the next transfer may start. Cancel-safe: `turn` keeps the blob that yields, and the end of its wait.
+async fn next(queue: &CopyQueue, copying: &impl Copying, turn: &mut Option<(MissingBlob, Instant)>) -> MissingBlob {
     loop {
-        queue.ready().await;
-        if !turn.has_come(copying.has_waiting_clients(), Instant::now()) {
-            sleep(CHECK_INTERVAL).await;
-        } else if let Some(blob) = queue.lock().take() {
-            *turn = Turn::default();
+        let now = Instant::now();
+        if let Some((blob, _)) = turn.take_if(|(_, until)| now >= *until || !copying.has_waiting_clients()) {
             return blob;
         }
-    }
-}
-
-/// Decides when the next transfer starts.
-#[derive(Debug, Default)]
-struct Turn {
-    /// When the transfer began to yield to clients.
-    yields_since: Option<Instant>,
-}
-
-impl Turn {
-    fn has_come(&mut self, has_waiting_clients: bool, now: Instant) -> bool {
-        if !has_waiting_clients {
-            return true;
+        if let Some((_, until)) = turn {
+            sleep_until((*until).min(now + CHECK_INTERVAL)).await;
+            continue;
         }
-        let since = *self.yields_since.get_or_insert(now);
-        now.duration_since(since) >= YIELD_MAX
+        queue.ready().await;
+        *turn = queue.lock().take().map(|blob| {
+            let seconds = blob.size_bytes as f64 / copying.bytes_per_second().get() as f64;
+            let pause = Duration::from_secs_f64(seconds.min(YIELD_MAX.as_secs_f64())) * YIELDING_SHARE;
+            (blob, Instant::now() + pause.min(YIELD_MAX))
+        });
     }
 }
 
@@ -191,6 +187,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    const RATE: u64 = 1_000_000;
 
     /// Copies each blob in a second, and logs when it began.
     #[derive(Default)]
@@ -204,6 +202,10 @@ mod tests {
     impl Copying for Log {
         fn has_waiting_clients(&self) -> bool {
             self.has_waiting_clients.load(Ordering::Relaxed)
+        }
+
+        fn bytes_per_second(&self) -> NonZeroU64 {
+            NonZeroU64::new(RATE).unwrap()
         }
 
         async fn copy(&self, blob: &MissingBlob) -> Attempt {
@@ -234,10 +236,14 @@ mod tests {
     }
 
     fn queue(copies: impl IntoIterator<Item = u32>) -> CopyQueue {
+        queue_of_size(RATE, copies)
+    }
+
+    fn queue_of_size(size_bytes: u64, copies: impl IntoIterator<Item = u32>) -> CopyQueue {
         let queue = CopyQueue::default();
         let blobs = copies.into_iter().enumerate().map(|(name, n_replicas)| MissingBlob {
             digest: Digest::sha256(&name.to_be_bytes()),
-            size_bytes: 1,
+            size_bytes,
             n_replicas: Some(n_replicas),
         });
         queue.add(blobs);
@@ -260,15 +266,24 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_copy_begins_while_clients_wait() {
         let (queue, log) = (queue([1, 1]), Log::new(true));
-        assert_eq!(log.after(&queue, 1).await, []);
-        log.has_waiting_clients.store(false, Ordering::Relaxed);
-        assert_eq!(log.after(&queue, 1).await.len(), 2);
+        let clients_leave = async {
+            sleep(Duration::from_secs(1)).await;
+            log.has_waiting_clients.store(false, Ordering::Relaxed);
+        };
+        let (started, ()) = tokio::join!(log.after(&queue, 10), clients_leave);
+        assert_eq!(started, [(1, 1), (1, 1)]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn replicas_are_made_slowly_if_clients_always_wait() {
         let queue = queue([1, 1, 1]);
         assert_eq!(Log::new(true).after(&queue, 60).await, [(2, 1), (4, 1), (6, 1)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_blobs_get_a_tenth_of_the_rate_while_clients_wait() {
+        let started = Log::new(true).after(&queue_of_size(RATE / 20, [1; 100]), 10).await;
+        assert!((19..=20).contains(&started.len()), "{}", started.len());
     }
 
     #[tokio::test(start_paused = true)]

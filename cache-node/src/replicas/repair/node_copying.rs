@@ -1,5 +1,6 @@
 //! Copies blobs from other cache nodes to this node, or from the source registry if the last replica was on this disk.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -42,6 +43,10 @@ impl NodeCopying {
 impl Copying for NodeCopying {
     fn has_waiting_clients(&self) -> bool {
         self.blobs.has_waiting_clients()
+    }
+
+    fn bytes_per_second(&self) -> NonZeroU64 {
+        self.blobs.copy_bytes_per_second()
     }
 
     async fn copy(&self, blob: &MissingBlob) -> Attempt {
