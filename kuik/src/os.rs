@@ -6,9 +6,9 @@ mod unix;
 mod windows;
 
 #[cfg(unix)]
-pub(crate) use unix::{create_directories, is_executable, kill, options_with_mode, terminate};
+pub(crate) use unix::{create_directories, free_bytes, is_executable, kill, options_with_mode, terminate};
 #[cfg(windows)]
-pub(crate) use windows::{create_directories, is_executable, kill, options_with_mode, terminate};
+pub(crate) use windows::{create_directories, free_bytes, is_executable, kill, options_with_mode, terminate};
 
 /// A command needs a cache node on this machine.
 #[derive(Debug, thiserror::Error)]

@@ -22,6 +22,8 @@ use crate::os;
 const DIRECTORY_MODE: u32 = 0o700;
 const SECRET_FILE_MODE: u32 = 0o600;
 const FILE_MODE: u32 = 0o644;
+/// Enough for the files that a start writes here.
+const START_BYTES: u64 = 1 << 20;
 
 /// Why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -78,6 +80,7 @@ impl DataDir {
 
     /// Creates missing directories and takes the lock.
     pub(crate) fn open(&self) -> Result<DataDirLock, DataDirError> {
+        self.remove_ballast_if_full();
         for directory in [self.root.clone(), self.config_dir(), self.tls_dir(), self.log_dir()] {
             let made = os::create_directories(&directory, DIRECTORY_MODE);
             made.map_err(|source| io_error("create directory", &directory, source))?;
@@ -90,6 +93,16 @@ impl DataDir {
             },
             TryLockError::Error(source) => io_error("lock", &path, source),
         })
+    }
+
+    /// A cache node removes its ballast file to start on a full disk. The files here have to be written before that.
+    fn remove_ballast_if_full(&self) {
+        if os::free_bytes(&self.root).is_some_and(|bytes| bytes < START_BYTES) {
+            for entry in self.root.read_dir().into_iter().flatten().flatten() {
+                // Most entries have none. If the disk stays full, the next write reports that.
+                std::fs::remove_file(entry.path().join("ballast")).ok();
+            }
+        }
     }
 
     /// Takes the lock for changes of the rules for tags. `None` while another command has it.

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, access, statvfs};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Returns options that give a new file this mode.
@@ -15,6 +15,13 @@ pub(crate) fn options_with_mode(mode: u32) -> OpenOptions {
 
 pub(crate) fn create_directories(path: &Path, mode: u32) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(mode).create(path)
+}
+
+/// Returns the free space of the file system that has `path`.
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+    statvfs(path)
+        .ok()
+        .map(|volume| volume.f_bavail.saturating_mul(volume.f_frsize))
 }
 
 pub(crate) fn is_executable(path: &Path) -> bool {

@@ -12,6 +12,10 @@ pub(crate) fn create_directories(path: &Path, _mode: u32) -> io::Result<()> {
     fs::create_dir_all(path)
 }
 
+pub(crate) fn free_bytes(_path: &Path) -> Option<u64> {
+    None
+}
+
 pub(crate) fn is_executable(path: &Path) -> bool {
     path.is_file()
 }

@@ -95,6 +95,27 @@ fn nodes_stay_below_their_quota_and_report_images_that_are_too_large() {
 
 #[test]
 #[ignore = "needs root"]
+fn cluster_starts_on_a_disk_that_other_files_have_filled() {
+    let source = SourceRegistry::start().unwrap();
+    let cluster = Cluster::builder().nodes(1).upstream(HOST, &source.url());
+    let mut cluster = cluster.shared_disk(3 * VOLUME_BYTES).start().unwrap();
+    let cached = format!("{HOST}/library/app:1");
+    let expected = image::digests(cluster.proxy_url(), &cached).unwrap();
+    cluster.wait_complete(&cached).unwrap();
+    wait::until(SOON, "the ballast file", || Ok(cluster.has_ballast(0).then_some(()))).unwrap();
+    cluster.stop().unwrap();
+    drop(source);
+    let mut other = std::fs::File::create(cluster.data().join("other")).unwrap();
+    cluster.fill_disk(0, ALMOST_NOTHING).unwrap();
+    std::io::copy(&mut std::io::repeat(1), &mut other).unwrap_err();
+
+    cluster.restart().unwrap();
+
+    assert_eq!(image::digests(cluster.proxy_url(), &cached).unwrap(), expected);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn full_cluster_serves_cached_images_and_recovers_when_space_is_freed() {
     let source = SourceRegistry::start().unwrap();
     let cluster = Cluster::builder()
