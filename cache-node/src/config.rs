@@ -20,7 +20,7 @@ use upstream::{RawUpstreamConfig, Timeouts, UpstreamConfig};
 
 use crate::access::AccessConfig;
 use crate::fill::{FILLS_MAX, FillLimits};
-use crate::images::gc::collector::Retention;
+use crate::images::gc::settings::Retention;
 use crate::object_store::recorded_home;
 use crate::peers::{AddressPattern, PeerAddress};
 use crate::pull::freshness::FreshnessPolicies;

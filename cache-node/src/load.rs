@@ -9,6 +9,7 @@ mod plan;
 mod records;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +56,8 @@ pub(crate) struct Loads {
     pub hosts: Arc<HostsWithPort>,
     pub enforces_access: bool,
     pub keeps_disk: bool,
+    /// A directory on this node's disk, if all nodes run on this machine and may share that disk.
+    pub shared_volume: Option<PathBuf>,
     pub versions_kept: u32,
 }
 

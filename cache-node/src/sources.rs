@@ -16,12 +16,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use daemon::task::TaskSet;
-use oci::{Digest, ManifestReference, RawManifest, Repository, SourceHost, Tag};
+use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository, SourceHost, Tag};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use upstream::{
     BlobHead, Fetched, ManifestHead, MirrorPolicy, MirroredClient, RegistryClient, TagsPage, UpstreamError,
 };
 
+use crate::pull::source_checks::AT_ONCE;
 use crate::sources::coalesce::Coalescer;
 use crate::sources::downloads::Downloads;
 use crate::sources::health::{Health, Query, SourceHealth};
@@ -44,6 +46,10 @@ pub(crate) struct Sources {
     health: Arc<Mutex<SourceHealth>>,
     last_answers: Arc<LastAnswers>,
     downloads: Arc<Downloads>,
+    /// Limits the concurrent requests of checks, whoever has asked for them.
+    pub(crate) check_permits: Semaphore,
+    /// Whether an only copy that clients pull is still lost.
+    pub(crate) rechecks: Coalescer<ImageReference, bool>,
     /// The last part of the key is whether a mirror may answer.
     tag_heads: Coalescer<(Repository, Tag, bool), HeadResult>,
     mirror_heads: Coalescer<(Repository, ManifestReference), bool>,
@@ -65,6 +71,8 @@ impl Sources {
             health: Arc::default(),
             last_answers: Arc::default(),
             downloads: Arc::default(),
+            check_permits: Semaphore::new(AT_ONCE),
+            rechecks: Coalescer::new("check of an only copy", tasks.clone(), REQUESTS_MAX),
             tag_heads: Coalescer::new("tag check", tasks.clone(), REQUESTS_MAX),
             mirror_heads: Coalescer::new("mirror check", tasks.clone(), REQUESTS_MAX),
             replacements: Coalescer::new("refusal check", tasks.clone(), REQUESTS_MAX),

@@ -7,7 +7,7 @@ use proto::v1::CheckImagesRequest;
 
 use super::leader_request::ask_leader;
 use crate::config::Config;
-use crate::pull::source_checks::IMAGES_MAX;
+use crate::pull::source_checks::AT_ONCE;
 
 /// Returns the results as JSON, for `kuik check`.
 pub(super) async fn check(config: &Config, mut images: Vec<ImageReference>) -> Result<String, Failure> {
@@ -15,7 +15,8 @@ pub(super) async fn check(config: &Config, mut images: Vec<ImageReference>) -> R
     let mut checks: Vec<SourceCheck> = Vec::new();
     for of_registry in images.chunk_by(|one, other| one.repository.host == other.repository.host) {
         let mut outage: Option<String> = None;
-        for batch in of_registry.chunks(IMAGES_MAX) {
+        // A call has a timeout, and each image takes a request for every layer.
+        for batch in of_registry.chunks(AT_ONCE) {
             let results = match &outage {
                 // Every further request would wait for its timeout, or add to the rate.
                 Some(why) => batch.iter().map(|image| not_asked(image, why)).collect(),

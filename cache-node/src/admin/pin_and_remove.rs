@@ -49,7 +49,8 @@ pub(super) async fn gc(config: &Config) -> Result<String, Failure> {
     let reply = request_gc(config).await.map_err(Failure::failed)?;
     let size = proto::units::size(reply.collected_bytes);
     let images = match reply.n_collected {
-        Some(0) => return Ok("no removed or expired image is left".to_owned()),
+        Some(0) if reply.collected_bytes == 0 => return Ok("no removed or expired image is left".to_owned()),
+        Some(0) => format!("failed loads ({size})"),
         Some(1) => format!("1 image ({size})"),
         Some(n_images) => format!("{n_images} images ({size})"),
         // The leader's scan takes too long to wait for its figures.

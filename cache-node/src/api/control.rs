@@ -29,7 +29,7 @@ use crate::access::granting::{Granting, OfferedCredential};
 use crate::access::provisional_node_access::ProvisionalNodeAccess;
 use crate::access::role::role_of;
 use crate::images::desired::status_log::{ImageStatusLog, WatchCursor};
-use crate::images::gc::collector::GcRequests;
+use crate::images::gc::requests::GcRequests;
 use crate::membership::restart_order::RestartOrder;
 use crate::peers::{Peers, node_list};
 use crate::pull::source_checks::SourceChecks;

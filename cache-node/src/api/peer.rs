@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::control::ControlParts;
 use super::control::wire::parse_references;
 use super::{object_store, pin_and_remove};
-use crate::images::gc::collector::EvictionRequest;
+use crate::images::gc::requests::EvictionRequest;
 use crate::membership::feature_level::{self, NotRaised};
 use crate::membership::restart_order::{Answer, Boot, Question};
 use crate::pull::blobs::{Blobs, FetchOutcome};
@@ -30,6 +30,8 @@ use crate::sources::downloads::Portion;
 
 /// Maximum number of blobs in one request. An image has some 130 layers at most.
 const BLOBS_MAX: usize = 2048;
+/// The checks of one call end within the half minute that a command waits.
+const CHECKS_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Serves other cache nodes.
 pub(crate) struct PeerApi {
@@ -226,7 +228,7 @@ impl Peer for PeerApi {
         if images.len() > source_checks::IMAGES_MAX {
             return Err(Status::invalid_argument("too many images"));
         }
-        let checks = parts.source_checks.check_all(images).await;
+        let checks = parts.source_checks.check_all(images, CHECKS_TIMEOUT).await;
         let checks = checks.map_err(|error| Status::internal(error.to_string()))?;
         let checks = checks.into_iter().map(Into::into).collect();
         Ok(Response::new(CheckImagesReply { checks }))

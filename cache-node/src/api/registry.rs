@@ -192,7 +192,8 @@ impl Registry {
             return;
         }
         let state = self.parts.metadata.local();
-        let noted = self.parts.usage.note(&state, repository, &query.reference, digest);
+        let image = (repository, &query.reference);
+        let noted = self.parts.usage.note(&state, image, digest, !request.is_from_proxy());
         if let Err(error) = noted {
             tracing::error!(error = one_line(&error), "cannot read the replicated state");
         }

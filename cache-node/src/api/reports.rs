@@ -37,7 +37,7 @@ use crate::blob_store::disk::{DiskState, Fullness};
 use crate::blob_store::provenance::Provenance;
 use crate::clock::milliseconds;
 use crate::images::desired::status_log::ImageStatusLog;
-use crate::images::gc::collector::GcRequests;
+use crate::images::gc::requests::GcRequests;
 use crate::object_store::{self, Objects};
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;

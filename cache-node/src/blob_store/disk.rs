@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::worker::{Next, Worker, WorkerError, Workers};
 use ballast::{Ballast, BallastAction, next_action};
-pub(crate) use fullness::{Fullness, Thresholds};
+pub(crate) use fullness::{Fullness, Thresholds, Volume};
 pub(crate) use usage::{STORE_DIRECTORY, Usage};
 
 /// A disk that does not respond for this long counts as hung. This is twice the limit of consensus, as waiting does no

@@ -1,21 +1,19 @@
 //! Garbage collection: removes the images that nobody uses from the replicated state (ADR 27), provided that their
-//! registries still have them (ADR 45).
+//! registries still have them (ADR 45). The crate `retention` decides which images go (ADR 52).
 //!
-//! [`usage_log`] records on each node which images are pulled. The leader's [`collector`] runs a [`scan`], in which
-//! [`expiry`] selects images by their age, and [`candidates`] lines up the images from which [`eviction`] chooses.
-//! [`confirmations`] asks the registries about them. The collector then removes them, with the manifests and blobs that
-//! only those images needed, and [`crate::replicas::unneeded`] reclaims the space on each disk.
+//! [`usage_log`] records on each node which images are pulled. The leader's [`collector`] describes all images to the
+//! planner in a [`scan`], asks the registries in [`checks`], and deletes images in [`runs`].
+//! [`crate::replicas::unneeded`] then reclaims the space on each disk.
 
-mod answers;
-mod candidates;
+mod checks;
 pub(crate) mod collector;
-mod confirmations;
 mod contents;
-mod eviction;
-mod expiry;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod irreplaceable;
 pub(crate) mod offers;
-mod requests;
+pub(crate) mod requests;
+mod runs;
 mod scan;
+pub(crate) mod settings;
 pub(crate) mod usage_log;

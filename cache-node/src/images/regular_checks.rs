@@ -10,7 +10,7 @@ use meta::{Read, ReadError, view};
 use oci::{ImageReference, ManifestReference};
 
 use crate::clock::now_ms;
-use crate::pull::source_checks::{IMAGES_MAX, SourceChecks};
+use crate::pull::source_checks::{CHECK_TIMEOUT, IMAGES_MAX, SourceChecks};
 use crate::worker::{Next, Worker, WorkerError};
 
 pub(crate) struct RegularChecks {
@@ -78,7 +78,7 @@ impl RegularChecks {
                 in_use.push(image);
             }
         }
-        self.checks.check_all(in_use).await?;
+        self.checks.check_all(in_use, CHECK_TIMEOUT).await?;
         tokio::task::yield_now().await;
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Asks the disks and the object store for the blobs of a load. A record alone does not show that a blob still exists.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,9 +10,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use meta::{ObjectName, ReadError, view};
 use oci::{Digest, Repository};
 use proto::units::size;
+use retention::{Blob, BlobState};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{LoadError, Loads};
+use crate::blob_store::disk::{Thresholds, Volume};
 use crate::peers::Ordinal;
 
 /// Blobs in one request to a node.
@@ -100,23 +104,44 @@ impl Loads {
     }
 
     /// Refuses blobs for which a replica node would have to evict images.
-    pub(super) fn check_space(&self, blobs: &BTreeMap<Digest, u64>, disks: &Disks) -> Result<(), LoadError> {
+    pub(super) async fn check_space(&self, blobs: &BTreeMap<Digest, u64>, disks: &Disks) -> Result<(), LoadError> {
         if self.are_disks_a_cache()? {
             return Ok(());
         }
-        let mut needed = BTreeMap::<Ordinal, u64>::new();
-        for (digest, size_bytes) in blobs {
-            for node in disks.lacking(&self.peers.view().current_replicas(digest), digest) {
-                let sum = needed.entry(node).or_default();
-                *sum = sum.saturating_add(*size_bytes);
-            }
+        // The last disk is the one that all nodes share. It gets every replica.
+        let nodes: Vec<Ordinal> = disks.0.keys().copied().collect();
+        let spare_bytes = disks
+            .0
+            .values()
+            .map(|disk| disk.spare_bytes)
+            .chain([self.shared_spare_bytes().await]);
+        let room = |spare_bytes: Option<u64>| {
+            let mut disk = retention::Disk::default();
+            disk.free_bytes = spare_bytes.unwrap_or(u64::MAX);
+            disk
+        };
+        let needed = |(digest, size_bytes): (&Digest, &u64)| {
+            let lacking = disks.lacking(&self.peers.view().current_replicas(digest), digest);
+            let own = (0..nodes.len()).filter(|disk| lacking.contains(&nodes[*disk]));
+            let all = own.flat_map(|disk| [disk, nodes.len()]).collect();
+            Blob::new(digest.clone(), *size_bytes, BlobState::Absent, all)
+        };
+        let shortage = retention::shortage(
+            &Vec::from_iter(spare_bytes.map(room)),
+            &Vec::from_iter(blobs.iter().map(needed)),
+        );
+        match shortage.into_iter().zip((0..=nodes.len()).map(Reverse)).max() {
+            Some((0, _)) | None => Ok(()),
+            Some((n_bytes, Reverse(disk))) => Err(lacks_space(nodes.get(disk), n_bytes)),
         }
-        let shortage =
-            |(node, n_bytes): (Ordinal, u64)| Some((n_bytes.checked_sub(disks.0[&node].spare_bytes?)?, node));
-        match needed.into_iter().filter_map(shortage).max() {
-            Some((n_bytes @ 1.., node)) => Err(lacks_space(node, n_bytes)),
-            _ => Ok(()),
-        }
+    }
+
+    /// Returns how many bytes fit on the disk of this machine before images are evicted, if the nodes may share it.
+    async fn shared_spare_bytes(&self) -> Option<u64> {
+        let (path, own) = (self.shared_volume.clone()?, self.store.space().await.ok()?);
+        let volume = spawn_blocking(move || Volume::measure(&path)).await.ok()?.ok()?;
+        let reserve_bytes = Thresholds::of(own.total_bytes).low_bytes;
+        Some(volume.free_bytes.saturating_sub(reserve_bytes + reserve_bytes / 2))
     }
 
     /// A plan reserves nothing, so pulls or other loads may have taken the space for a blob since.
@@ -125,7 +150,7 @@ impl Loads {
         if n_bytes == 0 || self.are_disks_a_cache()? || self.blobs.is_readable(digest).await {
             return Ok(());
         }
-        Err(lacks_space(self.peers.view().own(), n_bytes))
+        Err(lacks_space(Some(&self.peers.view().own()), n_bytes))
     }
 
     /// Waits until each blob has an object, or is on all its replica nodes that are up, which must be a majority.
@@ -194,9 +219,13 @@ impl Loads {
     }
 }
 
-fn lacks_space(node: Ordinal, n_bytes: u64) -> LoadError {
+/// Without a `node`, the disk that all nodes share lacks the space.
+fn lacks_space(node: Option<&Ordinal>, n_bytes: u64) -> LoadError {
+    let disk = node.map_or("the disk that the cache nodes share".to_owned(), |node| {
+        format!("cache node {node}")
+    });
     LoadError::Refused(format!(
-        "cache node {node} lacks {} for it, and a load evicts nothing: enlarge the cache, or use kuik remove and kuik gc",
+        "{disk} lacks {} for it, and a load evicts nothing: enlarge the cache, or use kuik remove and kuik gc",
         size(n_bytes)
     ))
 }

@@ -42,7 +42,7 @@ impl Loads {
         let blobs = load.blobs();
         let disks = self.disks(&blobs).await;
         if !load.is_dry_run {
-            self.check_space(&blobs, &disks)?;
+            self.check_space(&blobs, &disks).await?;
             self.record_visibility(load).await?;
         }
         let mut plan = Plan {
@@ -80,7 +80,15 @@ impl Loads {
                 return Ok(false);
             }
         }
-        Ok(load.name.tag.is_none() || self.serving(load)?.as_ref() == Some(load.root()))
+        let is_served = load.name.tag.is_none() || self.serving(load)?.as_ref() == Some(load.root());
+        Ok(is_served && self.stays(load)?)
+    }
+
+    /// Whether the name is an image of its own that nobody has removed. A removed image is served, but soon gone.
+    pub(super) fn stays(&self, load: &Load) -> Result<bool, ReadError> {
+        let state = self.metadata.local();
+        let usage = view::usage(&state, &load.name)?;
+        Ok(view::is_image(&state, &load.name)? && usage.is_some_and(|usage| usage.released_at_s.is_none()))
     }
 
     /// Returns the image that the load's tag serves.
@@ -90,7 +98,8 @@ impl Loads {
     }
 
     fn other_image(&self, load: &Load) -> Result<Option<Digest>, ReadError> {
-        Ok(self.serving(load)?.filter(|serving| serving != load.root()))
+        let stays = self.stays(load)?;
+        Ok(self.serving(load)?.filter(|serving| stays && serving != load.root()))
     }
 
     pub(super) async fn check(&self, load: &Load) -> Result<(), LoadError> {

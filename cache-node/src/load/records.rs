@@ -6,7 +6,7 @@ use futures::stream;
 use meta::view::{Links, completeness};
 use meta::{
     CHILDREN_COMPLETED_AT_ONCE_MAX, Candidate, Command, CompleteManifest, Link, ManifestContent, Merge, MergeStep,
-    PromoteTag, PutManifest, TagRecord, Visibility, view,
+    NoteUsage, PromoteTag, PutManifest, TagRecord, Visibility, view,
 };
 use oci::Tag;
 use tokio::time::Instant;
@@ -32,6 +32,10 @@ impl Loads {
         self.put_manifests(load, contents, moved_tag).await?;
         // A repeated load may skip an image that is served, so the lookups and the pin come before that.
         self.record_lookups(load).await?;
+        if !self.stays(load)? {
+            let (used, released) = (vec![load.name.clone()], Vec::new());
+            self.write(Command::NoteUsage(NoteUsage { used, released })).await?;
+        }
         if load.is_pinned {
             let steps = vec![MergeStep::Pin(load.name.clone())];
             self.write(Command::Merge(Merge { steps })).await?;

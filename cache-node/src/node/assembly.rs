@@ -30,7 +30,7 @@ use crate::images::completion::{self, CompletionParts};
 use crate::images::desired::filler::{Filler, FillerParts};
 use crate::images::desired::observer::{self, ObserverParts};
 use crate::images::desired::status_log::ImageStatusLog;
-use crate::images::gc::collector;
+use crate::images::gc::collector::{Collector, CollectorParts};
 use crate::images::gc::usage_log::{UsageLog, UsageRecorder};
 use crate::images::regular_checks::RegularChecks;
 use crate::load::Loads;
@@ -135,16 +135,15 @@ impl Domain {
             &config.access,
         );
         let (completion, manifests) = start_completion(config, base, &blobs);
-        let (peers, gc_requests) = (base.peers.clone(), base.gc_requests.clone());
-        collector::start(
-            source_checks(base),
-            peers,
-            Arc::clone(&blobs),
-            config.retention,
-            gc_requests,
-            &base.workers,
-        );
-        let usage = UsageLog::new(config.retention.unused);
+        base.workers.start(Collector::new(CollectorParts {
+            metadata: base.metadata.clone(),
+            checks: source_checks(base),
+            peers: base.peers.clone(),
+            blobs: Arc::clone(&blobs),
+            rules: config.retention.rules(),
+            requests: base.gc_requests.clone(),
+        }));
+        let usage = UsageLog::new(config.retention.rules());
         base.workers.start(UsageRecorder {
             log: usage.clone(),
             metadata: base.metadata.clone(),
@@ -175,6 +174,7 @@ impl Domain {
             hosts: Arc::clone(&base.hosts),
             enforces_access: config.access.enforce,
             keeps_disk: config.keeps_disk != Some(false),
+            shared_volume: is_on_one_machine.then(|| config.data_dir.clone()),
             versions_kept: config.versions_kept,
         };
         let share = config.share.clone().map(|settings| Share::start(settings, &base.tasks));

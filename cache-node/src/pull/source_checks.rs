@@ -1,20 +1,21 @@
 //! Asks source registries whether they still provide images, and records of which images the cache has the only copy.
 //!
-//! A check here sends one `HEAD` request for the image and one for each of its cached platforms, and another request to
-//! tell a refusal from an outage. It fetches nothing and moves no tag, so it cannot change what pods get.
+//! A check here sends one `HEAD` request for the image and one for each of its cached platforms and blobs, and another
+//! request to tell a refusal from an outage. It fetches nothing and moves no tag, so it cannot change what pods get.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use meta::view::completeness;
 use meta::{Command, FeatureLevel, NoteOnlyCopy, OnlyCopyReason, Read, ReadError, TagCheck, TagChecked, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use proto::report::{SourceCheck, Verdict};
 use raft::MetaHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::clock::now_ms;
 use crate::error::PullError;
@@ -22,14 +23,18 @@ use crate::proposals::Proposals;
 use crate::request::Urgency;
 use crate::sources::Sources;
 
-/// Maximum number of images in one call, which then ends within the half minute that a command waits.
+/// Maximum number of images in one call.
 pub(crate) const IMAGES_MAX: usize = 32;
-/// Number of concurrent requests. Registries count requests per second too.
+/// Number of concurrent requests of all checks on this node. Registries count requests per second too.
 pub(crate) const AT_ONCE: usize = 8;
-/// Maximum number of platforms of one image that are checked.
-const PLATFORMS_MAX: usize = 16;
-/// Timeout of the check of one image.
+/// No further platforms of an image are checked once it has this many manifests and blobs.
+const PARTS_MAX: usize = 2000;
+/// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(6);
+/// Timeout of all requests for one image: enough for hundreds of layers at a distant registry.
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_mins(5);
+/// Pause between the checks that pulls start, for a tag that resolves although its registry has lost a part of it.
+const RECHECK_AFTER: Duration = Duration::from_mins(1);
 
 /// Checks images at their source registries. Cheap to clone.
 #[derive(Clone)]
@@ -40,21 +45,54 @@ pub(crate) struct SourceChecks {
 }
 
 impl SourceChecks {
-    /// Checks images, and returns the results in the same order.
+    /// Checks images, and returns the results in the same order. A check that takes beyond `time_max` has no answer.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
-    pub(crate) async fn check_all(&self, images: Vec<ImageReference>) -> Result<Vec<SourceCheck>, ReadError> {
-        let checks = stream::iter(images).map(|image| self.check(image));
-        checks.buffered(AT_ONCE).try_collect().await
+    pub(crate) async fn check_all(
+        &self,
+        images: Vec<ImageReference>,
+        time_max: Duration,
+    ) -> Result<Vec<SourceCheck>, ReadError> {
+        let deadline = Instant::now() + time_max;
+        let check = |image: ImageReference| async move {
+            let mut check = self.check_until(image.clone(), deadline).await?;
+            // A parent cache has the image, and keeps it while its own source is silent. That is enough for an eviction
+            // here, but does not tell the user what the source has.
+            if let Some(tag) = &image.normalized().tag
+                && matches!(check.verdict, Verdict::Available | Verdict::Moved)
+                && self.sources.client().was_stale(&image.repository, Some(tag))
+            {
+                check.verdict = Verdict::NoAnswer;
+                check.detail = "a cache has answered, but its own source has not confirmed the tag".to_owned();
+            }
+            Ok(check)
+        };
+        stream::iter(images).map(check).buffered(AT_ONCE).try_collect().await
     }
 
-    /// Checks an image with its cached platforms. For a frozen tag, that is the digest at which the tag is frozen. A tag
+    /// Checks an image with its cached platforms and blobs. For a frozen tag, that is the digest at which the tag is frozen. A tag
     /// with a cool-down also needs the digest that it serves.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
     pub(crate) async fn check(&self, image: ImageReference) -> Result<SourceCheck, ReadError> {
+        self.check_until(image, Instant::now() + CHECK_TIMEOUT).await
+    }
+
+    /// Asks whether a pull would get these blobs now: from the source registry, a mirror or a parent.
+    ///
+    /// # Errors
+    /// The source's error for the first blob that nobody has.
+    pub(crate) async fn find_anywhere(&self, repository: &Repository, blobs: &[Digest]) -> Result<(), PullError> {
+        let find = |blob| self.request(repository, self.sources.find_blob(repository, blob));
+        let all = stream::iter(blobs).map(Ok).try_for_each_concurrent(AT_ONCE, find);
+        timeout(CHECK_TIMEOUT, all)
+            .await
+            .unwrap_or_else(|_| Err(too_slow(repository)))
+    }
+
+    async fn check_until(&self, image: ImageReference, deadline: Instant) -> Result<SourceCheck, ReadError> {
         let (state, image) = (self.metadata.local(), image.normalized());
         let served = view::served_digest(&state, &image)?;
         let reference = match &served {
@@ -62,9 +100,8 @@ impl SourceChecks {
             _ => image.manifest(),
         };
         let parts = Parts::of(&state, &image, served.as_ref())?;
-        let answer = timeout(TIMEOUT, self.ask(&image.repository, &reference, &parts)).await;
-        let silent = || PullError::Timeout(format!("{} did not answer in {TIMEOUT:?}", image.repository.host));
-        let answer = answer.unwrap_or_else(|_| Err(silent()));
+        let answer = timeout_at(deadline, self.ask(&image.repository, &reference, &parts)).await;
+        let answer = answer.unwrap_or_else(|_| Err(too_slow(&image.repository)));
         if let Some(note) = self.news(&image, answer.as_ref().err()) {
             self.proposals.propose(Command::NoteOnlyCopy(note));
         }
@@ -104,7 +141,8 @@ impl SourceChecks {
         }
         let answer = self.head_all(repository, reference, parts).await;
         if let Err(PullError::NotFound | PullError::Denied(_)) = &answer {
-            self.sources.client().check_api(repository).await?;
+            let check = self.sources.client().check_api(repository);
+            self.request(repository, check.err_into()).await?;
         }
         answer
     }
@@ -115,17 +153,15 @@ impl SourceChecks {
         reference: &ManifestReference,
         parts: &Parts,
     ) -> Result<Digest, PullError> {
+        let sources = &self.sources;
+        let head_blob = |blob| self.request(repository, sources.check_blob(repository, blob));
+        let head_digest = |digest| self.request(repository, sources.head_digest(repository, digest, TIMEOUT));
         let digest = match reference {
-            ManifestReference::Digest(blob) if parts.is_blob => {
-                self.sources.client().head_blob(repository, blob).await?;
-                return Ok(blob.clone());
-            }
-            ManifestReference::Digest(digest) => self.sources.head_digest(repository, digest, TIMEOUT).await?.digest,
+            ManifestReference::Digest(blob) if parts.is_blob => return head_blob(blob).await.map(|()| blob.clone()),
+            ManifestReference::Digest(digest) => head_digest(digest).await?.digest,
             ManifestReference::Tag(tag) => {
-                self.sources
-                    .head_tag(repository, tag, Urgency::Background, TIMEOUT)
-                    .await?
-                    .digest
+                let head = sources.head_tag(repository, tag, Urgency::Background, TIMEOUT);
+                self.request(repository, head).await?.digest
             }
         };
         let moved_from = parts
@@ -133,11 +169,27 @@ impl SourceChecks {
             .as_ref()
             .filter(|served| reference.tag().is_some() && **served != digest);
         if moved_from.is_none() || parts.has_cool_down {
-            for part in moved_from.into_iter().chain(&parts.platforms) {
-                self.sources.head_digest(repository, part, TIMEOUT).await?;
-            }
+            let manifests = stream::iter(moved_from.into_iter().chain(&parts.platforms)).map(Ok);
+            manifests
+                .try_for_each_concurrent(AT_ONCE, |part| head_digest(part).map_ok(drop))
+                .await?;
+            stream::iter(&parts.blobs)
+                .map(Ok)
+                .try_for_each_concurrent(AT_ONCE, head_blob)
+                .await?;
         }
         Ok(digest)
+    }
+
+    /// Sends one request when its turn has come.
+    async fn request<T>(
+        &self,
+        repository: &Repository,
+        request: impl Future<Output = Result<T, PullError>>,
+    ) -> Result<T, PullError> {
+        let _permit = self.sources.check_permits.acquire().await;
+        let silent = |_| PullError::Timeout(format!("{} did not answer in {TIMEOUT:?}", repository.host));
+        timeout(TIMEOUT, Box::pin(request)).await.map_err(silent)?
     }
 
     /// Records what the source registry has just answered to a pull, if that changes whether the cache has the only
@@ -147,8 +199,13 @@ impl SourceChecks {
         let checks = self.clone();
         tasks.spawn_request(async move {
             if note.reason.is_none() {
-                // The registry has the tag, but may still lack its platforms. The next pull checks again after an error.
-                checks.check(note.image).await.ok();
+                // The registry has the tag, but may still lack its parts. The next pull checks again after an error.
+                let (rechecks, key) = (&checks.sources.rechecks, note.image.clone());
+                let own = checks.clone();
+                let is_lost = |check: SourceCheck| matches!(check.verdict, Verdict::Gone | Verdict::Refused);
+                let check = async move { own.check(note.image).await.is_ok_and(is_lost) };
+                let pause = |is_lost: &bool| if *is_lost { RECHECK_AFTER } else { Duration::ZERO };
+                rechecks.get(key, check, pause).await;
                 return;
             }
             let check = checks.sources.client().check_api(&note.image.repository);
@@ -201,7 +258,9 @@ impl SourceChecks {
 struct Parts {
     served: Option<Digest>,
     /// The manifests below the served index that are cached.
-    platforms: Vec<Digest>,
+    platforms: BTreeSet<Digest>,
+    /// The cached layers and configurations of these manifests.
+    blobs: BTreeSet<Digest>,
     has_cool_down: bool,
     /// Whether the image is a blob that no manifest names.
     is_blob: bool,
@@ -212,10 +271,19 @@ impl Parts {
         let Some(served) = served else {
             return Ok(Self::default());
         };
-        let manifest = view::manifest(state, served)?;
-        let requested = |record| completeness::requested_children_in(state, &image.repository, record);
-        let mut platforms = manifest.as_ref().map(requested).transpose()?.unwrap_or_default();
-        platforms.truncate(PLATFORMS_MAX);
+        let (mut next, mut platforms, mut blobs) = (vec![served.clone()], BTreeSet::new(), BTreeSet::new());
+        while platforms.len() + blobs.len() < PARTS_MAX
+            && let Some(digest) = next.pop()
+        {
+            let Some(manifest) = view::manifest(state, &digest)? else {
+                continue;
+            };
+            let children = completeness::requested_children_in(state, &image.repository, &manifest)?;
+            next.extend(children.into_iter().filter(|child| platforms.insert(child.clone())));
+            for blob in manifest.references.blobs.into_iter().filter(|blob| blob.required) {
+                blobs.extend(view::blob(state, &blob.digest)?.map(|_| blob.digest));
+            }
+        }
         let settings = image
             .tag
             .as_ref()
@@ -223,12 +291,20 @@ impl Parts {
         Ok(Self {
             served: Some(served.clone()),
             platforms,
+            blobs,
             has_cool_down: settings
                 .transpose()?
                 .is_some_and(|tag| tag.cool_down_s.is_some_and(|seconds| seconds > 0)),
-            is_blob: manifest.is_none() && view::is_lone_blob(state, served)?,
+            is_blob: view::manifest(state, served)?.is_none() && view::is_lone_blob(state, served)?,
         })
     }
+}
+
+fn too_slow(repository: &Repository) -> PullError {
+    PullError::Timeout(format!(
+        "{} is too slow to answer for all layers in time",
+        repository.host
+    ))
 }
 
 fn is_news(state: &impl Read, image: &ImageReference, reason: Option<OnlyCopyReason>) -> Result<bool, ReadError> {

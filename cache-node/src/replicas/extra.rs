@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use super::placement::{Confirmation, Placement};
 use crate::blob_store::{BlobStat, BlobStore, Space, StoreError};
-use crate::images::gc::collector::{EvictionRequest, GcRequests};
+use crate::images::gc::requests::{EvictionRequest, GcRequests};
 use crate::peers::{Ordinal, PeerView, Peers};
 use crate::pull::blobs::Blobs;
 use crate::replicas::unneeded::UnneededReplicas;

@@ -270,6 +270,28 @@ impl Sources {
         within(wait_max, &host, self.blob_heads.get(key, fetch, error_ttl)).await
     }
 
+    /// Checks in the background whether the source itself has a blob.
+    ///
+    /// # Errors
+    /// The source's error.
+    pub(crate) async fn check_blob(&self, repository: &Repository, digest: &Digest) -> Result<(), PullError> {
+        self.client_for(Urgency::Background)
+            .head_blob(repository, digest)
+            .await?;
+        Ok(())
+    }
+
+    /// Checks in the background whether a fill would get a blob: from the source, a mirror or a parent.
+    ///
+    /// # Errors
+    /// The source's error.
+    pub(crate) async fn find_blob(&self, repository: &Repository, digest: &Digest) -> Result<(), PullError> {
+        self.mirrored_client_for(Urgency::Background)
+            .head_blob(repository, digest)
+            .await?;
+        Ok(())
+    }
+
     /// Returns one page of the tags of `repository` after `last`. All callers share one request, which continues after
     /// the timeout `wait_max`.
     ///

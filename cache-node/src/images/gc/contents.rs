@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meta::{ManifestReferences, OnlyCopy, Read, ReadError, TagRecord, view};
+use meta::{ManifestReferences, OnlyCopy, Read, ReadError, TagRecord, Usage, view};
 use oci::{Digest, ImageReference, ManifestReference};
 
 /// Blobs with their sizes.
-pub(super) type Blobs = BTreeMap<Digest, u64>;
+type Blobs = BTreeMap<Digest, u64>;
 
 /// Returns the image with this digest in the repository of `image`.
 pub(super) fn by_digest(image: &ImageReference, digest: &Digest) -> ImageReference {
@@ -50,44 +50,44 @@ pub(super) fn blobs_of(state: &impl Read, mut digests: Vec<Digest>) -> Result<Bl
     Ok(needed)
 }
 
-/// Returns the blobs that have never been stored. Lost blobs, such as those of a restored backup, are not among them.
-pub(super) fn never_stored(state: &impl Read, blobs: &Blobs) -> Result<Blobs, ReadError> {
-    let mut absent = Blobs::new();
-    for (digest, size_bytes) in blobs {
-        if view::blob(state, digest)?.is_none() {
-            absent.insert(digest.clone(), *size_bytes);
-        }
-    }
-    Ok(absent)
+/// Whether an image is a blob that no manifest names and no client has pulled, as after a failed load.
+pub(super) fn is_leftover(state: &impl Read, image: &ImageReference, usage: Usage) -> Result<bool, ReadError> {
+    let Some(digest) = image.digest.as_ref().filter(|_| !usage.by_digest) else {
+        return Ok(false);
+    };
+    Ok(view::manifest(state, digest)?.is_none() && view::is_lone_blob(state, digest)?)
 }
 
-/// Whether the deletion of an image loses nothing: it was never complete, or it is a blob that no manifest names and no
-/// client has pulled, as of an abandoned load.
-pub(super) fn is_worthless(state: &impl Read, image: &ImageReference, served: &Digest) -> Result<bool, ReadError> {
-    if view::manifest(state, served)?.is_none() && view::is_lone_blob(state, served)? {
-        return Ok(view::usage(state, image)?.is_none_or(|usage| !usage.by_digest));
-    }
-    was_never_complete(state, served)
-}
-
-/// Whether the cache could never serve this digest, so that its deletion loses nothing.
+/// Whether the cache could never serve this digest, so that its deletion loses nothing. Lost blobs, such as those of a
+/// restored backup, were stored once.
 pub(super) fn was_never_complete(state: &impl Read, digest: &Digest) -> Result<bool, ReadError> {
     if view::manifest(state, digest)?.is_some_and(|manifest| manifest.is_complete()) {
         return Ok(false);
     }
     let blobs = blobs_of(state, vec![digest.clone()])?;
-    Ok(blobs.is_empty() || !never_stored(state, &blobs)?.is_empty())
+    for blob in blobs.keys() {
+        if view::blob(state, blob)?.is_none() {
+            return Ok(true);
+        }
+    }
+    Ok(blobs.is_empty())
 }
 
-/// Returns the mark of an image that only the cache has. An image that was never complete is no copy.
+/// Returns the mark of an image that only the cache has. Neither a leftover nor an incomplete image is a copy.
 pub(super) fn only_copy(state: &impl Read, image: &ImageReference) -> Result<Option<OnlyCopy>, ReadError> {
     let Some(mark) = view::only_copy(state, image)? else {
         return Ok(None);
     };
-    match view::served_digest(state, image)? {
-        Some(served) if !is_worthless(state, image, &served)? => Ok(Some(mark)),
-        _ => Ok(None),
-    }
+    let (Some(served), Some(usage)) = (view::served_digest(state, image)?, view::usage(state, image)?) else {
+        return Ok(None);
+    };
+    Ok((!is_leftover(state, image, usage)? && !was_never_complete(state, &served)?).then_some(mark))
+}
+
+/// Whether nothing but its CachedImage keeps an image.
+pub(super) fn is_only_desired(state: &impl Read, image: &ImageReference) -> Result<bool, ReadError> {
+    let is_unpinned = view::desired(state, image)?.is_some_and(|desired| !desired.retain);
+    Ok(is_unpinned && !view::is_frozen(state, image)?)
 }
 
 /// Returns the size of the stored blobs of these images. A blob that they share counts once.

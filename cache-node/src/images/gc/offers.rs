@@ -24,8 +24,8 @@ pub(crate) struct Offer {
 pub(super) struct Offers {
     offered: HashMap<ImageReference, Offer>,
     offered_at: Option<Instant>,
-    /// Whether the collector has not looked at the last offer yet.
-    is_new: bool,
+    /// Whether an offer since the last scan had an expired image without an approval.
+    has_news: bool,
     approved: HashMap<ImageReference, (Offer, RemovalReason, Instant)>,
 }
 
@@ -36,8 +36,11 @@ impl Offers {
         offered: HashMap<ImageReference, Offer>,
         now: Instant,
     ) -> Vec<(ImageReference, RemovalReason)> {
-        (self.offered, self.offered_at, self.is_new) = (offered, Some(now), true);
+        (self.offered, self.offered_at) = (offered, Some(now));
         self.approved.retain(|_, (_, _, at)| now < *at + VALID_FOR);
+        let is_open =
+            |(image, offer): (&ImageReference, &Offer)| offer.has_expired && !self.approved.contains_key(image);
+        self.has_news = self.offered.iter().any(is_open);
         let approved = self
             .approved
             .iter()
@@ -55,14 +58,18 @@ impl Offers {
         self.offered.get(image).or_else(approved).copied()
     }
 
-    /// Returns the expired images without an approval, if there is a new offer since the last call.
-    pub(super) fn take_expired(&mut self) -> Option<Vec<ImageReference>> {
-        let is_open =
-            |(image, offer): &(&ImageReference, &Offer)| offer.has_expired && !self.approved.contains_key(image);
-        let open = || self.offered.iter().filter(is_open).map(|(image, _)| image.clone());
-        let expired = self.is_new.then(|| open().collect());
-        self.is_new = false;
-        expired
+    /// Whether a scan would find an expired CachedImage that waits for its approval.
+    pub(super) fn has_news(&self) -> bool {
+        self.has_news
+    }
+
+    /// Returns all offers, for a scan.
+    pub(super) fn take(&mut self, now: Instant) -> HashMap<ImageReference, Offer> {
+        self.has_news = false;
+        let images = self.offered.keys().chain(self.approved.keys());
+        images
+            .filter_map(|image| Some((image.clone(), self.get(image, now)?)))
+            .collect()
     }
 
     pub(super) fn approve(&mut self, image: &ImageReference, reason: RemovalReason, now: Instant) {
@@ -98,14 +105,16 @@ mod tests {
     fn approval_is_for_an_image_that_is_still_offered_and_does_not_last() {
         let (mut offers, now) = (Offers::default(), Instant::now());
         assert_eq!(offers.replace(offer(&[0, 1]), now), []);
-        assert_eq!(offers.take_expired(), Some(vec![reference(0)]));
-        assert_eq!(offers.take_expired(), None);
+        assert!(offers.has_news());
+        assert_eq!(offers.take(now), offer(&[0, 1]));
+        assert!(!offers.has_news());
         offers.approve(&reference(0), RemovalReason::Expired, now);
         offers.approve(&reference(2), RemovalReason::Evicted, now);
         assert_eq!(
             offers.replace(offer(&[0, 2]), now),
             [(reference(0), RemovalReason::Expired)]
         );
+        assert!(!offers.has_news());
         assert_eq!(offers.replace(offer(&[1]), now), [], "a pod uses it again");
         assert_eq!(offers.replace(offer(&[0]), now + VALID_FOR), []);
         assert_eq!(offers.get(&reference(0), now + VALID_FOR * 2), None);

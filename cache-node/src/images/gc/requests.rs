@@ -8,12 +8,12 @@ use std::time::Duration;
 use meta::RemovalReason;
 use oci::ImageReference;
 use proto::irreplaceable::Irreplaceable;
+use retention::Disk;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use super::candidates::CANDIDATES_MAX;
-use super::eviction::EvictionRequest;
 use super::offers::{Offer, Offers};
+use crate::blob_store::disk::Thresholds;
 use crate::peers::Ordinal;
 
 /// How long `kuik gc` waits for its result.
@@ -26,6 +26,41 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(4);
 const DELETED_WITHIN: Duration = Duration::from_secs(35);
 /// How long an evicted only copy is reported. The controllers ask every ten seconds.
 const REPORTED_FOR: Duration = Duration::from_mins(2);
+const REPORTED_MAX: usize = 1000;
+
+/// The free space that a node asks for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct EvictionRequest {
+    /// Space that blobs may still take, and the size of the volume. Both are 0 for a node before version 0.3.0.
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
+    /// Space that must be reclaimed before blobs may take any.
+    pub(crate) overdrawn_bytes: u64,
+    /// Space that is missing for a refused blob. Reclaiming only a part of it does not help.
+    pub(crate) blob_bytes: u64,
+    /// Space that is missing until the node has enough free space.
+    pub(crate) missing_bytes: u64,
+    /// Maximum space to reclaim, unless an image waits for it.
+    pub(crate) spare_bytes: u64,
+    /// Whether images are evicted even if most other nodes have space.
+    pub(crate) counts_alone: bool,
+}
+
+impl EvictionRequest {
+    pub(super) fn disk(&self) -> Disk {
+        let mut disk = Disk::default();
+        (disk.free_bytes, disk.overdrawn_bytes) = (self.free_bytes, self.overdrawn_bytes);
+        disk.reserve_bytes = Thresholds::of(self.total_bytes).low_bytes.max(self.missing_bytes);
+        disk.spare_bytes = self.spare_bytes;
+        // A blob that no waiting image explains may take half of the space for blobs.
+        let refused_bytes = self.blob_bytes.saturating_add(self.free_bytes);
+        let bytes_max = self.total_bytes.saturating_sub(disk.reserve_bytes) / 2;
+        if self.blob_bytes > 0 && (self.total_bytes == 0 || refused_bytes <= bytes_max) {
+            disk.refused_bytes = refused_bytes;
+        }
+        disk
+    }
+}
 
 /// The pending requests to the collector.
 #[derive(Default)]
@@ -133,7 +168,7 @@ impl GcRequests {
     pub(super) fn note_evicted_only_copy(&self, image: ImageReference) {
         let mut evicted = lock(&self.evicted_only_copies);
         evicted.push_front((image, Instant::now()));
-        evicted.truncate(CANDIDATES_MAX);
+        evicted.truncate(REPORTED_MAX);
     }
 
     /// Notes an eviction, which outdates the requests for free space.
@@ -167,19 +202,31 @@ impl GcRequests {
         result
     }
 
-    /// Returns whether to delete removed images now, and the nodes for which images are to be evicted.
+    /// Discards the requests and the reports. They apply only to the node that was the leader when they were made.
+    pub(super) fn reset(&self) {
+        self.take_gc();
+        self.take_short(0);
+        self.n_kept_longer.store(0, Ordering::Relaxed);
+        self.irreplaceable.send_replace(None);
+    }
+
+    /// Returns whether to delete removed images now.
+    pub(super) fn take_gc(&self) -> bool {
+        std::mem::take(&mut lock(&self.requested).remove_now)
+    }
+
+    /// Returns the nodes for which images are to be evicted, if any has asked since the last call.
     ///
     /// An evicted image is removed from all nodes. So a node whose disk is full of the files of other processes counts
     /// only if a majority of the `n_nodes` needs free space.
-    pub(super) fn take(&self, n_nodes: usize) -> (bool, Vec<(Ordinal, EvictionRequest)>) {
+    pub(super) fn take_short(&self, n_nodes: usize) -> Vec<(Ordinal, EvictionRequest)> {
         let mut requested = lock(&self.requested);
         requested.short.retain(|_, (_, at)| at.elapsed() < SHORT_WITHIN);
         let is_requested = std::mem::take(&mut requested.is_space_requested);
         let is_majority = requested.short.len() * 2 > n_nodes;
         let short = requested.short.iter().map(|(node, (room, _))| (*node, *room));
         let short = short.filter(|(_, room)| is_requested && (is_majority || room.counts_alone));
-        let short = short.collect();
-        (std::mem::take(&mut requested.remove_now), short)
+        short.collect()
     }
 }
 
@@ -200,7 +247,7 @@ mod tests {
     }
 
     fn nodes(requests: &GcRequests, n_nodes: usize) -> Vec<Ordinal> {
-        requests.take(n_nodes).1.into_iter().map(|(node, _)| node).collect()
+        requests.take_short(n_nodes).into_iter().map(|(node, _)| node).collect()
     }
 
     #[tokio::test(start_paused = true)]
@@ -227,7 +274,7 @@ mod tests {
         requests.discard(0);
         assert_eq!(nodes(&requests, 4), [1]);
         assert!(requests.remove_now().await.is_none(), "no collector runs");
-        assert!(requests.take(1).0 && !requests.take(1).0);
+        assert!(requests.take_gc() && !requests.take_gc());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,204 +1,212 @@
-//! Reads all images, a page at a time, to find those that are due, and the candidates for eviction.
+//! Describes the images of the replicated state to the planner. Only reads the state.
 
-use std::time::Duration;
+use std::collections::{BTreeSet, HashMap};
 
-use meta::{FeatureLevel, Read, ReadError, RemovalReason, TagRecord, UnusedImage, Usage, view};
+use meta::view::completeness::is_complete;
+use meta::{FeatureLevel, Overlay, Read, ReadError, RemovalReason, TagRecord, Usage, simulate_eviction, view};
 use oci::{Digest, ImageReference, ManifestReference};
-use tokio::task::yield_now;
+use retention::{Blob, BlobState, Cached, Image, Inventory, Kind, Scan};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
-use super::candidates::{Candidate, Candidates, Lineup, Rank, in_use_for};
-use super::confirmations::Confirmations;
-use super::contents::{by_digest, only_copy, was_never_complete};
-use super::expiry::{Found, Selection, Standing};
+use super::contents::{blobs_of, by_digest, digests_of, is_leftover, is_only_desired, tag_of, was_never_complete};
 use super::offers::Offer;
 use super::requests::GcRequests;
+use super::runs::unused;
 use crate::clock::now_ms;
+use crate::images::versions::are_same;
 
 /// Images read at a time.
 const PAGE: usize = 1000;
 
-/// One scan.
-pub(super) struct Scan<'a, R> {
-    pub(super) state: &'a R,
-    pub(super) confirmations: &'a Confirmations,
-    pub(super) requests: &'a GcRequests,
-    /// The cluster's uptime.
-    pub(super) now_s: u64,
-    pub(super) selection: Selection,
-    /// `None` if the scan is not for an eviction.
-    pub(super) candidates: Option<Candidates>,
+/// Reads the facts of one scan.
+pub(super) struct Reader<'a, R> {
+    state: &'a R,
+    /// The images that only their CachedImages keep.
+    offers: HashMap<ImageReference, Offer>,
+    /// The cluster's uptime and the wall clock, at the same moment.
+    now_s: u64,
+    now_ms: u64,
 }
 
-impl<R: Read> Scan<'_, R> {
-    /// # Errors
-    /// [`ReadError`].
-    pub(super) async fn run(mut self) -> Result<(Found, Lineup), ReadError> {
+impl<'a, R: Read> Reader<'a, R> {
+    /// Takes the controllers' offer. An expired CachedImage is approved at once if no image goes with it.
+    pub(super) fn new(state: &'a R, requests: &GcRequests, now_s: u64) -> Result<Self, ReadError> {
+        let (offered, mut offers) = (requests.offers().take(Instant::now()), HashMap::new());
+        for (image, offer) in offered {
+            if is_only_desired(state, &image)? && view::is_image(state, &image)? {
+                offers.insert(image, offer);
+            } else if offer.has_expired {
+                requests
+                    .offers()
+                    .approve(&image, RemovalReason::Expired, Instant::now());
+            }
+        }
+        Ok(Self {
+            state,
+            offers,
+            now_s,
+            now_ms: now_ms(),
+        })
+    }
+
+    /// Reads all images. After `stop`, the result is incomplete.
+    pub(super) fn read_images(&self, mut scan: Scan, stop: &CancellationToken) -> Result<Inventory, ReadError> {
         let mut after = None;
-        loop {
+        while !stop.is_cancelled() {
             let page = view::list_images(self.state, after.as_ref(), PAGE)?;
             let Some(last) = page.last() else { break };
             after = Some(last.cursor.clone());
             for image in page {
-                let reference = ImageReference::new(image.repository, ManifestReference::Tag(image.tag));
-                self.add(&reference, image.record.usage.unwrap_or_default(), Some(&image.record))?;
+                let name = ImageReference::new(image.repository, ManifestReference::Tag(image.tag));
+                self.add(
+                    &mut scan,
+                    name,
+                    image.record.usage.unwrap_or_default(),
+                    Some(&image.record),
+                )?;
             }
-            yield_now().await;
         }
         let mut after = None;
-        loop {
+        while !stop.is_cancelled() {
             let page = view::list_digest_images(self.state, after.as_ref(), PAGE)?;
-            for (reference, usage) in page.images {
-                self.add(&reference, usage, None)?;
+            for (name, usage) in page.images {
+                self.add(&mut scan, name, usage, None)?;
             }
             let Some(next) = page.next else { break };
             after = Some(next);
-            yield_now().await;
         }
-        Ok((
-            self.selection.end(),
-            self.candidates.map(Candidates::end).unwrap_or_default(),
-        ))
+        Ok(scan.end())
     }
 
-    fn add(&mut self, image: &ImageReference, usage: Usage, tag: Option<&TagRecord>) -> Result<(), ReadError> {
-        let must_stay = view::must_stay(self.state, image)?;
-        let standing = if must_stay {
-            Standing::Kept
-        } else if usage.released_at_s.is_none() && self.selection.has_expired(usage) {
-            self.standing(image)?
-        } else {
-            Standing::Replaceable
-        };
-        self.selection.add(image, usage, standing);
-        let Some(mut candidates) = self.candidates.take() else {
-            return Ok(());
-        };
-        let unused = UnusedImage {
-            reference: image.clone(),
-            usage,
-            reason: Some(RemovalReason::Evicted),
-        };
-        if let Some(tag) = tag {
-            self.line_up_versions(&mut candidates, &unused, tag)?;
-        }
-        self.line_up(&mut candidates, unused, tag, must_stay)?;
-        self.candidates = Some(candidates);
-        Ok(())
-    }
-
-    /// Returns the standing of an image that nobody has removed, and that is neither pinned nor in use.
-    fn standing(&self, image: &ImageReference) -> Result<Standing, ReadError> {
-        Ok(if view::is_attached(self.state, image)? {
-            Standing::Kept
-        } else if self.confirmations.must_wait(image)
-            || (self.confirmations.is_required() && only_copy(self.state, image)?.is_some())
-        {
-            Standing::Unconfirmed
-        } else {
-            Standing::Replaceable
-        })
-    }
-
-    fn line_up(
+    fn add(
         &self,
-        candidates: &mut Candidates,
-        mut image: UnusedImage,
+        scan: &mut Scan,
+        name: ImageReference,
+        usage: Usage,
         tag: Option<&TagRecord>,
-        must_stay: bool,
     ) -> Result<(), ReadError> {
-        let (reference, usage) = (&image.reference, image.usage);
-        let offer = offer_of(self.state, self.requests, reference)?;
-        let unused_for = offer.map_or(Duration::MAX, |offer| offer.unused_for);
-        let used_at_s = usage.used_at_s.max(self.now_s.saturating_sub(unused_for.as_secs()));
-        let is_in_use = candidates.is_in_use(used_at_s);
-        if is_in_use && usage.released_at_s.is_none() {
-            candidates.add_recent(reference, used_at_s);
-        }
-        if must_stay && offer.is_none() {
-            let newest = tag.and_then(|tag| tag.candidate.as_ref().or(tag.serving.as_ref()));
-            if let Some(digest) = newest.or(reference.digest.as_ref())
-                && !view::completeness::is_complete(self.state, digest)?
-            {
-                candidates.add_desired(reference);
-            }
-            return Ok(());
-        }
-        let served = tag.and_then(TagRecord::image_to_serve).or(reference.digest.as_ref());
-        let rank = if usage.released_at_s.is_some() && !must_stay {
-            Some(Rank::Removed)
-        } else {
-            self.rank(reference, served, is_in_use)?
+        let offer = self.offers.get(&name);
+        let kind = match offer {
+            Some(offer) if offer.has_expired => Kind::OfferedAsExpired,
+            Some(_) => Kind::Offered,
+            None if view::must_stay(self.state, &name)? => Kind::Wanted,
+            None if usage.released_at_s.is_some() => Kind::Removed,
+            None if is_leftover(self.state, &name, usage)? => Kind::Leftover,
+            None => Kind::Pulled,
         };
-        if rank == Some(Rank::Removed) {
-            image.reason = Some(RemovalReason::Removed);
+        let mut image = Image::new(name, kind, usage);
+        if let Some(offer) = offer {
+            image.used_at_s = image
+                .used_at_s
+                .max(self.now_s.saturating_sub(offer.unused_for.as_secs()));
         }
-        if let Some(rank) = rank {
-            candidates.add(Candidate {
-                rank,
-                age: used_at_s,
-                image,
-                version: None,
-                is_offered: offer.is_some(),
-            });
-        }
-        Ok(())
-    }
-
-    /// Returns the rank of an image that nobody has removed; `None` if it cannot be evicted now.
-    fn rank(
-        &self,
-        image: &ImageReference,
-        served: Option<&Digest>,
-        is_in_use: bool,
-    ) -> Result<Option<Rank>, ReadError> {
-        Ok(match (self.standing(image)?, served) {
-            (Standing::Kept, _) => None,
-            (Standing::Unconfirmed, _) => {
-                // A registry that refuses everything for a moment must not cost an image.
-                let marked_before_ms = now_ms().saturating_sub(crate::clock::milliseconds(in_use_for()));
-                let mark = only_copy(self.state, image)?.filter(|mark| mark.since_ms <= marked_before_ms);
-                (mark.is_some() && !is_in_use).then_some(Rank::OnlyCopy)
-            }
-            (_, Some(digest)) if !is_in_use && was_never_complete(self.state, digest)? => Some(Rank::Incomplete),
-            (Standing::Replaceable, _) => Some(Rank::Served),
-        })
-    }
-
-    fn line_up_versions(
-        &self,
-        candidates: &mut Candidates,
-        image: &UnusedImage,
-        tag: &TagRecord,
-    ) -> Result<(), ReadError> {
-        for version in tag.kept_versions() {
-            let candidate = Candidate {
-                rank: Rank::EarlierVersion,
-                age: version.replaced_at_ms,
-                image: image.clone(),
-                version: Some(version.digest.clone()),
-                is_offered: false,
-            };
-            if view::feature_level(self.state)? >= FeatureLevel::VERSIONS
-                && !view::must_stay(self.state, &by_digest(&image.reference, &version.digest))?
-                && !self.confirmations.must_wait(&candidate.subject())
+        if scan.needs_details(&image) && !matches!(kind, Kind::Removed | Kind::Leftover) {
+            self.add_details(&mut image, tag)?;
+            for version in tag
+                .map(|tag| self.versions(&image, tag))
+                .transpose()?
+                .into_iter()
+                .flatten()
             {
-                candidates.add(candidate);
+                image.used_at_s = image.used_at_s.max(version.used_at_s);
+                scan.add(&version);
             }
         }
+        scan.add(&image);
         Ok(())
     }
-}
 
-/// Returns the controllers' offer of an image, if only its CachedImage keeps the image.
-pub(super) fn offer_of(
-    state: &impl Read,
-    requests: &GcRequests,
-    image: &ImageReference,
-) -> Result<Option<Offer>, ReadError> {
-    let Some(offer) = requests.offers().get(image, Instant::now()) else {
-        return Ok(None);
-    };
-    let is_only_desired = view::desired(state, image)?.is_some_and(|desired| !desired.retain);
-    Ok((is_only_desired && !view::is_frozen(state, image)?).then_some(offer))
+    fn add_details(&self, image: &mut Image, tag: Option<&TagRecord>) -> Result<(), ReadError> {
+        if matches!(image.kind, Kind::Pulled | Kind::Offered) && view::is_attached(self.state, &image.name)? {
+            image.kind = Kind::Attachment;
+        }
+        let mark = view::only_copy(self.state, &image.name)?;
+        image.lost_since_s = mark.map(|mark| self.uptime_at(mark.since_ms));
+        let Some(served) = tag.and_then(TagRecord::image_to_serve).or(image.name.digest.as_ref()) else {
+            return Ok(());
+        };
+        let newest = tag.and_then(|tag| tag.candidate.as_ref()).unwrap_or(served);
+        image.cached = if is_complete(self.state, newest)? {
+            Cached::Complete
+        } else if was_never_complete(self.state, served)? {
+            Cached::Never
+        } else if view::is_lone_blob(self.state, served)? {
+            Cached::Complete
+        } else {
+            Cached::Partial
+        };
+        Ok(())
+    }
+
+    /// Returns the earlier versions of a tag that can be evicted on their own.
+    fn versions(&self, image: &Image, tag: &TagRecord) -> Result<Vec<Image>, ReadError> {
+        let (mut versions, mut has_previous) = (Vec::new(), false);
+        for entry in tag.kept_versions() {
+            let is_previous = match &tag.serving {
+                Some(serving) => !has_previous && !are_same(self.state, serving, &entry.digest)?,
+                None => false,
+            };
+            has_previous |= is_previous;
+            if view::feature_level(self.state)? < FeatureLevel::VERSIONS
+                || view::must_stay(self.state, &by_digest(&image.name, &entry.digest))?
+            {
+                continue;
+            }
+            let kind = if is_previous {
+                Kind::PreviousVersion
+            } else {
+                Kind::OlderVersion
+            };
+            let mut version = Image::new(image.name.clone(), kind, image.usage);
+            version.name.digest = Some(entry.digest.clone());
+            (version.used_at_s, version.lost_since_s) = (self.uptime_at(entry.replaced_at_ms), image.lost_since_s);
+            versions.push(version);
+        }
+        Ok(versions)
+    }
+
+    /// Gives the planner the blobs that an eviction depends on. `disks_of` returns the disks that store a blob.
+    pub(super) fn read_blobs(
+        &self,
+        inventory: &mut Inventory,
+        disks_of: impl Fn(&Digest) -> Vec<usize>,
+    ) -> Result<(), ReadError> {
+        // The state's own rules say which blobs would be freed if all candidates were evicted.
+        let (mut without, mut reclaimable) = (Overlay::new(self.state), BTreeSet::new());
+        for image in inventory.candidates() {
+            let version = image.name.digest.as_ref().filter(|_| image.is_version());
+            let freed = simulate_eviction(&mut without, &unused(image, None), version)?;
+            reclaimable.extend(freed.into_iter().map(|(digest, _)| digest));
+        }
+        let describe = |(digest, size_bytes): (Digest, u64)| {
+            let state = match view::blob(self.state, &digest)? {
+                _ if reclaimable.contains(&digest) => BlobState::Reclaimable,
+                // That includes lost blobs. The images of a restored backup displace others only when they are pulled.
+                Some(_) => BlobState::Kept,
+                None => BlobState::Absent,
+            };
+            let disks = disks_of(&digest);
+            Ok(Blob::new(digest, size_bytes, state, disks))
+        };
+        let blobs = |digests| blobs_of(self.state, digests)?.into_iter().map(describe).collect();
+        let newest = |image: &Image| Ok(Vec::from_iter(digests_of(self.state, &image.name)?.pop()));
+        inventory.read_blobs(|image| blobs(self.digests(image)?), |image| blobs(newest(image)?))
+    }
+
+    /// Returns the manifests that go with a candidate.
+    fn digests(&self, image: &Image) -> Result<Vec<Digest>, ReadError> {
+        if image.is_version() {
+            return Ok(Vec::from_iter(image.name.digest.clone()));
+        }
+        match tag_of(self.state, &image.name)? {
+            Some(tag) if image.kind == Kind::Removed => Ok(tag.kept_digests().into_iter().cloned().collect()),
+            _ => digests_of(self.state, &image.name),
+        }
+    }
+
+    /// Converts a time of the wall clock. Time without a leader makes the result too early.
+    fn uptime_at(&self, at_ms: u64) -> u64 {
+        self.now_s.saturating_sub(self.now_ms.saturating_sub(at_ms) / 1000)
+    }
 }

@@ -2,40 +2,50 @@
 //!
 //! The pull of a tag continues with requests by digest. These requests are not noted here
 //! ([`distribution::RequestContext::continues_pull`]): if they counted as a reason to keep an image, no image would
-//! ever be deleted together with its tag.
+//! ever be deleted together with its tag. The requests of a client without a proxy may reach different nodes, so for
+//! them the replicated state decides as well: a digest counts for a tag that has it and was just pulled.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use meta::view::Keeper;
 use meta::{Candidate, Command, FeatureLevel, NoteUsage, Read, ReadError, USAGE_AT_ONCE_MAX, Usage, view};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use raft::MetaHandle;
+use retention::Rules;
 use tokio::time::Instant;
 
+use super::contents::tag_of;
 use crate::clock::now_ms;
 use crate::proposals::Proposals;
 use crate::pull::manifests::Manifests;
 use crate::worker::{Next, Worker, WorkerError};
 
-/// A use is recorded if the last recorded use is older than this. On a full disk, new images may displace all other
-/// images within minutes, and images that are pulled constantly must not look unused.
-const RECORDED_EVERY_S: u64 = 30;
+/// A use is recorded if the last recorded use is older than this fraction of the time for which an image stays in use.
+const RECORDS_PER_USE: u64 = 20;
+const RECORDED_EVERY_MIN_S: u64 = 3;
 /// A use is also recorded after this fraction of the expiry delay, so that an image in use never expires.
 const RECORDS_PER_EXPIRY: u64 = 4;
 /// How long a noted pull of a new digest waits for its manifest to be recorded.
 const STORED_WITHIN: Duration = Duration::from_secs(10);
+/// How long a request by digest waits for another node to record the pull of its tag.
+const TAG_RECORDED_WITHIN: Duration = Duration::from_secs(5);
+/// A digest counts for a tag whose last recorded pull is at most this old. That covers the pause between two records.
+const TAG_PULLED_WITHIN_S: u64 = 60;
+/// How long a pulled blob waits for the end of its download.
+const DOWNLOADED_WITHIN: Duration = Duration::from_mins(15);
 /// Maximum number of pulled images in memory between two flushes.
 const PULLED_MAX: usize = 5000;
 
 /// The images that were pulled since the last flush. Clones share them.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct UsageLog {
-    /// How long an unused image is kept; `None` keeps it as long as there is free space.
-    expiry: Option<Duration>,
+    /// A use is recorded if the last recorded use is older than this.
+    recorded_every_s: u64,
     pulled: Arc<Mutex<HashMap<ImageReference, Pulled>>>,
-    /// Pulled blobs. A blob that no manifest names counts as an image of its own.
-    blobs: Arc<Mutex<HashSet<ImageReference>>>,
+    /// Pulled blobs, with the times of their pulls. A blob that no manifest names counts as an image of its own.
+    blobs: Arc<Mutex<HashMap<ImageReference, Instant>>>,
 }
 
 /// A manifest that a client got.
@@ -44,16 +54,23 @@ struct Pulled {
     digest: Digest,
     /// Whether the state had the image at the time of the first pull.
     was_stored: bool,
+    /// Whether no proxy has told whether the request continues the pull of a tag.
+    is_direct: bool,
     /// Times of the first and the last pull.
     since: Instant,
     at: Instant,
 }
 
 impl UsageLog {
-    pub(crate) fn new(expiry: Option<Duration>) -> Self {
+    pub(crate) fn new(rules: Rules) -> Self {
+        let while_in_use_s = (rules.in_use_s() / RECORDS_PER_USE).max(RECORDED_EVERY_MIN_S);
+        let before_expiry_s = rules
+            .expiry_s
+            .map_or(u64::MAX, |expiry_s| expiry_s / RECORDS_PER_EXPIRY);
         Self {
-            expiry,
-            ..Self::default()
+            recorded_every_s: while_in_use_s.min(before_expiry_s),
+            pulled: Arc::default(),
+            blobs: Arc::default(),
         }
     }
 
@@ -62,25 +79,26 @@ impl UsageLog {
         let blob = image(repository, &ManifestReference::Digest(digest.clone()));
         let mut blobs = self.lock_blobs();
         if blobs.len() < PULLED_MAX {
-            blobs.insert(blob);
+            blobs.insert(blob, Instant::now());
         }
     }
 
-    /// Notes that a client got the manifest of this `digest`.
+    /// Notes that a client got the manifest of this `digest`. A client `is_direct` if it does not use a proxy.
     ///
     /// # Errors
     /// [`ReadError`].
     pub(crate) fn note(
         &self,
         state: &impl Read,
-        repository: &Repository,
-        reference: &ManifestReference,
+        (repository, reference): (&Repository, &ManifestReference),
         digest: &Digest,
+        is_direct: bool,
     ) -> Result<(), ReadError> {
         let image = image(repository, reference);
         let mut pulled = self.lock();
         if let Some(known) = pulled.get_mut(&image) {
             known.at = Instant::now();
+            known.is_direct &= is_direct;
             return Ok(());
         }
         if pulled.len() >= PULLED_MAX {
@@ -90,6 +108,7 @@ impl UsageLog {
         let pulled = Pulled {
             digest: digest.clone(),
             was_stored: is_stored(state, &image)?,
+            is_direct,
             since: Instant::now(),
             at: Instant::now(),
         };
@@ -109,11 +128,9 @@ impl UsageLog {
         // As in the recorded uses, the uptime begins with the first GC run.
         let has_begun = collection.at_ms > 0 || level < FeatureLevel::KEEPING;
         let uptime_s = if has_begun { collection.uptime_at(now_ms) } else { 0 };
-        let before_expiry_s = self.expiry.map(|expiry| expiry.as_secs() / RECORDS_PER_EXPIRY);
-        let every_s = RECORDED_EVERY_S.min(before_expiry_s.unwrap_or(u64::MAX));
-        let is_recorded = |usage: Usage| uptime_s.saturating_sub(usage.used_at_s) < every_s;
+        let is_recorded = |usage: Usage| uptime_s.saturating_sub(usage.used_at_s) < self.recorded_every_s;
         if level >= FeatureLevel::KEEPING {
-            news.used = lone_blobs(state, blobs, |usage| usage.by_digest && is_recorded(usage))?;
+            news.used = self.lone_blobs(state, blobs, |usage| usage.by_digest && is_recorded(usage))?;
         }
         for (image, pulled) in pulls {
             if pulled.was_stored && !is_stored(state, &image)? {
@@ -121,7 +138,14 @@ impl UsageLog {
                 continue;
             }
             let is_own_reason = image.digest.is_some() && level >= FeatureLevel::KEEPING;
-            if is_own_reason && !is_stored(state, &image)? && pulled.since.elapsed() < STORED_WITHIN {
+            let may_be_for_tag = is_own_reason && pulled.is_direct;
+            if may_be_for_tag && has_pulled_tag(state, &image.repository, &pulled.digest, uptime_s)? {
+                continue;
+            }
+            let waited = pulled.since.elapsed();
+            if (may_be_for_tag && waited < TAG_RECORDED_WITHIN)
+                || (is_own_reason && waited < STORED_WITHIN && !is_stored(state, &image)?)
+            {
                 self.lock().entry(image).or_insert(pulled);
                 continue;
             }
@@ -139,7 +163,32 @@ impl UsageLog {
         Ok(news)
     }
 
-    fn lock_blobs(&self) -> MutexGuard<'_, HashSet<ImageReference>> {
+    /// Returns the blobs that no manifest names, and whose use needs a record.
+    fn lone_blobs(
+        &self,
+        state: &impl Read,
+        pulled: HashMap<ImageReference, Instant>,
+        is_recorded: impl Fn(Usage) -> bool,
+    ) -> Result<Vec<ImageReference>, ReadError> {
+        let mut lone = Vec::new();
+        for (blob, at) in pulled {
+            let Some(digest) = &blob.digest else { continue };
+            if view::is_blob_named(state, digest)? {
+                continue;
+            }
+            if view::blob(state, digest)?.is_none() {
+                // Without the record of its pull, it would count as the leftover of a load.
+                if at.elapsed() < DOWNLOADED_WITHIN {
+                    self.lock_blobs().entry(blob).or_insert(at);
+                }
+            } else if !view::usage(state, &blob)?.is_some_and(&is_recorded) {
+                lone.push(blob);
+            }
+        }
+        Ok(lone)
+    }
+
+    fn lock_blobs(&self) -> MutexGuard<'_, HashMap<ImageReference, Instant>> {
         self.blobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -156,22 +205,22 @@ impl Pulled {
     }
 }
 
-/// Returns the blobs that no manifest names, and whose use needs a record.
-fn lone_blobs(
+/// Whether a tag that has just been pulled has this manifest now, directly or through an index.
+fn has_pulled_tag(
     state: &impl Read,
-    pulled: HashSet<ImageReference>,
-    is_recorded: impl Fn(Usage) -> bool,
-) -> Result<Vec<ImageReference>, ReadError> {
-    let mut lone = Vec::new();
-    for blob in pulled {
-        if let Some(digest) = &blob.digest
-            && view::is_lone_blob(state, digest)?
-            && !view::usage(state, &blob)?.is_some_and(&is_recorded)
+    repository: &Repository,
+    digest: &Digest,
+    uptime_s: u64,
+) -> Result<bool, ReadError> {
+    for Keeper { image, root } in view::keepers(state, digest, Some(repository))? {
+        if let Some(tag) = tag_of(state, &image)?
+            && tag.serving.iter().chain(&tag.candidate).any(|current| *current == root)
+            && uptime_s <= tag.usage.unwrap_or_default().used_at_s + TAG_PULLED_WITHIN_S
         {
-            lone.push(blob);
+            return Ok(true);
         }
     }
-    Ok(lone)
+    Ok(false)
 }
 
 /// Whether the state has a tag, or the manifest of a digest.

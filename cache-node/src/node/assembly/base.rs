@@ -19,7 +19,7 @@ use crate::access::rules::Rules;
 use crate::access::source_credentials::SourceCredentials;
 use crate::access::stored_credentials::StoredCredentials;
 use crate::config::Config;
-use crate::images::gc::collector::GcRequests;
+use crate::images::gc::requests::GcRequests;
 use crate::membership::decommission::Decommission;
 use crate::membership::feature_level;
 use crate::membership::layout::LayoutUpdates;

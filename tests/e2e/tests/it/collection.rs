@@ -208,7 +208,7 @@ fn status_names_the_pinned_image_that_does_not_fit() {
 fn n_images_beside_a_foreign_file(cluster: ClusterBuilder, earlier: &[usize]) -> usize {
     const ASKED_AFTER: Duration = Duration::from_secs(4);
     const ASKED_TWICE_AFTER: Duration = Duration::from_secs(50);
-    let mut world = World::start(cluster);
+    let mut world = World::start(cluster.short_timers());
     let node = world.cluster.nodes().len() - 1;
     let image = |seed: u64| make("team/app").tag(&seed.to_string()).random_layer(LAYER_BYTES, seed);
     let mut images: Vec<Image> = (0..8).map(|seed| world.pull_new(image(seed).build())).collect();
@@ -396,7 +396,8 @@ fn day_of_grace_holds_while_images_are_brought_back() {
 #[ignore = "long: 110 s"]
 fn full_cache_gives_the_room_of_its_oldest_images_to_the_newest() {
     let settings = format!("[storage]\nquota_bytes = {QUOTA_BYTES}\n");
-    let mut world = World::start(Cluster::builder().with_copies().nodes(1).settings(&settings));
+    let cluster = Cluster::builder().with_copies().nodes(1).short_timers();
+    let mut world = World::start(cluster.settings(&settings));
     let pull = |seed: u64| {
         let image = world.pull_new(
             make("team/app")

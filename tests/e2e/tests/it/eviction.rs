@@ -5,8 +5,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use e2e::{ClusterBuilder, http, wait};
+use oci::Digest;
 use testkit::{Fault, Image, On, image};
 
+use crate::archives::expect;
 use crate::faults::world::{CHECK_EXPIRED, HOST, World, name};
 
 /// The minimum quota, which holds about 165 MiB of blobs.
@@ -14,6 +16,8 @@ const QUOTA: &str = "[storage]\nquota_bytes = 201326592\n";
 const SOON: Duration = Duration::from_secs(90);
 /// Time in which a full cache has asked for space several times.
 const SEVERAL_REQUESTS: Duration = Duration::from_secs(15);
+/// How long an image is in use after a pull, with short timers.
+const IN_USE_FOR: Duration = Duration::from_secs(10);
 
 fn start(settings: &str) -> World {
     World::start(|cluster, _| small(cluster.nodes(1), settings))
@@ -90,6 +94,8 @@ fn metric(world: &World, name: &str) -> f64 {
 fn eviction_skips_images_that_their_registry_has_lost_refuses_or_does_not_answer_for() {
     let mut world = start("");
     let kept = ["deleted", "refused", "failing"].map(|repository| cached(&world, repository, &[15]));
+    // While the next image is in use, only these can make room.
+    sleep(IN_USE_FOR);
     cached(&world, "replaceable", &[70]);
     world.source.remove("deleted");
     world
@@ -116,7 +122,7 @@ fn eviction_skips_images_that_their_registry_has_lost_refuses_or_does_not_answer
 #[test]
 fn expiry_keeps_lost_images_until_they_are_removed_by_name() {
     let world = start("unused_expiry_seconds = 8\n");
-    let [deleted, hollow] = ["deleted", "hollow"].map(|repository| {
+    let [deleted, hollow, damaged] = ["deleted", "hollow", "damaged"].map(|repository| {
         let image = image(repository).layer(repository).index().build();
         world.source.push(&image);
         world.cache(&image);
@@ -125,21 +131,17 @@ fn expiry_keeps_lost_images_until_they_are_removed_by_name() {
     world.source.remove("deleted");
     let platform = hollow.child("linux/amd64").as_str();
     world.source.fault(On::manifest(platform), Fault::Status(404));
+    let layer = On::blob(&Digest::sha256(b"damaged"));
+    world.source.fault(layer, Fault::Status(404));
     cached(&world, "replaceable", &[1]);
 
-    wait_status(&world, "2 images (");
-    let only_lost_stay = || Ok((listed(&world) == names(&["deleted", "hollow"])).then_some(()));
+    wait_status(&world, "3 images (");
+    let only_lost_stay = || Ok((listed(&world) == names(&["damaged", "deleted", "hollow"])).then_some(()));
     wait::until(SOON, "the expiry", only_lost_stay).unwrap();
-    world.assert_pulls(&hollow);
-    assert_eq!(
-        world
-            .cluster
-            .kuik_output(&["check", &name(&hollow)])
-            .unwrap()
-            .status
-            .code(),
-        Some(3)
-    );
+    for image in [&hollow, &damaged] {
+        world.assert_pulls(image);
+        expect(&world.cluster, &format!("check {}", name(image)), (3, "only copy"));
+    }
 
     assert!(
         world
@@ -227,12 +229,15 @@ fn image_that_only_just_fits_stays_beside_the_small_ones() {
 
 #[test]
 #[ignore = "long: 30 s"]
-fn earlier_versions_go_before_any_served_image_and_can_be_removed() {
+fn earlier_versions_take_their_turn_and_can_be_removed() {
     let mut world = start("");
     let other = cached(&world, "other", &[5]);
     let first = cached(&world, "model", &[45]);
     world.say(&["pin", &name(&first)]);
-    let [_, third, fourth] = [(); 3].map(|()| cached(&world, "model", &[45]));
+    let [_, third, fourth] = [(); 3].map(|()| {
+        world.assert_pulls(&other);
+        cached(&world, "model", &[45])
+    });
     let is_cached = |world: &World, version: &Image| {
         let name = format!("{HOST}/model@{}", version.root());
         world.cluster.kuik(&["explain", &name]).unwrap()["cached"] == true
@@ -254,18 +259,80 @@ fn earlier_versions_go_before_any_served_image_and_can_be_removed() {
 }
 
 #[test]
+#[ignore = "long: 60 s"]
+fn builds_that_a_registry_deletes_stay_earlier_versions_and_the_previous_one_outlasts_older_images() {
+    let world = start("");
+    let others = ["a", "b", "c", "d", "e", "f"].map(|repository| cached(&world, repository, &[20]));
+    let mut builds: Vec<Image> = Vec::new();
+    for _ in 0..6 {
+        if let Some(replaced) = builds.last() {
+            world
+                .source
+                .fault(On::manifest(replaced.root().as_str()), Fault::Status(404));
+        }
+        builds.push(cached(&world, "app", &[18]));
+    }
+    let list = world.cluster.kuik(&["images"]).unwrap();
+    assert!(list["by_digest"].as_array().is_none_or(Vec::is_empty), "{list}");
+    let n_others = listed(&world).len() - 1;
+    assert!((2..others.len()).contains(&n_others), "{list}");
+    world.say(&["rollback", &name(&builds[5])]);
+    assert_eq!(world.fresh_answer(&builds[5]), *builds[4].root());
+}
+
+#[test]
+#[ignore = "long: 30 s"]
+fn full_cache_makes_room_for_an_image_that_only_a_mirror_delivers() {
+    let world = start(&format!(
+        "[upstream.hosts.'{HOST}']\nmirrors = ['{HOST}/moved/*={HOST}/legacy/*']\n"
+    ));
+    ["a", "b", "c"]
+        .into_iter()
+        .for_each(|repository| drop(cached(&world, repository, &[40])));
+    push(&world, "legacy/db", &[60]);
+    let moved = format!("{HOST}/moved/db:latest");
+    e2e::image::digests(world.cluster.proxy_url(), &moved).unwrap();
+    let is_complete = || Ok(world.cluster.is_complete(&moved)?.then_some(()));
+    wait::until(SOON, "the moved image", is_complete).unwrap();
+}
+
+#[test]
+#[ignore = "long: 170 s"]
+fn images_in_use_do_not_evict_each_other_and_get_the_space_of_an_only_copy() {
+    let world = start("");
+    ["build-1", "build-2", "build-3"].into_iter().for_each(|repository| {
+        cached(&world, repository, &[40]);
+        world.source.remove(repository);
+    });
+    expect(&world.cluster, "check", (3, "3 gone"));
+    let (first, second) = (cached(&world, "first", &[25]), push(&world, "second", &[25]));
+    let is_complete = || {
+        [&first, &second]
+            .into_iter()
+            .for_each(|image| world.assert_pulls(image));
+        sleep(CHECK_EXPIRED);
+        Ok(world.cluster.is_complete(&name(&second))?.then_some(()))
+    };
+    wait::until(SOON * 3, "the second image", is_complete).unwrap();
+    assert_eq!(listed(&world), names(&["build-2", "build-3", "first", "second"]));
+    let downloads = On::blob(first.largest_blob().0).method(::http::Method::GET);
+    world.source.forget_requests();
+    world.assert_pulls(&first);
+    assert_eq!(world.source.count(&downloads), 0);
+    assert_eq!(metric(&world, "images_removed_total{reason=\"evicted\"}"), 1.0);
+}
+
+#[test]
 #[ignore = "long: 170 s"]
 fn only_copies_make_room_after_a_warning_and_only_as_many_as_an_image_in_use_needs() {
     let world = start("");
     cached(&world, "oldest", &[50]);
-    let earlier = cached(&world, "moving", &[50]);
-    cached(&world, "moving", &[30]);
+    cached(&world, "younger", &[50]);
+    let pinned = cached(&world, "pinned", &[30]);
     world.source.remove("oldest");
-    world
-        .source
-        .fault(On::manifest(earlier.root().as_str()), Fault::Status(404));
+    world.source.remove("younger");
     let needed = push(&world, "needed", &[45, 20]);
-    world.say(&["pin", &name(&needed), &name(&earlier)]);
+    world.say(&["pin", &name(&needed), &name(&pinned)]);
 
     wait_status(&world, "evicts unused only copies if an image in use needs their space");
     wait_status(&world, "2 images (100.0 MiB) stay");
@@ -274,13 +341,9 @@ fn only_copies_make_room_after_a_warning_and_only_as_many_as_an_image_in_use_nee
     let is_complete = || Ok(world.cluster.is_complete(&name(&needed))?.then_some(()));
     wait::until(SOON * 2, "the pinned image", is_complete).unwrap();
 
-    assert_eq!(listed(&world), names(&["moving", "needed"]));
+    assert_eq!(listed(&world), names(&["needed", "pinned", "younger"]));
     assert_eq!(metric(&world, "only_copies_evicted_total"), 1.0);
-    assert!(
-        world
-            .say(&["images", "--only", "only-copy"])
-            .contains(&earlier.root().as_str()[..16])
-    );
+    assert!(world.say(&["images", "--only", "only-copy"]).contains("younger"));
 }
 
 #[test]
@@ -316,6 +379,7 @@ fn cache_on_the_disk_of_its_machine_leaves_a_fifth_free_and_gives_space_back() {
         cluster
             .nodes(1)
             .with_copies()
+            .short_timers()
             .shared_disk(DISK_BYTES)
             .settings(settings)
     });

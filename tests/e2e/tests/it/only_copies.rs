@@ -1,10 +1,11 @@
 //! The cache says when it has the only copy of an image, and does not say so in a mere outage.
 
 use std::thread::sleep;
+use std::time::Duration;
 
 use e2e::{image::fetch_manifest_and_blobs, wait};
 use serde_json::{Value, json};
-use testkit::{Fault, Image, On, image};
+use testkit::{Fault, Image, On, Stage, image};
 
 use crate::faults::world::{CHECK_EXPIRED, RECOVERY_MAX, World, name};
 
@@ -118,6 +119,20 @@ fn check_respects_the_pause_that_a_registry_asks_for() {
     let (code, text) = check(&world);
     assert!(code == 4 && text.contains("limits the rate"), "{text}");
     assert_eq!(world.source.count(&On::everything()), 0);
+}
+
+#[test]
+fn check_of_many_platforms_at_a_distant_registry_has_no_timeout_as_a_whole() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let add =
+        |image: testkit::ImageBuilder, number| image.platform(&format!("linux/cpu{number}")).random_layer(100, number);
+    let image = (0..16).fold(image("distant"), add).build();
+    world.source.push(&image);
+    world.cache(&image);
+    world
+        .source
+        .fault(On::everything(), Fault::Pause(Stage::Headers, Duration::from_secs(1)));
+    assert_eq!(check(&world), (0, "checked 1 image: 1 available\n".to_owned()));
 }
 
 #[test]

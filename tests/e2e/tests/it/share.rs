@@ -163,6 +163,48 @@ fn port_survives_resizing_and_a_dead_node_and_admin_ports_report_that() {
 }
 
 #[test]
+#[ignore = "long: 15 s"]
+fn pulls_of_tags_leave_no_images_by_digest_although_their_requests_reach_different_nodes() {
+    let (url, settings) = port(OPEN);
+    let world = World::start(|cluster, _| cluster.settings(&settings));
+    let request = |method, reference: &str| {
+        // Each request has a connection of its own.
+        let answer = http::request(method, &format!("{url}/v2/{HOST}/app/manifests/{reference}"), &[]);
+        assert_eq!(answer.unwrap().status, 200);
+    };
+    let images = (0..6).map(|seed| {
+        image("app")
+            .tag(&seed.to_string())
+            .random_layer(100, seed)
+            .index()
+            .build()
+    });
+    let images: Vec<Image> = images.collect();
+    images.iter().for_each(|image| world.source.push(image));
+    for image in &images[1..] {
+        request("HEAD", image.tag().as_str());
+        request("GET", image.root().as_str());
+        request("GET", image.child("linux/amd64").as_str());
+    }
+    request("GET", images[0].root().as_str());
+    assert_only_image_by_digest(&world.cluster, &images[0]);
+}
+
+/// Waits until all earlier pulls are recorded.
+fn assert_only_image_by_digest(cluster: &Cluster, expected: &Image) {
+    std::thread::sleep(Duration::from_secs(8));
+    let list = cluster.kuik(&["images"]).unwrap();
+    let digests = Vec::from_iter(
+        list["by_digest"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|image| &image["digest"]),
+    );
+    assert_eq!(digests, [expected.root().as_str()], "{list}");
+}
+
+#[test]
 #[ignore = "long: 50 s"]
 fn outside_pulls_evict_unused_images() {
     let (url, settings) = port(&format!("{OPEN}\n[storage]\nquota_bytes = 201326592"));

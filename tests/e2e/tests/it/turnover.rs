@@ -20,7 +20,7 @@ const SHARED_BYTES: usize = 4 << 20;
 const N_AT_SOURCE: u32 = 100;
 /// The images that must be cached in the end, of those that were pulled last.
 const N_LAST: u32 = 5;
-/// Timeout for those to be stored. The cache makes room every 40 seconds, and the space is free 25 seconds later.
+/// Timeout for those to be stored.
 const STORED_WITHIN: Duration = Duration::from_secs(120);
 /// The databases may reserve so much beyond the mark for blobs, for a new write-ahead log each.
 const DATABASES_GROW_BYTES: u64 = 16 * MIB;
@@ -104,7 +104,7 @@ impl World {
 fn run(quota_bytes: u64, n_images: u32, duration: Duration) {
     let runtime = Runtime::new().unwrap();
     let source = runtime.block_on(FakeRegistry::start());
-    let cluster = Cluster::builder().upstream(HOST, &source.url());
+    let cluster = Cluster::builder().short_timers().upstream(HOST, &source.url());
     let mut world = World {
         cluster: cluster
             .settings(&format!("[storage]\nquota_bytes = {quota_bytes}\n"))

@@ -3,6 +3,8 @@ use meta::{CollectGarbage, CommitBlob, CompleteManifest, Gen, NodeId, PromoteTag
 use super::super::fixture::{State, manifest, put_image, reference};
 use super::*;
 
+const RECORDED_EVERY_S: u64 = 30;
+
 fn content(version: u8) -> Vec<u8> {
     manifest([b"config", &[version]])
 }
@@ -17,11 +19,18 @@ fn by_digest(version: u8) -> ImageReference {
         .unwrap()
 }
 
-/// Requests the first version by this reference.
+fn log() -> UsageLog {
+    UsageLog::new(Rules::new(3600, None))
+}
+
+/// Requests the first version by this reference, through a proxy.
 fn pull(state: &State, image: &ImageReference) -> UsageLog {
-    let log = UsageLog::default();
-    log.note(&state.records, &image.repository, &image.manifest(), &digest(1))
-        .unwrap();
+    request(state, image, false)
+}
+
+fn request(state: &State, image: &ImageReference, is_direct: bool) -> UsageLog {
+    let (log, name) = (log(), (&image.repository, &image.manifest()));
+    log.note(&state.records, name, &digest(1), is_direct).unwrap();
     log
 }
 
@@ -123,6 +132,25 @@ async fn pull_by_digest_is_recorded_once_its_manifest_is_even_if_a_tag_has_it() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn direct_request_by_digest_counts_for_a_tag_only_if_that_was_just_pulled_and_serves_it() {
+    for (version, unused_s, is_own_image) in [(1, 0, false), (1, 120, true), (2, 0, true)] {
+        let mut state = State::new();
+        let log = request(&state, &by_digest(1), true);
+        assert_eq!(recorded(&state, &log).await.used, []);
+        (1..=version).for_each(|version| serve(&mut state, version));
+        collect(&mut state, unused_s, None);
+        assert_eq!(
+            recorded(&state, &log).await.used,
+            [],
+            "another node may still record the tag"
+        );
+        tokio::time::advance(TAG_RECORDED_WITHIN).await;
+        let expected = Vec::from_iter(is_own_image.then(|| by_digest(1)));
+        assert_eq!(recorded(&state, &log).await.used, expected, "{version} {unused_s}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn request_by_digest_is_recorded_as_before_during_an_upgrade() {
     let mut state = State::of_level(FeatureLevel::OBJECT_STORE);
     serve(&mut state, 1);
@@ -133,12 +161,13 @@ async fn request_by_digest_is_recorded_as_before_during_an_upgrade() {
 
 #[tokio::test(start_paused = true)]
 async fn pull_of_a_blob_is_recorded_if_no_manifest_names_it() {
-    let (mut state, log, repository) = (State::new(), UsageLog::default(), reference(1).repository);
+    let (mut state, log, repository) = (State::new(), log(), reference(1).repository);
     serve(&mut state, 1);
-    commit(&mut state, b"alone");
     let [alone, config] = [&b"alone"[..], b"config"].map(Digest::sha256);
     log.note_blob(&repository, &alone);
     log.note_blob(&repository, &config);
+    assert_eq!(recorded(&state, &log).await.used, [], "it is being downloaded");
+    commit(&mut state, b"alone");
     let expected: ImageReference = format!("{repository}@{alone}").parse().unwrap();
     assert_eq!(recorded(&state, &log).await.used, [expected]);
 }

@@ -79,6 +79,32 @@ fn load_evicts_nothing_and_a_removed_image_makes_room() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn load_counts_every_replica_on_a_disk_that_the_nodes_share() {
+    let laptop = Laptop::with(&[]);
+    let cluster = laptop.air_gap("").with_copies().shared_disk(600 << 20).start().unwrap();
+    cluster.fill_disk(0, 120 << 20).unwrap();
+    let large = image("large").random_layer(15 << 20, 1).build();
+    let load = format!("load {}", laptop.archive(&large));
+    expect(&cluster, &load, (1, "the disk that the cache nodes share lacks"));
+}
+
+#[test]
+fn load_brings_a_removed_image_back() {
+    let (laptop, app) = (Laptop::with(&[]), app("1", 1));
+    let cluster = laptop.air_gap("").nodes(1).start().unwrap();
+    let load = format!("load {} --no-pin", laptop.archive(&app));
+    expect(&cluster, &load, (0, "is loaded"));
+    for flag in ["", " --missing"] {
+        expect(&cluster, &format!("remove {}", name(&app)), (0, ""));
+        expect(&cluster, &format!("{load} --dry-run"), (3, "is absent"));
+        expect(&cluster, &format!("{load}{flag}"), (0, "is loaded"));
+    }
+    expect(&cluster, "gc", (0, "no removed or expired image is left"));
+    assert_serves(&cluster, &app);
+}
+
+#[test]
 #[ignore = "long: 25 s"]
 fn loaded_image_survives_one_disk_and_its_archive_heals_a_greater_loss() {
     let (laptop, app) = (Laptop::with(&[]), app("1", 1));
@@ -149,10 +175,20 @@ fn load_into_the_third_release_says_to_upgrade_and_then_to_finalize() {
 #[test]
 #[ignore = "long: 30 s"]
 fn blobs_of_an_abandoned_load_expire_and_a_loaded_image_stays() {
+    abandon_a_load("storage.unused_expiry_seconds = 5", |_| {});
+}
+
+#[test]
+#[ignore = "long: 20 s"]
+fn gc_frees_the_blobs_of_an_abandoned_load() {
+    abandon_a_load("", |cluster| expect(cluster, "gc", (0, "the blobs of failed loads")));
+}
+
+fn abandon_a_load(settings: &str, clean_up: impl FnOnce(&Cluster)) {
     let (laptop, kept) = (Laptop::with(&[]), app("1", 1));
     let layers = (2..10).fold(image("abandoned"), |image, seed| image.random_layer(100_000, seed));
     let abandoned = layers.build();
-    let cluster = laptop.air_gap("storage.unused_expiry_seconds = 5");
+    let cluster = laptop.air_gap(settings);
     let cluster = cluster.nodes(1).with_copies().short_timers().start().unwrap();
     let stored_bytes = || cluster.node_status(0).unwrap().blobs.bytes;
     expect(&cluster, &format!("load {}", laptop.archive(&kept)), (0, "is loaded"));
@@ -173,7 +209,8 @@ fn blobs_of_an_abandoned_load_expire_and_a_loaded_image_stays() {
     );
 
     assert!(stored_bytes() > kept_bytes);
-    wait::until(2 * RECOVERY_MAX, "the expiry", || {
+    clean_up(&cluster);
+    wait::until(2 * RECOVERY_MAX, "the space", || {
         Ok((stored_bytes() == kept_bytes).then_some(()))
     })
     .unwrap();

@@ -49,6 +49,41 @@ fn three_children_cause_one_download_and_a_new_child_gets_the_tag_in_an_outage()
 }
 
 #[test]
+#[ignore = "long: 20 s"]
+fn versions_that_a_child_pulls_leave_no_images_by_digest_at_its_parent() {
+    let (world, url) = shared(OPEN);
+    let child = child(&world, &url, "").start().unwrap();
+    for seed in 0..4 {
+        let version = image("app").random_layer(1000, seed).index().build();
+        world.source.push(&version);
+        std::thread::sleep(CHECK_EXPIRED);
+        cache(&child, &version);
+    }
+    let exact = publish(&world, 9);
+    http::get_bytes(&format!("{url}/v2/{HOST}/app/manifests/{}", exact.root())).unwrap();
+    assert_only_image_by_digest(&world.cluster, &exact);
+}
+
+#[test]
+fn child_that_reaches_only_its_parent_reports_the_doubts_of_the_parent() {
+    let (mut world, url) = shared(OPEN);
+    let image = publish(&world, 1);
+    let child = Cluster::builder().nodes(1).upstream(HOST, &format!("{url}/v2/{HOST}"));
+    let child = child.start().unwrap();
+    cache(&child, &image);
+    world.cluster.wait_complete(&name(&image)).unwrap();
+    expect(&child, "check", (0, "1 available"));
+    world.stop_source();
+    std::thread::sleep(CHECK_EXPIRED);
+    expect(&child, "check", (4, "its own source has not confirmed the tag"));
+    expect(
+        &child,
+        &format!("warm {HOST}/app --tags * --highest 1"),
+        (0, "some may be missing"),
+    );
+}
+
+#[test]
 #[ignore = "long: 30 s"]
 fn source_continues_where_the_parent_fails() {
     let (world, url) = shared(OPEN);

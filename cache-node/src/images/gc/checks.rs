@@ -1,0 +1,81 @@
+//! Asks the registries the planner's questions, a few at a time. A slow registry delays no GC run.
+
+use std::collections::HashMap;
+
+use daemon::runtime::one_line;
+use proto::report::Verdict;
+use retention::{Answer, Question, Topic};
+use tokio::task::{Id, JoinError, JoinSet};
+
+use crate::error::PullError;
+use crate::pull::source_checks::{AT_ONCE, SourceChecks};
+
+/// The running checks. They end when this is dropped.
+pub(super) struct Checks {
+    source: SourceChecks,
+    tasks: JoinSet<Answer>,
+    running: HashMap<Id, Question>,
+    answers: Vec<(Question, Answer)>,
+}
+
+impl Checks {
+    pub(super) fn new(source: SourceChecks) -> Self {
+        Self {
+            source,
+            tasks: JoinSet::new(),
+            running: HashMap::new(),
+            answers: Vec::new(),
+        }
+    }
+
+    /// Starts the first questions that are not running yet. The planner repeats the remaining ones.
+    pub(super) fn start(&mut self, questions: Vec<Question>) {
+        for question in questions {
+            if self.running.len() < AT_ONCE && !self.running.values().any(|running| *running == question) {
+                let task = self.tasks.spawn(answer(self.source.clone(), question.clone()));
+                self.running.insert(task.id(), question);
+            }
+        }
+    }
+
+    /// Waits until a check ends. Cancel-safe.
+    pub(super) async fn wait(&mut self) {
+        match self.tasks.join_next_with_id().await {
+            Some(result) => self.note(result),
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn take_answers(&mut self) -> Vec<(Question, Answer)> {
+        while let Some(result) = self.tasks.try_join_next_with_id() {
+            self.note(result);
+        }
+        std::mem::take(&mut self.answers)
+    }
+
+    fn note(&mut self, result: Result<(Id, Answer), JoinError>) {
+        let (id, answer) = result.unwrap_or_else(|error| (error.id(), Answer::Unknown));
+        self.answers
+            .extend(self.running.remove(&id).map(|question| (question, answer)));
+    }
+}
+
+async fn answer(source: SourceChecks, question: Question) -> Answer {
+    if question.topic == Topic::Admission {
+        return match source.find_anywhere(&question.image.repository, &question.blobs).await {
+            Ok(()) => Answer::Yes,
+            Err(PullError::NotFound | PullError::Denied(_)) => Answer::No,
+            Err(_) => Answer::Unknown,
+        };
+    }
+    match source.check(question.image).await.map(|check| check.verdict) {
+        // A pull of a tag that has moved gets the new image, so the cached one is only an earlier version.
+        Ok(Verdict::Available | Verdict::Moved) => Answer::Yes,
+        Ok(Verdict::Gone | Verdict::Refused) => Answer::No,
+        Ok(Verdict::NoAnswer) => Answer::Unknown,
+        Err(error) => {
+            tracing::error!(error = one_line(&error), "cannot read the replicated state");
+            Answer::Unknown
+        }
+    }
+}
