@@ -26,6 +26,7 @@ jobs:
           - make e2e ARGS="--share 7/8"
           - make e2e ARGS="--share 8/8"
           - make chaos PROFILE=release ARGS="--duration 1h"
+          - make chaos ARGS="--duration 20m --seed ${PROPTEST_RNG_SEED}1"
           - make chaos ARGS="--duration 10m --upgrade"
           - tools/setup build && tools/with-env cargo run --locked --release --package sim -- --from "$PROPTEST_RNG_SEED" --count 200
           - tools/setup system && tools/object-store/run all make test-system ARGS="'e2e::it object_store::'"

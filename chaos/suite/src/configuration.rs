@@ -46,6 +46,7 @@ pub(crate) struct Addresses {
     /// Whether nodes leave the cluster when they are removed, and stop in turn, as if their disks were lost with them. Those
     /// of the first release can do neither.
     pub(crate) can_leave: bool,
+    pub(crate) quota_bytes: Option<u64>,
 }
 
 impl Addresses {
@@ -70,7 +71,8 @@ impl Addresses {
         let store = self.store.iter().map(|url| {
             format!("object_store = {{ url = {url:?}, owner_timeout_seconds = {OWNER_TIMEOUT_SECONDS} }}\n")
         });
-        let optional: String = access.chain(store).collect();
+        let quota = self.quota_bytes.map(|bytes| format!("storage.quota_bytes = {bytes}\n"));
+        let optional: String = access.chain(store).chain(quota).collect();
         format!(
             "{leave}{optional}node_name = \"node-{ordinal}\"\nordinal = {ordinal}\ndata_dir = \"{data}\"\ncopies = {copies}\n\
              allow_genesis = true\n[listen]\nregistry = \"{address}:{REGISTRY_PORT}\"\ngrpc = \"{address}:{GRPC_PORT}\"\n\

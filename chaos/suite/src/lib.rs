@@ -10,6 +10,7 @@
 //! | `site`, `network`, `source`, `processes` | the machines, and the processes on them |
 //! | `clients`, `observer`, `prober` | pull, watch and write all the time, and record what they see |
 //! | `workers` | proxies that roll out a layer among themselves while one of them fails |
+//! | `turnover` | keeps the cache full, if the seed is odd |
 //! | `held_tags` | freezes a tag, gives another a cool-down, and moves both at the source |
 //! | `moving_tag`, `private_image` | read a tag that keeps moving, and request a private image without access |
 //! | `history`, `acknowledged`, `last_write` | the observations, and the images and writes that the cluster must not lose |
@@ -49,6 +50,7 @@ mod report;
 mod run;
 mod site;
 mod source;
+mod turnover;
 mod workers;
 
 pub use fault::Kind;

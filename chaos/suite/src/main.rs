@@ -16,7 +16,7 @@ use suite::{Kind, Options};
 /// Inject random faults into a real cluster while clients pull from it.
 #[derive(Parser)]
 struct Arguments {
-    /// Seed of the faults, images and pulls [default: random].
+    /// Seed of the faults, images and pulls; with an odd one, the cache is full [default: random].
     #[arg(long)]
     seed: Option<u64>,
     /// Duration of the faults: 90s, 5m or 1h.

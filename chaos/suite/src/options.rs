@@ -28,3 +28,11 @@ pub struct Options {
     /// The directory for the logs of a failed run.
     pub logs: PathBuf,
 }
+
+impl Options {
+    /// Whether the cache is full, and evicts images throughout the run. The first release evicts nothing, a defect
+    /// must be found quickly, and optimised programs keep every image for ten minutes.
+    pub(crate) fn is_full(&self) -> bool {
+        self.seed % 2 == 1 && !self.upgrade && self.defect.is_none() && cfg!(debug_assertions)
+    }
+}

@@ -33,6 +33,7 @@ use crate::processes::Processes;
 use crate::report::{Report, Summary};
 use crate::site::Site;
 use crate::source::Published;
+use crate::turnover::Turnover;
 use crate::workers::Workers;
 
 /// How often processes that ended by themselves are restarted during a fault.
@@ -71,6 +72,11 @@ pub fn run(options: &Options) -> Result<Report> {
     let mut processes = Processes::start(&site, programs(options.upgrade)?).context("start the cluster")?;
     let has_workers = options.kinds().iter().any(|kind| kind.scope() == Scope::Peer);
     let run = Run {
+        turnover: options
+            .is_full()
+            .then(|| Turnover::fill(&site))
+            .transpose()
+            .context("fill the cache")?,
         workers: has_workers.then(|| Workers::start(&site, options.seed)).transpose()?,
         options,
         site: &site,
@@ -113,6 +119,7 @@ struct Run<'site> {
     options: &'site Options,
     site: &'site Site,
     workers: Option<Workers>,
+    turnover: Option<Turnover<'site>>,
     acknowledged: AcknowledgedImages,
     recorder: Recorder,
 }
@@ -120,6 +127,11 @@ struct Run<'site> {
 impl<'site> Run<'site> {
     fn all_phases(&self, processes: &mut Processes<'site>) -> Result<()> {
         self.inject_faults(processes)?;
+        if let Some(turnover) = &self.turnover {
+            let n_pulls = turnover.check()?;
+            let now = self.recorder.now().as_secs_f64();
+            println!("{now:7.1} s  the full cache still makes room after {n_pulls} large images");
+        }
         // A cluster with a defect may never converge, and the images that it has lost are the better finding.
         let deadline = self
             .options
@@ -155,6 +167,11 @@ impl<'site> Run<'site> {
             };
             let mut threads: Vec<_> = (0..N_CLIENTS).map(client).collect();
             threads.push(scope.spawn(|| self.prober().write_until(ended)));
+            threads.extend(
+                self.turnover
+                    .as_ref()
+                    .map(|turnover| scope.spawn(|| turnover.pull_until(ended))),
+            );
             scope.spawn(|| self.observer().observe_until(ended));
             let mut run = || {
                 // The first release has no rules for tags, and checks no logins.

@@ -19,6 +19,7 @@ use tonic::transport::ClientTlsConfig;
 use crate::configuration::{ADMIN_PORT, Addresses};
 use crate::options::Options;
 use crate::source::Source;
+use crate::turnover;
 
 /// All images of a run, the databases and the ballast file fit, and a copy of it in memory is small.
 const DISK_BYTES: u64 = 640 * 1024 * 1024;
@@ -70,7 +71,11 @@ impl Site {
     pub(crate) fn create(directory: &Path, options: &Options) -> Result<Self> {
         let (n_nodes, seed, is_current) = (options.nodes, options.seed, !options.upgrade);
         Host::create_bridge()?;
-        let source = Source::start(Host::create("source", SOURCE_ADDRESS, directory)?, seed)?;
+        let source = Source::start(
+            Host::create("source", SOURCE_ADDRESS, directory)?,
+            seed,
+            options.is_full(),
+        )?;
         let proxy = Arc::new(Host::create("proxy", PROXY_ADDRESS, directory)?);
         let store = options
             .object_store
@@ -86,6 +91,7 @@ impl Site {
                 .as_ref()
                 .map(|store| format!("s3://images/kuik?endpoint={}", store.endpoint)),
             can_leave: is_current,
+            quota_bytes: options.is_full().then_some(turnover::QUOTA_BYTES),
         };
         let authority = CertificateAuthority::create(directory)?;
         let node = |ordinal: usize| -> Result<NodeMachine> {
@@ -172,7 +178,9 @@ impl NodeMachine {
 fn variables(options: &Options) -> Vec<(&'static str, String)> {
     let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].map(|name| (name, "unchecked".to_owned()));
     let defect = options.defect.clone().map(|name| (daemon::defect::VARIABLE, name));
-    keys.into_iter().chain(defect).collect()
+    // Otherwise every image would be in use for ten minutes.
+    let timers = options.is_full().then(|| ("KUIK_SHORT_TIMERS", "1".to_owned()));
+    keys.into_iter().chain(defect).chain(timers).collect()
 }
 
 fn write_config(directory: &Path, name: &str, text: &str) -> Result<PathBuf> {

@@ -45,6 +45,8 @@ pub(crate) struct Published {
 pub(crate) struct Source {
     pub(crate) host: Host,
     seed: u64,
+    /// Whether the cache is full. See [`crate::turnover`].
+    is_full: bool,
     runtime: Runtime,
     registry: Mutex<FakeRegistry>,
     mirror: FakeRegistry,
@@ -54,7 +56,7 @@ pub(crate) struct Source {
 
 impl Source {
     /// Starts the registry with the first images.
-    pub(crate) fn start(host: Host, seed: u64) -> Result<Self> {
+    pub(crate) fn start(host: Host, seed: u64, is_full: bool) -> Result<Self> {
         let address = SocketAddr::from((host.address, PORT));
         let (runtime, registry, mirror, private) = host.enter(|| {
             // The workers start in this thread's namespace.
@@ -70,6 +72,7 @@ impl Source {
         let source = Self {
             host,
             seed,
+            is_full,
             runtime,
             registry: Mutex::new(registry),
             mirror,
@@ -109,9 +112,11 @@ impl Source {
 
     /// Publishes the images that are due `elapsed` after the start of a run that lasts `total`.
     pub(crate) fn publish_due(&self, elapsed: Duration, total: Duration) {
-        let interval = (total / N_LATER_MAX).max(PUBLISH_INTERVAL_MIN);
+        // In a full cache, they leave half of the space to the images that are evicted.
+        let n_later = if self.is_full { N_LATER_MAX / 2 } else { N_LATER_MAX };
+        let interval = (total / n_later).max(PUBLISH_INTERVAL_MIN);
         let due = elapsed.as_millis() / interval.as_millis();
-        let due = N_FIRST + u32::try_from(due).unwrap_or(N_LATER_MAX).min(N_LATER_MAX);
+        let due = N_FIRST + u32::try_from(due).unwrap_or(n_later).min(n_later);
         if self.images().iter().filter(|image| !image.is_pulled_once).count() < due as usize {
             self.publish_next(false);
         }
@@ -200,6 +205,12 @@ impl Source {
         let image = make_image(self.seed, number, is_pulled_once);
         self.registry().push(&image);
         self.mirror.push(&image);
+        if self.is_full {
+            let checks = On::blobs()
+                .repository(image.repository().as_str())
+                .method(http::Method::HEAD);
+            self.registry().fault(checks, Fault::Status(404));
+        }
         let all = image.manifests().keys().chain(image.blobs().keys());
         let published = Arc::new(Published {
             number,
