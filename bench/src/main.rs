@@ -20,6 +20,7 @@ mod machine;
 mod measure;
 mod metadata;
 mod nginx;
+mod planning;
 mod plot;
 mod rate;
 mod report;
@@ -76,6 +77,8 @@ enum Command {
     Far(far::Plan),
     /// Benchmark the replicated metadata against etcd
     Metadata(metadata::Plan),
+    /// Benchmark the planning of an eviction among 100,000 images against 10,000
+    Planning,
     /// Benchmark 1 to 9 cache nodes on capped links, and a storm of first pulls; needs root
     Scale(scale::Plan),
     /// Benchmark a cache node with a million tags against one with a thousand
@@ -108,6 +111,7 @@ fn main() -> Result<()> {
             return report(&figures, Path::new("bench-far.json"));
         }
         Some(Command::Metadata(plan)) => return report(&metadata::run(plan)?, Path::new("bench-metadata.json")),
+        Some(Command::Planning) => return report(&planning::run()?, Path::new("bench-planning.json")),
         Some(Command::Size(plan)) => return report(&size::run(plan)?, Path::new("bench-size.json")),
         Some(Command::Store(plan)) => return report(&store::run(plan)?, Path::new("bench-store.json")),
         Some(Command::Scale(_) | Command::Swarm(_)) if !e2e::isolation::is_inside() => return swarm::run_isolated(),
