@@ -123,6 +123,15 @@ impl Answers {
         failures.is_some_and(|(n_failures, at_s)| *n_failures >= FAILURES_MAX && now_s < at_s + pause_s)
     }
 
+    /// Returns the registries whose last checks have all failed, however long ago that was.
+    pub(crate) fn failing_hosts(&self) -> impl Iterator<Item = &SourceHost> {
+        let failing = self
+            .hosts
+            .iter()
+            .filter(|(_, (n_failures, _))| *n_failures >= FAILURES_MAX);
+        failing.map(|(host, _)| host)
+    }
+
     /// Returns when the registry was last asked for an image.
     pub(crate) fn asked_at_s(&self, image: &ImageReference) -> Option<u64> {
         self.images.peek(image).map(|entry| entry.at_s)
@@ -138,6 +147,9 @@ impl Answers {
 
     pub(crate) fn note(&mut self, question: &Question, answer: Answer, now_s: u64) {
         let answer = (question.topic != Topic::Survey).then_some(answer);
+        if answer.is_none() && self.get(&question.image, now_s).is_some() {
+            return;
+        }
         let failing = self.images.peek(&question.image).filter(|entry| entry.n_failures > 0);
         let (n_failures, failing_since_s) = match (answer, failing) {
             (Some(Answer::Unknown), Some(entry)) => (entry.n_failures.saturating_add(1), entry.failing_since_s),

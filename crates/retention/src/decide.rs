@@ -1,6 +1,7 @@
 //! The one function that decides what stays.
 
 use meta::RemovalReason;
+use oci::ImageReference;
 
 use crate::answers::{Answer, Question, Topic};
 use crate::eviction::{Eviction, Plan};
@@ -10,7 +11,7 @@ use crate::memory::Memory;
 use crate::rules::Rules;
 use crate::scan::Inventory;
 
-/// Expired images are checked in batches of this size, one batch a second, so that 10,000 take about five minutes.
+/// At most this many expired images are checked in a second, so that 10,000 take about five minutes.
 const EXPIRY_BATCH: usize = 32;
 /// After this time, an eviction takes the images that are confirmed so far. A slow registry then delays only the rest.
 const EVICTION_S: u64 = 15;
@@ -27,8 +28,8 @@ pub struct Decision {
     pub evict: Vec<(Image, RemovalReason)>,
     /// Whether the eviction waits for answers.
     pub(crate) is_evicting: bool,
-    /// How many of the expired images are settled, whether they go or stay.
-    pub(crate) n_expired: usize,
+    /// The expired images that stay, because their registries have not confirmed them.
+    pub(crate) unexpired: Vec<ImageReference>,
     /// See [`Plan::rejected_blob_bytes`].
     pub(crate) rejected_blob_bytes: u64,
 }
@@ -78,16 +79,17 @@ fn expire(facts: Facts<'_>) -> Decision {
     let is_refused = |image: &Image| facts.memory.deletions.is_negative(&image.name, facts.inventory.at_s);
     let open = batch().filter(|image| !facts.is_confirmed(image) && !is_refused(image));
     let ask: Vec<Question> = open.map(may_it_go).collect();
-    if !ask.is_empty() {
-        return Decision {
-            ask,
-            ..Decision::default()
-        };
-    }
-    let confirmed = batch().filter(|image| facts.is_confirmed(image));
+    // The batch moves on only once a second. A slow check holds back no other image.
+    let settled = batch().filter(|image| facts.is_confirmed(image) || is_refused(image));
+    let settled = settled.filter(|_| facts.memory.expired_at_s != Some(facts.now_s));
+    let (confirmed, refused): (Vec<&Image>, _) = settled.partition(|image| facts.is_confirmed(image));
     Decision {
-        delete: confirmed.map(|image| (image.clone(), RemovalReason::Expired)).collect(),
-        n_expired: batch().count(),
+        ask,
+        delete: confirmed
+            .into_iter()
+            .map(|image| (image.clone(), RemovalReason::Expired))
+            .collect(),
+        unexpired: refused.into_iter().map(|image| image.name.clone()).collect(),
         ..Decision::default()
     }
 }

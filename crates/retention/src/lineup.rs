@@ -8,7 +8,7 @@ use oci::{Digest, ImageReference};
 use crate::image::{Cached, Image, Kind, Rank};
 use crate::space::{self, Blob, BlobState, Disk, Sizes, covers, each};
 
-/// Maximum number of only copies, and of other images, that one scan lines up.
+/// Maximum number of images of each kind that one scan lines up.
 pub(crate) const CANDIDATES_MAX: usize = 1000;
 /// Maximum number of wanted images, and of pulled images, that one scan finds space for.
 const WAITING_MAX: usize = 100;
@@ -17,6 +17,8 @@ const WAITING_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub(crate) struct Selection {
     replaceable: BTreeMap<Place, Image>,
+    /// The images of failing registries have places of their own, so that they cannot crowd out all others.
+    doubtful: BTreeMap<Place, Image>,
     only_copies: BTreeMap<Place, Image>,
     wanted: Vec<Image>,
     pulled: BTreeMap<(Reverse<u64>, ImageReference), Image>,
@@ -60,9 +62,10 @@ pub(crate) struct Waiting {
 }
 
 impl Selection {
-    pub(crate) fn add_candidate(&mut self, image: &Image, rank: Rank) {
+    pub(crate) fn add_candidate(&mut self, image: &Image, rank: Rank, is_failing: bool) {
         let images = match rank {
             Rank::OnlyCopy => &mut self.only_copies,
+            _ if is_failing => &mut self.doubtful,
             _ => &mut self.replaceable,
         };
         let last = images.last_key_value().filter(|_| images.len() == CANDIDATES_MAX);
@@ -88,7 +91,9 @@ impl Selection {
         }
     }
 
-    pub(crate) fn end(self) -> Lineup {
+    pub(crate) fn end(mut self) -> Lineup {
+        let has_more = self.replaceable.len() == CANDIDATES_MAX;
+        self.replaceable.append(&mut self.doubtful);
         let candidate = |(place, image): (Place, Image)| Candidate {
             image,
             rank: place.0,
@@ -101,7 +106,7 @@ impl Selection {
         };
         let all_waiting = self.wanted.into_iter().chain(self.pulled.into_values());
         Lineup {
-            has_more: self.replaceable.len() == CANDIDATES_MAX,
+            has_more,
             candidates: self
                 .replaceable
                 .into_iter()

@@ -18,6 +18,8 @@ pub(crate) struct Memory {
     pub(crate) admissions: Answers,
     /// Since when the status warns that only copies may be evicted.
     pub(crate) warned_at_s: Option<u64>,
+    /// When expired images were last settled.
+    pub(crate) expired_at_s: Option<u64>,
     /// The first pull of each image that waits for space.
     pub(crate) waiting_since_s: HashMap<ImageReference, u64>,
     /// The size of the largest blob of an image that got no space, and when that was.
@@ -30,6 +32,7 @@ impl Memory {
             deletions: Answers::new(rules),
             admissions: Answers::new(rules),
             warned_at_s: None,
+            expired_at_s: None,
             waiting_since_s: HashMap::new(),
             rejected_blob: (0, 0),
         }

@@ -1,10 +1,13 @@
 //! Keeps the facts for [`decide`] from one step to the next.
 
-use oci::ImageReference;
+use std::collections::HashSet;
 
-use crate::answers::{Answer, Question};
+use oci::{ImageReference, SourceHost};
+
+use crate::answers::{Answer, Question, Topic};
 use crate::decide::{Decision, Facts, decide};
 use crate::expiry::RESCAN_S;
+use crate::image::Image;
 use crate::memory::Memory;
 use crate::rules::Rules;
 use crate::scan::{Inventory, Purpose, Scan};
@@ -17,8 +20,6 @@ pub struct Planner {
     inventory: Inventory,
     memory: Memory,
     survey: Survey,
-    /// When the last batch of expired images was settled.
-    expired_at_s: Option<u64>,
 }
 
 impl Planner {
@@ -29,7 +30,6 @@ impl Planner {
             inventory: Inventory::default(),
             memory: Memory::new(rules),
             survey: Survey::default(),
-            expired_at_s: None,
         }
     }
 
@@ -87,35 +87,35 @@ impl Planner {
 
     /// Decides what to do next. Returns each deletion only once: if it fails, a later scan finds the image again.
     pub fn step(&mut self, now_s: u64) -> Decision {
-        let is_urgent = self.is_evicting() || !self.inventory.due.removed.is_empty();
-        let mut decision = if is_urgent || self.expired_at_s != Some(now_s) {
-            decide(Facts {
+        self.survey
+            .advance(&self.inventory.lineup, &self.memory.deletions, &self.rules, now_s);
+        loop {
+            let mut decision = decide(Facts {
                 inventory: &self.inventory,
                 memory: &self.memory,
                 rules: &self.rules,
                 now_s,
-            })
-        } else {
-            Decision::default()
-        };
-        self.note_decision(&decision, now_s);
-        self.survey
-            .advance(&self.inventory.lineup, &self.memory.deletions, &self.rules, now_s);
-        decision.ask.extend(self.survey.open.iter().cloned());
-        decision.ask.retain(|question| self.may_ask(question, now_s));
-        decision
+            });
+            decision.ask.extend(self.survey.open.iter().cloned());
+            if !self.skip_paused(&decision.ask, now_s) {
+                self.note_decision(&decision, now_s);
+                return decision;
+            }
+        }
     }
 
     fn note_decision(&mut self, decision: &Decision, now_s: u64) {
         let Inventory { due, lineup, .. } = &mut self.inventory;
-        due.removed.clear();
-        due.expired.drain(..decision.n_expired);
-        if decision.n_expired > 0 {
-            self.expired_at_s = Some(now_s);
-        }
-        if !decision.evict.is_empty() {
-            // Some of these may be among the evicted images. The next scan finds the rest again.
-            due.expired.clear();
+        let deleted = decision
+            .delete
+            .iter()
+            .chain(&decision.evict)
+            .map(|(image, _)| &image.name);
+        let settled: HashSet<&ImageReference> = deleted.chain(&decision.unexpired).collect();
+        if !settled.is_empty() {
+            due.removed.clear();
+            due.expired.retain(|image| !settled.contains(&image.name));
+            self.memory.expired_at_s = Some(now_s);
         }
         if !decision.is_evicting {
             lineup.disks.clear();
@@ -123,14 +123,30 @@ impl Planner {
         self.memory.note_rejected_blob(decision.rejected_blob_bytes, now_s);
     }
 
-    /// A question to a registry that is paused counts as unanswered at once.
-    fn may_ask(&mut self, question: &Question, now_s: u64) -> bool {
-        let answers = self.memory.answers(question.topic);
-        if !answers.is_paused(&question.image.repository.host, now_s) {
-            return true;
+    /// Counts the questions to paused registries as unanswered, and returns whether there were any. An eviction skips all
+    /// candidates of such a registry at once.
+    fn skip_paused(&mut self, questions: &[Question], now_s: u64) -> bool {
+        let is_paused = |question: &&Question| {
+            let answers = self.memory.answers(question.topic);
+            answers.is_paused(&question.image.repository.host, now_s)
+        };
+        let mut skipped: HashSet<Question> = questions.iter().filter(is_paused).cloned().collect();
+        let of_deletions = skipped.iter().filter(|question| question.topic == Topic::Deletion);
+        let hosts: HashSet<SourceHost> = of_deletions
+            .map(|question| question.image.repository.host.clone())
+            .collect();
+        if self.is_evicting() && !hosts.is_empty() {
+            let subjects = self.inventory.candidates().map(Image::subject);
+            let is_open = |image: &ImageReference| self.memory.deletions.get(image, now_s).is_none();
+            let open = subjects.filter(|image| hosts.contains(&image.repository.host) && is_open(image));
+            skipped.extend(open.map(|image| Question::new(Topic::Deletion, image)));
         }
-        answers.note(question, Answer::Unknown, now_s);
-        self.survey.open.retain(|open| open != question);
-        false
+        for question in &skipped {
+            self.memory
+                .answers(question.topic)
+                .note(question, Answer::Unknown, now_s);
+        }
+        self.survey.open.retain(|open| !skipped.contains(open));
+        !skipped.is_empty()
     }
 }

@@ -1,9 +1,9 @@
 //! Reduces all images of a cache to the few that may have to go. The time grows linearly with the number of images, and
 //! the memory is bounded.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
-use oci::ImageReference;
+use oci::{ImageReference, SourceHost};
 
 use crate::answers::Answer;
 use crate::expiry::{Due, Expiry, FOUND_MAX};
@@ -33,6 +33,7 @@ pub struct Scan {
     disks: Vec<Disk>,
     /// The answers that keep images.
     refusals: HashMap<ImageReference, Answer>,
+    failing_hosts: HashSet<SourceHost>,
     expiry: Expiry,
     /// `None` if the cache has enough space.
     selection: Option<Selection>,
@@ -58,6 +59,7 @@ impl Scan {
             rules,
             now_s,
             refusals: refused(Answer::No).chain(refused(Answer::Unknown)).collect(),
+            failing_hosts: memory.deletions.failing_hosts().cloned().collect(),
             expiry: Expiry::new(rules, purpose.is_gc, purpose.delayed_through_s, now_s),
             selection: (is_filling || !purpose.disks.is_empty()).then(Selection::default),
             disks: purpose.disks,
@@ -84,7 +86,7 @@ impl Scan {
         if let Some(rank) = image.rank(rules, now_s)
             && !keeps(rank, refusal.copied())
         {
-            selection.add_candidate(image, rank);
+            selection.add_candidate(image, rank, self.failing_hosts.contains(&image.name.repository.host));
         }
     }
 

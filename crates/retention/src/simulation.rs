@@ -37,6 +37,8 @@ enum Defect {
     VersionsFirst,
     /// A check asks for the manifest, but not for the layers.
     UncheckedLayers,
+    /// Each eviction takes all unused images, long before the disks are full.
+    EvictsTooMuch,
 }
 
 /// One year.
@@ -48,7 +50,8 @@ struct Year {
     checker: Checker,
 }
 
-/// Even seeds are clusters, and odd seeds are office caches.
+/// Even seeds are clusters, and odd seeds are office caches. In half of each, somebody removes the only copies every day.
+/// In the other half, the only copies end up taking most of the space.
 fn run(seed: u64, defect: Option<Defect>) -> Result<Figures, String> {
     let (mut workload, is_cluster) = (Workload::new(seed), seed.is_multiple_of(2));
     let mut year = Year {
@@ -63,6 +66,9 @@ fn run(seed: u64, defect: Option<Defect>) -> Result<Figures, String> {
             year.wait_until(at)?;
             year.act(action);
             year.collect(action == Action::Gc)?;
+        }
+        if seed % 4 < 2 {
+            year.remove_only_copies();
         }
         year.checker.end_day(day, &year.cache)
     });
@@ -133,6 +139,17 @@ impl Year {
         }
     }
 
+    fn remove_only_copies(&mut self) {
+        let lost = self
+            .cache
+            .records
+            .iter()
+            .filter(|(_, record)| record.lost_since.is_some());
+        for name in Vec::from_iter(lost.map(|(name, _)| *name)) {
+            self.act(Action::Remove(name));
+        }
+    }
+
     fn pull(&mut self, name: Name) {
         if let Some(pull) = self.cache.pull(name, &self.registries) {
             self.checker.note_pull(name, &pull, self.now);
@@ -173,6 +190,7 @@ fn simulation_finds_each_defect() {
         (Defect::NothingInUse, "is in use"),
         (Defect::VersionsFirst, "previous version"),
         (Defect::UncheckedLayers, "is lost"),
+        (Defect::EvictsTooMuch, "hit rate"),
     ] {
         let fault = SEEDS.into_iter().find_map(|seed| run(seed, Some(defect)).err());
         println!("{defect:?}: {fault:?}");

@@ -54,7 +54,7 @@ impl Cache {
             Previous => (Kind::PreviousVersion, 100),
             Older => (Kind::OlderVersion, 100),
         };
-        let mut image = image(self.images.len(), kind, before_s - self.images.len() as u64);
+        let mut image = image(self.images.len(), kind, before_s - self.images.len() as u64 % 100);
         image.lost_since_s = (is == OnlyCopy).then_some(0);
         if absent > 0 {
             (image.cached, self.refused_bytes) = (Cached::Never, absent);
@@ -183,6 +183,30 @@ fn slow_registry_delays_only_the_images_after_its_own() {
     }
     assert_eq!(numbers(&cache.planner.step(NOW_S + 14)), [0; 0]);
     assert_eq!(numbers(&cache.planner.step(NOW_S + 15)), [0]);
+}
+
+#[test]
+fn images_of_a_retired_registry_hold_up_no_eviction() {
+    let mut cache = Cache::of(&[]);
+    for number in 0..1500 {
+        let mut retired = image(number, Kind::Pulled, 20_000);
+        retired.name.repository.host = "retired.test".parse().unwrap();
+        cache.images.push((retired, u64::from(number < 500), 0));
+    }
+    let mut cache = cache.with(Unused, 390, 0).with(Recent, 1, 0);
+    let n_questions = std::cell::Cell::new(0);
+    let answer = |question: &Question| {
+        n_questions.set(n_questions.get() + 1);
+        if question.image == name(1500) {
+            Answer::Yes
+        } else {
+            Answer::Unknown
+        }
+    };
+    assert_eq!(cache.evicted_at(NOW_S, answer), [0; 0], "the first scan has only these");
+    // A large cache is scanned again only when all answers have run out.
+    assert_eq!(cache.evicted_at(NOW_S + 3600, answer), [1500]);
+    assert!(n_questions.get() < 200, "{n_questions:?}");
 }
 
 #[test]

@@ -116,8 +116,31 @@ fn expired_images_go_in_batches_and_only_if_their_registry_confirms_them() {
             planner.note_answer(question, answer, now_s);
         }
         deleted.extend(planner.step(now_s).delete.iter().map(|(image, _)| number(image)));
-        assert_eq!(planner.step(now_s).ask, [], "the next batch waits for a second");
     }
     assert_eq!(deleted, Vec::from_iter((2..32).chain(34..40)));
     assert!(!planner.is_expiring());
+}
+
+#[test]
+fn images_expire_at_most_32_in_a_second_however_quick_or_slow_their_checks_are() {
+    for (n_at_once, check_s, expected_s) in [(100, 0, 3), (8, 100, 1300)] {
+        let (mut planner, mut now_s, mut n_deleted) = (Planner::new(rules()), NOW_S, 0);
+        let mut scan = planner.scan(Purpose::default(), now_s);
+        (0..100).for_each(|number| scan.add(&image(number, Pulled, MONTH_S)));
+        planner.note_images(scan.end());
+        while planner.is_expiring() && now_s < NOW_S + 3600 {
+            let decision = planner.step(now_s);
+            n_deleted += decision.delete.len();
+            let is_idle = decision.ask.is_empty() && decision.delete.is_empty();
+            now_s += if decision.ask.is_empty() {
+                u64::from(is_idle)
+            } else {
+                check_s
+            };
+            for question in decision.ask.iter().take(n_at_once) {
+                planner.note_answer(question, Answer::Yes, now_s);
+            }
+        }
+        assert_eq!((n_deleted, now_s - NOW_S), (100, expected_s));
+    }
 }

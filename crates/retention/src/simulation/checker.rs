@@ -12,7 +12,8 @@ use super::registries::{AtSource, Build, Layer, Name, Registries};
 const TEN_MINUTES: u64 = 10 * MINUTE;
 /// A registry's answer may be this old.
 const ANSWER_AGE: u64 = 2 * MINUTE;
-/// The downloads are compared in periods of so many days.
+/// The downloads are compared in periods of so many days. A layer that needs an eviction is downloaded twice, so a single
+/// pull can cost more than a direct one.
 const N_DAYS_COMPARED: u64 = 28;
 
 /// Something that the cache has deleted.
@@ -102,7 +103,9 @@ impl Checker {
     ) -> Result<(), String> {
         let (name, now) = (deletion.name, registries.now);
         let history = self.history(name);
-        let Some(build) = deletion.build else { return Ok(()) };
+        if deletion.build.is_none() {
+            return Ok(());
+        }
         if deletion.version.is_none() && now < history.wanted_until {
             return Err(format!("{name:?} is deleted, but it is pinned or has a pod"));
         }
@@ -115,10 +118,7 @@ impl Checker {
         }
         let waiting = || cache.records.iter().filter(|(_, record)| record.candidate.is_some());
         let is_for_wanted = waiting().any(|(name, _)| now < self.history(*name).wanted_until);
-        let is_lost = |registries: &Registries| match registries.content(name) {
-            AtSource::WithoutLayer(damaged) => damaged == build,
-            content => content == AtSource::Gone,
-        };
+        let is_lost = |registries: &Registries| !matches!(registries.content(name), AtSource::Intact(_));
         let is_lost = is_lost(registries) && is_lost(&registries.earlier(ANSWER_AGE));
         if deletion.version.is_none() && self.is_in_use(name, now) && (is_lost || !is_for_wanted) {
             return Err(format!("{name:?} is deleted, but it is in use"));

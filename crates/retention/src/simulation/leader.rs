@@ -10,7 +10,7 @@ use super::cache::{Cache, Record};
 use super::checker::{Checker, Deletion};
 use super::registries::{AtSource, Build, Layer, Name, Registries};
 use super::{DAY, Defect, HOUR, MINUTE};
-use crate::{Answer, BlobState, Cached, Image, Inventory, Kind, Planner, Purpose, Question, Rules, Topic};
+use crate::{Answer, BlobState, Cached, Disk, Image, Inventory, Kind, Planner, Purpose, Question, Rules, Topic};
 
 const EXPIRY: u64 = 30 * DAY;
 
@@ -43,6 +43,11 @@ impl Leader {
         is_gc: bool,
     ) -> Result<(), String> {
         let (now, short) = (registries.now, cache.short_disks(registries.now));
+        let short = if self.defect == Some(Defect::EvictsTooMuch) {
+            vec![0]
+        } else {
+            short
+        };
         // A large cache is not scanned every minute either.
         if short.is_empty() && !is_gc && now < self.scanned_at + 3 * HOUR {
             return Ok(());
@@ -73,7 +78,7 @@ impl Leader {
 
     fn scan(&self, cache: &Cache, short: &[usize], is_gc: bool, now: u64) -> Inventory {
         let purpose = Purpose {
-            disks: short.iter().map(|disk| cache.disk(*disk, now)).collect(),
+            disks: short.iter().map(|disk| self.disk(cache.disk(*disk, now))).collect(),
             is_gc,
             delayed_through_s: None,
         };
@@ -110,6 +115,13 @@ impl Leader {
             .read_blobs(|image| blobs(all[&image.name]), of_waiting)
             .unwrap();
         inventory
+    }
+
+    fn disk(&self, mut disk: Disk) -> Disk {
+        if self.defect == Some(Defect::EvictsTooMuch) {
+            disk.reserve_bytes *= 20;
+        }
+        disk
     }
 
     /// Returns an image and its earlier versions, each with its builds, the newest first.
@@ -164,10 +176,7 @@ impl Leader {
         let is_lost = match registries.at_source(name) {
             AtSource::Silent => return Answer::Unknown,
             AtSource::Intact(_) => false,
-            // The layers of a newer build are unknown to the cache.
-            AtSource::WithoutLayer(build) => {
-                record.serving == Some(build) && self.defect != Some(Defect::UncheckedLayers)
-            }
+            AtSource::WithoutLayer => self.defect != Some(Defect::UncheckedLayers),
             AtSource::Gone => true,
         };
         record.lost_since = is_lost.then(|| record.lost_since.unwrap_or(registries.now));

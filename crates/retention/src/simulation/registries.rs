@@ -13,7 +13,7 @@ use super::{DAY, HOUR, MINUTE, N_DAYS};
 pub(super) enum Name {
     /// A tag that moves every hour. Its registry deletes each replaced build.
     Service(u64),
-    /// A public tag that moves every few weeks. Some builds lose a layer, and some repositories are deleted.
+    /// A public tag that moves every month, and keeps no replaced build. Some builds lose a layer, and some repositories are deleted.
     Public(u64),
     /// A build of CI with a tag of its own, by its hour. Its registry deletes it after a while.
     Build(u64),
@@ -43,7 +43,7 @@ pub(super) struct Build {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AtSource {
     Intact(Build),
-    WithoutLayer(Build),
+    WithoutLayer,
     Gone,
     /// It is down, or limits the rate of requests.
     Silent,
@@ -125,7 +125,7 @@ impl Registries {
         let loses_layer = matches!(name, Name::Public(_)) && build.layers[2].id.is_multiple_of(12);
         match (is_gone, loses_layer && self.now % (30 * DAY) > 15 * DAY) {
             (true, _) => AtSource::Gone,
-            (false, true) => AtSource::WithoutLayer(build),
+            (false, true) => AtSource::WithoutLayer,
             (false, false) => AtSource::Intact(build),
         }
     }
@@ -175,7 +175,7 @@ impl Registries {
             Layer { id, size }
         };
         let layers = [
-            layer([6, id % 3, 0], 20..50),
+            layer([6, id % 3, 0], 5..15),
             layer([10 + family, id, number / 200], 5..30),
             layer([20 + family, id, number], sizes),
         ];

@@ -47,11 +47,16 @@ impl Workload {
         actions
     }
 
-    /// A rollout or a job of CI pulls a few images together, and repeats that a few times.
+    /// A rollout or a job of CI pulls a few images together. Few repeat that at once, so that the hit rate depends on
+    /// what the cache keeps.
     fn job(&mut self, at: u64, is_cluster: bool, actions: &mut Vec<(u64, Action)>) {
         let names: Vec<Name> = (0..self.0.usize(1..4)).map(|_| self.name(at)).collect();
         let pause = self.0.u64(MINUTE..15 * MINUTE);
-        let n_rounds = if self.0.u8(..10) == 0 { 12 } else { self.0.u64(1..5) };
+        let n_rounds = match self.0.u8(..40) {
+            0 => 10,
+            1..6 => 2,
+            _ => 1,
+        };
         for (position, name) in (0..).zip(names) {
             let at = at + position * 40;
             if is_cluster && self.0.bool() {
