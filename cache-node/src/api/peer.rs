@@ -30,8 +30,6 @@ use crate::sources::downloads::Portion;
 
 /// Maximum number of blobs in one request. An image has some 130 layers at most.
 const BLOBS_MAX: usize = 2048;
-/// The checks of one call end within the half minute that a command waits.
-const CHECKS_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Serves other cache nodes.
 pub(crate) struct PeerApi {
@@ -228,7 +226,7 @@ impl Peer for PeerApi {
         if images.len() > source_checks::IMAGES_MAX {
             return Err(Status::invalid_argument("too many images"));
         }
-        let checks = parts.source_checks.check_all(images, CHECKS_TIMEOUT).await;
+        let checks = parts.source_checks.check_all(images, source_checks::CALL_TIMEOUT).await;
         let checks = checks.map_err(|error| Status::internal(error.to_string()))?;
         let checks = checks.into_iter().map(Into::into).collect();
         Ok(Response::new(CheckImagesReply { checks }))

@@ -1,9 +1,10 @@
 //! Asks source registries whether they still provide images, and records of which images the cache has the only copy.
 //!
 //! A check here sends one `HEAD` request for the image and one for each of its cached platforms and blobs, and another
-//! request to tell a refusal from an outage. It fetches nothing and moves no tag, so it cannot change what pods get.
+//! request to tell a refusal from an outage. It stores nothing and moves no tag, so it cannot change what pods get.
 
-use std::collections::BTreeSet;
+mod parts;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +12,16 @@ use daemon::runtime::one_line;
 use daemon::task::TaskSet;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use meta::view::completeness;
-use meta::{Command, FeatureLevel, NoteOnlyCopy, OnlyCopyReason, Read, ReadError, TagCheck, TagChecked, view};
+use meta::{
+    Command, FeatureLevel, ManifestReferences, NoteOnlyCopy, OnlyCopyReason, Read, ReadError, TagCheck, TagChecked,
+    view,
+};
 use oci::{Digest, ImageReference, ManifestReference, Repository};
 use proto::report::{SourceCheck, Verdict};
 use raft::MetaHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use self::parts::{PARTS_MAX, Parts};
 use crate::clock::now_ms;
 use crate::error::PullError;
 use crate::proposals::Proposals;
@@ -25,10 +30,10 @@ use crate::sources::Sources;
 
 /// Maximum number of images in one call.
 pub(crate) const IMAGES_MAX: usize = 32;
+/// The checks of one call end within the half minute that a command waits.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// Number of concurrent requests of all checks on this node. Registries count requests per second too.
 pub(crate) const AT_ONCE: usize = 8;
-/// No further platforms of an image are checked once it has this many manifests and blobs.
-const PARTS_MAX: usize = 2000;
 /// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout of all requests for one image: enough for hundreds of layers at a distant registry.
@@ -168,7 +173,7 @@ impl SourceChecks {
             .served
             .as_ref()
             .filter(|served| reference.tag().is_some() && **served != digest);
-        if moved_from.is_none() || parts.has_cool_down {
+        let cached = async {
             let manifests = stream::iter(moved_from.into_iter().chain(&parts.platforms)).map(Ok);
             manifests
                 .try_for_each_concurrent(AT_ONCE, |part| head_digest(part).map_ok(drop))
@@ -176,9 +181,42 @@ impl SourceChecks {
             stream::iter(&parts.blobs)
                 .map(Ok)
                 .try_for_each_concurrent(AT_ONCE, head_blob)
-                .await?;
+                .await
+        };
+        match cached.await {
+            // Many registries delete the build that a tag has left. That is no loss if pulls get the new one.
+            Err(PullError::NotFound | PullError::Denied(_)) if moved_from.is_some() && !parts.has_cool_down => {
+                self.check_new_image(repository, &digest, parts).await?;
+            }
+            result => result?,
         }
         Ok(digest)
+    }
+
+    /// Checks that the registry has all layers of a tag's new image, for the platforms that are cached.
+    async fn check_new_image(&self, repository: &Repository, root: &Digest, parts: &Parts) -> Result<(), PullError> {
+        let (mut next, mut n_parts) = (vec![root.clone()], 0);
+        while let Some(digest) = next.pop().filter(|_| n_parts < PARTS_MAX) {
+            let raw = self
+                .request(repository, self.sources.check_manifest(repository, &digest))
+                .await?;
+            // Clients may understand a format that the cache does not.
+            let references = raw
+                .parse()
+                .map(|manifest| ManifestReferences::of(&manifest))
+                .unwrap_or_default();
+            n_parts += references.count() + 1;
+            let children = references.children.into_iter().filter(|child| parts.is_needed(child));
+            next.extend(children.map(|child| child.digest));
+            let required = references.blobs.into_iter().filter(|blob| blob.required);
+            let blobs: Vec<Digest> = required.map(|blob| blob.digest).collect();
+            let head_blob = |blob| self.request(repository, self.sources.check_blob(repository, blob));
+            stream::iter(&blobs)
+                .map(Ok)
+                .try_for_each_concurrent(AT_ONCE, head_blob)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Sends one request when its turn has come.
@@ -250,53 +288,6 @@ impl SourceChecks {
             }));
         }
         Ok(())
-    }
-}
-
-/// What a registry must have, besides the name of an image.
-#[derive(Default)]
-struct Parts {
-    served: Option<Digest>,
-    /// The manifests below the served index that are cached.
-    platforms: BTreeSet<Digest>,
-    /// The cached layers and configurations of these manifests.
-    blobs: BTreeSet<Digest>,
-    has_cool_down: bool,
-    /// Whether the image is a blob that no manifest names.
-    is_blob: bool,
-}
-
-impl Parts {
-    fn of(state: &impl Read, image: &ImageReference, served: Option<&Digest>) -> Result<Self, ReadError> {
-        let Some(served) = served else {
-            return Ok(Self::default());
-        };
-        let (mut next, mut platforms, mut blobs) = (vec![served.clone()], BTreeSet::new(), BTreeSet::new());
-        while platforms.len() + blobs.len() < PARTS_MAX
-            && let Some(digest) = next.pop()
-        {
-            let Some(manifest) = view::manifest(state, &digest)? else {
-                continue;
-            };
-            let children = completeness::requested_children_in(state, &image.repository, &manifest)?;
-            next.extend(children.into_iter().filter(|child| platforms.insert(child.clone())));
-            for blob in manifest.references.blobs.into_iter().filter(|blob| blob.required) {
-                blobs.extend(view::blob(state, &blob.digest)?.map(|_| blob.digest));
-            }
-        }
-        let settings = image
-            .tag
-            .as_ref()
-            .map(|tag| view::tag_settings(state, &image.repository, tag));
-        Ok(Self {
-            served: Some(served.clone()),
-            platforms,
-            blobs,
-            has_cool_down: settings
-                .transpose()?
-                .is_some_and(|tag| tag.cool_down_s.is_some_and(|seconds| seconds > 0)),
-            is_blob: view::manifest(state, served)?.is_none() && view::is_lone_blob(state, served)?,
-        })
     }
 }
 

@@ -281,6 +281,25 @@ impl Sources {
         Ok(())
     }
 
+    /// Fetches a manifest from the source itself, for a check. Leaves the reserve of the rate limit to pulls.
+    ///
+    /// # Errors
+    /// The source's error, or [`PullError::RateLimited`].
+    pub(crate) async fn check_manifest(
+        &self,
+        repository: &Repository,
+        digest: &Digest,
+    ) -> Result<RawManifest, PullError> {
+        if !self.allows_manifest(repository, Urgency::Background) {
+            return Err(PullError::reserved_for_pulls(&repository.host));
+        }
+        let reference = ManifestReference::Digest(digest.clone());
+        Ok(self
+            .client_for(Urgency::Background)
+            .get_manifest(repository, &reference)
+            .await?)
+    }
+
     /// Checks in the background whether a fill would get a blob: from the source, a mirror or a parent.
     ///
     /// # Errors

@@ -31,7 +31,7 @@ pub enum AdminCommand<Target: Args> {
     ///
     /// The grace period is `storage.unused_grace_seconds`, an hour by default. `kuik remove` exits with 3 if an image stays.
     Remove(Images<Target>),
-    /// Reclaim the space of removed images immediately
+    /// Reclaim the space of removed images and of failed loads immediately
     Gc(Target),
     /// Show why the cluster has no quorum, and recover it without the lost disks
     ///

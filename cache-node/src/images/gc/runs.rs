@@ -14,7 +14,7 @@ use retention::{Image, Kind};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
-use super::contents::only_copy;
+use super::contents::{by_digest, only_copy};
 use super::requests::{Collected, GcRequests};
 use crate::worker::WorkerError;
 
@@ -105,7 +105,7 @@ impl Runs {
             match image.name.digest.clone() {
                 Some(digest) if image.is_version() => {
                     let tag = image.subject();
-                    versions.push(EarlierVersion { tag, digest });
+                    versions.push((EarlierVersion { tag, digest }, image.lost_since_s.is_some()));
                 }
                 _ if image.is_offered() => offers.approve(&image.name, reason, now),
                 // The controllers remove an image in the same way, whatever the reason.
@@ -116,11 +116,14 @@ impl Runs {
             return Ok(());
         }
         for part in versions.chunks(USAGE_AT_ONCE_MAX) {
-            let versions = part.to_vec();
+            let versions = part.iter().map(|(version, _)| version.clone()).collect();
             let command = Command::ReleaseVersions(ReleaseVersions { versions });
             self.metadata.write(command).await?.accepted()?;
-            for EarlierVersion { tag, digest } in part {
+            for (EarlierVersion { tag, digest }, is_only_copy) in part {
                 tracing::info!(image = %tag, %digest, "earlier version evicted");
+                if *is_only_copy {
+                    self.note_deleted(&by_digest(tag, digest), RemovalReason::Evicted, true);
+                }
             }
         }
         if let Some(collected) = &mut self.collected {

@@ -214,7 +214,7 @@ fn has_pulled_tag(
 ) -> Result<bool, ReadError> {
     for Keeper { image, root } in view::keepers(state, digest, Some(repository))? {
         if let Some(tag) = tag_of(state, &image)?
-            && tag.serving.iter().chain(&tag.candidate).any(|current| *current == root)
+            && (tag.candidate.as_ref() == Some(&root) || view::served_digest(state, &image)? == Some(root))
             && uptime_s <= tag.usage.unwrap_or_default().used_at_s + TAG_PULLED_WITHIN_S
         {
             return Ok(true);

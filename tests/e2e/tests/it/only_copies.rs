@@ -87,7 +87,8 @@ fn pull_and_check_report_lost_images_but_no_outage() {
     );
     let lost = json!({"doomed": "gone", "exact": "gone", "locked": "refused"});
     wait_only_copies(&world, &lost);
-    assert_eq!(world.source.count(&On::blobs()), 0, "a check fetches nothing");
+    let downloads = On::blobs().method(::http::Method::GET);
+    assert_eq!(world.source.count(&downloads), 0, "a check fetches nothing");
     let history = world.cluster.kuik(&["history", &name(&moving)]).unwrap();
     assert_eq!(history["versions"][0]["digest"], moving.root().as_str());
 
@@ -133,6 +134,24 @@ fn check_of_many_platforms_at_a_distant_registry_has_no_timeout_as_a_whole() {
         .source
         .fault(On::everything(), Fault::Pause(Stage::Headers, Duration::from_secs(1)));
     assert_eq!(check(&world), (0, "checked 1 image: 1 available\n".to_owned()));
+}
+
+#[test]
+fn tag_that_has_moved_is_lost_only_if_its_registry_has_neither_build_whole() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let [old, new] = [1, 2].map(|seed| image("moving").random_layer(1000, seed).index().build());
+    world.source.push(&old);
+    world.cache(&old);
+    world.source.push(&new);
+    sleep(CHECK_EXPIRED);
+    let damage = |image: &Image| world.source.fault(On::blob(image.largest_blob().0), Fault::Status(404));
+    for damaged in [&old, &new] {
+        let fault = damage(damaged);
+        assert_eq!(check(&world).0, 0);
+        fault.lift();
+    }
+    let _faults = [&old, &new].map(damage);
+    assert_eq!(check(&world).0, 3);
 }
 
 #[test]
