@@ -23,7 +23,6 @@ use upstream::{
     BlobHead, Fetched, ManifestHead, MirrorPolicy, MirroredClient, RegistryClient, TagsPage, UpstreamError,
 };
 
-use crate::pull::source_checks::AT_ONCE;
 use crate::sources::coalesce::Coalescer;
 use crate::sources::downloads::Downloads;
 use crate::sources::health::{Health, Query, SourceHealth};
@@ -33,6 +32,8 @@ pub(crate) use requests::TAG_CHECK_TTL;
 
 /// Maximum number of requests of each kind that are in flight or whose result is cached.
 const REQUESTS_MAX: usize = 10_000;
+/// Number of concurrent requests of all checks on this node. Registries count requests per second too.
+pub(crate) const CHECKS_AT_ONCE: usize = 8;
 
 /// A page of tags: the repository, the maximum number of tags, and the tag before the first.
 type PageKey = (Repository, Option<usize>, Option<Tag>);
@@ -71,7 +72,7 @@ impl Sources {
             health: Arc::default(),
             last_answers: Arc::default(),
             downloads: Arc::default(),
-            check_permits: Semaphore::new(AT_ONCE),
+            check_permits: Semaphore::new(CHECKS_AT_ONCE),
             rechecks: Coalescer::new("check of an only copy", tasks.clone(), REQUESTS_MAX),
             tag_heads: Coalescer::new("tag check", tasks.clone(), REQUESTS_MAX),
             mirror_heads: Coalescer::new("mirror check", tasks.clone(), REQUESTS_MAX),

@@ -26,14 +26,14 @@ use crate::clock::now_ms;
 use crate::error::PullError;
 use crate::proposals::Proposals;
 use crate::request::Urgency;
-use crate::sources::Sources;
+use crate::sources::{CHECKS_AT_ONCE, Sources};
 
 /// Maximum number of images in one call.
 pub(crate) const IMAGES_MAX: usize = 32;
 /// The checks of one call end within the half minute that a command waits.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(25);
-/// Number of concurrent requests of all checks on this node. Registries count requests per second too.
-pub(crate) const AT_ONCE: usize = 8;
+/// Number of concurrent checks, and of concurrent requests of one check. More would only wait for their turn.
+pub(crate) const AT_ONCE: usize = CHECKS_AT_ONCE;
 /// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout of all requests for one image: enough for hundreds of layers at a distant registry.

@@ -19,10 +19,12 @@ use tonic::transport::ClientTlsConfig;
 use crate::configuration::{ADMIN_PORT, Addresses};
 use crate::options::Options;
 use crate::source::Source;
-use crate::turnover;
 
 /// All images of a run, the databases and the ballast file fit, and a copy of it in memory is small.
 const DISK_BYTES: u64 = 640 * 1024 * 1024;
+
+/// The quota of a cache that is kept full.
+const FULL_QUOTA_BYTES: u64 = 320 << 20;
 
 /// Maximum number of copies of each blob.
 const COPIES_MAX: usize = 3;
@@ -91,7 +93,7 @@ impl Site {
                 .as_ref()
                 .map(|store| format!("s3://images/kuik?endpoint={}", store.endpoint)),
             can_leave: is_current,
-            quota_bytes: options.is_full().then_some(turnover::QUOTA_BYTES),
+            quota_bytes: options.is_full().then_some(FULL_QUOTA_BYTES),
         };
         let authority = CertificateAuthority::create(directory)?;
         let node = |ordinal: usize| -> Result<NodeMachine> {

@@ -45,7 +45,7 @@ pub(crate) struct Published {
 pub(crate) struct Source {
     pub(crate) host: Host,
     seed: u64,
-    /// Whether the cache is full. See [`crate::turnover`].
+    /// Whether the cache is full. `turnover.rs` says why that matters here.
     is_full: bool,
     runtime: Runtime,
     registry: Mutex<FakeRegistry>,

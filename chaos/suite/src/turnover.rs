@@ -16,9 +16,8 @@ use crate::configuration::{PROXY_PORT, SOURCE_HOST};
 use crate::observer::CONVERGENCE_DEADLINE;
 use crate::site::Site;
 
-pub(crate) const QUOTA_BYTES: u64 = 320 << 20;
 const LAYER_BYTES: usize = 8 << 20;
-/// The length of the cycle: a little more than the quota.
+/// The length of the cycle: a little more than the quota of a full cache.
 const N_IMAGES: u64 = 42;
 /// So many images fill an empty cache up to the mark at which it evicts.
 const N_FIRST: u64 = 32;

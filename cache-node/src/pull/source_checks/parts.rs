@@ -6,8 +6,6 @@ use meta::view::completeness;
 use meta::{ChildReference, Platform, Read, ReadError, view};
 use oci::{Digest, ImageReference};
 
-use crate::images::desired::platforms::serves;
-
 /// No further platforms of an image are checked once it has this many manifests and blobs.
 pub(super) const PARTS_MAX: usize = 2000;
 
@@ -69,7 +67,10 @@ impl Parts {
 
     /// Whether an entry of a newer index is for a platform that is cached now.
     pub(super) fn is_needed(&self, child: &ChildReference) -> bool {
-        let is_requested = |own: &Platform| self.requested.iter().any(|platform| serves(own, platform));
+        let is_requested = |own: &Platform| {
+            let mut requested = self.requested.iter();
+            requested.any(|other| (&other.os, &other.architecture) == (&own.os, &own.architecture))
+        };
         self.requested.is_empty() || child.platform.as_ref().is_none_or(is_requested)
     }
 }
