@@ -59,11 +59,12 @@ struct Term {
 
 struct LastScan {
     ended_at: Instant,
+    /// At most twice that of the scan before, so that one stall of the node does not cause a long pause.
     duration: Duration,
     n_images: u64,
     /// The state's count of removals before the scan.
     n_released: u64,
-    /// The nodes that needed space. Empty once images were evicted for them.
+    /// The nodes that needed space. Empty once images were found for them.
     short: Vec<(Ordinal, EvictionRequest)>,
 }
 
@@ -131,6 +132,13 @@ impl Term {
         }
         self.scan_if_due(now_s).await?;
         let decision = self.planner.step(self.runs.uptime_s()?);
+        let (n_questions, n_victims) = (decision.ask.len(), decision.evict.len());
+        tracing::debug!(
+            is_evicting = self.planner.is_evicting(),
+            n_questions,
+            n_victims,
+            "retention planned"
+        );
         self.checks.start(decision.ask);
         if decision
             .delete
@@ -141,8 +149,12 @@ impl Term {
         } else {
             self.runs.delete(decision.delete).await?;
         }
-        if !decision.evict.is_empty() && self.are_nodes_still_short().await {
-            self.delete_for_space(decision.evict).await?;
+        if !decision.evict.is_empty() {
+            if self.are_nodes_still_short().await {
+                self.delete_for_space(decision.evict).await?;
+            }
+            // The scan was not futile, even if a request no longer holds.
+            self.last_scan.iter_mut().for_each(|scan| scan.short.clear());
         }
         if self.last_scan.is_some() && !self.planner.is_expiring() {
             self.runs.end_gc();
@@ -210,10 +222,13 @@ impl Term {
             Ok(inventory)
         });
         let inventory = inventory.await?;
+        let (duration, n_short) = (began_at.elapsed(), short.len());
+        tracing::debug!(?duration, n_images = inventory.n_images(), n_short, "images scanned");
+        let duration = duration.min(self.last_scan.as_ref().map_or(duration, |last| last.duration * 2));
         // `kuik gc` waits for all removed images.
         self.last_scan = (!self.runs.is_gc() || !inventory.has_more_removed()).then(|| LastScan {
             ended_at: Instant::now(),
-            duration: began_at.elapsed(),
+            duration,
             n_images: inventory.n_images() as u64,
             n_released,
             short,
