@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::decommission::POLL_INTERVAL;
 use super::wait::wait;
 use crate::peers::{PeerView, Peers};
-use crate::replicas::repair::{Inventory, ReplicaScans, has_no_node_any};
+use crate::replicas::repair::{Inventory, ReplicaScans};
 
 /// File that exists until the node has caught up, so that it continues after a restart.
 const FILE: &str = "new-disk";
@@ -144,7 +144,7 @@ async fn copy_all(metadata: &MetaHandle, scans: &ReplicaScans, peers: &Peers, ga
             most.fetch_max(missing, Ordering::Relaxed);
             gate.close(not_ready(&format!("{missing} of {expected} replicas are missing")));
         };
-        let complete = scans.wait_complete(progress, |blobs| async move { has_no_node_any(peers, &blobs).await });
+        let complete = scans.wait_complete(progress, |blobs| scans.may_be_missing(peers, blobs));
         if timeout(NO_PROGRESS_MAX, complete).await.is_ok() {
             return true;
         }

@@ -33,8 +33,7 @@ use crate::replicas::extra::ExtraReplicas;
 use crate::replicas::unneeded::UnneededReplicas;
 use crate::worker::Workers;
 use copier::CopyQueue;
-use enqueuer::Enqueuer;
-pub(crate) use enqueuer::has_no_node_any;
+use enqueuer::{Enqueuer, have_other_nodes};
 use node_comparison::NodeComparison;
 use node_copying::NodeCopying;
 
@@ -119,14 +118,11 @@ impl ReplicaScans {
     }
 
     /// Waits until this node has had all its replicas at some time after this call. `progress` gets the numbers every
-    /// second.
-    ///
-    /// It does not wait for blobs that `are_lost`. Otherwise the other nodes would in turn wait for this node, and
-    /// would stop at their deadline while they hold the last replicas of all other blobs.
+    /// second. It does not wait for blobs that have failed to copy and `may_be_missing`.
     pub(crate) async fn wait_complete<F: Future<Output = bool>>(
         &self,
         progress: impl Fn(&Inventory),
-        are_lost: impl Fn(Vec<Digest>) -> F,
+        may_be_missing: impl Fn(Vec<Digest>) -> F,
     ) {
         let since = Instant::now();
         self.is_requested.store(true, Ordering::Relaxed);
@@ -136,17 +132,30 @@ impl ReplicaScans {
             if began_at >= Some(since)
                 && let Some(missing) = self.queue.all_failed()
             {
-                let n_lost = missing.len();
-                if n_lost == 0 {
+                let n_blobs = missing.len();
+                if n_blobs == 0 {
                     return;
                 }
-                if are_lost(missing).await {
-                    tracing::warn!(n_lost, "no cache node has these blobs, not waiting for their replicas");
+                if may_be_missing(missing).await {
+                    tracing::warn!(n_blobs, "blobs are lost or do not fit, not waiting for their replicas");
                     return;
                 }
             }
             sleep(PROGRESS_INTERVAL).await;
         }
+    }
+
+    /// Whether a new disk can do without these blobs: each is lost, or does not fit and outlives the next node's disk.
+    ///
+    /// Otherwise the other nodes would wait for this node in vain, and would stop at their deadline while they hold the
+    /// last replicas of all other blobs.
+    pub(crate) async fn may_be_missing(&self, peers: &Peers, blobs: Vec<Digest>) -> bool {
+        let space = self.store.space().await;
+        let is_full = space.is_ok_and(|space| space.free_bytes < self.queue.total().bytes);
+        have_other_nodes(peers, &blobs, |n_replicas| {
+            n_replicas == 0 || (is_full && n_replicas >= 2)
+        })
+        .await
     }
 }
 

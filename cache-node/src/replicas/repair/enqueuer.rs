@@ -12,15 +12,16 @@ use crate::peers::Peers;
 /// Blobs per request. The other node checks each blob's file, which may be slow on a busy disk.
 const QUESTION_MAX: usize = 500;
 
-/// Whether every other node responds that it has none of these blobs.
-pub(crate) async fn has_no_node_any(peers: &Peers, digests: &[Digest]) -> bool {
+/// Whether every other node responds, and each of these blobs has a number of replicas there that `is_enough`.
+pub(super) async fn have_other_nodes(peers: &Peers, digests: &[Digest], is_enough: impl Fn(usize) -> bool) -> bool {
     let others: Vec<_> = peers.view().others().map(|peer| peer.ordinal).collect();
     for digests in digests.chunks(QUESTION_MAX) {
         let answers = join_all(others.iter().map(|peer| peers.have_blobs(*peer, digests))).await;
-        if !answers
-            .iter()
-            .all(|answer| answer.as_ref().is_ok_and(|has_blobs| !has_blobs.contains(&true)))
-        {
+        let Ok(answers) = answers.into_iter().collect::<Result<Vec<_>, _>>() else {
+            return false;
+        };
+        let n_replicas = |at: usize| answers.iter().filter(|has| has.get(at) == Some(&true)).count();
+        if !(0..digests.len()).map(n_replicas).all(&is_enough) {
             return false;
         }
     }

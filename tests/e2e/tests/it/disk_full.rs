@@ -166,3 +166,22 @@ fn full_cluster_serves_cached_images_and_recovers_when_space_is_freed() {
     })
     .unwrap();
 }
+
+/// Otherwise the other nodes of a drained cluster would wait for it until their deadline, and stop with all images.
+#[test]
+#[ignore = "long: 20 s, needs root"]
+fn new_disk_is_ready_without_replicas_that_do_not_fit_if_two_other_nodes_have_them() {
+    let mut source = SourceRegistry::start().unwrap();
+    let cluster = Cluster::builder().copies(3).restart(true).upstream(HOST, &source.url());
+    let mut cluster = cluster.small_disk(1, 2 * VOLUME_BYTES).start().unwrap();
+    let name = format!("{HOST}/library/big:1");
+    image::digests(cluster.proxy_url(), &name).unwrap();
+    cluster.wait_complete(&name).unwrap();
+    cluster.wait_copies_made().unwrap();
+    source.stop();
+    let replace_disk = |cluster: &Cluster| cluster.disk(1)?.replace(QUOTA_BYTES);
+    cluster.without(&[1], replace_disk).unwrap();
+    assert_ready(&cluster, 1);
+    assert!(cluster.node_status(1).unwrap().copies.missing > 0);
+    image::digests(cluster.proxy_url(), &name).unwrap();
+}
