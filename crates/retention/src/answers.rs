@@ -80,6 +80,13 @@ impl Question {
     }
 }
 
+impl Entry {
+    /// An image that nobody has asked for again is no longer about to be deleted.
+    fn is_unanswered(&self, now_s: u64) -> bool {
+        self.n_failures > 0 && now_s < self.at_s + 2 * RETRY_MAX_S
+    }
+}
+
 impl Answers {
     pub(crate) fn new(rules: Rules) -> Self {
         Self {
@@ -146,11 +153,12 @@ impl Answers {
     }
 
     pub(crate) fn note(&mut self, question: &Question, answer: Answer, now_s: u64) {
+        let failing = self.images.peek(&question.image).filter(|entry| entry.n_failures > 0);
+        let still_fails = answer == Answer::Unknown && failing.is_some_and(|entry| entry.is_unanswered(now_s));
         let answer = (question.topic != Topic::Survey).then_some(answer);
-        if answer.is_none() && self.get(&question.image, now_s).is_some() {
+        if answer.is_none() && (still_fails || self.get(&question.image, now_s).is_some()) {
             return;
         }
-        let failing = self.images.peek(&question.image).filter(|entry| entry.n_failures > 0);
         let (n_failures, failing_since_s) = match (answer, failing) {
             (Some(Answer::Unknown), Some(entry)) => (entry.n_failures.saturating_add(1), entry.failing_since_s),
             (Some(Answer::Unknown), None) => (1, now_s),
@@ -165,11 +173,9 @@ impl Answers {
         self.images.put(question.image.clone(), entry);
     }
 
-    /// Returns the images that stay for lack of an answer, each with the time of its first failed check. An image that
-    /// nobody has asked for again is no longer about to be deleted.
+    /// Returns the images that stay for lack of an answer, each with the time of its first failed check.
     pub(crate) fn unanswered(&self, now_s: u64) -> impl Iterator<Item = (&ImageReference, u64)> {
-        let is_current = move |entry: &Entry| entry.n_failures > 0 && now_s < entry.at_s + 2 * RETRY_MAX_S;
-        let failing = self.images.iter().filter(move |(_, entry)| is_current(entry));
+        let failing = self.images.iter().filter(move |(_, entry)| entry.is_unanswered(now_s));
         failing.map(|(image, entry)| (image, entry.failing_since_s))
     }
 }
@@ -202,6 +208,18 @@ mod tests {
         }
         assert_eq!(asked_at[..4], [0, 15, 45, 105]);
         assert_eq!(asked_at.len(), 11);
+    }
+
+    #[test]
+    fn survey_ends_a_series_of_failures_only_with_an_answer() {
+        let mut answers = Answers::new(rules());
+        let question = |topic| Question::new(topic, name(0));
+        answers.note(&question(Topic::Deletion), Answer::Unknown, 0);
+        answers.note(&question(Topic::Survey), Answer::Unknown, 300);
+        answers.note(&question(Topic::Deletion), Answer::Unknown, 600);
+        assert_eq!(answers.unanswered(600).collect::<Vec<_>>(), [(&name(0), 0)]);
+        answers.note(&question(Topic::Survey), Answer::No, 900);
+        assert_eq!(answers.unanswered(900).count(), 0);
     }
 
     #[test]

@@ -157,7 +157,7 @@ impl<'a> Eviction<'a> {
             let for_blob = disk.lacks_for(disk.refused_bytes);
             let blob_fits = disk.refused_bytes > explained_bytes && for_blob <= disk.spare_bytes.min(most[at]);
             let needed = helps.then_some(for_reserve).max(blob_fits.then_some(for_blob));
-            needed.unwrap_or(0).min(queue.freed_by(n_unused)[at])
+            needed.unwrap_or(0).min(most[at])
         };
         self.lineup.disks.iter().enumerate().map(of_disk).collect()
     }

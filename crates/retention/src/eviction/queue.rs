@@ -47,6 +47,10 @@ impl<'a> Queue<'a> {
     /// Returns the first candidates that free `needed`, or as much as `n_allowed` candidates can. Spares a candidate if
     /// the later ones free enough without it.
     pub(super) fn fewest(&self, n_allowed: usize, needed: &[u64]) -> Vec<&'a Candidate> {
+        if self.lineup.has_more && n_allowed == self.len() && !covers(self.freed_by(n_allowed), needed) {
+            // Spared images would fill the lineup of every later scan, and hide the images that free space.
+            return self.candidates.clone();
+        }
         let needed = each(needed, self.freed_by(n_allowed), u64::min);
         let n_candidates = self.freed.iter().take_while(|freed| !covers(freed, &needed)).count();
         let first = &self.candidates[..n_candidates];

@@ -186,6 +186,15 @@ fn slow_registry_delays_only_the_images_after_its_own() {
 }
 
 #[test]
+fn images_that_free_nothing_hold_up_no_eviction() {
+    let mut cache = Cache::of(&[]);
+    let aliases = (0..1000).map(|number| (image(number, Kind::Pulled, 20_000), 0, 0));
+    cache.images.extend(aliases);
+    let cache = cache.with(Unused, 890, 0).with(Unused, 1, 0);
+    assert_eq!(cache.evicted(), Vec::from_iter(0..1000));
+}
+
+#[test]
 fn images_of_a_retired_registry_hold_up_no_eviction() {
     let mut cache = Cache::of(&[]);
     for number in 0..1500 {
