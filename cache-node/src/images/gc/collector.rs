@@ -201,7 +201,9 @@ impl Term {
         let recorded_delay_s = view::collection(&state)?.delayed_through_s;
         let mut purpose = Purpose::default();
         purpose.disks = short.iter().map(|(_, request)| request.disk()).collect();
-        (purpose.is_gc, purpose.delayed_through_s) = (self.runs.is_gc(), recorded_delay_s);
+        // `kuik gc` may wait for checks for long. Images that are removed meanwhile keep their grace period.
+        let is_gc = self.runs.is_gc() && self.last_scan.is_none();
+        (purpose.is_gc, purpose.delayed_through_s) = (is_gc, recorded_delay_s);
         let (scan, nodes) = (
             self.planner.scan(purpose, now_s),
             Vec::from_iter(short.iter().map(|(node, _)| *node)),
@@ -226,7 +228,7 @@ impl Term {
         tracing::debug!(?duration, n_images = inventory.n_images(), n_short, "images scanned");
         let duration = duration.min(self.last_scan.as_ref().map_or(duration, |last| last.duration * 2));
         // `kuik gc` waits for all removed images.
-        self.last_scan = (!self.runs.is_gc() || !inventory.has_more_removed()).then(|| LastScan {
+        self.last_scan = (!is_gc || !inventory.has_more_removed()).then(|| LastScan {
             ended_at: Instant::now(),
             duration,
             n_images: inventory.n_images() as u64,
