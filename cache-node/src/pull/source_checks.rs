@@ -205,6 +205,9 @@ impl SourceChecks {
                 .parse()
                 .map(|manifest| ManifestReferences::of(&manifest))
                 .unwrap_or_default();
+            if digest == *root && parts.is_platform_dropped(&references.children) {
+                return Err(PullError::NotFound);
+            }
             n_parts += references.count() + 1;
             let children = references.children.into_iter().filter(|child| parts.is_needed(child));
             next.extend(children.map(|child| child.digest));

@@ -67,10 +67,22 @@ impl Parts {
 
     /// Whether an entry of a newer index is for a platform that is cached now.
     pub(super) fn is_needed(&self, child: &ChildReference) -> bool {
-        let is_requested = |own: &Platform| {
-            let mut requested = self.requested.iter();
-            requested.any(|other| (&other.os, &other.architecture) == (&own.os, &own.architecture))
-        };
-        self.requested.is_empty() || child.platform.as_ref().is_none_or(is_requested)
+        self.requested.is_empty() || self.requested.iter().any(|platform| may_serve(child, platform))
     }
+
+    /// Whether a newer image with these entries lacks a platform that is cached now. An image without entries has one
+    /// platform.
+    pub(super) fn is_platform_dropped(&self, children: &[ChildReference]) -> bool {
+        // Attestations have the platform unknown/unknown.
+        let mut platforms = self.requested.iter().filter(|platform| platform.os != "unknown");
+        if children.is_empty() {
+            return platforms.count() > 1;
+        }
+        platforms.any(|platform| !children.iter().any(|child| may_serve(child, platform)))
+    }
+}
+
+fn may_serve(child: &ChildReference, platform: &Platform) -> bool {
+    let is_same = |own: &Platform| (&own.os, &own.architecture) == (&platform.os, &platform.architecture);
+    child.platform.as_ref().is_none_or(is_same)
 }

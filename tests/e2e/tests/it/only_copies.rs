@@ -155,6 +155,19 @@ fn tag_that_has_moved_is_lost_only_if_its_registry_has_neither_build_whole() {
 }
 
 #[test]
+fn tag_that_has_moved_to_a_build_without_the_cached_platform_is_lost_with_its_old_build() {
+    let world = World::start(|cluster, _| cluster.nodes(1));
+    let build = |platform| image("moving").platform(platform).random_layer(1000, 1).index().build();
+    let old = build("linux/amd64");
+    world.source.push(&old);
+    world.cache(&old);
+    world.source.push(&build("linux/s390x"));
+    sleep(CHECK_EXPIRED);
+    let _fault = world.source.fault(On::blob(old.largest_blob().0), Fault::Status(404));
+    assert_eq!(check(&world).0, 3);
+}
+
+#[test]
 fn interval_finds_a_lost_image_without_a_pull() {
     let world = World::start(|cluster, _| cluster.nodes(1).settings("[freshness]\ncheck_interval = \"2s\"\n"));
     cached(&world, "doomed", 1);
