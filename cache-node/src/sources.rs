@@ -17,23 +17,22 @@ use std::time::Duration;
 
 use daemon::task::TaskSet;
 use oci::{Digest, ImageReference, ManifestReference, RawManifest, Repository, SourceHost, Tag};
-use tokio::sync::Semaphore;
+use proto::report::SourceCheck;
 use tokio::time::Instant;
 use upstream::{
     BlobHead, Fetched, ManifestHead, MirrorPolicy, MirroredClient, RegistryClient, TagsPage, UpstreamError,
 };
 
+use crate::error::PullError;
 use crate::sources::coalesce::Coalescer;
 use crate::sources::downloads::Downloads;
 use crate::sources::health::{Health, Query, SourceHealth};
 use crate::sources::last_answers::{LastAnswer, LastAnswers};
 
-pub(crate) use requests::TAG_CHECK_TTL;
+pub(crate) use requests::{CHECK_URGENCY, TAG_CHECK_TTL};
 
 /// Maximum number of requests of each kind that are in flight or whose result is cached.
 const REQUESTS_MAX: usize = 10_000;
-/// Number of concurrent requests of all checks on this node. Registries count requests per second too.
-pub(crate) const CHECKS_AT_ONCE: usize = 8;
 
 /// A page of tags: the repository, the maximum number of tags, and the tag before the first.
 type PageKey = (Repository, Option<usize>, Option<Tag>);
@@ -47,8 +46,8 @@ pub(crate) struct Sources {
     health: Arc<Mutex<SourceHealth>>,
     last_answers: Arc<LastAnswers>,
     downloads: Arc<Downloads>,
-    /// Limits the concurrent requests of checks, whoever has asked for them.
-    pub(crate) check_permits: Semaphore,
+    /// The checks of `kuik check`, each with whether it has outlasted a call.
+    pub(crate) checks: Coalescer<ImageReference, (Result<SourceCheck, PullError>, bool)>,
     /// Whether an only copy that clients pull is still lost.
     pub(crate) rechecks: Coalescer<ImageReference, bool>,
     /// The last part of the key is whether a mirror may answer.
@@ -72,7 +71,7 @@ impl Sources {
             health: Arc::default(),
             last_answers: Arc::default(),
             downloads: Arc::default(),
-            check_permits: Semaphore::new(CHECKS_AT_ONCE),
+            checks: Coalescer::new("image check", tasks.clone(), REQUESTS_MAX),
             rechecks: Coalescer::new("check of an only copy", tasks.clone(), REQUESTS_MAX),
             tag_heads: Coalescer::new("tag check", tasks.clone(), REQUESTS_MAX),
             mirror_heads: Coalescer::new("mirror check", tasks.clone(), REQUESTS_MAX),

@@ -27,6 +27,8 @@ pub enum Reason {
     OnlyForPulls,
     /// The container runtime of a node cannot pull through its proxy, although the proxy is ready.
     ProxyUnusable,
+    /// The check of an image has outlasted a call, and continues.
+    StillChecking,
 }
 
 /// Each reason with the words by which versions before 0.4.0 express it. Those versions send no codes, and their messages
@@ -68,6 +70,7 @@ impl Reason {
             Self::NotRemoved => "[NotRemoved]",
             Self::OnlyForPulls => "[OnlyForPulls]",
             Self::ProxyUnusable => "[ProxyUnusable]",
+            Self::StillChecking => "[StillChecking]",
         }
     }
 }

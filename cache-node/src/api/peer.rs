@@ -226,7 +226,7 @@ impl Peer for PeerApi {
         if images.len() > source_checks::IMAGES_MAX {
             return Err(Status::invalid_argument("too many images"));
         }
-        let checks = parts.source_checks.check_all(images, source_checks::CALL_TIMEOUT).await;
+        let checks = parts.source_checks.check_for_user(images).await;
         let checks = checks.map_err(|error| Status::internal(error.to_string()))?;
         let checks = checks.into_iter().map(Into::into).collect();
         Ok(Response::new(CheckImagesReply { checks }))

@@ -331,6 +331,7 @@ impl Reports {
         let mut problems = self.parts.sources.client().settings_problems();
         problems.extend(self.rule_problems());
         problems.extend(self.share_problems());
+        problems.extend(self.parts.sources.limit_warnings());
         problems.truncate(TROUBLES_MAX);
         if self.parts.disk.borrow().has_prepared_restore {
             problems.push(prepared_restore::warning(self.parts.peers.view().own()));

@@ -12,11 +12,11 @@ use daemon::backoff::Backoff;
 use futures::FutureExt;
 use futures::future::Fuse;
 use tokio::time::{Instant, sleep};
-use upstream::SharedWait;
+use upstream::{Gate, Pass, SharedWait, Work};
 
 use super::buffers::Buffers;
 use super::flight::Flight;
-use super::hosts::{Connection, Host};
+use super::hosts::Host;
 use super::ranges::{Forwarder, NextFrom, Permits, Ranges};
 use super::response::SourceResponse;
 use super::source::Source;
@@ -33,7 +33,7 @@ pub(super) struct Download<'a> {
     rest: Rest<'a>,
     ranges: Ranges<'a>,
     host: Arc<Host>,
-    _connection: Connection,
+    _pass: Pass,
     /// The bytes of the last batch, until they are counted against the bandwidth.
     uncounted_bytes: u64,
 }
@@ -66,10 +66,11 @@ impl<'a> Download<'a> {
         if host.has_sent_wrong_ranges() {
             flight.give_up_sparse();
         }
-        let permits = Permits::new(source, shared.slots.clone(), Arc::clone(&host));
+        let gate = source.gate();
+        let permits = Permits::new(source, shared.slots.clone(), gate.clone());
         flight.set_forwarder(Forwarder::new(source, permits.clone()));
         Self {
-            _connection: connect(&host, source, flight).await,
+            _pass: enter(&gate, source, flight).await,
             rest: Rest {
                 source,
                 flight,
@@ -181,22 +182,19 @@ impl Rest<'_> {
     }
 }
 
-/// Waits until `host` may get another connection. A client does not wait, since a direct pull would open one too.
-async fn connect(host: &Host, source: &dyn Source, flight: &Flight) -> Connection {
-    let (mut connections, mut readers) = (host.connection_changes(), flight.reader_changes());
-    loop {
-        let max = if flight.has_client() {
-            None
-        } else {
-            source.download_limits().connections_max
-        };
-        if let Some(connection) = host.try_connect(max) {
-            return connection;
+/// Waits until the source may get another download. A client does not wait, since a direct pull would start one too.
+async fn enter(gate: &Gate, source: &dyn Source, flight: &Flight) -> Pass {
+    let mut readers = flight.reader_changes();
+    let for_client = async {
+        while !flight.has_client() {
+            readers.changed().await.ok();
         }
-        tokio::select! {
-            _ = connections.changed() => {}
-            _ = readers.changed() => {}
-        }
+        gate.enter(Work::Pull, None).await
+    };
+    tokio::select! {
+        biased;
+        pass = for_client => pass,
+        pass = gate.enter(Work::Download, source.download_limits().connections_max) => pass,
     }
 }
 

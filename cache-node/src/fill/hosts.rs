@@ -1,4 +1,4 @@
-//! What the fills of this node share for each source registry: its connections and its bandwidth.
+//! What the fills of this node share for each source registry: its bandwidth, and whether its ranges are right.
 
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use lru::LruCache;
 use oci::SourceHost;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Bandwidth;
@@ -24,12 +23,8 @@ pub(super) struct Hosts(Mutex<LruCache<SourceHost, Arc<Host>>>);
 pub(super) struct Host {
     /// The bandwidth of the downloads that no client waits for.
     pub(super) background: Bandwidth,
-    n_connections: watch::Sender<usize>,
     wrong_ranges_at: Mutex<Option<Instant>>,
 }
-
-/// Counts as a connection to a host until it is dropped.
-pub(super) struct Connection(watch::Sender<usize>);
 
 impl Default for Hosts {
     fn default() -> Self {
@@ -50,27 +45,12 @@ impl Default for Host {
     fn default() -> Self {
         Self {
             background: Bandwidth::new(SAVED_MAX),
-            n_connections: watch::Sender::new(0),
             wrong_ranges_at: Mutex::default(),
         }
     }
 }
 
 impl Host {
-    /// Counts another connection, unless there are `max` already.
-    pub(super) fn try_connect(&self, max: Option<NonZeroUsize>) -> Option<Connection> {
-        let is_allowed = self.n_connections.send_if_modified(|n_connections| {
-            let is_allowed = max.is_none_or(|max| *n_connections < max.get());
-            *n_connections += usize::from(is_allowed);
-            is_allowed
-        });
-        is_allowed.then(|| Connection(self.n_connections.clone()))
-    }
-
-    pub(super) fn connection_changes(&self) -> watch::Receiver<usize> {
-        self.n_connections.subscribe()
-    }
-
     pub(super) fn note_wrong_ranges(&self) {
         *self.wrong_ranges_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
@@ -78,11 +58,5 @@ impl Host {
     pub(super) fn has_sent_wrong_ranges(&self) -> bool {
         let at = self.wrong_ranges_at.lock().unwrap_or_else(PoisonError::into_inner);
         at.is_some_and(|at| at.elapsed() < DISTRUSTED_FOR)
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.0.send_modify(|n_connections| *n_connections -= 1);
     }
 }

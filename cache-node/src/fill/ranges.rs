@@ -39,6 +39,8 @@ const MEASURED_BYTES_MIN: u64 = 1 << 20;
 const OBJECT_BYTES_MIN: u64 = 4 << 20;
 /// Just enough for one measurement: no other cache node has these bytes if this node fails.
 const READ_AHEAD_BYTES_MIN: u64 = 768 << 10;
+/// Read-ahead divides a blob from a registry into this many ranges, unless they would exceed [`RANGE_BYTES_MAX`].
+const REGISTRY_RANGES: u64 = 12;
 /// How often the ranges are checked while any run or are wanted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A longer wait for the first response has other causes than the distance, and says nothing about further requests.
@@ -182,12 +184,28 @@ impl<'a> Ranges<'a> {
         self.transfers
             .retain(|transfer| sparse.is_some() && !is_overtaken(&transfer.range));
         self.end_stalled(&coverage, now);
+        self.make_way();
         self.add_incoming(&mut coverage, response, now);
         if response.next > 0 && !self.failures.is_paused(now) {
             self.start_wanted(&mut coverage, wanted);
             self.read_ahead(&mut coverage, now);
         }
         coverage.next_from()
+    }
+
+    /// Ends one range of the read-ahead if other pulls need its connection. Future standbys and near ranges go last.
+    fn make_way(&mut self) {
+        let ahead = self
+            .transfers
+            .iter()
+            .enumerate()
+            .filter(|(_, transfer)| !transfer.is_wanted);
+        let least_useful = ahead.max_by_key(|(_, transfer)| (!transfer.is_open_ended, transfer.range.start));
+        if let Some((position, _)) = least_useful
+            && self.permits.gate.is_crowded()
+        {
+            self.transfers.remove(position);
+        }
     }
 
     fn add_incoming(&mut self, coverage: &mut Coverage, response: Progress, now: Instant) {
@@ -250,13 +268,15 @@ impl<'a> Ranges<'a> {
         }
     }
 
-    /// A range should take several times as long as its request, and leave work for the other connections.
+    /// Registries count requests, so a blob has few ranges. Only the first range is short, since it may gain nothing.
     fn read_ahead_bytes(&self, coverage: &Coverage) -> u64 {
         let efficient = (6.0 * self.speed.latency.as_secs_f64() * self.speed.bytes_per_second) as u64;
-        let share = if self.parallelism.is_first_trial() {
-            0
-        } else {
-            coverage.missing_bytes() / (2 * parallelism::CONNECTIONS_MAX as u64)
+        let share = match self.source.name() {
+            _ if self.parallelism.is_first_trial() => 0,
+            SourceName::Registry => coverage.total / REGISTRY_RANGES,
+            SourceName::ObjectStore | SourceName::Node(_) => {
+                coverage.missing_bytes() / (2 * parallelism::CONNECTIONS_MAX as u64)
+            }
         };
         efficient.max(share).min(coverage.total / 8)
     }

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use oci::SourceHost;
-use upstream::{DownloadLimits, ReadLimit};
+use upstream::{DownloadLimits, Gate, ReadLimit};
 
 use super::Class;
 use crate::error::PullError;
@@ -75,6 +75,11 @@ pub(crate) trait Source: Send + Sync {
     /// The source registry, if this is one. All fills from that host share the [limits](Self::download_limits).
     fn host(&self) -> Option<&SourceHost> {
         None
+    }
+
+    /// Returns the gate that each request has to pass. Only a source registry shares its gate with other fills.
+    fn gate(&self) -> Gate {
+        Gate::default()
     }
 
     /// Returns the current limits, which may change during a download.

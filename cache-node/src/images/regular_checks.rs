@@ -1,16 +1,18 @@
 //! Runs on the leader, if `freshness.check_interval` is set: asks the source registries whether they still provide the
-//! desired images or, without controllers, all images.
+//! desired images or, without controllers, all images. It also renews the date of the last pull of the images in use.
 //!
 //! A round begins whenever the cluster's uptime passes a multiple of the interval. So restarts and elections do not
 //! postpone it, and nothing has to be saved. A new leader does not resume a round.
 
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use meta::{Read, ReadError, view};
 use oci::{ImageReference, ManifestReference};
+use proto::report::Verdict;
 
 use crate::clock::now_ms;
-use crate::pull::source_checks::{CHECK_TIMEOUT, IMAGES_MAX, SourceChecks};
+use crate::pull::source_checks::{AT_ONCE, IMAGES_MAX, SourceChecks};
 use crate::worker::{Next, Worker, WorkerError};
 
 pub(crate) struct RegularChecks {
@@ -39,9 +41,9 @@ impl Worker for RegularChecks {
 }
 
 impl RegularChecks {
-    pub(crate) fn new(checks: SourceChecks, interval: Duration) -> Self {
+    pub(crate) fn new(checks: &SourceChecks, interval: Duration) -> Self {
         Self {
-            checks,
+            checks: checks.as_routine(),
             interval_s: interval.as_secs().max(1),
             n_intervals: None,
         }
@@ -78,9 +80,29 @@ impl RegularChecks {
                 in_use.push(image);
             }
         }
-        self.checks.check_all(in_use, CHECK_TIMEOUT).await?;
+        let in_use = stream::iter(in_use).map(Ok);
+        in_use
+            .try_for_each_concurrent(AT_ONCE, |image| self.check_image(image))
+            .await?;
         tokio::task::yield_now().await;
         Ok(())
+    }
+
+    async fn check_image(&self, image: ImageReference) -> Result<(), ReadError> {
+        let check = self.checks.check(image.clone()).await?;
+        if matches!(check.verdict, Verdict::Available | Verdict::Moved) && self.was_used_in_interval(&image)? {
+            self.checks.renew_last_pull(&image).await?;
+        }
+        Ok(())
+    }
+
+    /// An image that the cache merely keeps must not outlive its registry's rules.
+    fn was_used_in_interval(&self, image: &ImageReference) -> Result<bool, ReadError> {
+        let state = self.checks.metadata.local();
+        // Pulls are recorded with a delay, so the interval counts twice.
+        let since_s = view::uptime_s(&state, now_ms())?.saturating_sub(2 * self.interval_s);
+        Ok(view::must_stay(&state, image)?
+            || view::usage(&state, image)?.is_some_and(|usage| usage.used_at_s >= since_s))
     }
 }
 

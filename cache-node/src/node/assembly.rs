@@ -153,7 +153,7 @@ impl Domain {
         let lookups = Lookups::new(base.metadata.clone(), base.proposals.clone(), base.tasks.clone());
         let tags = Arc::new(tags(config, base, &manifests, &completion, &lookups));
         if let Some(interval) = config.freshness.check_interval() {
-            base.workers.start(RegularChecks::new(source_checks(base), interval));
+            base.workers.start(RegularChecks::new(&source_checks(base), interval));
         }
         let status_log = start_desired(base, &blobs, &manifests, &tags, completion);
         let is_on_one_machine = config.listen.registry.ip().is_loopback();
@@ -363,6 +363,7 @@ fn source_checks(base: &Base) -> SourceChecks {
         metadata: base.metadata.clone(),
         sources: Arc::clone(&base.sources),
         proposals: base.proposals.clone(),
+        work: upstream::Work::Request,
     }
 }
 

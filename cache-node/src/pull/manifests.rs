@@ -173,6 +173,10 @@ impl Manifests {
         if !request.may_ask_source() {
             return Err(PullError::NotFound);
         }
+        let _pass = self
+            .sources
+            .wait_for_turn(repository, Some(digest), request.urgency())
+            .await;
         if !request.has_client() {
             self.sources.learn_limit(repository, digest).await;
             if !self.sources.allows_fetch(repository, digest, request.urgency()) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use daemon::runtime::one_line;
 use daemon::task::TaskSet;
+use futures::future::try_join_all;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use meta::view::completeness;
 use meta::{
@@ -17,27 +18,30 @@ use meta::{
     view,
 };
 use oci::{Digest, ImageReference, ManifestReference, Repository};
+use proto::reason::Reason;
 use proto::report::{SourceCheck, Verdict};
 use raft::MetaHandle;
 use tokio::time::{Instant, timeout, timeout_at};
+use upstream::Work;
 
 use self::parts::{PARTS_MAX, Parts};
 use crate::clock::now_ms;
 use crate::error::PullError;
 use crate::proposals::Proposals;
-use crate::request::Urgency;
-use crate::sources::{CHECKS_AT_ONCE, Sources};
+use crate::sources::{CHECK_URGENCY, Sources};
 
 /// Maximum number of images in one call.
 pub(crate) const IMAGES_MAX: usize = 32;
-/// The checks of one call end within the half minute that a command waits.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(25);
+/// A call ends within the half minute that a command waits.
+const CALL_TIMEOUT: Duration = Duration::from_secs(25);
+/// How long the result of a check that has outlasted its call is kept for the command's next call.
+const KEPT_FOR_NEXT_CALL: Duration = Duration::from_secs(3);
 /// Number of concurrent checks, and of concurrent requests of one check. More would only wait for their turn.
-pub(crate) const AT_ONCE: usize = CHECKS_AT_ONCE;
+pub(crate) const AT_ONCE: usize = 8;
 /// Timeout of one request.
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// Timeout of all requests for one image: enough for hundreds of layers at a distant registry.
-pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_mins(5);
+/// Timeout of all requests for one image: enough for hundreds of layers at a registry with a low rate limit.
+const CHECK_TIMEOUT: Duration = Duration::from_mins(30);
 /// Pause between the checks that pulls start, for a tag that resolves although its registry has lost a part of it.
 const RECHECK_AFTER: Duration = Duration::from_mins(1);
 
@@ -47,33 +51,106 @@ pub(crate) struct SourceChecks {
     pub metadata: MetaHandle,
     pub sources: Arc<Sources>,
     pub proposals: Proposals,
+    /// Says who waits for these checks, which decides how fast they send their requests.
+    pub work: Work,
 }
 
 impl SourceChecks {
-    /// Checks images, and returns the results in the same order. A check that takes beyond `time_max` has no answer.
+    /// Returns the same checks for work that nobody waits for.
+    pub(crate) fn as_routine(&self) -> Self {
+        Self {
+            work: Work::Routine,
+            ..self.clone()
+        }
+    }
+
+    /// Checks images for a user, and returns the results in the same order. A check that outlasts this call has no answer
+    /// and [`Reason::StillChecking`]. It continues, and the next call for its image joins it.
+    ///
+    /// # Errors
+    /// [`PullError::Internal`] if the state cannot be read.
+    pub(crate) async fn check_for_user(&self, images: Vec<ImageReference>) -> Result<Vec<SourceCheck>, PullError> {
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let check = |image: ImageReference| async move {
+            let (own, own_image) = (self.clone(), image.clone());
+            let check = async move {
+                let check = own.check_at_origin(own_image).await;
+                (
+                    check.map_err(|error| PullError::unreadable_state(&error)),
+                    Instant::now() >= deadline,
+                )
+            };
+            let kept_for = |(_, is_late): &(_, bool)| if *is_late { KEPT_FOR_NEXT_CALL } else { Duration::ZERO };
+            match timeout_at(deadline, self.sources.checks.get(image.clone(), check, kept_for)).await {
+                Ok(Some((check, _))) => check,
+                Ok(None) => Err(PullError::Internal("a check ended without a result".into())),
+                Err(_) => Ok(SourceCheck {
+                    image: image.normalized().to_string(),
+                    verdict: Verdict::NoAnswer,
+                    cached: false,
+                    detail: format!(
+                        "{} has not answered for all layers yet {}",
+                        image.repository.host,
+                        Reason::StillChecking
+                    ),
+                }),
+            }
+        };
+        try_join_all(images.into_iter().map(check)).await
+    }
+
+    /// A parent cache keeps an image while its own source is silent. That is enough for an eviction here, but does not
+    /// tell the user what the source has.
+    async fn check_at_origin(&self, image: ImageReference) -> Result<SourceCheck, ReadError> {
+        let mut check = self.check(image.clone()).await?;
+        if let Some(tag) = &image.normalized().tag
+            && matches!(check.verdict, Verdict::Available | Verdict::Moved)
+            && self.sources.client().was_stale(&image.repository, Some(tag))
+        {
+            check.verdict = Verdict::NoAnswer;
+            check.detail = "a cache has answered, but its own source has not confirmed the tag".to_owned();
+        }
+        Ok(check)
+    }
+
+    /// Asks whether a pull would get these blobs now: from the source registry, a mirror or a parent.
+    ///
+    /// # Errors
+    /// The source's error for the first blob that nobody has.
+    pub(crate) async fn find_anywhere(&self, repository: &Repository, blobs: &[Digest]) -> Result<(), PullError> {
+        let find = |blob| async move {
+            let _pass = self
+                .sources
+                .gate_for(repository, Some(blob))
+                .enter(self.work, None)
+                .await;
+            within_timeout(repository, self.sources.find_blob(repository, blob)).await
+        };
+        let all = stream::iter(blobs).map(Ok).try_for_each_concurrent(AT_ONCE, find);
+        timeout(CHECK_TIMEOUT, all)
+            .await
+            .unwrap_or_else(|_| Err(too_slow(repository)))
+    }
+
+    /// Downloads the manifest that `image` serves, which a registry records as a pull. Harbor, for example, can delete the
+    /// images that nobody has pulled for some days, and it records no `HEAD` request. A registry with a quota of pulls gets
+    /// no request.
     ///
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
-    pub(crate) async fn check_all(
-        &self,
-        images: Vec<ImageReference>,
-        time_max: Duration,
-    ) -> Result<Vec<SourceCheck>, ReadError> {
-        let deadline = Instant::now() + time_max;
-        let check = |image: ImageReference| async move {
-            let mut check = self.check_until(image.clone(), deadline).await?;
-            // A parent cache has the image, and keeps it while its own source is silent. That is enough for an eviction
-            // here, but does not tell the user what the source has.
-            if let Some(tag) = &image.normalized().tag
-                && matches!(check.verdict, Verdict::Available | Verdict::Moved)
-                && self.sources.client().was_stale(&image.repository, Some(tag))
-            {
-                check.verdict = Verdict::NoAnswer;
-                check.detail = "a cache has answered, but its own source has not confirmed the tag".to_owned();
-            }
-            Ok(check)
-        };
-        stream::iter(images).map(check).buffered(AT_ONCE).try_collect().await
+    pub(crate) async fn renew_last_pull(&self, image: &ImageReference) -> Result<(), ReadError> {
+        let repository = &image.repository;
+        let has_quota = repository.host.is_docker_hub() || self.sources.client().budget(repository).limit().is_some();
+        let served = view::served_digest(&self.metadata.local(), image)?;
+        if let Some(digest) = served
+            && !has_quota
+            && let Err(error) = self
+                .request(repository, || self.sources.check_manifest(repository, &digest))
+                .await
+        {
+            tracing::debug!(%image, error = one_line(&error), "date of the last pull not renewed");
+        }
+        Ok(())
     }
 
     /// Checks an image with its cached platforms and blobs. For a frozen tag, that is the digest at which the tag is frozen. A tag
@@ -82,22 +159,6 @@ impl SourceChecks {
     /// # Errors
     /// [`ReadError`] if the state cannot be read.
     pub(crate) async fn check(&self, image: ImageReference) -> Result<SourceCheck, ReadError> {
-        self.check_until(image, Instant::now() + CHECK_TIMEOUT).await
-    }
-
-    /// Asks whether a pull would get these blobs now: from the source registry, a mirror or a parent.
-    ///
-    /// # Errors
-    /// The source's error for the first blob that nobody has.
-    pub(crate) async fn find_anywhere(&self, repository: &Repository, blobs: &[Digest]) -> Result<(), PullError> {
-        let find = |blob| self.request(repository, self.sources.find_blob(repository, blob));
-        let all = stream::iter(blobs).map(Ok).try_for_each_concurrent(AT_ONCE, find);
-        timeout(CHECK_TIMEOUT, all)
-            .await
-            .unwrap_or_else(|_| Err(too_slow(repository)))
-    }
-
-    async fn check_until(&self, image: ImageReference, deadline: Instant) -> Result<SourceCheck, ReadError> {
         let (state, image) = (self.metadata.local(), image.normalized());
         let served = view::served_digest(&state, &image)?;
         let reference = match &served {
@@ -105,7 +166,7 @@ impl SourceChecks {
             _ => image.manifest(),
         };
         let parts = Parts::of(&state, &image, served.as_ref())?;
-        let answer = timeout_at(deadline, self.ask(&image.repository, &reference, &parts)).await;
+        let answer = timeout(CHECK_TIMEOUT, self.ask(&image.repository, &reference, &parts)).await;
         let answer = answer.unwrap_or_else(|_| Err(too_slow(&image.repository)));
         if let Some(note) = self.news(&image, answer.as_ref().err()) {
             self.proposals.propose(Command::NoteOnlyCopy(note));
@@ -140,14 +201,10 @@ impl SourceChecks {
         reference: &ManifestReference,
         parts: &Parts,
     ) -> Result<Digest, PullError> {
-        if !self.sources.allows_head(repository, Urgency::Background) {
-            let why = format!("{} limits the rate of requests", repository.host);
-            return Err(PullError::RateLimited { why, after: None });
-        }
         let answer = self.head_all(repository, reference, parts).await;
         if let Err(PullError::NotFound | PullError::Denied(_)) = &answer {
-            let check = self.sources.client().check_api(repository);
-            self.request(repository, check.err_into()).await?;
+            let check = || self.sources.client().check_api(repository).err_into();
+            self.request(repository, check).await?;
         }
         answer
     }
@@ -159,13 +216,13 @@ impl SourceChecks {
         parts: &Parts,
     ) -> Result<Digest, PullError> {
         let sources = &self.sources;
-        let head_blob = |blob| self.request(repository, sources.check_blob(repository, blob));
-        let head_digest = |digest| self.request(repository, sources.head_digest(repository, digest, TIMEOUT));
+        let head_blob = |blob| self.request(repository, move || sources.check_blob(repository, blob));
+        let head_digest = |digest| self.request(repository, move || sources.head_digest(repository, digest, TIMEOUT));
         let digest = match reference {
             ManifestReference::Digest(blob) if parts.is_blob => return head_blob(blob).await.map(|()| blob.clone()),
             ManifestReference::Digest(digest) => head_digest(digest).await?.digest,
             ManifestReference::Tag(tag) => {
-                let head = sources.head_tag(repository, tag, Urgency::Background, TIMEOUT);
+                let head = || sources.head_tag(repository, tag, CHECK_URGENCY, TIMEOUT);
                 self.request(repository, head).await?.digest
             }
         };
@@ -198,7 +255,7 @@ impl SourceChecks {
         let (mut next, mut n_parts) = (vec![root.clone()], 0);
         while let Some(digest) = next.pop().filter(|_| n_parts < PARTS_MAX) {
             let raw = self
-                .request(repository, self.sources.check_manifest(repository, &digest))
+                .request(repository, || self.sources.check_manifest(repository, &digest))
                 .await?;
             // Clients may understand a format that the cache does not.
             let references = raw
@@ -213,7 +270,7 @@ impl SourceChecks {
             next.extend(children.map(|child| child.digest));
             let required = references.blobs.into_iter().filter(|blob| blob.required);
             let blobs: Vec<Digest> = required.map(|blob| blob.digest).collect();
-            let head_blob = |blob| self.request(repository, self.sources.check_blob(repository, blob));
+            let head_blob = |blob| self.request(repository, move || self.sources.check_blob(repository, blob));
             stream::iter(&blobs)
                 .map(Ok)
                 .try_for_each_concurrent(AT_ONCE, head_blob)
@@ -223,14 +280,12 @@ impl SourceChecks {
     }
 
     /// Sends one request when its turn has come.
-    async fn request<T>(
-        &self,
-        repository: &Repository,
-        request: impl Future<Output = Result<T, PullError>>,
-    ) -> Result<T, PullError> {
-        let _permit = self.sources.check_permits.acquire().await;
-        let silent = |_| PullError::Timeout(format!("{} did not answer in {TIMEOUT:?}", repository.host));
-        timeout(TIMEOUT, Box::pin(request)).await.map_err(silent)?
+    async fn request<T, F>(&self, repository: &Repository, request: impl Fn() -> F) -> Result<T, PullError>
+    where
+        F: Future<Output = Result<T, PullError>>,
+    {
+        let request = || within_timeout(repository, request());
+        self.sources.send_in_turn(repository, self.work, request).await
     }
 
     /// Records what the source registry has just answered to a pull, if that changes whether the cache has the only
@@ -292,6 +347,14 @@ impl SourceChecks {
         }
         Ok(())
     }
+}
+
+async fn within_timeout<T>(
+    repository: &Repository,
+    request: impl Future<Output = Result<T, PullError>>,
+) -> Result<T, PullError> {
+    let silent = |_| PullError::Timeout(format!("{} did not answer in {TIMEOUT:?}", repository.host));
+    timeout(TIMEOUT, Box::pin(request)).await.map_err(silent)?
 }
 
 fn too_slow(repository: &Repository) -> PullError {

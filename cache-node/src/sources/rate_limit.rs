@@ -1,12 +1,15 @@
-//! Divides the rate limit of a source: background requests leave a reserve for clients that wait.
+//! Divides the limits of a source: background requests wait at its [`Gate`], and leave a reserve of its quota of pulls to
+//! clients that wait.
 
 use std::time::Duration;
 
-use oci::{Digest, ManifestReference, Repository};
-use tokio::time::{Instant, timeout};
-use upstream::{Budget, MirroredClient, RegistryClient, Timeouts};
+use oci::{Digest, ManifestReference, Repository, SourceHost};
+use proto::reason::Reason;
+use tokio::time::{Instant, sleep_until, timeout};
+use upstream::{Budget, Gate, LearnedLimit, MirroredClient, Pass, RegistryClient, Timeouts, Work};
 
 use super::Sources;
+use crate::error::PullError;
 use crate::request::Urgency;
 
 /// How long a background fetch waits for a source to report its rate limit. A source that reports none counts as
@@ -17,8 +20,93 @@ const LIMIT_CHECK_MAX: Duration = Duration::from_secs(10);
 /// most half of it.
 const RESERVE_DIVISOR: u64 = 10;
 const RESERVE_MIN: u64 = 20;
+/// A check gives up if a registry asks for a longer pause, or refuses the same request this often.
+const CHECK_PAUSE_MAX: Duration = Duration::from_mins(2);
+const CHECK_ATTEMPTS_MAX: u32 = 3;
 
 impl Sources {
+    /// Returns the gate for a request of `digest`, or of a tag. The source's limits do not hold back a request that goes
+    /// to a parent or a mirror.
+    pub(crate) fn gate_for(&self, repository: &Repository, digest: Option<&Digest>) -> Gate {
+        if self.bypasses_source(repository, digest) {
+            return Gate::default();
+        }
+        self.client.gate(&repository.host)
+    }
+
+    /// Waits until a request of this urgency may go to the source. Only a background request needs a pass.
+    pub(crate) async fn wait_for_turn(
+        &self,
+        repository: &Repository,
+        digest: Option<&Digest>,
+        urgency: Urgency,
+    ) -> Option<Pass> {
+        if urgency != Urgency::Background {
+            return None;
+        }
+        Some(self.gate_for(repository, digest).enter(Work::Request, None).await)
+    }
+
+    /// Takes the turn of a request for a manifest that no client needs, if the source's limits allow that request now.
+    pub(crate) fn take_spare_turn(&self, repository: &Repository) -> bool {
+        self.leaves_reserve(repository, None) && self.gate_for(repository, None).take_turn()
+    }
+
+    /// Sends a request of a check when its turn has come, and again if the source refuses it because of its rate limit.
+    ///
+    /// # Errors
+    /// The error of the last attempt, or [`PullError::RateLimited`] if the source has asked for a long pause.
+    pub(crate) async fn send_in_turn<T, F>(
+        &self,
+        repository: &Repository,
+        work: Work,
+        request: impl Fn() -> F,
+    ) -> Result<T, PullError>
+    where
+        F: Future<Output = Result<T, PullError>>,
+    {
+        let (gate, mut n_attempts) = (self.client.gate(&repository.host), 0);
+        loop {
+            let pass = gate.enter(work, None).await;
+            let error = if self.is_limiting(repository) {
+                let why = format!(
+                    "{} limits the rate of requests {}",
+                    repository.host,
+                    Reason::RateLimited
+                );
+                PullError::RateLimited { why, after: None }
+            } else {
+                n_attempts += 1;
+                match request().await {
+                    Err(error @ PullError::RateLimited { .. }) => error,
+                    result => return result,
+                }
+            };
+            drop(pass);
+            let now = Instant::now();
+            match self.client.budget(repository).blocked_until(now) {
+                Some(until) if n_attempts < CHECK_ATTEMPTS_MAX && until <= now + CHECK_PAUSE_MAX => {
+                    sleep_until(until).await
+                }
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Returns a warning for each registry whose limits hold work back.
+    pub(crate) fn limit_warnings(&self) -> Vec<String> {
+        let limits = self.client.holding_limits().into_iter();
+        let mut warnings: Vec<String> = limits.map(|(host, limit)| limit_warning(&host, limit)).collect();
+        for (host, budget) in self.client.budgets() {
+            if !is_above_reserve(&budget, Instant::now()) {
+                warnings.push(format!(
+                    "{host} allows only a few more pulls, so the cache fetches only the images that clients wait for"
+                ));
+            }
+        }
+        warnings
+    }
+
     /// Whether the source of `repository` has just refused requests because of its rate limit.
     pub(crate) fn is_limiting(&self, repository: &Repository) -> bool {
         self.client.budget(repository).blocked_until(Instant::now()).is_some()
@@ -38,8 +126,11 @@ impl Sources {
 
     /// Whether the manifest `digest`, or that of a tag, can come from somewhere without the reserve.
     pub(crate) fn leaves_reserve(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
-        self.allows_manifest(repository, Urgency::Background)
-            || (self.is_limiting(repository) && self.has_mirrors(repository, digest))
+        self.allows_manifest(repository, Urgency::Background) || self.bypasses_source(repository, digest)
+    }
+
+    fn bypasses_source(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
+        (self.is_limiting(repository) && self.has_mirrors(repository, digest))
             || digest.is_some_and(|digest| self.with_mirrors(&self.client).prefers_parent(repository, digest))
     }
 
@@ -88,12 +179,28 @@ impl Sources {
     }
 }
 
-/// Whether more of the rate limit is left than the reserve for waiting clients.
 fn allows_background(budget: &Budget, now: Instant) -> bool {
+    budget.blocked_until(now).is_none() && is_above_reserve(budget, now)
+}
+
+/// Whether more of the rate limit is left than the reserve for waiting clients.
+fn is_above_reserve(budget: &Budget, now: Instant) -> bool {
     let reserve = budget.limit().map_or(RESERVE_MIN, |limit| {
         (limit / RESERVE_DIVISOR).max(RESERVE_MIN).min(limit / 2)
     });
-    budget.blocked_until(now).is_none() && budget.remaining(now).is_none_or(|remaining| remaining > reserve)
+    budget.remaining(now).is_none_or(|remaining| remaining > reserve)
+}
+
+fn limit_warning(host: &SourceHost, limit: LearnedLimit) -> String {
+    let per_minute = |interval: Duration| format!("{:.0} requests a minute", 60.0 / interval.as_secs_f64());
+    let connections = limit
+        .connections
+        .map(|n_connections| format!("{n_connections} connections"));
+    let limits: Vec<String> = limit.interval.map(per_minute).into_iter().chain(connections).collect();
+    format!(
+        "{host} has refused requests, so a cache node limits its checks, warming and parallel ranges to {}; pulls are not held back",
+        limits.join(" and ")
+    )
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ use crate::request::Urgency;
 
 /// How long the result of a tag check is served to later callers.
 pub(crate) const TAG_CHECK_TTL: Duration = Duration::from_secs(1);
+/// The client does not repeat the request of a check after a 429: the check waits for its next turn at the gate.
+pub(crate) const CHECK_URGENCY: Urgency = Urgency::Fresher;
 /// How long a "not found" is served to later callers. It is short, because the image may be pushed at any time.
 const NOT_FOUND_TTL: Duration = Duration::from_secs(1);
 /// How long it is remembered that a mirror has an image, so that a slow mirror can answer for the next pod.
@@ -110,7 +112,7 @@ impl Sources {
         wait_max: Duration,
     ) -> Result<ManifestHead, PullError> {
         let (client, reference) = (
-            self.client_for(Urgency::Background),
+            self.client_for(CHECK_URGENCY),
             ManifestReference::Digest(digest.clone()),
         );
         let request = async { Some(client.head_manifest(repository, &reference).await) };
@@ -275,9 +277,7 @@ impl Sources {
     /// # Errors
     /// The source's error.
     pub(crate) async fn check_blob(&self, repository: &Repository, digest: &Digest) -> Result<(), PullError> {
-        self.client_for(Urgency::Background)
-            .head_blob(repository, digest)
-            .await?;
+        self.client_for(CHECK_URGENCY).head_blob(repository, digest).await?;
         Ok(())
     }
 
@@ -295,7 +295,7 @@ impl Sources {
         }
         let reference = ManifestReference::Digest(digest.clone());
         Ok(self
-            .client_for(Urgency::Background)
+            .client_for(CHECK_URGENCY)
             .get_manifest(repository, &reference)
             .await?)
     }

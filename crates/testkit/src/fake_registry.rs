@@ -8,14 +8,15 @@ mod connections;
 mod fault;
 mod flow;
 mod library;
+mod limits;
 mod paging;
 mod requests;
 mod routes;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use oci::{Digest, SourceHost, Tag};
 use tokio::net::TcpListener;
@@ -25,6 +26,7 @@ use tokio_rustls::rustls::ServerConfig;
 pub use auth::Auth;
 pub use connections::ConnectHang;
 pub use fault::{Fault, FaultHandle, On, Stage};
+pub use limits::Limits;
 pub use requests::{Route, Seen};
 
 use crate::image::Image;
@@ -34,6 +36,7 @@ use connections::{BoundListener, Gate};
 use fault::FaultPlan;
 use flow::RateLimit;
 use library::Library;
+use limits::Counts;
 use requests::RequestLog;
 
 /// The state that all connections of a fake registry share.
@@ -44,10 +47,17 @@ struct Shared {
     requests: RequestLog,
     authenticator: Authenticator,
     rate: RateLimit,
+    counts: Mutex<Counts>,
     gate: Gate,
     redirect_blobs: bool,
     token_pages: bool,
     tls: Option<Arc<ServerConfig>>,
+}
+
+impl Shared {
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The settings of a fake registry, before it starts.
@@ -105,6 +115,7 @@ impl Builder {
             requests: RequestLog::default(),
             authenticator: Authenticator::new(self.auth),
             rate: RateLimit::default(),
+            counts: Mutex::default(),
             gate: Gate::default(),
             redirect_blobs: self.redirect_blobs,
             token_pages: self.token_pages,
@@ -211,6 +222,19 @@ impl FakeRegistry {
     /// Limits the rate at which all connections together send. `None` removes the limit.
     pub fn limit_rate(&self, bytes_per_second: Option<u64>) {
         self.shared.rate.set(bytes_per_second);
+    }
+
+    /// Replaces the limits, and starts their counts anew.
+    pub fn set_limits(&self, limits: Limits) {
+        *self.shared.counts() = Counts {
+            limits,
+            ..Counts::default()
+        };
+    }
+
+    /// Returns the number of requests that the current limits have refused.
+    pub fn n_refusals(&self) -> usize {
+        self.shared.counts().n_refusals
     }
 
     /// Makes new connections time out until the handle is lifted, as if a firewall dropped the packets.

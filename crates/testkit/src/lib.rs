@@ -23,7 +23,9 @@ mod volume;
 mod wait;
 
 pub use authority::{Authority, Leaf};
-pub use fake_registry::{Auth, Builder, ConnectHang, FakeRegistry, Fault, FaultHandle, On, Route, Seen, Stage, serve};
+pub use fake_registry::{
+    Auth, Builder, ConnectHang, FakeRegistry, Fault, FaultHandle, Limits, On, Route, Seen, Stage, serve,
+};
 pub use image::{Image, ImageBuilder, image, random_bytes};
 pub use installed::installed;
 pub use log::Log;

@@ -25,7 +25,6 @@ use crate::config::credential_state::Access;
 use crate::config::realm;
 use crate::config::{Credential, Timeouts};
 use crate::error::{Shown, UpstreamError};
-use crate::health::rate_limits::Account;
 use crate::transport::Transport;
 use token::{Token, TokenKey};
 
@@ -35,11 +34,6 @@ const TOKENS_MAX: usize = 2048;
 const REMEMBERED_MAX: usize = 4096;
 
 impl Access {
-    /// Returns the account to which the registry's rate limit applies.
-    pub(crate) fn account(&self) -> Account {
-        (self.repository.host.clone(), self.credential.clone())
-    }
-
     /// Describes the credential for error messages, without its secret. This includes a credential that is held back
     /// because the registry rejected it earlier.
     pub(crate) fn shown(&self) -> Shown {

@@ -10,6 +10,7 @@ mod candidates;
 mod exchange;
 mod hedging;
 mod identity;
+mod limits;
 mod listing;
 mod manifest;
 mod mirrored;
@@ -39,8 +40,7 @@ use crate::connector::Connector;
 use crate::error::explanation::Diagnosis;
 use crate::error::{Phase, Shown, Target, UpstreamError};
 use crate::health::failures::{Failure, RegistryFailures};
-use crate::health::rate_limits::{Budget, Budgets};
-use crate::health::retry_budgets::RetryBudgets;
+use crate::health::gate::Gates;
 use crate::transport::Transport;
 use listing::{Cursors, NextTags, PageAddress};
 
@@ -84,8 +84,7 @@ struct Shared {
     rejection: RwLock<Option<String>>,
     transport: Transport,
     authenticator: Authenticator,
-    budgets: Budgets,
-    retry_budgets: RetryBudgets,
+    gates: Gates,
     tag_cursors: Cursors<NextTags>,
     referrer_cursors: Cursors<PageAddress>,
     failures: RegistryFailures,
@@ -142,8 +141,7 @@ impl RegistryClient {
             rejection: RwLock::default(),
             transport,
             authenticator,
-            budgets: Budgets::default(),
-            retry_budgets: RetryBudgets::default(),
+            gates: Gates::default(),
             tag_cursors: Cursors::default(),
             referrer_cursors: Cursors::default(),
             failures: RegistryFailures::default(),
@@ -204,33 +202,6 @@ impl RegistryClient {
     /// Returns the timeouts and retries of this client, as a base for [`RegistryClient::with_timeouts`].
     pub fn timeouts(&self) -> &Timeouts {
         &self.timeouts
-    }
-
-    /// Returns the rate limit that the registry of `repository` last reported for the account in use.
-    pub fn budget(&self, repository: &Repository) -> Budget {
-        let candidates = self.candidates(&self.remote(repository));
-        let account = candidates.first().map(|candidate| candidate.access.account());
-        account
-            .map(|account| self.shared.budgets.of(&account))
-            .unwrap_or_default()
-    }
-
-    /// Returns true if the registry of `repository` has answered a manifest request of the account in use, and so has
-    /// reported its rate limit if it has one.
-    pub fn knows_budget(&self, repository: &Repository) -> bool {
-        let candidates = self.candidates(&self.remote(repository));
-        let account = candidates.first().map(|candidate| candidate.access.account());
-        account.is_some_and(|account| self.shared.budgets.know(&account))
-    }
-
-    /// Returns the rate limits of all accounts in use. A registry has one account for each credential.
-    pub fn budgets(&self) -> Vec<(SourceHost, Budget)> {
-        self.shared.budgets.all()
-    }
-
-    /// Returns true if `host` has responded to a request, with any status.
-    pub fn has_responded(&self, host: &SourceHost) -> bool {
-        self.shared.budgets.has_host(host)
     }
 
     /// Returns why `repository` is unavailable at its registry now, as an explanation of the last failure.
@@ -360,13 +331,13 @@ impl RegistryClient {
         let started = Instant::now();
         let mut n_attempts = 0;
         let mut was_rate_limited = false;
-        let host = self.mirror.as_ref().map_or(&repository.host, |mirror| &mirror.host);
+        let gate = self.gate(&repository.host);
         let wait = self.shared.failures.start_wait(repository);
         loop {
             let failure = match hedged(&attempt).await {
                 Ok(done) => {
                     self.shared.failures.answered(repository);
-                    self.shared.retry_budgets.refill(host);
+                    gate.refill_retry();
                     return Ok(done);
                 }
                 Err(failure) => failure,
@@ -378,7 +349,7 @@ impl RegistryClient {
             // A registry with a rate limit sets the pace of the retries itself.
             let is_rate_limited = matches!(failure, UpstreamError::RateLimited { .. });
             let verdict = match verdict {
-                Verdict::After(_) if !is_rate_limited && !self.spend_retry(host) => Verdict::GiveUp,
+                Verdict::After(_) if !is_rate_limited && !gate.spend_retry() => Verdict::GiveUp,
                 verdict => verdict,
             };
             match verdict {
@@ -398,15 +369,10 @@ impl RegistryClient {
                         "retrying registry request"
                     );
                     wait.failed(failure.diagnosis());
-                    tokio::time::sleep(pause).await;
+                    tokio::time::sleep(pause.max(gate.settles_in())).await;
                 }
             }
         }
-    }
-
-    /// Spends one retry of the budget for `host`, which successful requests refill. Returns `false` if none is left.
-    pub fn spend_retry(&self, host: &SourceHost) -> bool {
-        self.shared.retry_budgets.spend(host)
     }
 
     /// If a request without credentials was denied, adds to the error why the credentials file has no usable entry.

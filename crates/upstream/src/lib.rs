@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`client`] | requests for manifests, blobs and lists, with their retries and mirrors |
 //! | [`auth`] | challenges and tokens |
-//! | [`health`] | the current failures and rate limits of registries |
+//! | [`health`] | the current failures of registries, and the gates that share their limits |
 //! | [`transport`] | HTTP: connection pools, redirects, response bodies |
 //! | [`error`], [`liveness`] | failures and their explanations; whether a silent cache node is up |
 //! | [`connector`] | DNS, TCP, proxy tunnels and TLS handshakes |
@@ -52,6 +52,7 @@ pub use deprecated::*;
 pub use error::explanation::Diagnosis;
 pub use error::{Cause, FailureStatus, Phase, Shown, Target, UpstreamError};
 pub use health::failures::Failure;
+pub use health::gate::{Gate, LearnedLimit, Pass, Work};
 pub use health::rate_limits::Budget;
 pub use liveness::{Silence, SilencePolicy};
 pub use tls::ClientIdentity;

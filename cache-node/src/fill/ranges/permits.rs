@@ -1,10 +1,7 @@
-//! The limits that each range must pass: the slots of this node, and the connections to its source.
+//! The limits that each range must pass: the slots of this node, and the gate of its source.
 
-use std::sync::Arc;
+use upstream::{DownloadLimits, Gate, Pass, Work};
 
-use upstream::DownloadLimits;
-
-use crate::fill::hosts::{Connection, Host};
 use crate::fill::slots::{Slot, Slots};
 use crate::fill::{Class, Source, SourceName};
 
@@ -12,29 +9,30 @@ use crate::fill::{Class, Source, SourceName};
 pub(in crate::fill) struct Permits {
     slots: Slots,
     class: Class,
-    host: Arc<Host>,
+    pub(super) gate: Gate,
 }
 
 /// Allows one range until it is dropped.
 pub(super) struct Permit {
     _slot: Slot,
-    _connection: Connection,
+    _pass: Pass,
 }
 
 impl Permits {
-    pub(in crate::fill) fn new(source: &dyn Source, slots: Slots, host: Arc<Host>) -> Self {
+    pub(in crate::fill) fn new(source: &dyn Source, slots: Slots, gate: Gate) -> Self {
         let class = match source.name() {
             SourceName::Node(_) => Class::DownloadAtOwner,
             SourceName::Registry => Class::Download,
             SourceName::ObjectStore => Class::Object,
         };
-        Self { slots, class, host }
+        Self { slots, class, gate }
     }
 
     pub(super) fn try_take(&self, limits: DownloadLimits, is_wanted: bool) -> Option<Permit> {
+        let work = if is_wanted { Work::Pull } else { Work::ReadAhead };
         Some(Permit {
             _slot: self.slots.try_take(self.class, is_wanted)?,
-            _connection: self.host.try_connect(limits.connections_max)?,
+            _pass: self.gate.try_enter(work, limits.connections_max)?,
         })
     }
 }

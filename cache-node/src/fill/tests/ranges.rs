@@ -244,6 +244,30 @@ async fn ranges_keep_to_the_limit_of_connections() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn large_blob_gets_a_dozen_requests() {
+    let registry = Registry::with_blob(LARGE);
+    pull(&registry).await;
+    let n_requests = registry.usage().n_requests;
+    assert!(n_requests <= 14, "{n_requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_ahead_closes_connections_when_another_pull_is_refused() {
+    let registry = Registry::with_blob(LARGE);
+    let refuse_at_eight = async {
+        while registry.usage().n_connections() < 8 {
+            sleep(Duration::from_millis(10)).await;
+        }
+        let (gate, n_before) = (registry.usage().gate.clone(), registry.usage().n_connections());
+        gate.note_response(http::StatusCode::SERVICE_UNAVAILABLE, None);
+        sleep(Duration::from_millis(200)).await;
+        assert!(registry.usage().n_connections() <= n_before / 2);
+    };
+    let (ratio, ()) = tokio::join!(pull(&registry), refuse_at_eight);
+    assert!(ratio < 0.6, "{ratio}");
+}
+
 /// Starts three downloads of a million bytes without clients, over one connection at a tenth of that per second.
 fn start_limited_downloads(kit: &Kit) -> [Registry; 3] {
     let usage = Arc::default();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::stream;
 use oci::SourceHost;
 use tokio::time::{Instant, sleep, sleep_until};
-use upstream::DownloadLimits;
+use upstream::{DownloadLimits, Gate};
 
 use super::*;
 
@@ -52,8 +52,15 @@ pub(super) struct Usage {
     pub(super) n_requests: usize,
     pub(super) n_connections_max: usize,
     pub(super) sent_bytes: u64,
+    pub(super) gate: Gate,
     connections: Arc<()>,
     link_free_at: Option<Instant>,
+}
+
+impl Usage {
+    pub(super) fn n_connections(&self) -> usize {
+        Arc::strong_count(&self.connections) - 1
+    }
 }
 
 impl Registry {
@@ -192,6 +199,10 @@ impl Source for Registry {
 
     fn host(&self) -> Option<&SourceHost> {
         Some(&HOST)
+    }
+
+    fn gate(&self) -> Gate {
+        self.usage().gate.clone()
     }
 
     fn download_limits(&self) -> DownloadLimits {

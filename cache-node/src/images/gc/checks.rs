@@ -6,6 +6,7 @@ use daemon::runtime::one_line;
 use proto::report::Verdict;
 use retention::{Answer, Question, Topic};
 use tokio::task::{Id, JoinError, JoinSet};
+use upstream::Work;
 
 use crate::error::PullError;
 use crate::pull::source_checks::{AT_ONCE, SourceChecks};
@@ -14,7 +15,7 @@ use crate::pull::source_checks::{AT_ONCE, SourceChecks};
 pub(super) struct Checks {
     source: SourceChecks,
     tasks: JoinSet<Answer>,
-    running: HashMap<Id, Question>,
+    running: HashMap<Id, (Question, Work)>,
     answers: Vec<(Question, Answer)>,
 }
 
@@ -28,12 +29,20 @@ impl Checks {
         }
     }
 
-    /// Starts the first questions that are not running yet. The planner repeats the remaining ones.
-    pub(super) fn start(&mut self, questions: Vec<Question>) {
+    /// Starts the first questions that are not running yet. The planner repeats the remaining ones. If an eviction or a
+    /// user `is_waiting`, the questions do not queue behind the slow checks of routine work.
+    pub(super) fn start(&mut self, questions: Vec<Question>, is_waiting: bool) {
         for question in questions {
-            if self.running.len() < AT_ONCE && !self.running.values().any(|running| *running == question) {
-                let task = self.tasks.spawn(answer(self.source.clone(), question.clone()));
-                self.running.insert(task.id(), question);
+            let source = if is_waiting && question.topic != Topic::Survey {
+                self.source.clone()
+            } else {
+                self.source.as_routine()
+            };
+            let check = (question.clone(), source.work);
+            let n_alike = self.running.values().filter(|(_, work)| *work == source.work).count();
+            if n_alike < AT_ONCE && !self.running.values().any(|running| *running == check) {
+                let task = self.tasks.spawn(answer(source, question));
+                self.running.insert(task.id(), check);
             }
         }
     }
@@ -56,7 +65,7 @@ impl Checks {
     fn note(&mut self, result: Result<(Id, Answer), JoinError>) {
         let (id, answer) = result.unwrap_or_else(|error| (error.id(), Answer::Unknown));
         self.answers
-            .extend(self.running.remove(&id).map(|question| (question, answer)));
+            .extend(self.running.remove(&id).map(|(question, _)| (question, answer)));
     }
 }
 

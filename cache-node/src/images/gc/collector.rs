@@ -139,7 +139,8 @@ impl Term {
             n_victims,
             "retention planned"
         );
-        self.checks.start(decision.ask);
+        self.checks
+            .start(decision.ask, self.planner.is_evicting() || self.runs.is_gc());
         if decision
             .delete
             .iter()

@@ -10,7 +10,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use oci::{Digest, Repository, SourceHost};
 use tokio::time::sleep;
-use upstream::{BlobPart, BlobStream, DownloadLimits, Timeouts, UpstreamError};
+use upstream::{BlobPart, BlobStream, DownloadLimits, Gate, Timeouts, UpstreamError};
 
 use super::copy_rate::LimitedCopy;
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
@@ -222,6 +222,10 @@ impl Source for UpstreamSource {
 
     fn host(&self) -> Option<&SourceHost> {
         Some(&self.repository.host)
+    }
+
+    fn gate(&self) -> Gate {
+        self.sources.gate_for(&self.repository, Some(&self.digest))
     }
 
     fn download_limits(&self) -> DownloadLimits {

@@ -56,6 +56,7 @@ impl Tags {
             return answer;
         }
         let sources = &self.parts.sources;
+        let pass = sources.wait_for_turn(repository, None, request.urgency()).await;
         let wait_max = deadline.saturating_duration_since(Instant::now());
         let head = if cached.is_none() && request.accepts_tag_of_mirror() && sources.has_mirrors(repository, None) {
             let head = sources
@@ -78,6 +79,7 @@ impl Tags {
         } else {
             return Err(PullError::reserved_for_pulls(&repository.host));
         };
+        drop(pass);
         let has_moved = cached.is_some_and(|cached| cached.image != head.digest);
         if has_moved && self.stalled.has(repository, &head.digest) {
             let why = format!("{} does not send {}", repository.host, head.digest);

@@ -39,6 +39,8 @@ pub(super) struct Flow {
     pub(super) at: u64,
     pub(super) rates: Vec<RateLimit>,
     pub(super) sent: Arc<AtomicU64>,
+    /// Counts as a download until the body is dropped.
+    pub(super) _download: Arc<()>,
 }
 
 impl Flow {

@@ -37,11 +37,23 @@ impl Routes for FakeRoutes {
         true
     }
 
-    async fn handle(&self, mut head: Parts, _body: Incoming, client: Client) -> Response<Body> {
+    async fn handle(&self, head: Parts, _body: Incoming, client: Client) -> Response<Body> {
         let request = Seen::new(&head);
         self.shared.requests.add(request.clone());
-        let planned = self.shared.faults.pick(&request);
-        if let Some(error) = self.before_headers(planned.as_deref(), &request).await {
+        let (refusal, counts) = self.shared.counts().count(&request);
+        let mut response = match refusal {
+            Some(status) => error_response(status),
+            None => self.answer_with_faults(head, &request, client).await,
+        };
+        set(response.headers_mut(), &counts);
+        response
+    }
+}
+
+impl FakeRoutes {
+    async fn answer_with_faults(&self, mut head: Parts, request: &Seen, client: Client) -> Response<Body> {
+        let planned = self.shared.faults.pick(request);
+        if let Some(error) = self.before_headers(planned.as_deref(), request).await {
             return error;
         }
         if planned
@@ -50,12 +62,10 @@ impl Routes for FakeRoutes {
         {
             head.headers.remove(http::header::RANGE);
         }
-        let response = self.answer(head, &request, client).await;
-        self.distort(response, planned, &request)
+        let response = self.answer(head, request, client).await;
+        self.distort(response, planned, request)
     }
-}
 
-impl FakeRoutes {
     /// Applies a fault that happens before the response headers. Returns the response if the fault replaces it.
     async fn before_headers(&self, planned: Option<&PlannedFault>, request: &Seen) -> Option<Response<Body>> {
         let planned = planned?;
@@ -148,9 +158,12 @@ impl FakeRoutes {
         if request.method == Method::HEAD {
             return Response::from_parts(head, Body::empty());
         }
-        let sent = match (&request.route, head.status.is_success()) {
-            (Route::Blob(digest) | Route::Content(digest), true) => self.shared.requests.sent(digest),
-            _ => Arc::<AtomicU64>::default(),
+        let (sent, download) = match (&request.route, head.status.is_success()) {
+            (Route::Blob(digest) | Route::Content(digest), true) => (
+                self.shared.requests.sent(digest),
+                Arc::clone(&self.shared.counts().downloads),
+            ),
+            _ => (Arc::<AtomicU64>::default(), Arc::default()),
         };
         let mut flow = Flow {
             source: body.into_data_stream().boxed(),
@@ -158,6 +171,7 @@ impl FakeRoutes {
             at: 0,
             rates: vec![self.shared.rate.clone()],
             sent,
+            _download: download,
         };
         if let Some(planned) = planned {
             self.apply(&planned, &mut flow);

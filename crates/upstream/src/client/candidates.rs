@@ -17,7 +17,6 @@ use crate::auth::{Authorization, Scheme};
 use crate::config::Credential;
 use crate::config::credential_state::{Access, CredentialStates, Rejection, Turn};
 use crate::error::{Shown, Target, UpstreamError};
-use crate::health::rate_limits::Budget;
 use crate::transport::Answer;
 use crate::transport::body;
 use crate::transport::secrets::Secrets;
@@ -112,8 +111,7 @@ impl RegistryClient {
             Err(error) => {
                 // This is the token server's rate limit; `send` records the registry's own.
                 if let UpstreamError::RateLimited { after, .. } = &error {
-                    let block = |budget: &mut Budget, now| budget.block(*after, now);
-                    self.shared.budgets.update(access.account(), block);
+                    self.note_token_limit(access, *after);
                 }
                 Err(error.denied_by(target, &access.shown(), access.is_held_back()))
             }

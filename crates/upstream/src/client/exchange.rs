@@ -213,14 +213,7 @@ impl RegistryClient {
         if status.is_success() && self.mirror.is_none() {
             self.shared.stale.note(request.repository, &request.endpoint, headers);
         }
-        if answer.from_requested_host || status == StatusCode::TOO_MANY_REQUESTS {
-            self.shared
-                .budgets
-                .update(access.account(), |budget, now| match request.endpoint {
-                    Endpoint::Manifest { .. } => budget.observe_manifest(status, headers, now, SystemTime::now()),
-                    _ => budget.observe(status, headers, now, SystemTime::now()),
-                });
-        }
+        self.note_limits(access, &request.endpoint, &answer);
         Ok(answer)
     }
 

@@ -3,26 +3,17 @@
 //! [`Budget`] has no clock: the caller passes each response with its time. It only informs; whether to prefetch, extend
 //! freshness or serve stale content is the caller's policy. A registry that reports no limit counts as unlimited.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderMap, StatusCode};
-use oci::SourceHost;
 use tokio::time::Instant;
 
-use crate::config::Credential;
 use crate::transport::retry_after::{RETRY_AFTER_MAX, retry_after};
 
 /// How long a host stays blocked after a 429 without `Retry-After`.
-const BLOCK_DEFAULT: Duration = Duration::from_secs(10);
+pub(super) const BLOCK_DEFAULT: Duration = Duration::from_secs(10);
 /// How long a count stays valid if the registry reports no window.
 const WINDOW_DEFAULT: Duration = Duration::from_secs(60);
-/// Hosts come from requests, so their number needs a limit. Beyond it, the account with the oldest response is evicted.
-const ACCOUNTS_MAX: usize = 1024;
-
-/// The account to which a registry's rate limit applies: one per credential, and one for all anonymous requests.
-pub(crate) type Account = (SourceHost, Option<Arc<Credential>>);
 
 /// One account's rate limit as last reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +48,12 @@ impl Budget {
     /// Returns when the registry accepts requests again after a 429; `None` if that time has passed.
     pub fn blocked_until(&self, now: Instant) -> Option<Instant> {
         self.blocked_until.filter(|until| now < *until)
+    }
+
+    /// Returns true if the rate limit is known, or the account is known to have none. Challenges and blob responses do
+    /// not report the limit.
+    pub(crate) fn is_known(&self) -> bool {
+        self.is_known
     }
 
     /// Returns the time until an exhausted rate limit resets; as far as is known, earlier requests fail. `None` if
@@ -97,57 +94,6 @@ impl Budget {
     pub fn block(&mut self, after: Option<Duration>, now: Instant) {
         self.blocked_until = Some(now + after.unwrap_or(BLOCK_DEFAULT));
         self.is_known = true;
-    }
-}
-
-/// The rate limits of all accounts in use.
-#[derive(Debug, Default)]
-pub(crate) struct Budgets {
-    accounts: Mutex<HashMap<Account, (Instant, Budget)>>,
-}
-
-impl Budgets {
-    pub(crate) fn of(&self, account: &Account) -> Budget {
-        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
-        accounts
-            .get(account)
-            .map(|(_, budget)| budget.clone())
-            .unwrap_or_default()
-    }
-
-    /// Returns true if the account's rate limit is known, or it is known to have no limit. Challenges and blob
-    /// responses do not report the limit.
-    pub(crate) fn know(&self, account: &Account) -> bool {
-        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
-        accounts.get(account).is_some_and(|(_, budget)| budget.is_known)
-    }
-
-    pub(crate) fn all(&self) -> Vec<(SourceHost, Budget)> {
-        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
-        let all = accounts
-            .iter()
-            .map(|((host, _), (_, budget))| (host.clone(), budget.clone()));
-        all.collect()
-    }
-
-    pub(crate) fn has_host(&self, host: &SourceHost) -> bool {
-        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
-        accounts.keys().any(|(known, _)| known == host)
-    }
-
-    pub(crate) fn update(&self, account: Account, change: impl FnOnce(&mut Budget, Instant)) {
-        let now = Instant::now();
-        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
-        if accounts.len() >= ACCOUNTS_MAX && !accounts.contains_key(&account) {
-            let oldest = accounts
-                .iter()
-                .min_by_key(|(_, (last_response, _))| *last_response)
-                .map(|(account, _)| account.clone());
-            oldest.map(|account| accounts.remove(&account));
-        }
-        let (last_response, budget) = accounts.entry(account).or_insert_with(|| (now, Budget::default()));
-        *last_response = now;
-        change(budget, now);
     }
 }
 
@@ -245,26 +191,14 @@ mod tests {
 
     #[test]
     fn the_rate_limit_is_unknown_after_only_a_challenge() {
-        let (budgets, account) = (Budgets::default(), ("reg.test".parse().unwrap(), None));
+        let mut budget = Budget::default();
         let is_known_after = |status| {
-            budgets.update(account.clone(), |budget, now| {
-                budget.observe_manifest(status, &HeaderMap::new(), now, SystemTime::UNIX_EPOCH);
-            });
-            budgets.know(&account)
+            budget.observe_manifest(status, &HeaderMap::new(), Instant::now(), SystemTime::UNIX_EPOCH);
+            budget.is_known()
         };
         assert_eq!(
             [StatusCode::UNAUTHORIZED, StatusCode::OK].map(is_known_after),
             [false, true]
         );
-    }
-
-    #[test]
-    fn the_number_of_accounts_is_limited() {
-        let budgets = Budgets::default();
-        for index in 0..ACCOUNTS_MAX + 10 {
-            let account = (format!("h{index}.example").parse().unwrap(), None);
-            budgets.update(account, |budget, now| budget.block(None, now));
-        }
-        assert_eq!(budgets.accounts.lock().unwrap().len(), ACCOUNTS_MAX);
     }
 }
