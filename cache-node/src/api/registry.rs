@@ -6,7 +6,7 @@ use std::sync::Arc;
 use daemon::runtime::one_line;
 use distribution::{
     BlobAnswer, BlobQuery, ManifestAnswer, ManifestQuery, Notes, ReferrersAnswer, ReferrersQuery, RegistryError,
-    RequestContext, TagList, TagsQuery,
+    RequestContext, Source, TagList, TagsQuery,
 };
 use meta::view::RESERVED_HOST;
 use oci::{Digest, ManifestReference, RawManifest, Repository, RepositoryName, SourceHost};
@@ -254,6 +254,9 @@ impl Registry {
         let by_digest = matches!(query.reference, ManifestReference::Digest(_));
         let repository = self.repository(&query.name, &query.context, by_digest).await?;
         let request = self.scope(&query.context);
+        if let Some(answer) = self.head_only(&repository, query, request).await? {
+            return Ok(answer);
+        }
         // In a cluster, the reserve of a source's rate limit is for pods.
         let may_harm_pods = self.share.is_some() && self.parts.read_access.is_enforced();
         let (sources, digest) = (&self.parts.traffic.sources, query.reference.digest());
@@ -268,6 +271,30 @@ impl Registry {
             Err(PullError::Timeout(_)) => Err(PullError::RateLimited { why, after: None }),
             answer => answer,
         }
+    }
+
+    /// Answers `HEAD` for a tag without its manifest, if the source's limits call for that.
+    async fn head_only(
+        &self,
+        repository: &Repository,
+        query: &ManifestQuery,
+        request: RequestScope,
+    ) -> Result<Option<ManifestAnswer>, PullError> {
+        let Some(tag) = query.reference.tag().filter(|_| query.head) else {
+            return Ok(None);
+        };
+        let Some(head) = Box::pin(self.parts.tags.head_only(repository, tag, request)).await? else {
+            return Ok(None);
+        };
+        // This node may have learned meanwhile that the repository is private, and have used its credentials.
+        self.authorize(repository, &query.context, false).await?;
+        Ok(head.size_bytes.map(|size| ManifestAnswer {
+            media_type: head.media_type,
+            digest: head.digest,
+            size,
+            bytes: bytes::Bytes::new(),
+            notes: Notes::from_source(Source::Upstream),
+        }))
     }
 
     async fn manifest_in(

@@ -8,6 +8,7 @@
 mod cached_tag;
 mod check;
 mod confirmations;
+mod head;
 mod mirror;
 mod signature;
 mod stalled_manifests;
@@ -22,6 +23,7 @@ use distribution::{CacheIndex, Source, Warning};
 use meta::{Lookup, TagCheck, TagSettings};
 use oci::{Digest, RawManifest, Repository, Tag};
 use raft::MetaHandle;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::cached_tag::CachedTag;
@@ -42,6 +44,9 @@ use crate::sources::health::{Health, Query};
 
 pub(crate) use cached_tag::LAG_ENTRIES_MAX;
 
+/// Limit of the tags that wait for a pull after a `HEAD` request. A further tag is recorded by a later pull.
+const AWAITED_PULLS_MAX: usize = 256;
+
 /// The answer to a request for a tag.
 #[derive(Debug, Clone)]
 pub(crate) struct TagAnswer {
@@ -57,6 +62,7 @@ pub(crate) struct Tags {
     parts: TagParts,
     stalled: StalledManifests,
     confirmations: Confirmations,
+    awaited_pulls: Arc<Semaphore>,
 }
 
 /// The dependencies of [`Tags`].
@@ -89,6 +95,7 @@ impl Tags {
             parts,
             stalled,
             confirmations: Confirmations::new(),
+            awaited_pulls: Arc::new(Semaphore::new(AWAITED_PULLS_MAX)),
         }
     }
 

@@ -47,9 +47,9 @@ impl Sources {
         Some(self.gate_for(repository, digest).enter(Work::Request, None).await)
     }
 
-    /// Takes the turn of a request for a manifest that no client needs, if the source's limits allow that request now.
-    pub(crate) fn take_spare_turn(&self, repository: &Repository) -> bool {
-        self.leaves_reserve(repository, None) && self.gate_for(repository, None).take_turn()
+    /// Whether the source's limits allow a request for a manifest that no client needs yet.
+    pub(crate) fn has_room_for_manifest(&self, repository: &Repository) -> bool {
+        self.leaves_reserve(repository, None) && !self.gate_for(repository, None).has_rate_limit()
     }
 
     /// Sends a request of a check when its turn has come, and again if the source refuses it because of its rate limit.

@@ -184,7 +184,7 @@ impl Tags {
     }
 
     /// Records the result of a check if it adds information. A new image becomes the tag's candidate.
-    fn record(
+    pub(super) fn record(
         &self,
         tag_request: TagRequest<'_>,
         cached: Option<&CachedTag>,

@@ -101,9 +101,9 @@ impl Gate {
         }
     }
 
-    /// Takes the turn of one request of extra work, if the registry's rate allows that request now.
-    pub fn take_turn(&self) -> bool {
-        self.lock().schedule.take_turn(Instant::now())
+    /// Whether the gate remembers that the registry limits the rate of requests.
+    pub fn has_rate_limit(&self) -> bool {
+        self.lock().schedule.limit(Instant::now()).interval.is_some()
     }
 
     /// Whether more connections are open than the registry is known to accept. Read-ahead has to close some then.

@@ -137,15 +137,6 @@ impl Schedule {
         Ok(())
     }
 
-    pub(super) fn take_turn(&mut self, now: Instant) -> bool {
-        if self.next_at.is_some_and(|next_at| now < next_at) {
-            self.held_at = Some(now);
-            return false;
-        }
-        self.next_at = self.limit(now).interval.map(|interval| now + interval);
-        true
-    }
-
     pub(super) fn leave(&mut self, work: Work) {
         self.n_open[work as usize] -= 1;
     }
@@ -218,7 +209,7 @@ impl Schedule {
         Ok(())
     }
 
-    fn limit(&self, now: Instant) -> LearnedLimit {
+    pub(super) fn limit(&self, now: Instant) -> LearnedLimit {
         let is_remembered = |lesson: &Lesson| now < lesson.learned_at + REMEMBERED_FOR.pause(lesson.n_times);
         self.lesson
             .filter(is_remembered)
