@@ -1,21 +1,26 @@
-//! Lists the tags of a repository as the source has them. While the source is unavailable, the cached tags are listed.
+//! Lists the tags of a repository as the source has them.
+//!
+//! A client that chooses a version takes any list for the whole list. So the cached tags are listed only if the source
+//! has lost the repository, or if it is down: it neither lists the tags nor resolves a cached tag.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::runtime::one_line;
 use distribution::{Notes, Source, TagList, Warning};
 use meta::view;
 use oci::{Repository, Tag};
 use raft::MetaHandle;
+use tokio::time::timeout;
+use upstream::TagsPage;
 
 use crate::error::PullError;
+use crate::request::Urgency;
 use crate::sources::Sources;
 use crate::sources::health::{Health, Query};
 
-/// Timeout for the source if tags of the repository are cached. It is longer than for a single tag, because a registry
-/// takes seconds for a long list.
-const CACHED_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a source may be silent about a list, and then about a cached tag, before it counts as down.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Number of cached tags in a page if the client requests no limit.
 const PAGE_DEFAULT: usize = 1000;
 /// Maximum number of cached tags in a page.
@@ -35,50 +40,87 @@ impl Listings {
     /// Returns one page of tags after `last`.
     ///
     /// # Errors
-    /// The source's error, if no tag of the repository is cached.
+    /// The source's error, if it is up or no tag of the repository is cached.
     pub(crate) async fn tags(
         &self,
         repository: &Repository,
         limit: Option<usize>,
         last: Option<&Tag>,
     ) -> Result<TagList, PullError> {
-        let page_max = limit.unwrap_or(PAGE_DEFAULT).min(PAGE_MAX);
-        let is_cached = !self.cached_tags(repository, 1, None)?.is_empty();
-        let page = match source_timeout(
-            self.sources.health(repository, &Query::TagList),
-            is_cached,
-            self.sources.response_timeout(),
-        ) {
-            Some(wait_max) => self.sources.list_tags(repository, limit, last, wait_max).await,
-            None => Err(PullError::unavailable(format!("{} is down", repository.host))),
+        let page = match self.cached_tags(repository, 1, None)?.first() {
+            Some(cached) => self.page_unless_down((repository, cached), limit, last).await?,
+            None => Some(
+                self.sources
+                    .list_tags(repository, limit, last, self.sources.response_timeout())
+                    .await?,
+            ),
         };
-        match page {
-            Ok(page) => Ok(TagList {
-                tags: page.tags,
-                more: page.has_more,
+        let Some(page) = page else {
+            tracing::debug!(%repository, "tag list failed, listing the cached tags");
+            let page_max = limit.unwrap_or(PAGE_DEFAULT).min(PAGE_MAX);
+            let tags = self.cached_tags(repository, page_max, last)?;
+            return Ok(TagList {
+                more: tags.len() == page_max,
+                tags,
                 notes: Notes {
-                    warning: self
-                        .sources
-                        .client()
-                        .was_stale(repository, None)
-                        .then_some(Warning::Stale),
-                    ..Notes::from_source(Source::Upstream)
+                    warning: Some(Warning::Stale),
+                    ..Notes::from_source(Source::Local)
                 },
-            }),
-            Err(error) if !is_cached => Err(error),
-            Err(error) => {
-                tracing::debug!(%repository, error = one_line(&error), "tag list failed, listing the cached tags");
-                let tags = self.cached_tags(repository, page_max, last)?;
-                Ok(TagList {
-                    more: tags.len() == page_max,
-                    tags,
-                    notes: Notes {
-                        warning: Some(Warning::Stale),
-                        ..Notes::from_source(Source::Local)
-                    },
-                })
+            });
+        };
+        let was_stale = self.sources.client().was_stale(repository, None);
+        Ok(TagList {
+            tags: page.tags,
+            more: page.has_more,
+            notes: Notes {
+                warning: was_stale.then_some(Warning::Stale),
+                ..Notes::from_source(Source::Upstream)
+            },
+        })
+    }
+
+    /// Returns the source's page, or `None` if the cached tags replace it.
+    async fn page_unless_down(
+        &self,
+        (repository, cached): (&Repository, &Tag),
+        limit: Option<usize>,
+        last: Option<&Tag>,
+    ) -> Result<Option<TagsPage>, PullError> {
+        let sources = &self.sources;
+        let list = |wait_max| sources.list_tags(repository, limit, last, wait_max);
+        if sources.is_down(repository, &Query::Tag(cached.clone())) && !sources.is_limiting(repository) {
+            match sources.health(repository, &Query::TagList) {
+                Health::Up => {}
+                // The client does not wait for the probe.
+                Health::ProbeDue => return Ok(list(Duration::ZERO).await.ok()),
+                Health::Down => return Ok(None),
             }
         }
+        let mut list = pin!(list(sources.response_timeout()));
+        let result = match timeout(SILENCE_MAX, &mut list).await {
+            Ok(result) => result,
+            Err(_) => tokio::select! {
+                result = &mut list => result,
+                false = self.is_up(repository, cached) => return Ok(None),
+            },
+        };
+        match result {
+            Ok(page) => Ok(Some(page)),
+            Err(PullError::NotFound | PullError::Denied(_)) => Ok(None),
+            Err(error) if self.is_up(repository, cached).await => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Whether the source answers for a tag. A source that limits the rate is up.
+    async fn is_up(&self, repository: &Repository, tag: &Tag) -> bool {
+        self.sources.is_limiting(repository)
+            || matches!(
+                self.sources
+                    .head_tag(repository, tag, Urgency::Fresher, SILENCE_MAX)
+                    .await,
+                Ok(_) | Err(PullError::NotFound | PullError::Denied(_) | PullError::RateLimited { .. })
+            )
     }
 
     fn cached_tags(&self, repository: &Repository, limit: usize, last: Option<&Tag>) -> Result<Vec<Tag>, PullError> {
@@ -89,16 +131,5 @@ impl Listings {
         };
         let tags = read().map_err(|error: meta::ReadError| PullError::unreadable_state(&error))?;
         Ok(tags.into_iter().map(|(tag, _)| tag).collect())
-    }
-}
-
-/// Returns the timeout for a source, or `None` if no request is sent. If tags are cached, a source that is down gets a
-/// request only when a probe is due, and the client does not wait for that probe.
-fn source_timeout(health: Health, is_cached: bool, response_timeout: Duration) -> Option<Duration> {
-    match health {
-        _ if !is_cached => Some(response_timeout),
-        Health::Up => Some(CACHED_TIMEOUT),
-        Health::ProbeDue => Some(Duration::ZERO),
-        Health::Down => None,
     }
 }

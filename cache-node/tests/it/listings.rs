@@ -107,7 +107,9 @@ async fn unavailable_source_is_only_probed_for_its_tags() {
     node.cache(&image("team/hello").tag("2").random_layer(50_000, 2).build())
         .await;
 
-    let failing = source.fault(On::route(Route::Tags), Fault::Status(503));
+    // The node reuses the source's answer about the tag for a second.
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    let failing = source.fault(On::everything(), Fault::Status(503));
     let first = node.ask(LIST).await;
     assert!(lists(&first, r#"["2"]"#) && is_stale(&first), "{first}");
     let before = failing.hits();
@@ -137,9 +139,38 @@ async fn cached_tags_are_listed_if_the_source_hangs() {
     let node = Node::start(&source, "").await;
     node.cache(&image("team/hello").tag("2").random_layer(50_000, 2).build())
         .await;
-    source.fault(On::route(Route::Tags), Fault::Hang(Stage::Headers));
+    source.fault(On::everything(), Fault::Hang(Stage::Headers));
     let started = Instant::now();
     let answer = node.ask(LIST).await;
     assert!(lists(&answer, r#"["2"]"#) && is_stale(&answer), "{answer}");
     assert!(started.elapsed() < Duration::from_secs(15), "{:?}", started.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_is_whole_or_an_error_while_the_source_is_up() {
+    let source = source().await;
+    let node = Node::start(&source, "").await;
+    node.cache(&image("team/hello").tag("1").random_layer(50_000, 1).build())
+        .await;
+
+    let failing = source.fault(On::route(Route::Tags), Fault::Status(502));
+    for page in ["", "?n=1&last=1", ""] {
+        let answer = node.ask(&format!("{LIST}{page}")).await;
+        assert!(answer.starts_with("HTTP/1.1 503 "), "{page}: {answer}");
+    }
+    failing.lift();
+
+    let once = || On::route(Route::Tags).times(1);
+    for (fault, query) in [
+        (Fault::Status(405), "?n=10000"),
+        (Fault::Pause(Stage::Headers, Duration::from_secs(11)), ""),
+    ] {
+        source.fault(once(), fault);
+        let answer = node.ask(&format!("{LIST}{query}")).await;
+        assert!(lists(&answer, r#"["1","2"]"#) && !is_stale(&answer), "{answer}");
+    }
+
+    source.remove("team/hello");
+    let answer = node.ask(LIST).await;
+    assert!(lists(&answer, r#"["1"]"#) && is_stale(&answer), "{answer}");
 }

@@ -15,6 +15,8 @@ use crate::transport::json;
 
 /// Maximum size of a page of tags. Some registries do not page, and some repositories have 100,000 tags.
 const TAGS_SIZE_BYTES_MAX: usize = 16 << 20;
+/// ECR refuses a request for a longer page, which Renovate sends.
+const ACCEPTED_PAGE_MAX: u64 = 1000;
 
 /// Some of the tags of a repository, in the registry's order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +57,20 @@ impl RegistryClient {
     /// # Errors
     /// [`UpstreamError`].
     pub async fn list_tags(
+        &self,
+        repository: &Repository,
+        n: Option<u64>,
+        last: Option<&Tag>,
+    ) -> Result<TagsPage, UpstreamError> {
+        match self.list_page(repository, n, last).await {
+            Err(UpstreamError::Protocol { .. }) if n > Some(ACCEPTED_PAGE_MAX) => {
+                self.list_page(repository, Some(ACCEPTED_PAGE_MAX), last).await
+            }
+            result => result,
+        }
+    }
+
+    async fn list_page(
         &self,
         repository: &Repository,
         n: Option<u64>,
