@@ -23,9 +23,9 @@ use crate::backend::{Backend, Ordinal};
 use crate::failure::Failure;
 use crate::metrics::{BreakerChange, Metrics};
 use breaker::{Breaker, Fault};
-pub(crate) use hedge_delays::{Content, HEDGE_DELAY, HedgeDelays, Target, Winner};
 #[cfg(test)]
-pub(crate) use hedge_delays::{HEDGE_DELAY_LONG, HEDGE_DELAY_SHORT};
+pub(crate) use hedge_delays::HEDGE_DELAY_SHORT;
+pub(crate) use hedge_delays::{Content, HEDGE_DELAY, HedgeDelays, Target, Winner};
 use slow_sources::SlowSources;
 
 /// Maximum number of source registries with a breaker; a node pulls from a dozen.

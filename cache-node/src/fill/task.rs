@@ -118,8 +118,7 @@ impl FillTask {
         self.shared.sink.committed(filled).await;
     }
 
-    /// Waits for a slot, as long as the fill has a reader. The wait ends before a proxy would hedge its request, and take
-    /// the silence for a firewall.
+    /// Waits for a slot, as long as the fill has a reader. A proxy turns to the source registry before this wait ends.
     async fn wait_for_turn(&self, slot: &Slot) -> Result<(), PullError> {
         tokio::select! {
             biased;

@@ -1,8 +1,7 @@
 //! Chooses the hedge delay: how long to wait for a cache node before the source registry is queried directly. The delay
 //! depends on which of the two answered first in earlier races.
 //!
-//! If a registry answers this node but not the cache nodes, the proxy waits long only once, not once per layer. If a
-//! registry is slow for everybody, few requests are hedged, because each may count towards its rate limit.
+//! If a registry answers this node but not the cache nodes, the proxy waits long only once, not once per layer.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,13 +10,11 @@ use std::time::Duration;
 use oci::SourceHost;
 use tokio::time::Instant;
 
-/// The default hedge delay. A cache node repeats an unanswered request after 31 s, and the content should not be
-/// fetched twice if that retry succeeds.
-pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(35);
+/// The default hedge delay. containerd 2.3 gives up after 30 s, and the source registry needs time to answer before that.
+/// A cache node repeats an unanswered request after 15 s, and the content should not be fetched twice if that succeeds.
+pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(20);
 /// The hedge delay if the source won the last race: long enough for a cache node to serve cached content.
 pub(crate) const HEDGE_DELAY_SHORT: Duration = Duration::from_secs(1);
-/// The hedge delay if the cache node won the last race.
-pub(crate) const HEDGE_DELAY_LONG: Duration = Duration::from_secs(120);
 /// How long the result of a race is remembered.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of remembered results; a node pulls from a dozen registries.
@@ -42,61 +39,50 @@ pub(crate) enum Winner {
     Source,
 }
 
-/// The last race for each source registry for which cache nodes were slow.
+/// When each source registry last answered this proxy before it answered the cache nodes.
 #[derive(Debug, Default)]
 pub(crate) struct HedgeDelays(Mutex<Races>);
 
-type Races = HashMap<(SourceHost, Content), (Winner, Instant)>;
+type Races = HashMap<(SourceHost, Content), Instant>;
 
 impl HedgeDelays {
-    /// Returns how long to wait for a healthy node before the source registry is queried as well.
-    pub(crate) fn hedge_delay(&self, target: Target<'_>, now: Instant) -> Duration {
-        match self.last_winner(target, now) {
-            None => HEDGE_DELAY,
-            Some(Winner::Source) => HEDGE_DELAY_SHORT,
-            Some(Winner::Node) => HEDGE_DELAY_LONG,
+    /// Returns how long to wait for a healthy node before the source registry is queried as well, if the client has
+    /// already `waited` for other nodes.
+    pub(crate) fn hedge_delay(&self, target: Target<'_>, waited: Duration, now: Instant) -> Duration {
+        if self.is_direct(target, now) {
+            return HEDGE_DELAY_SHORT;
         }
+        HEDGE_DELAY.saturating_sub(waited).max(HEDGE_DELAY_SHORT)
     }
 
     /// Returns whether the source registry recently answered this node but not the cache nodes.
-    pub(crate) fn is_direct(&self, target: Target<'_>, now: Instant) -> bool {
-        self.last_winner(target, now) == Some(Winner::Source)
+    pub(crate) fn is_direct(&self, (host, content): Target<'_>, now: Instant) -> bool {
+        let last = self.lock();
+        let has_won = |content| last.get(&(host.clone(), content)).is_some_and(|at| is_recent(*at, now));
+        !last.is_empty() && (has_won(content) || has_won(Content::Document))
     }
 
     /// Records which of the two got an answer first.
     pub(crate) fn record_race(&self, (host, content): Target<'_>, winner: Winner, now: Instant) {
         let was_direct = self.is_direct((host, content), now);
         let (key, mut last) = ((host.clone(), content), self.lock());
-        match winner {
-            // The cache nodes reach the registry again. Missing the short hedge delay does not make the registry slow.
-            Winner::Node if was_direct => return last.retain(|(known, _), _| known != host),
-            Winner::Source if !was_direct => {
-                tracing::warn!(
-                    upstream = %host,
-                    hint = "look for a firewall or network policy between them",
-                    "source registry responds to this proxy but not to the cache nodes"
-                );
-            }
-            _ => {}
+        if winner == Winner::Node {
+            // The cache nodes reach the registry again.
+            return last.retain(|(known, _), _| !was_direct || known != host);
+        }
+        if !was_direct {
+            tracing::warn!(
+                upstream = %host,
+                hint = "look for a firewall or network policy between them, or for overloaded cache nodes",
+                "source registry responds to this proxy but not to the cache nodes"
+            );
         }
         if last.len() >= REMEMBERED_MAX {
-            last.retain(|_, (_, at)| is_recent(*at, now));
+            last.retain(|_, at| is_recent(*at, now));
         }
         if last.len() < REMEMBERED_MAX || last.contains_key(&key) {
-            last.insert(key, (winner, now));
+            last.insert(key, now);
         }
-    }
-
-    fn last_winner(&self, (host, content): Target<'_>, now: Instant) -> Option<Winner> {
-        let last = self.lock();
-        if last.is_empty() {
-            return None;
-        }
-        let winner_for = |content| {
-            let (winner, at) = last.get(&(host.clone(), content))?;
-            is_recent(*at, now).then_some(*winner)
-        };
-        winner_for(content).or_else(|| winner_for(Content::Document))
     }
 
     fn lock(&self) -> MutexGuard<'_, Races> {
@@ -126,14 +112,21 @@ mod tests {
         for (winner, expected) in [
             (Winner::Source, HEDGE_DELAY_SHORT),
             (Winner::Node, HEDGE_DELAY),
-            (Winner::Node, HEDGE_DELAY_LONG),
+            (Winner::Node, HEDGE_DELAY),
             (Winner::Source, HEDGE_DELAY_SHORT),
         ] {
             at += S;
             hedge_delays.record_race(blobs, winner, at);
-            assert_eq!(hedge_delays.hedge_delay(blobs, at), expected, "{winner:?}");
+            assert_eq!(
+                hedge_delays.hedge_delay(blobs, Duration::ZERO, at),
+                expected,
+                "{winner:?}"
+            );
         }
-        assert_eq!(hedge_delays.hedge_delay(blobs, at + REMEMBERED_FOR), HEDGE_DELAY);
+        assert_eq!(
+            hedge_delays.hedge_delay(blobs, Duration::ZERO, at + REMEMBERED_FOR),
+            HEDGE_DELAY
+        );
     }
 
     #[test]
@@ -152,8 +145,9 @@ mod tests {
     #[test]
     fn memory_is_bounded_and_old_results_make_room() {
         let (hedge_delays, now) = (HedgeDelays::default(), Instant::now());
-        let know =
-            |n: usize, at| hedge_delays.record_race((&host(&format!("r{n}.example")), Content::Blob), Winner::Node, at);
+        let know = |n: usize, at| {
+            hedge_delays.record_race((&host(&format!("r{n}.example")), Content::Blob), Winner::Source, at)
+        };
         (0..2 * REMEMBERED_MAX).for_each(|n| know(n, now));
         assert_eq!(hedge_delays.lock().len(), REMEMBERED_MAX);
         know(0, now + REMEMBERED_FOR);

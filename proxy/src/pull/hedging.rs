@@ -203,7 +203,13 @@ impl<S: BackendClient> Pull<S> {
         let hedge_delays = &self.breakers.hedge_delays;
         let mut node = pin!(node);
         if hedge.is_none() {
-            let hedge_delay = hedge_delays.hedge_delay(search.target(), Instant::now());
+            // The search for the rest of a body began long ago, and its client has the headers.
+            let waited = if search.is_for_rest() {
+                Duration::ZERO
+            } else {
+                search.elapsed()
+            };
+            let hedge_delay = hedge_delays.hedge_delay(search.target(), waited, Instant::now());
             if let Ok(from_node) = timeout(hedge_delay, &mut node).await {
                 return from_node;
             }

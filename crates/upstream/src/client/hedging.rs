@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use crate::error::UpstreamError;
 
-/// Just over the default connect timeout, so that an unresponsive address is tried only once.
-const HEDGE_DELAY: Duration = Duration::from_secs(31);
+/// Half of the 30 s for which containerd 2.3 waits, and less than a proxy waits for a cache node.
+const HEDGE_DELAY: Duration = Duration::from_secs(15);
 
 /// Returns the result of `request`, or of a hedged second call if that finishes first.
 pub(super) async fn hedged<T, F>(request: impl Fn() -> F) -> Result<T, UpstreamError>
@@ -84,13 +84,13 @@ mod tests {
     async fn the_first_useful_response_is_returned() {
         // The duration and result of each request; then the expected response, and when it arrives.
         let table = [
-            ((20, Ok(1)), (0, Ok(2)), Some(1), 20),
+            ((10, Ok(1)), (0, Ok(2)), Some(1), 10),
             ((120, Ok(1)), (120, Ok(2)), Some(1), 120),
-            ((1000, Ok(1)), (2, Ok(2)), Some(2), 33),
+            ((1000, Ok(1)), (2, Ok(2)), Some(2), 17),
             ((120, Ok(1)), (1, unavailable()), Some(1), 120),
             ((45, Ok(1)), (1, rate_limited()), Some(1), 45),
-            ((45, Ok(1)), (1, not_found()), None, 32),
-            ((40, unavailable()), (60, Ok(2)), Some(2), 91),
+            ((45, Ok(1)), (1, not_found()), None, 16),
+            ((40, unavailable()), (60, Ok(2)), Some(2), 75),
             ((240, timed_out()), (240, Ok(2)), None, 240),
         ];
         for (first, second, expected, at) in table {

@@ -12,8 +12,8 @@ use super::{ConfigError, RawUpstreamConfig, RetryPolicy};
 /// containerd waits as long.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for response headers. Nexus, Artifactory and registries that scan first may take minutes to respond, and a
-/// direct pull waits: skopeo, podman and docker without a limit, containerd for five minutes. This is a little less, so
-/// that a user of containerd still sees the reason for the wait.
+/// direct pull waits: skopeo, podman and Docker without a limit, containerd before 2.3 for five minutes. This is a little
+/// less, so that a user of containerd still sees the reason for the wait.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(240);
 /// Timeout for more data of a response body. Container runtimes then request the rest.
 pub const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use proto::access::SourceAuthorization;
 use tokio::time::Instant;
 
 use super::*;
-use crate::breakers::{HEDGE_DELAY, HEDGE_DELAY_LONG, HEDGE_DELAY_SHORT};
+use crate::breakers::{HEDGE_DELAY, HEDGE_DELAY_SHORT};
 use crate::pull::hedging::GRACE_AFTER_SOURCE;
 use crate::pull::search::SHORT_SOURCE_TIMEOUT;
 
@@ -59,6 +59,20 @@ async fn source_that_answers_only_this_node_costs_one_long_wait() {
     );
 }
 
+/// containerd 2.3 gives up after 30 s.
+#[tokio::test(start_paused = true)]
+async fn waits_for_several_nodes_end_within_half_a_minute_together() {
+    let pull = pull();
+    let behave = |body: &Bytes| {
+        for node in pull.nodes_for(body) {
+            let gives_up = Behaviour::Thinks(14 * S, Box::new(Behaviour::Fails(Failure::Unavailable)));
+            pull.backends.set(node, gives_up);
+        }
+        pull.serve(Backend::Upstream, Script::new(body, Source::Upstream));
+    };
+    assert_eq!(times(&pull, behave, &[10]).await, [HEDGE_DELAY + GRACE_AFTER_SOURCE]);
+}
+
 /// Otherwise every node would fetch the layer for itself.
 #[tokio::test(start_paused = true)]
 async fn cache_node_is_preferred_if_both_get_an_answer() {
@@ -71,24 +85,24 @@ async fn cache_node_is_preferred_if_both_get_an_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_source_gets_few_hedged_requests() {
+async fn slow_source_gets_no_more_requests_than_direct_pulls_would_send() {
     let pull = pull();
     let behave = |body: &Bytes| {
         let backends = pull.nodes_for(body).into_iter().chain([Backend::Upstream]);
         backends.for_each(|backend| pull.backends.set(backend, thinks(90 * S, body)));
     };
     assert_eq!(times(&pull, behave, &[10, 11, 12, 13]).await, [90 * S; 4]);
-    assert_eq!(n_asked(&pull, Backend::Upstream), 1);
+    assert_eq!(n_asked(&pull, Backend::Upstream), 4);
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_hedged_request_while_a_node_waits_for_a_rate_limit() {
+async fn no_hedged_request_while_a_node_repeats_its_own_request() {
     let pull = pull();
     let behave = |body: &Bytes| {
         let nodes = pull.nodes_for(body);
         nodes
             .iter()
-            .for_each(|node| pull.backends.set(*node, thinks(32 * S, body)));
+            .for_each(|node| pull.backends.set(*node, thinks(17 * S, body)));
         pull.serve(Backend::Upstream, Script::new(body, Source::Upstream));
     };
     times(&pull, behave, &[10, 11]).await;
@@ -181,7 +195,7 @@ async fn hedged_request_continues_after_the_node_times_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn very_slow_source_gets_a_hedged_request_in_the_end() {
+async fn source_that_was_slow_before_still_gets_a_hedged_request() {
     let pull = pull();
     let slow = |body: &Bytes| {
         pull.backends.set(pull.nodes_for(body)[0], thinks(60 * S, body));
@@ -192,10 +206,7 @@ async fn very_slow_source_gets_a_hedged_request_in_the_end() {
         pull.backends.set(pull.nodes_for(body)[0], Behaviour::Hangs);
         pull.serve(Backend::Upstream, Script::new(body, Source::Upstream));
     };
-    assert_eq!(
-        times(&pull, silent, &[10]).await,
-        [HEDGE_DELAY_LONG + GRACE_AFTER_SOURCE]
-    );
+    assert_eq!(times(&pull, silent, &[10]).await, [HEDGE_DELAY + GRACE_AFTER_SOURCE]);
 }
 
 #[tokio::test(start_paused = true)]
