@@ -84,7 +84,7 @@ impl FillLimits {
             first_byte: timeouts.headers.max(timeouts.no_progress),
             no_progress: timeouts.no_progress,
             not_found_cached_for: Duration::from_secs(1),
-            slow_reader_timeout: Duration::from_secs(10),
+            slow_reader_timeout: Duration::from_secs(2),
         }
     }
 

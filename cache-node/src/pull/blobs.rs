@@ -15,6 +15,7 @@ mod misses;
 mod object_source;
 mod priority;
 mod recorded;
+mod resume;
 mod spare_space;
 mod stored;
 
@@ -46,6 +47,7 @@ use fetch_plan::{AllowedSources, FetchPlan, FetchPlanParts, may_relay};
 use misses::Misses;
 use priority::Priority;
 use recorded::RecordedBlob;
+use resume::{BlobRequest, resuming};
 use spare_space::SpareSpace;
 
 /// The dependencies of [`Blobs`].
@@ -111,12 +113,21 @@ impl Blobs {
         request: RequestScope,
     ) -> Result<BlobAnswer, PullError> {
         let answer = self.find_answer(repository, digest, request).await?;
+        if request.is_shared {
+            let request = BlobRequest {
+                blobs: Arc::clone(self),
+                repository: repository.clone(),
+                digest: digest.clone(),
+                scope: request,
+            };
+            return Ok(resuming(answer, request));
+        }
         let reader = if request.is_background_copy() {
             let (blobs, repository, digest) = (Arc::clone(self), repository.clone(), digest.clone());
             // The slowest reader of a blob that cannot be stored delays all its readers.
             let is_storing = move || blobs.is_storing(&repository, &digest);
             self.priority.of_copy(answer.reader, answer.digest.clone(), is_storing)
-        } else if request.may_fetch() && !request.is_shared {
+        } else if request.may_fetch() {
             let is_download = answer.notes.source == Some(Source::Upstream) && request.has_client();
             self.priority
                 .of_client(answer.reader, is_download.then(|| digest.clone()))

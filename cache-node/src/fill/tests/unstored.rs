@@ -61,7 +61,7 @@ async fn stuck_reader_is_disconnected_but_a_single_slow_one_is_not() {
     let moving = kit.attach(&content, [script.clone()]).unwrap();
     let started = tokio::time::Instant::now();
     assert!(read_all(moving.read(0, None)).await.unwrap() == content);
-    assert!(started.elapsed() <= Duration::from_secs(10));
+    assert!(started.elapsed() <= Duration::from_secs(2));
     let (_, error) = read_until_error(stuck).await;
     assert!(error == lagged(), "{error}");
 
