@@ -59,6 +59,7 @@ pub(crate) struct Sources {
     manifests: Coalescer<(Repository, Digest), ManifestResult>,
     tag_manifests: Coalescer<(Repository, Tag), ManifestResult>,
     blob_heads: Coalescer<(Repository, Digest), Result<BlobHead, UpstreamError>>,
+    pings: Coalescer<SourceHost, bool>,
     tag_pages: Coalescer<PageKey, Result<TagsPage, UpstreamError>>,
 }
 
@@ -80,6 +81,7 @@ impl Sources {
             manifests: Coalescer::new("manifest fetch", tasks.clone(), REQUESTS_MAX),
             tag_manifests: Coalescer::new("tag fetch", tasks.clone(), REQUESTS_MAX),
             blob_heads: Coalescer::new("blob check", tasks.clone(), REQUESTS_MAX),
+            pings: Coalescer::new("registry check", tasks.clone(), REQUESTS_MAX),
             tag_pages: Coalescer::new("tags list", tasks.clone(), REQUESTS_MAX),
         }
     }

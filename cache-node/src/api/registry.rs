@@ -28,6 +28,7 @@ use crate::pull::manifests::Manifests;
 use crate::pull::referrers::{Referrers, ReferrersRequest};
 use crate::pull::tags::Tags;
 use crate::request::{NEXT_HOST_TIMEOUT, RequestScope};
+use crate::sources::Sources;
 use crate::swarms::Swarms;
 use crate::traffic::requests::RequestCounter;
 
@@ -78,6 +79,10 @@ impl Registry {
             metrics: Answers::new(),
             share: Some(share),
         }
+    }
+
+    pub(super) fn sources(&self) -> Arc<Sources> {
+        Arc::clone(&self.parts.traffic.sources)
     }
 
     /// Returns the repository that a request names, if the client may read it.

@@ -20,7 +20,7 @@ use metrics::counter;
 use oci::mirror_path::{from_crio_path, is_path_of_docker_mirror};
 use oci::{Digest, Endpoint, Repository, RepositoryName};
 use proto::node_http::CONTINUES_HEADER;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use upstream::ParentAccess;
 
 use self::downloads::{Downloads, Ticket};
@@ -31,6 +31,7 @@ use crate::error::{PullError, RequestedObject};
 use crate::fill::Bandwidth;
 use crate::pull::blobs::Blobs;
 use crate::request::NEXT_HOST_TIMEOUT;
+use crate::sources::Sources;
 
 /// The registry API gets no other header, so no client can pass for a component of kuik.
 /// The last one is from child caches, and only keeps a request from counting as a pull.
@@ -41,6 +42,8 @@ const HEADERS: [HeaderName; 5] = [
     IF_NONE_MATCH,
     HeaderName::from_static(CONTINUES_HEADER),
 ];
+/// The wait of a mirror request for a registry that is reachable. containerd 2.3 gives up after 30 s.
+const SLOW_SOURCE_TIMEOUT: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Under a limited rate, the responses take turns with pieces of this size, so that none seems to be silent.
 const PIECE_BYTES: usize = 32 << 10;
@@ -51,6 +54,7 @@ pub(crate) struct SharedPort {
     protocol: Protocol<Registry>,
     read_access: ReadAccess,
     blobs: Arc<Blobs>,
+    sources: Arc<Sources>,
     downloads: Downloads,
     bandwidth: Arc<Bandwidth>,
 }
@@ -62,6 +66,7 @@ impl SharedPort {
             share,
             read_access,
             blobs,
+            sources: registry.sources(),
             downloads: Downloads::default(),
             bandwidth: Arc::new(Bandwidth::new(BURST)),
         }
@@ -88,8 +93,10 @@ impl SharedPort {
         };
         let context = RequestContext::of(head, ns, client);
         let response = if child.is_none() && has_next_host(&context, &endpoint, (name, &repository)) {
-            let late = |_| RegistryError::unavailable("not cached yet, try the next host");
-            timeout(NEXT_HOST_TIMEOUT, response).await.map_err(late)?
+            tokio::select! {
+                response = response => response,
+                () = self.next_host_is_due(&repository) => return Err(RegistryError::unavailable("not cached yet, try the next host")),
+            }
         } else {
             response.await
         };
@@ -101,6 +108,20 @@ impl SharedPort {
             }
             _ => Ok(response),
         }
+    }
+
+    /// Waits until a client is to try its next host. It may have none, and gains nothing from one if the registry is only
+    /// slow. So the wait is short only if this node does not reach the registry.
+    async fn next_host_is_due(&self, repository: &Repository) {
+        let began_at = Instant::now();
+        sleep(NEXT_HOST_TIMEOUT / 2).await;
+        let is_reachable = timeout_at(began_at + NEXT_HOST_TIMEOUT, self.sources.is_reachable(repository)).await;
+        let wait_max = if is_reachable == Ok(true) {
+            SLOW_SOURCE_TIMEOUT
+        } else {
+            NEXT_HOST_TIMEOUT
+        };
+        sleep_until(began_at + wait_max).await;
     }
 
     fn authorize(
@@ -189,7 +210,7 @@ impl Routes for SharedPort {
     }
 }
 
-/// Whether the client would turn to another host after an error. containerd always does, while Docker and podman take
+/// Whether the client may turn to another host after an error. containerd does so for every request, while Docker and podman take
 /// the blobs from the host that has sent the manifest.
 fn has_next_host(
     context: &RequestContext,

@@ -24,6 +24,8 @@ pub(crate) const CHECK_URGENCY: Urgency = Urgency::Fresher;
 const NOT_FOUND_TTL: Duration = Duration::from_secs(1);
 /// How long it is remembered that a mirror has an image, so that a slow mirror can answer for the next pod.
 const AT_MIRROR_TTL: Duration = Duration::from_secs(30);
+/// How long it is remembered whether a registry is reachable, so that the layers of one pull cause one request.
+const REACHABLE_TTL: Duration = Duration::from_secs(5);
 /// A query without a response after this time counts as failed until the response arrives.
 const SLOW_AFTER: Duration = Duration::from_millis(1700);
 
@@ -117,6 +119,14 @@ impl Sources {
         );
         let request = async { Some(client.head_manifest(repository, &reference).await) };
         within(wait_max, &repository.host, request).await
+    }
+
+    /// Whether the registry of `repository` answers a request that takes it no work. The caller limits the wait.
+    pub(crate) async fn is_reachable(&self, repository: &Repository) -> bool {
+        let (client, own) = (self.client.clone(), repository.clone());
+        let ping = async move { matches!(timeout(REACHABLE_TTL, client.check_api(&own)).await, Ok(Ok(()))) };
+        let is_reachable = self.pings.get(repository.host.clone(), ping, |_| REACHABLE_TTL).await;
+        is_reachable.unwrap_or(false)
     }
 
     /// Probes a source that is down with a check of `tag`, in the background. No client gets the result, which updates

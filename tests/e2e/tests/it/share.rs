@@ -109,21 +109,31 @@ fn full_port_leaves_the_proxy_alone() {
 }
 
 #[test]
-#[ignore = "long: 15 s"]
-fn only_clients_with_another_host_give_up_on_a_slow_source() {
+#[ignore = "long: 30 s"]
+fn mirror_requests_give_up_only_on_a_source_that_the_cache_does_not_reach() {
     let (world, url) = shared(OPEN);
-    world.source.fault(
-        On::manifests().method(::http::Method::GET),
-        Fault::Pause(Stage::Headers, Duration::from_secs(4)),
-    );
-    for (seed, (path, status)) in (1..).zip([
-        (format!("app/manifests/1?ns={HOST}"), 503),
-        (format!("mirror.kuik.internal/{HOST}/app/manifests/2"), 503),
-        (format!("{HOST}/app/manifests/3"), 200),
-    ]) {
+    let slow = Fault::Pause(Stage::Headers, Duration::from_secs(4));
+    world.source.fault(On::manifests().method(::http::Method::GET), slow);
+    let status = |prefix: &str, query: &str, seed| {
         publish(&world, seed);
-        assert_eq!(http::get(&format!("{url}/v2/{path}")).unwrap().status, status, "{path}");
-    }
+        http::get(&format!("{url}/v2/{prefix}app/manifests/{seed}{query}"))
+            .unwrap()
+            .status
+    };
+    let (ns, crio, own) = (
+        format!("?ns={HOST}"),
+        format!("mirror.kuik.internal/{HOST}/"),
+        format!("{HOST}/"),
+    );
+    assert_eq!([status("", &ns, 1), status(&crio, "", 2)], [200, 200]);
+
+    world
+        .source
+        .fault(On::route(testkit::Route::Base), Fault::Hang(Stage::Headers));
+    assert_eq!(
+        [status(&own, "", 3), status("", &ns, 4), status(&crio, "", 5)],
+        [200, 503, 503]
+    );
 }
 
 #[test]
