@@ -1,15 +1,17 @@
 //! Requests that go to a parent cache before the source registry (ADR 49).
 //!
 //! They name digests, so the parent cannot change an image. Its success says nothing about the source. A parent that is
-//! silent or unreachable is only an ordinary mirror for [`PAUSE`], which also ends a loop of parents.
+//! silent or unreachable is only an ordinary mirror for [`PAUSE`]. A parent that is only slow with one
+//! request, as while it waits for its own source, loses only that request to the source.
 
 use std::collections::VecDeque;
+use std::future::pending;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use oci::{Digest, ManifestReference, RawManifest, Repository, SourceHost, Tag};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::blob::{begun, checked};
 use super::mirrors::Mirrors;
@@ -57,8 +59,12 @@ impl MirroredClient {
         let (client, at) = self.preferred_parent(repository, digest)?;
         let reference = ManifestReference::Digest(digest.clone());
         let result = self
-            .ask_parent(repository, &at, Box::pin(client.get_manifest(&at, &reference)))
-            .await;
+            .ask_parent(
+                repository,
+                (&client, &at),
+                Box::pin(client.get_manifest(&at, &reference)),
+            )
+            .await?;
         self.record_of_parent(&client, &at, result)
     }
 
@@ -66,7 +72,7 @@ impl MirroredClient {
     pub async fn parent_blob(&self, repository: &Repository, digest: &Digest, part: BlobPart) -> Option<BlobStream> {
         let (client, at) = self.preferred_parent(repository, digest)?;
         let request = Box::pin(async { begun(client.get_blob(&at, digest, part).await?).await });
-        let result = match self.ask_parent(repository, &at, request).await {
+        let result = match self.ask_parent(repository, (&client, &at), request).await? {
             Ok(blob) => checked(blob, client.clone(), (at.clone(), digest), part).await,
             Err(failure) => Err(failure),
         };
@@ -87,19 +93,38 @@ impl MirroredClient {
         Mirrors::of(self, repository, Some(digest)).into_parent()
     }
 
+    /// Returns `None` if the parent is up, but too slow with this request.
     async fn ask_parent<T>(
         &self,
         repository: &Repository,
-        at: &Repository,
+        (client, at): (&RegistryClient, &Repository),
         request: impl Future<Output = Result<T, UpstreamError>>,
-    ) -> Result<T, UpstreamError> {
+    ) -> Option<Result<T, UpstreamError>> {
         // A private repository is recorded as such before its first byte, as for the source.
         if let Some(granted) = &self.source.granted {
             granted.prepare(repository).await;
         }
-        let started = Instant::now();
-        let silent = |_| silence(&Target::new(at.host.as_str(), "an image"), Phase::Headers, started);
-        timeout(self.silence_max(), request).await.map_err(silent)?
+        let (started, mut is_up) = (Instant::now(), false);
+        let wait = async {
+            sleep(self.silence_max() / 2).await;
+            is_up = Box::pin(client.check_api(at)).await.is_ok();
+            pending().await
+        };
+        let answer = async {
+            tokio::select! {
+                result = request => result,
+                never = wait => never,
+            }
+        };
+        match timeout(self.silence_max(), answer).await {
+            Ok(result) => Some(result),
+            Err(_) if is_up => None,
+            Err(_) => Some(Err(silence(
+                &Target::new(at.host.as_str(), "an image"),
+                Phase::Headers,
+                started,
+            ))),
+        }
     }
 
     fn record_of_parent<T>(

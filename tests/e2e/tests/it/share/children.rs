@@ -144,6 +144,21 @@ fn short_response_of_the_parent_with_wrong_bytes_fails_no_pull() {
 }
 
 #[test]
+fn slow_layer_does_not_pause_the_parent() {
+    let (runtime, world) = (tokio::runtime::Runtime::new().unwrap(), shared(OPEN).0);
+    let parent = runtime.block_on(FakeRegistry::start());
+    let [slow, next] = [1, 2].map(|seed| publish(&world, seed));
+    [&slow, &next].into_iter().for_each(|image| parent.push(image));
+    parent.fault(On::blob(slow.largest_blob().0), Fault::Hang(testkit::Stage::Headers));
+    let child = child(&world, &parent.url(), "").start().unwrap();
+
+    cache(&child, &slow);
+    cache(&child, &next);
+
+    assert_eq!([n_downloads(&world, &slow), n_downloads(&world, &next)], [1, 0]);
+}
+
+#[test]
 #[ignore = "long: 10 s"]
 fn loop_of_parents_fails_no_pull() {
     let (world, first, second) = (shared(OPEN).0, port(OPEN), port(OPEN));
