@@ -75,6 +75,11 @@ impl Tags {
                     .source_checks
                     .note_answer(&image, head.as_ref().err(), &self.parts.tasks);
             }
+            if let (Some(cached), Err(error)) = (cached, &head)
+                && let Some(answer) = self.answer_of_successor(tag_request, cached, error).await
+            {
+                return Ok(answer);
+            }
             head?
         } else {
             return Err(PullError::reserved_for_pulls(&repository.host));

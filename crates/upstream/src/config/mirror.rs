@@ -21,7 +21,8 @@ pub struct Mirror {
     name_prefix: String,
     /// The source registry. A mirror of several registries needs it, in the parameter `ns`.
     pub(crate) source: SourceHost,
-    /// For a mirror of a prefix: the start of the source's names, which `name_prefix` replaces.
+    /// For a mirror of a prefix: the start of the source's names, which `name_prefix` replaces. For a mirror of one
+    /// repository, both are whole names.
     source_prefix: Option<String>,
     /// Set if this is the parent cache: what it may deliver.
     pub(crate) parent: Option<ParentAccess>,
@@ -31,14 +32,15 @@ impl Mirror {
     /// Reads the address of a mirror of `source`, as containerd does: the default scheme is `https`, and `/v2` is
     /// appended to a path without it. But a path of one segment is a project, as in `https://harbor.corp/hub`.
     ///
-    /// A mirror of a prefix is written as `docker.io/bitnami/*=docker.io/bitnamilegacy/*`.
+    /// A mirror of a prefix is written as `docker.io/bitnami/*=docker.io/bitnamilegacy/*`, and a mirror of one
+    /// repository as `docker.io/team/app=ghcr.io/team/app`.
     ///
     /// # Errors
     /// [`BaseUrlError`].
     pub fn parse(text: &str, source: &SourceHost) -> Result<Self, BaseUrlError> {
         let error = |reason| BaseUrlError::new(text, reason);
-        if text.contains('*') {
-            let form = "a mirror of a prefix is written as THIS_REGISTRY/PREFIX/*=REGISTRY/OTHER_PREFIX/*";
+        if text.contains('*') || (text.contains('=') && !text.contains('?')) {
+            let form = "moved images are written as THIS_REGISTRY/PREFIX/*=REGISTRY/OTHER_PREFIX/*, or as THIS_REGISTRY/NAME=REGISTRY/OTHER_NAME";
             return Self::of_prefix(text, source).ok_or_else(|| error(form));
         }
         let trimmed = text.trim().trim_end_matches('/');
@@ -81,7 +83,8 @@ impl Mirror {
 
     fn of_prefix(text: &str, source: &SourceHost) -> Option<Self> {
         let (from, to) = text.split_once('=')?;
-        let (from, to) = (parse_prefix(from)?, parse_prefix(to)?);
+        let parse = if text.contains('*') { parse_prefix } else { parse_name };
+        let (from, to) = (parse(from)?, parse(to)?);
         if from == to || from.0 != without_default_port(source) {
             return None;
         }
@@ -116,10 +119,12 @@ impl Mirror {
 
     /// Returns the mirror's own name for a repository of the source; `None` if it has another prefix, or would be too long.
     pub(crate) fn repository(&self, at_source: &Repository) -> Option<Repository> {
-        let rest = at_source
-            .name
-            .as_str()
-            .strip_prefix(self.source_prefix.as_deref().unwrap_or_default())?;
+        let prefix = self.source_prefix.as_deref().unwrap_or_default();
+        let rest = at_source.name.as_str().strip_prefix(prefix)?;
+        let is_whole_name = !prefix.is_empty() && !prefix.ends_with('/');
+        if is_whole_name && !rest.is_empty() {
+            return None;
+        }
         let name = format!("{}{rest}", self.name_prefix).parse().ok()?;
         Some(Repository::new(self.host.clone(), name))
     }
@@ -133,6 +138,13 @@ fn parse_prefix(text: &str) -> Option<(SourceHost, String)> {
         return None;
     }
     Some((without_default_port(&host.parse().ok()?), prefix.to_owned()))
+}
+
+/// Splits `HOST/NAME` into the host and the name.
+fn parse_name(text: &str) -> Option<(SourceHost, String)> {
+    let (host, _) = text.trim().split_once('/')?;
+    let repository: Repository = text.trim().parse().ok().filter(|_| host.contains(['.', ':']))?;
+    Some((without_default_port(&repository.host), repository.name.to_string()))
 }
 
 #[cfg(test)]
@@ -175,6 +187,8 @@ mod tests {
             ("m.test/old/*", "PREFIX/*="),
             ("team/*=m.test/old/*", "PREFIX/*="),
             ("other.test/team/*=m.test/old/*", "PREFIX/*="),
+            ("source.test/team/app=m.test/old/*", "NAME="),
+            ("source.test/team/app=team/app", "NAME="),
             ("source.test/team/*=old/*", "PREFIX/*="),
             ("source.test/team*=m.test/old*", "PREFIX/*="),
             ("source.test/team/*=source.test/team/*", "PREFIX/*="),
@@ -191,6 +205,14 @@ mod tests {
         let at = |name: &str| Some(mirror.repository(&name.parse().unwrap())?.to_string());
         assert_eq!(at("source.test/team/a/b").unwrap(), "source.test/old/a/b");
         assert_eq!([at("source.test/team"), at("source.test/teams/a")], [None, None]);
+    }
+
+    #[test]
+    fn mirror_of_one_repository_renames_no_other() {
+        let mirror = parse("source.test/a/b=new.test/c/d").unwrap();
+        let at = |name: &str| Some(mirror.repository(&name.parse().unwrap())?.to_string());
+        assert_eq!(at("source.test/a/b").unwrap(), "new.test/c/d");
+        assert_eq!([at("source.test/a/bc"), at("source.test/a/b/c")], [None, None]);
     }
 
     #[test]

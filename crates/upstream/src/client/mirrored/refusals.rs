@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use oci::{Digest, Repository};
+use oci::{Digest, ManifestReference, RawManifest, Repository, Tag};
 use tokio::time::timeout;
 
 use super::MirroredClient;
 use super::mirrors::Mirrors;
-use crate::error::UpstreamError;
+use crate::client::RegistryClient;
+use crate::error::{Target, UpstreamError};
 
 /// Timeout of the second request, for which the source's error waits.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,6 +21,27 @@ impl MirroredClient {
     pub fn has_mirrors_after_refusal(&self, repository: &Repository, digest: Option<&Digest>) -> bool {
         let mirrors = Mirrors::of(self, repository, digest);
         mirrors.has_one_of_prefix() || (!mirrors.is_empty() && self.policy.is_public(repository))
+    }
+
+    /// Returns the manifest that `tag` has where its repository has moved to, unless that is the `known` manifest. The
+    /// caller has seen that the source no longer has the tag. An unchanged tag costs only a `HEAD` request.
+    pub async fn newer_at_successor(&self, repository: &Repository, tag: &Tag, known: &Digest) -> Option<RawManifest> {
+        let mut mirrors = Mirrors::of(self, repository, None);
+        mirrors.keep_only_of_prefix();
+        let reference = &ManifestReference::Tag(tag.clone());
+        let newer = |client: RegistryClient, at| async move {
+            let digest = client.head_manifest(&at, reference).await?.digest;
+            // An ingress without a backend answers 404 too.
+            if digest == *known || self.source.check_api(repository).await.is_err() {
+                return Ok(None);
+            }
+            client
+                .get_manifest(&at, &ManifestReference::Digest(digest))
+                .await
+                .map(Some)
+        };
+        let target = Target::new(repository.host.as_str(), format!("manifest {tag} of {repository}"));
+        mirrors.first(&target, newer).await?
     }
 
     /// Removes the `mirrors` that must not be asked, and returns the failure to report. `None` if the refusal is final.
