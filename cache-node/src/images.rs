@@ -4,6 +4,7 @@
 //! These tasks change the replicated state. They delete no file: [`crate::replicas`] and [`crate::object_store`] do
 //! that.
 
+pub(crate) mod attestations;
 pub(crate) mod completion;
 pub(crate) mod desired;
 pub(crate) mod gc;

@@ -56,7 +56,7 @@ pub(crate) struct RegistryParts {
     pub balancer: Arc<Balancer>,
     pub swarms: Arc<Swarms>,
     pub listings: Listings,
-    pub referrers: Referrers,
+    pub referrers: Arc<Referrers>,
     /// Takes note of the images that clients pull.
     pub usage: UsageLog,
     /// Counts hits and misses.

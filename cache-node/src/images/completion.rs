@@ -20,6 +20,7 @@ use std::sync::Arc;
 use daemon::task::TaskSet;
 use raft::MetaHandle;
 
+use crate::images::attestations::Attestations;
 use crate::peers::Peers;
 use crate::pull::blobs::Blobs;
 use crate::pull::completion_queue::CompletionItems;
@@ -33,6 +34,8 @@ pub(crate) struct CompletionParts {
     pub blobs: Arc<Blobs>,
     /// Fetches the manifests of the platforms that a tag needs before it is promoted.
     pub manifests: Arc<Manifests>,
+    /// Fetches the attestations that an index waits for before it is Complete.
+    pub attestations: Arc<Attestations>,
     pub tasks: TaskSet,
     /// Number of earlier versions of a tag that stay stored.
     pub versions_kept: u32,

@@ -26,6 +26,8 @@ use crate::balance::Balancer;
 use crate::blob_store::BlobStore;
 use crate::blob_store::read_times::ReadTimes;
 use crate::config::Config;
+use crate::images::attestations::backfill::Backfill;
+use crate::images::attestations::{Attempts, Attestations};
 use crate::images::completion::{self, CompletionParts};
 use crate::images::desired::filler::{Filler, FillerParts};
 use crate::images::desired::observer::{self, ObserverParts};
@@ -38,7 +40,7 @@ use crate::object_store::{self, ObjectParts};
 use crate::object_store_client::Bucket;
 use crate::proposals::StoredReplicas;
 use crate::pull::blobs::{BlobParts, Blobs, CopyRate};
-use crate::pull::completion_queue::CompletionQueue;
+use crate::pull::completion_queue::{CompletionItems, CompletionQueue};
 use crate::pull::listings::Listings;
 use crate::pull::lookups::Lookups;
 use crate::pull::manifests::{ManifestParts, Manifests};
@@ -134,7 +136,8 @@ impl Domain {
             base.rules.clone(),
             &config.access,
         );
-        let (completion, manifests) = start_completion(config, base, &blobs);
+        let (completion, to_complete) = CompletionQueue::new();
+        let manifests = manifests(base, &blobs, &completion);
         base.workers.start(Collector::new(CollectorParts {
             metadata: base.metadata.clone(),
             checks: source_checks(base),
@@ -152,6 +155,20 @@ impl Domain {
         });
         let lookups = Lookups::new(base.metadata.clone(), base.proposals.clone(), base.tasks.clone());
         let tags = Arc::new(tags(config, base, &manifests, &completion, &lookups));
+        let referrers = Arc::new(Referrers::new(Arc::clone(&base.sources), lookups, base.tasks.clone()));
+        let attestations = Attestations {
+            metadata: base.metadata.clone(),
+            peers: base.peers.clone(),
+            sources: Arc::clone(&base.sources),
+            manifests: Arc::clone(&manifests),
+            blobs: Arc::clone(&blobs),
+            tags: Arc::clone(&tags),
+            referrers: Arc::clone(&referrers),
+            completion: completion.clone(),
+            tasks: base.tasks.clone(),
+            attempts: Attempts::default(),
+        };
+        start_completion(config, base, Arc::new(attestations), to_complete);
         if let Some(interval) = config.freshness.check_interval() {
             base.workers.start(RegularChecks::new(&source_checks(base), interval));
         }
@@ -220,7 +237,7 @@ impl Domain {
             tags,
             blobs: Arc::clone(&blobs),
             listings: Listings::new(base.metadata.clone(), Arc::clone(&base.sources)),
-            referrers: Referrers::new(Arc::clone(&base.sources), lookups, base.tasks.clone()),
+            referrers,
             usage,
             traffic: RequestCounter {
                 meter: Arc::clone(traffic),
@@ -332,19 +349,18 @@ fn start_deletions(
     own_replicas
 }
 
-fn start_completion(config: &Config, base: &Base, blobs: &Arc<Blobs>) -> (CompletionQueue, Arc<Manifests>) {
-    let (completion, queue) = CompletionQueue::new();
-    let manifests = manifests(base, blobs, &completion);
+fn start_completion(config: &Config, base: &Base, attestations: Arc<Attestations>, queue: CompletionItems) {
+    base.workers.start(Backfill::new(Arc::clone(&attestations)));
     let parts = CompletionParts {
         metadata: base.metadata.clone(),
         peers: base.peers.clone(),
-        blobs: Arc::clone(blobs),
-        manifests: Arc::clone(&manifests),
+        blobs: Arc::clone(&attestations.blobs),
+        manifests: Arc::clone(&attestations.manifests),
+        attestations,
         tasks: base.tasks.clone(),
         versions_kept: config.versions_kept,
     };
     completion::start(parts, queue, &base.workers);
-    (completion, manifests)
 }
 
 fn manifests(base: &Base, blobs: &Arc<Blobs>, completion: &CompletionQueue) -> Arc<Manifests> {

@@ -20,6 +20,7 @@ mod spare_space;
 mod stored;
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use daemon::task::TaskSet;
 use distribution::{BlobAnswer, Notes, Source, UnreadBlob};
@@ -49,6 +50,8 @@ use priority::Priority;
 use recorded::RecordedBlob;
 use resume::{BlobRequest, resuming};
 use spare_space::SpareSpace;
+
+const FILL_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The dependencies of [`Blobs`].
 pub(crate) struct BlobParts {
@@ -297,6 +300,13 @@ impl Blobs {
 
     pub(crate) fn fill_status(&self, digest: &Digest) -> Option<FillStatus> {
         self.parts.fills.status_of(digest)
+    }
+
+    /// Waits until no fill is in flight that may serve the blob to a client of `repository`.
+    pub(crate) async fn fill_ended(&self, repository: &Repository, digest: &Digest) {
+        while self.is_filling(repository, digest) {
+            tokio::time::sleep(FILL_CHECK_INTERVAL).await;
+        }
     }
 
     /// Whether a fill is in flight that may serve the blob to a client of `repository`.

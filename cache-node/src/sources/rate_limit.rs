@@ -52,6 +52,15 @@ impl Sources {
         self.leaves_reserve(repository, None) && !self.gate_for(repository, None).has_rate_limit()
     }
 
+    /// Whether the manifest `digest` may be fetched although most clients never need it. That leaves half of a quota.
+    pub(crate) fn has_spare_pulls(&self, repository: &Repository, digest: &Digest) -> bool {
+        let budget = self.client.budget(repository);
+        let counts = budget.limit().zip(budget.remaining(Instant::now()));
+        self.bypasses_source(repository, Some(digest))
+            || (self.allows_manifest(repository, Urgency::Background)
+                && counts.is_none_or(|(limit, remaining)| remaining > limit / 2))
+    }
+
     /// Sends a request of a check when its turn has come, and again if the source refuses it because of its rate limit.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 
 mod access;
 mod access_rules;
+mod attestations;
 mod caching;
 mod causes;
 mod clouds;

@@ -7,7 +7,7 @@ use meta::view::completeness::{requested_children, requested_children_in};
 use meta::{CHILDREN_COMPLETED_AT_ONCE_MAX, ManifestRecord, Platform, Read, ReadError, view};
 use oci::{Digest, Repository};
 
-use crate::images::desired::platforms::serves;
+use crate::images::desired::platforms::{is_attestation, serves};
 
 /// Maximum number of indexes of one image that are searched for platforms. Few images have more than one.
 const INDEXES_MAX: usize = 64;
@@ -119,7 +119,7 @@ pub(super) fn served_platforms(
     for index in indexes(&links, root)? {
         for child in index.references.children {
             if links.manifest(&child.digest)?.is_some_and(|child| child.is_complete()) {
-                served.extend(child.platform);
+                served.extend(child.platform.filter(|platform| !is_attestation(platform)));
             }
         }
     }

@@ -234,8 +234,16 @@ impl Completion {
                 PROPOSE_AGAIN_AFTER
             }
             NextStep::Complete(children) => {
-                self.propose(Command::CompleteManifest(CompleteManifest { digest, children }))
-                    .await;
+                if children.is_empty()
+                    || !self
+                        .parts
+                        .attestations
+                        .are_awaited(&repository, &digest, &children)
+                        .await
+                {
+                    self.propose(Command::CompleteManifest(CompleteManifest { digest, children }))
+                        .await;
+                }
                 PROPOSE_AGAIN_AFTER
             }
             NextStep::Done => {

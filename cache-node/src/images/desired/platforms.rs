@@ -68,6 +68,11 @@ pub(super) fn children<'a>(listed: &'a [ChildReference], wanted: &[Platform]) ->
     listed.iter().filter(is_content).collect()
 }
 
+/// Whether `platform` is the placeholder of an attestation, on which nothing runs.
+pub(crate) fn is_attestation(platform: &Platform) -> bool {
+    platform.os == UNKNOWN
+}
+
 /// Whether an image for `platform` runs on `wanted`. Variants are compared only if both have one.
 pub(crate) fn serves(platform: &Platform, wanted: &Platform) -> bool {
     let variants = platform.variant.as_ref().zip(wanted.variant.as_ref());

@@ -15,7 +15,7 @@ pub(super) struct Parts {
     pub(super) served: Option<Digest>,
     /// The manifests below the served index that are cached.
     pub(super) platforms: BTreeSet<Digest>,
-    /// The platforms of these manifests.
+    /// The platforms of these manifests, without attestations.
     requested: Vec<Platform>,
     /// The cached layers and configurations of these manifests.
     pub(super) blobs: BTreeSet<Digest>,
@@ -42,7 +42,9 @@ impl Parts {
             requested.extend(
                 listed
                     .filter(|child| children.contains(&child.digest))
-                    .filter_map(|child| child.platform),
+                    .filter_map(|child| child.platform)
+                    // Attestations have the platform unknown/unknown.
+                    .filter(|platform| platform.os != "unknown"),
             );
             next.extend(children.into_iter().filter(|child| platforms.insert(child.clone())));
             for blob in manifest.references.blobs.into_iter().filter(|blob| blob.required) {
@@ -73,8 +75,7 @@ impl Parts {
     /// Whether a newer image with these entries lacks a platform that is cached now. An image without entries has one
     /// platform.
     pub(super) fn is_platform_dropped(&self, children: &[ChildReference]) -> bool {
-        // Attestations have the platform unknown/unknown.
-        let mut platforms = self.requested.iter().filter(|platform| platform.os != "unknown");
+        let mut platforms = self.requested.iter();
         if children.is_empty() {
             return platforms.count() > 1;
         }

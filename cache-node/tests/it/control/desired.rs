@@ -18,7 +18,10 @@ async fn desired_image_is_cached_for_the_wanted_platforms_without_a_pull() {
     assert!(!state.private && !state.stale && state.error.is_empty());
     assert!(state.checked_at_ms > 0);
     let expected: usize = image.blobs().values().map(|blob| blob.len()).sum();
-    assert!((state.size_bytes as usize) < expected, "attestations are not filled");
+    assert!(
+        (state.size_bytes as usize) < expected,
+        "the size leaves attestations out"
+    );
 
     // The image is cached: a pull works without the source, which got at most two requests for each blob.
     for digest in image.blobs().keys() {

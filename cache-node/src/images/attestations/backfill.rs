@@ -1,0 +1,80 @@
+//! Fetches the attestations that cached images lack: after a failure, and for the images that version 0.3.0 has cached.
+//!
+//! Each node looks after the indexes that it owns, one at a time and at the pace of routine work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meta::{ReadError, view};
+use oci::{Digest, Repository};
+use tokio::task::yield_now;
+use upstream::Work;
+
+use super::Attestations;
+use crate::worker::{Next, Worker, WorkerError};
+
+/// The pause before the first scan, in which the node learns which peers are up.
+const FIRST_SCAN_AFTER: Duration = Duration::from_secs(15);
+const PAGE: usize = 100;
+
+pub(crate) struct Backfill {
+    attestations: Arc<Attestations>,
+    has_started: bool,
+}
+
+impl Worker for Backfill {
+    const NAME: &'static str = "attestations";
+    const INTERVAL: Duration = Duration::from_hours(24);
+    const IS_CRITICAL: bool = false;
+
+    async fn step(&mut self) -> Result<Next, WorkerError> {
+        if !std::mem::replace(&mut self.has_started, true) {
+            return Ok(Next::After(FIRST_SCAN_AFTER));
+        }
+        self.scan().await?;
+        Ok(Next::Interval)
+    }
+}
+
+impl Backfill {
+    pub(crate) fn new(attestations: Arc<Attestations>) -> Self {
+        Self {
+            attestations,
+            has_started: false,
+        }
+    }
+
+    async fn scan(&self) -> Result<(), ReadError> {
+        let metadata = &self.attestations.metadata;
+        let (mut tags, mut digests) = (None, None);
+        loop {
+            let page = view::list_images(&metadata.local(), tags.as_ref(), PAGE)?;
+            let Some(last) = page.last() else { break };
+            tags = Some(last.cursor.clone());
+            for image in &page {
+                self.complete(&image.repository, image.record.serving.as_ref()).await;
+            }
+        }
+        loop {
+            let page = view::list_digest_images(&metadata.local(), digests.as_ref(), PAGE)?;
+            for (image, _) in &page.images {
+                self.complete(&image.repository, image.digest.as_ref()).await;
+            }
+            let Some(next) = page.next else { return Ok(()) };
+            digests = Some(next);
+        }
+    }
+
+    async fn complete(&self, repository: &Repository, index: Option<&Digest>) {
+        let attestations = &self.attestations;
+        if let Some(index) = index
+            && attestations.peers.view().may_own(index.as_str())
+            && !attestations.sources.client().is_offline(&repository.host)
+        {
+            for (_, attestation) in attestations.lacking(repository, index).await.unwrap_or_default() {
+                attestations.fetch(repository, &attestation, Work::Routine).await;
+            }
+        }
+        yield_now().await;
+    }
+}
