@@ -232,6 +232,11 @@ impl FakeRegistry {
         };
     }
 
+    /// Returns the number of pulls that the current limits have counted.
+    pub fn n_pulls(&self) -> usize {
+        self.shared.counts().n_pulls
+    }
+
     /// Returns the number of requests that the current limits have refused.
     pub fn n_refusals(&self) -> usize {
         self.shared.counts().n_refusals

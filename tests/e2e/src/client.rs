@@ -123,6 +123,21 @@ impl PreparedClient {
         };
         pulled.with_context(|| format!("{:?} pulls {image}", self.client))
     }
+
+    /// Pulls `image` with containerd, whose only host for the registry `host` is the mirror at `url`.
+    ///
+    /// # Errors
+    /// If the client fails, with its output.
+    pub fn pull_by_mirror(&self, image: &str, host: &str, url: &str) -> Result<Pulled> {
+        let hosts = self.store.path().join("hosts");
+        std::fs::create_dir_all(hosts.join(host)).context("create a directory")?;
+        std::fs::write(hosts.join(host).join("hosts.toml"), format!("server = {url:?}\n"))
+            .context("write hosts.toml")?;
+        self.daemon
+            .as_ref()
+            .context("only containerd has mirrors")?
+            .pull_by_mirror(image, &hosts)
+    }
 }
 
 /// Returns the path that `tools/with-env` has put into this variable.

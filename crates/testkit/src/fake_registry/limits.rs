@@ -34,13 +34,13 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    pub(super) fn count(&mut self, request: &Seen) -> Ruling {
-        let ruling = self.rule(request);
+    pub(super) fn count(&mut self, request: &Seen, is_authorized: bool) -> Ruling {
+        let ruling = self.rule(request, is_authorized);
         self.n_refusals += usize::from(ruling.0.is_some());
         ruling
     }
 
-    fn rule(&mut self, request: &Seen) -> Ruling {
+    fn rule(&mut self, request: &Seen, is_authorized: bool) -> Ruling {
         if self
             .limits
             .downloads
@@ -59,7 +59,7 @@ impl Counts {
         let (Some(max), Route::Manifest(_)) = (self.limits.pulls, &request.route) else {
             return (None, Vec::new());
         };
-        let is_pull = request.method == Method::GET;
+        let is_pull = request.method == Method::GET && is_authorized;
         let is_refused = is_pull && self.n_pulls == max;
         self.n_pulls += usize::from(is_pull && !is_refused);
         let counts = [("ratelimit-limit", max), ("ratelimit-remaining", max - self.n_pulls)];

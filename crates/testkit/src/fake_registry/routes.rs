@@ -40,7 +40,10 @@ impl Routes for FakeRoutes {
     async fn handle(&self, head: Parts, _body: Incoming, client: Client) -> Response<Body> {
         let request = Seen::new(&head);
         self.shared.requests.add(request.clone());
-        let (refusal, counts) = self.shared.counts().count(&request);
+        let (refusal, counts) = self
+            .shared
+            .counts()
+            .count(&request, self.shared.authenticator.allows(&request));
         let mut response = match refusal {
             Some(status) => error_response(status),
             None => self.answer_with_faults(head, &request, client).await,

@@ -1,4 +1,4 @@
-//! Helm: pulls a chart, whose tag is its version.
+//! Helm: pulls a chart, whose tag is its version or a range of versions.
 
 use std::path::Path;
 
@@ -22,8 +22,9 @@ pub(super) fn pull(names: &Names, store: &Path, chart: &str) -> Result<Pulled> {
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let top = text.lines().find_map(|line| line.strip_prefix("Digest: "));
     let top = top.with_context(|| format!("no digest in {text:?}"))?.to_owned();
-    let name = repository.rsplit('/').next().unwrap_or(repository);
-    let archive = std::fs::read(store.join(format!("{name}-{version}.tgz"))).context("read the chart")?;
+    // The version may be a range, so the name of the file is unknown.
+    let archives = crate::files_below(store, |name| name.ends_with(".tgz"))?;
+    let archive = std::fs::read(archives.first().context("no chart")?).context("read the chart")?;
     let all = [top.clone(), Digest::sha256(&archive).to_string()].into();
     Ok(Pulled { top, all })
 }

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::archives::{Laptop, signature_of};
 use crate::faults::world::{HOST, World, name};
+use crate::like_direct::table::{self, Route, Work};
 use machine::Machine;
 
 const OLD: &str = "KUIK_OLD_DOCKER";
@@ -31,6 +32,21 @@ fn docker_26_works_with_the_classic_store() {
 #[ignore = "long: 60 s, needs Docker"]
 fn docker_26_works_with_the_containerd_store() {
     with_new_clients(|machine| pull_and_build(machine, true));
+}
+
+#[test]
+#[ignore = "long: 90 s, needs Docker"]
+fn docker_26_pulls_like_directly() {
+    with_new_clients(|machine| {
+        machine.start_docker(&json!({ "features": { "containerd-snapshotter": true } }));
+        // The store is emptied after each pull, so the pulls take turns.
+        let machine = std::sync::Mutex::new(machine);
+        table::run_client(&Work::PULLS, &Route::BY_NAME, &|work, address, image| {
+            let name = address.name(work, image);
+            let script = format!("docker pull {name} | grep ^Digest:; docker rmi {name} >/dev/null");
+            machine.lock().unwrap().try_sh(&script)
+        });
+    });
 }
 
 #[test]

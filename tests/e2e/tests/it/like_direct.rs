@@ -2,6 +2,7 @@
 
 mod lookups;
 mod ranges;
+pub(crate) mod table;
 
 use std::time::Duration;
 

@@ -30,6 +30,8 @@ pub(super) enum Need {
     /// Chromium, its driver, and axe-core.
     Browser,
     Tmux,
+    /// The registry zot, which takes minutes to build.
+    Zot,
     /// Debian's dockerd, and namespaces for it.
     Docker,
     /// What `tools/cross` needs to install its compilers.
@@ -43,7 +45,7 @@ pub(super) enum Need {
 }
 
 /// The words for each requirement in a label.
-const NAMES: [(&str, Need); 15] = [
+const NAMES: [(&str, Need); 16] = [
     ("root", Need::Root),
     ("namespaces", Need::Namespaces),
     ("IPv6", Need::Ipv6),
@@ -54,6 +56,7 @@ const NAMES: [(&str, Need); 15] = [
     ("an object store", Need::ObjectStore),
     ("a browser", Need::Browser),
     ("tmux", Need::Tmux),
+    ("zot", Need::Zot),
     ("Docker", Need::Docker),
     ("cross compilers", Need::CrossCompilers),
     ("Kubernetes", Need::Kubernetes),
@@ -93,6 +96,7 @@ impl Need {
                 "a browser",
             ),
             Self::Tmux => set_up(succeeds("tmux", &["-V"]), "tmux"),
+            Self::Zot => unless(is_installed("KUIK_ZOT"), "needs zot: run tools/setup bench"),
             Self::Docker => Self::Namespaces
                 .obstacle()
                 .or_else(|| set_up(is_installed("KUIK_OLD_DOCKER"), "Debian's Docker")),
