@@ -85,6 +85,8 @@ pub enum Kind {
     Storm,
     /// Lets single ranges of a download stall, end early or have a wrong byte.
     BrokenRanges,
+    /// Starts a storm of first pulls while the source registry limits the rate of requests.
+    SourceLimits,
 }
 
 /// The part of the cluster that a kind of fault affects.
@@ -142,7 +144,7 @@ impl Kind {
             Self::Resize => Scope::Highest,
             Self::SourceStopped | Self::SourceUnreachable | Self::SourceLies => Scope::Source,
             Self::StoreLies => Scope::Store,
-            Self::Storm | Self::BrokenRanges => Scope::Load,
+            Self::Storm | Self::BrokenRanges | Self::SourceLimits => Scope::Load,
             Self::PeerDies | Self::PeerHangs | Self::PeerLies => Scope::Peer,
         }
     }
@@ -195,6 +197,7 @@ impl fmt::Display for Kind {
             Self::Starved => "starved of CPU",
             Self::Storm => "storm of first pulls",
             Self::BrokenRanges => "broken ranges",
+            Self::SourceLimits => "source limits the rate",
         })
     }
 }

@@ -163,6 +163,7 @@ impl<'site> Injection<'site> {
             Kind::StoreLies => corruption::read_from_lying_store(targets).map(|()| State::StoreLies)?,
             Kind::Starved => State::Starved(Starvation::begin(targets.processes.node(fault.nodes[0])?.pid())?),
             Kind::Storm => State::Over(load::storm(targets)?),
+            Kind::SourceLimits => State::Over(load::storm_at_a_limit(targets)?),
             Kind::BrokenRanges => State::Over(ranges::break_some(targets)?),
             Kind::PeerDies => State::Over(targets.roll_out(PeerFault::Dies)?),
             Kind::PeerHangs => State::Over(targets.roll_out(PeerFault::Hangs)?),

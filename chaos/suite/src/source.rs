@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use e2e::Host;
 use e2e::image::ImageDigests;
 use oci::Digest;
-use testkit::{Auth, FakeRegistry, Fault, FaultHandle, On};
+use testkit::{Auth, FakeRegistry, Fault, FaultHandle, Limits, On};
 use tokio::runtime::Runtime;
 
 const PORT: u16 = 5000;
@@ -140,6 +140,14 @@ impl Source {
     pub(crate) fn slow_down(&self, repository: &str, bytes_per_second: u64) -> FaultHandle {
         self.registry()
             .fault(On::blobs().repository(repository), Fault::Rate { bytes_per_second })
+    }
+
+    /// Sets the limits of the registry. Returns how many requests the earlier limits have refused.
+    pub(crate) fn replace_limits(&self, limits: Limits) -> usize {
+        let registry = self.registry();
+        let n_refusals = registry.n_refusals();
+        registry.set_limits(limits);
+        n_refusals
     }
 
     /// Lets `fault` hit the next range of a blob.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::rollout::ImagePull;
 use rustix::process::{Pid, Signal, kill_process};
-use testkit::Image;
+use testkit::{Image, Limits};
 
 use super::{Evidence, Targets};
 use crate::configuration::{LOOPED_HOST, PROXY_PORT, SOURCE_HOST};
@@ -22,6 +22,8 @@ const STORM_REPOSITORY: &str = "storm/app";
 /// The storms of some hours fit on the disks.
 const STORM_LAYER_BYTES: usize = 30_000;
 const STORM_BYTES_PER_SECOND: u64 = 10_000;
+/// A storm sends about four times as many requests.
+const REQUESTS_MAX: (usize, Duration) = (100, Duration::from_secs(3));
 
 /// A process that is starved until this is dropped.
 pub(super) struct Starvation {
@@ -82,4 +84,18 @@ pub(super) fn storm(targets: &mut Targets<'_, '_>) -> Result<Evidence> {
         "{STORM_PULLS} pulls of two blobs took up to {slowest:.1?}, and {} requests for blobs",
         slowness.hits()
     ))
+}
+
+/// Like [`storm`], while the source registry refuses the requests beyond its limit.
+pub(super) fn storm_at_a_limit(targets: &mut Targets<'_, '_>) -> Result<Evidence> {
+    let source = &targets.site.source;
+    source.replace_limits(Limits {
+        requests: Some(REQUESTS_MAX),
+        ..Limits::default()
+    });
+    let storm = storm(targets);
+    let n_refusals = source.replace_limits(Limits::default());
+    let storm = storm?;
+    ensure!(n_refusals > 0, "the source registry refused no request");
+    Ok(format!("{storm}; {n_refusals} requests were refused"))
 }
