@@ -174,6 +174,13 @@ async fn a_slow_leader_gets_each_write_only_once() {
     let mut nodes = nodes(1, Disk::memory);
     start_all(&mut nodes).await;
     let handle = nodes[leader(&nodes).await].handle();
+    // The node records its start in the background, which must not count as a second write.
+    let has_started = || {
+        meta::view::node(&handle.local(), handle.member().node)
+            .unwrap()
+            .is_some_and(|node| node.boot_count > 0)
+    };
+    handle.applied().wait_for(|_| has_started()).await.unwrap();
     write(handle).await.unwrap();
     handle.linearizable().await.unwrap();
     let before = *handle.applied().borrow();
