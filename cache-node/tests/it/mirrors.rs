@@ -262,6 +262,45 @@ async fn deleted_image_is_admitted_and_served_from_another_prefix_of_its_registr
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn cached_tag_follows_its_repository_once_the_source_has_deleted_it() {
+    let (old, new) = (FakeRegistry::start().await, FakeRegistry::start().await);
+    let [first, second] = ["a", "b"].map(|layer| image("org/app").tag("1").layer(layer).build());
+    old.push(&app(1));
+    new.push(&first);
+    let settings = format!(
+        "upstream.hosts.'source.test' = {{ url = '{}', mirrors = ['source.test/team/app=new.test/org/app'] }}
+         upstream.hosts.'new.test'.url = '{}'\n",
+        old.url(),
+        new.url()
+    );
+    let node = Node::start(&old, &settings).await;
+    let serves = async |image: &Image| {
+        eventually(SOON, "the image", || async {
+            let pulled = Pull::new(&node.url, "source.test/team/app", "1").run().await.ok()?;
+            let listed = node.report("/images").await["images"][0].clone();
+            let is_cached = listed["complete"] == true && listed["digest"] == image.root().as_str();
+            (is_cached && pulled.root.as_ref() == Some(image.root())).then_some(())
+        })
+        .await;
+    };
+    serves(&app(1)).await;
+    assert!(new.requests().is_empty());
+
+    old.remove("team/app");
+    serves(&first).await;
+    new.push(&second);
+    serves(&second).await;
+
+    new.forget_requests();
+    serves(&second).await;
+    assert_eq!(
+        new.count(&On::manifests().method(Method::GET)),
+        0,
+        "an unchanged tag counts as no pull"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn mirror_gets_no_private_name_and_proves_no_private_content() {
     let (private, public) = (private_source().await, FakeRegistry::start().await);
     let mirrors = [FakeRegistry::start().await];

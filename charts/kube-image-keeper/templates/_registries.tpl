@@ -41,11 +41,12 @@ has a port that is not from 1 to 65535
 {{- $server := regexReplaceAll "^((https?://)?[^/]*).*$" $url "${1}" -}}
 {{- if contains "@" $url -}}
 contains a user; put credentials into the Secret of upstream.credentialsSecret
-{{- else if contains "*" $url -}}
-{{- $prefix := "[^/=* ]*[.:][^/=* ]+/([a-z0-9]+(([._]|__|-+)[a-z0-9]+)*/)*[*]" -}}
-{{- $isValid := regexMatch (printf "^%s *= *%s$" $prefix $prefix) $url -}}
+{{- else if or (contains "*" $url) (and (contains "=" $url) (not (contains "?" $url))) -}}
+{{- $segment := "[a-z0-9]+(([._]|__|-+)[a-z0-9]+)*" -}}
+{{- $side := printf "[^/=* ]*[.:][^/=* ]+/(%s/)*%s" $segment (ternary "[*]" $segment (contains "*" $url)) -}}
+{{- $isValid := regexMatch (printf "^%s *= *%s$" $side $side) $url -}}
 {{- if not (and $isValid (eq (include "kuik.sourceHost" $server) (last .)) (eq (nospace $url | splitList "=" | uniq | len) 2)) -}}
-is not written as {{ last . }}/PREFIX/*=REGISTRY/OTHER_PREFIX/*
+is not written as {{ last . }}/PREFIX/*=REGISTRY/OTHER_PREFIX/* or {{ last . }}/NAME=REGISTRY/OTHER_NAME
 {{- end -}}
 {{- else if or (regexMatch "[?#]" $url) (regexMatch ":$" $server) (include "kuik.sourceHostError" $server) -}}
 is not a URL such as https://harbor.corp/hub

@@ -119,6 +119,8 @@ fn chart_and_programs_refuse_the_same_mirrors() {
         ("registry.test/team/*=registry.test/old/*", true),
         ("registry.test/* = mirror.test:5000/a/b/*", true),
         ("registry.test/team/*=registry.test/team/*", false),
+        ("registry.test/team/app=mirror.test/app", true),
+        ("registry.test/team/app=mirror.test/*", false),
         ("registry.test/team/*=old/*", false),
         ("other.test/team/*=mirror.test/*", false),
         ("mirror.test/old/*", false),
