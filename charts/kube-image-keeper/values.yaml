@@ -97,8 +97,8 @@ freshness:
   default: always
   # -- Exceptions; the first match applies: `[{pattern: "docker.io/library/*:1.*", policy: "after: 1h"}]`
   rules: []
-  # -- How often to ask the source registries whether they still have the cached images, such as `24h` (one HEAD request per image). Empty: only pulls and `kubectl kuik check` ask
-  checkInterval: ""
+  # -- How often to ask the source registries whether they still have the images in use, and to renew their dates of the last pull. Empty: only pulls and `kubectl kuik check` ask
+  checkInterval: 24h
 
 # -- Log format: `json` or `text`
 logFormat: json

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::support::Node;
 use crate::support::private::{Cluster, watch_until};
+use crate::support::{Node, SOON};
 use http::Method;
 use meta::placement;
 use node_client::NodeCall;
@@ -12,7 +12,7 @@ use proto::access::Role;
 use proto::node_http::Hops;
 use proto::v1 as pb;
 use proto::v1::ImagePhase;
-use testkit::{FakeRegistry, Fault, Image, On, image};
+use testkit::{FakeRegistry, Fault, Image, Limits, On, eventually, image};
 
 fn hello() -> Image {
     image("team/hello").tag("1").random_layer(300_000, 1).build()
@@ -117,4 +117,75 @@ async fn last_requests_are_reserved_for_pulls_on_all_nodes() {
         .await
         .unwrap();
     assert_eq!(source.count(&requests), 1, "a client's pull may use it");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn regular_check_renews_the_last_pull_unless_the_source_counts_pulls() {
+    let (source, image) = (FakeRegistry::start().await, hello());
+    source.push(&image);
+    let node = Node::start(&source, "freshness.check_interval = '1s'").await;
+    node.cache(&image).await;
+    let count = |method| source.count(&On::manifests().method(method));
+    eventually(SOON, "a download of the manifest", || async {
+        node.ask("HEAD /v2/source.example/team/hello/manifests/1").await;
+        (count(Method::GET) > 1).then_some(())
+    })
+    .await;
+
+    source.set_limits(quota(100));
+    let n_checks = source.count(&On::blobs());
+    eventually(SOON, "three more checks", || async {
+        node.ask("HEAD /v2/source.example/team/hello/manifests/1").await;
+        (source.count(&On::blobs()) >= n_checks + 6).then_some(())
+    })
+    .await;
+    assert!(source.n_pulls() <= 1, "only a check that was under way may download it");
+}
+
+fn quota(n_pulls: usize) -> Limits {
+    Limits {
+        pulls: Some(n_pulls),
+        ..Limits::default()
+    }
+}
+
+fn numbered(number: u64) -> Image {
+    image(&format!("team/app{number}"))
+        .tag("1")
+        .random_layer(1000, number)
+        .build()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn head_requests_leave_the_reserve_to_pulls_which_are_then_cached() {
+    let source = FakeRegistry::start().await;
+    let images: Vec<Image> = (0..8).map(numbered).collect();
+    images.iter().for_each(|image| source.push(image));
+    source.set_limits(quota(6));
+    let node = Node::start(&source, "").await;
+    let head = async |image: &Image| {
+        let answer = node
+            .ask(&format!("HEAD /v2/source.example/{}/manifests/1", image.repository()))
+            .await;
+        assert!(
+            answer.starts_with("HTTP/1.1 200 ") && answer.contains(image.root().as_str()),
+            "{answer}"
+        );
+    };
+    for image in &images {
+        head(image).await;
+    }
+    assert_eq!(source.n_pulls(), 3);
+    let warnings = node.report("/status").await["warnings"].to_string();
+    assert!(
+        warnings.contains("source.example allows only a few more pulls"),
+        "{warnings}"
+    );
+
+    // As containerd pulls: the tag appears only in the `HEAD` request.
+    let last = &images[7];
+    head(last).await;
+    node.pull(last, last.root()).run().await.unwrap();
+    node.completes(last).await;
+    assert_eq!(source.n_pulls(), 4);
 }

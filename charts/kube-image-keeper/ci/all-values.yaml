@@ -26,7 +26,7 @@ access:
   instanceCredentials: true
 freshness:
   default: "after: 10m"
-  checkInterval: 24h
+  checkInterval: 12h
   rules: [{pattern: "docker.io/library/*:1.*", policy: never}]
 networkPolicy:
   metricsFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
