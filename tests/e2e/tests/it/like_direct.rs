@@ -1,5 +1,6 @@
 //! Pulls that work directly also work through the cache, although other requests to the same source fail or hang.
 
+mod limits;
 mod lookups;
 mod ranges;
 pub(crate) mod table;

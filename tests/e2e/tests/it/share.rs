@@ -10,7 +10,7 @@ use e2e::{Cluster, ClusterBuilder, http, wait};
 use testkit::{Fault, Image, On, Stage, free_port, image};
 
 use crate::archives::{app, assert_has, assert_serves, expect};
-use crate::faults::world::{HOST, RECOVERY_MAX, World, digests, manifest_url, name};
+use crate::faults::world::{HOST, RECOVERY_MAX, World, blob_url, digests, manifest_url, name};
 
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// The account `ci` with [`TOKEN`].
@@ -106,6 +106,49 @@ fn full_port_leaves_the_proxy_alone() {
     world.source.forget_requests();
     world.assert_pulls(&large);
     assert_eq!(world.source.count(&On::blobs()), 0);
+}
+
+#[test]
+fn body_continues_after_a_corrupt_replica() {
+    let (world, url) = shared(OPEN);
+    let image = image("app").random_layer(5_000_000, 1).build();
+    world.source.push(&image);
+    world.cache(&image);
+    let (digest, layer) = image.largest_blob();
+    for path in world.cluster.stored_copies(0, digest.as_str()).unwrap() {
+        e2e::flip_bit(&path, |_| 4_000_000).unwrap();
+    }
+
+    assert!(http::get_bytes(&blob_url(&url, &image, digest)).unwrap() == *layer);
+    assert_eq!(world.source.count(&On::blob(digest)), 2);
+}
+
+#[test]
+#[ignore = "long: 15 s"]
+fn stuck_client_of_a_blob_that_is_not_stored_delays_nobody_and_gets_all_bytes() {
+    let (url, settings) = port(OPEN);
+    let world = World::start(|cluster, _| {
+        cluster
+            .nodes(1)
+            .with_copies()
+            .settings(&format!("{settings}[storage]\nquota_bytes = {}\n", 192 << 20))
+    });
+    let image = image("app").random_layer(200 << 20, 1).build();
+    world.source.push(&image);
+    let (digest, layer) = image.largest_blob();
+    let url = blob_url(&url, &image, digest);
+    world.source.fault(
+        On::blob(digest).times(1),
+        Fault::Pause(Stage::Headers, Duration::from_secs(1)),
+    );
+
+    let (stuck, fast) = std::thread::scope(|scope| {
+        let stuck = scope.spawn(|| http::get(&url).unwrap());
+        let fast = http::get_bytes(&url).unwrap();
+        (stuck.join().unwrap(), fast)
+    });
+
+    assert!(fast == *layer && stuck.bytes().unwrap() == *layer);
 }
 
 #[test]
