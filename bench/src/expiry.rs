@@ -30,7 +30,7 @@ const DEADLINE: Duration = Duration::from_mins(30);
 #[derive(Args, Clone, Copy, Debug, Serialize)]
 pub(crate) struct Plan {
     /// Number of tags that expire together
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..))]
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(100..))]
     images: u32,
 }
 
