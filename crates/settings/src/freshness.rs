@@ -74,7 +74,7 @@ struct WrittenPolicies {
     /// Exceptions, at most 1000. Chart: `freshness.rules`.
     #[serde(default)]
     rules: Vec<WrittenPolicy>,
-    /// How often to do what `kuik check` does, such as `"24h"`. Default: never, but daily with the chart. Chart: `freshness.checkInterval`.
+    /// How often to do what `kuik check` does, such as `"24h"`. Default: never. Chart: `freshness.checkInterval`.
     check_interval: Option<String>,
 }
 

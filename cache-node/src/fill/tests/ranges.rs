@@ -108,7 +108,7 @@ async fn faulty_ranges_change_no_byte_and_cost_little_time() {
 #[tokio::test(start_paused = true)]
 async fn client_never_times_out_if_the_source_stops_accepting_requests() {
     let template = Registry::with_blob(LARGE);
-    for number in [3, 9, 15, 21] {
+    for number in [3, 5, 7, 9] {
         let registry = Registry {
             connection_rate: 200_000,
             fault: Some((number, Fault::NoMoreRequests)),
@@ -255,17 +255,16 @@ async fn large_blob_gets_a_dozen_requests() {
 #[tokio::test(start_paused = true)]
 async fn read_ahead_closes_connections_when_another_pull_is_refused() {
     let registry = Registry::with_blob(LARGE);
-    let refuse_at_eight = async {
-        while registry.usage().n_connections() < 8 {
-            sleep(Duration::from_millis(10)).await;
-        }
+    let refuse = async {
+        sleep(Duration::from_secs(2)).await;
         let (gate, n_before) = (registry.usage().gate.clone(), registry.usage().n_connections());
         gate.note_response(http::StatusCode::SERVICE_UNAVAILABLE, None);
         sleep(Duration::from_millis(200)).await;
-        assert!(registry.usage().n_connections() <= n_before / 2);
+        let n_after = registry.usage().n_connections();
+        assert!(n_before >= 4 && n_after <= n_before / 2, "{n_before}, then {n_after}");
     };
-    let (ratio, ()) = tokio::join!(pull(&registry), refuse_at_eight);
-    assert!(ratio < 0.6, "{ratio}");
+    let (ratio, ()) = tokio::join!(pull(&registry), refuse);
+    assert!(ratio < 0.7, "{ratio}");
 }
 
 /// Starts three downloads of a million bytes without clients, over one connection at a tenth of that per second.

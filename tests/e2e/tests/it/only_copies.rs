@@ -106,12 +106,12 @@ fn pull_and_check_report_lost_images_but_no_outage() {
 }
 
 #[test]
-fn check_respects_the_pause_that_a_registry_asks_for() {
+fn check_respects_a_long_pause_that_a_registry_asks_for() {
     let world = World::start(|cluster, _| cluster.nodes(1));
     cached(&world, "limited", 1);
     world.source.fault(
         On::manifests(),
-        Fault::StatusWith(429, vec![("retry-after", "60".to_owned())]),
+        Fault::StatusWith(429, vec![("retry-after", "600".to_owned())]),
     );
     sleep(CHECK_EXPIRED);
     assert_eq!(check(&world).0, 4);

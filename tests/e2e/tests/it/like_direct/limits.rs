@@ -85,7 +85,8 @@ fn moved_tags_are_current_beside_a_large_layer_at_a_limit_of_connections() {
 /// The proxy, three cache nodes and the client in each of them all repeat requests. ADR 53 lists these layers.
 #[test]
 fn retries_of_all_layers_together_are_bounded() {
-    const REQUESTS_MAX: usize = 50;
+    // Each node tries the nodes that rank before it, and then the registry: six fills of nine requests, and the proxy's three.
+    const REQUESTS_MAX: usize = 57;
     let fixture = Fixture::start(3);
     for (seed, fault) in (1..).zip([
         Fault::Status(500),
@@ -107,7 +108,6 @@ fn retries_of_all_layers_together_are_bounded() {
             Ok((0..3).all(has_no_fills).then_some(()))
         })
         .unwrap();
-        println!("{fault:?}: {} requests", failing.hits());
         assert!(failing.hits() <= REQUESTS_MAX, "{fault:?}: {} requests", failing.hits());
     }
 }

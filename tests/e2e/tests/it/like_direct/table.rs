@@ -182,6 +182,10 @@ impl Table {
             .settings(&settings);
         for registry in &registries {
             cluster = cluster.upstream(registry.profile.host(), &format!("http://{}", registry.authority()));
+            // The cache follows a redirect to loopback only if a host is configured there.
+            if let Some(cdn) = registry.cdn_url() {
+                cluster = cluster.upstream(&format!("cdn.{}", registry.profile.host()), &cdn);
+            }
         }
         Self {
             cluster: cluster.upstream(FILLER_HOST, &filler.url()).start().unwrap(),

@@ -103,6 +103,10 @@ impl Registry {
         url.trim_start_matches("http://").to_owned()
     }
 
+    pub(super) fn cdn_url(&self) -> Option<String> {
+        self.fake.content_address().map(|address| format!("http://{address}"))
+    }
+
     /// Publishes an image under its own tag and under `more_tags`.
     pub(super) fn publish(&self, image: &Image, more_tags: &[&str]) {
         let repository = image.repository().as_str();
