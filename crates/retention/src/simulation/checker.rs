@@ -12,8 +12,8 @@ use super::registries::{AtSource, Build, Layer, Name, Registries};
 const TEN_MINUTES: u64 = 10 * MINUTE;
 /// A registry's answer may be this old.
 const ANSWER_AGE: u64 = 2 * MINUTE;
-/// The downloads are compared in periods of so many days. A layer that needs an eviction is downloaded twice, so a single
-/// pull can cost more than a direct one.
+/// Since its start, a cache has never downloaded more than direct pulls would. A layer that needs an eviction is downloaded
+/// twice, so a period of so many days may cost a tenth more.
 const N_DAYS_COMPARED: u64 = 28;
 
 /// Something that the cache has deleted.
@@ -175,13 +175,19 @@ impl Checker {
                 "service {number} has {count} earlier builds that nobody has pulled by digest"
             ));
         }
+        if self.figures.downloaded > self.figures.pulled {
+            return Err(format!(
+                "the cache has downloaded more than direct pulls: {}",
+                self.figures
+            ));
+        }
         if (day + 1).is_multiple_of(N_DAYS_COMPARED) {
             let before = std::mem::replace(&mut self.before, self.figures);
             let (downloaded, direct) = (
                 self.figures.downloaded - before.downloaded,
                 self.figures.pulled - before.pulled,
             );
-            if downloaded > direct {
+            if downloaded * 10 > direct * 11 {
                 return Err(format!(
                     "the cache has downloaded {downloaded} MB, and direct pulls would have taken {direct}"
                 ));
