@@ -187,6 +187,7 @@ impl Writer {
         let command = &proposal.command;
         let name = command.name();
         let is_manifest = matches!(command, Command::PutManifest(_));
+        let is_candidate = matches!(command, Command::SetCandidate(_));
         for attempt in 1..=ATTEMPTS_MAX {
             if !self.has_quorum().await {
                 return;
@@ -205,6 +206,10 @@ impl Writer {
             match self.metadata.write(command).await {
                 // This node may not have applied the last GC run yet.
                 Ok(Outcome::Rejected(Rejected::CollectedSince { .. })) => sleep(RETRY_AFTER).await,
+                // The candidate's manifest is proposed just before, and may be committed later.
+                Ok(Outcome::Rejected(Rejected::UnknownManifest { .. } | Rejected::NotLinked)) if is_candidate => {
+                    sleep(RETRY_AFTER).await;
+                }
                 Ok(Outcome::Rejected(reason)) => {
                     tracing::debug!(command = name, reason = %reason, "proposal rejected");
                     return;

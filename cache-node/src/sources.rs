@@ -50,6 +50,8 @@ pub(crate) struct Sources {
     pub(crate) checks: Coalescer<ImageReference, (Result<SourceCheck, PullError>, bool)>,
     /// Whether an only copy that clients pull is still lost.
     pub(crate) rechecks: Coalescer<ImageReference, bool>,
+    /// The searches for a tag where its repository has moved to, by the image that the tag serves.
+    pub(crate) successors: Coalescer<(Repository, Tag, Digest), Option<RawManifest>>,
     /// The last part of the key is whether a mirror may answer.
     tag_heads: Coalescer<(Repository, Tag, bool), HeadResult>,
     mirror_heads: Coalescer<(Repository, ManifestReference), bool>,
@@ -72,8 +74,9 @@ impl Sources {
             health: Arc::default(),
             last_answers: Arc::default(),
             downloads: Arc::default(),
-            checks: Coalescer::new("image check", tasks.clone(), REQUESTS_MAX),
-            rechecks: Coalescer::new("check of an only copy", tasks.clone(), REQUESTS_MAX),
+            checks: Coalescer::new("image check", tasks.clone(), REQUESTS_MAX).without_hedging(),
+            rechecks: Coalescer::new("check of an only copy", tasks.clone(), REQUESTS_MAX).without_hedging(),
+            successors: Coalescer::new("tag of a moved repository", tasks.clone(), REQUESTS_MAX),
             tag_heads: Coalescer::new("tag check", tasks.clone(), REQUESTS_MAX),
             mirror_heads: Coalescer::new("mirror check", tasks.clone(), REQUESTS_MAX),
             replacements: Coalescer::new("refusal check", tasks.clone(), REQUESTS_MAX),

@@ -25,6 +25,7 @@ pub(crate) struct Coalescer<K, V> {
     name: &'static str,
     tasks: TaskSet,
     entries_max: usize,
+    hedges: bool,
     entries: Arc<Mutex<HashMap<K, Entry<V>>>>,
 }
 
@@ -48,8 +49,14 @@ where
             name,
             tasks,
             entries_max,
+            hedges: true,
             entries: Arc::default(),
         }
+    }
+
+    /// Returns the same coalescer for work that is slow by nature, so that a second attempt would not be faster.
+    pub(crate) fn without_hedging(self) -> Self {
+        Self { hedges: false, ..self }
     }
 
     /// Returns the cached result or the result of the fetch in flight, or else starts `fetch`. `ttl` returns how long a
@@ -94,7 +101,7 @@ where
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         match entries.get_mut(key).filter(|entry| !entry.is_expired(now)) {
             Some(Entry::InFlight(fetches, wait)) => {
-                if !wait.take_repeat(now) {
+                if !self.hedges || !wait.take_repeat(now) {
                     return Lookup::InFlight(fetches.clone());
                 }
                 let (sender, receiver) = watch::channel(None);

@@ -287,7 +287,9 @@ async fn cached_tag_follows_its_repository_once_the_source_has_deleted_it() {
     assert!(new.requests().is_empty());
 
     old.remove("team/app");
+    let distant = new.fault(On::manifests(), Fault::Pause(Stage::Headers, Duration::from_secs(1)));
     serves(&first).await;
+    distant.lift();
     new.push(&second);
     serves(&second).await;
 
