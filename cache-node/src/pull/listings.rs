@@ -87,16 +87,13 @@ impl Listings {
         last: Option<&Tag>,
     ) -> Result<Option<TagsPage>, PullError> {
         let sources = &self.sources;
-        let list = |wait_max| sources.list_tags(repository, limit, last, wait_max);
-        if sources.is_down(repository, &Query::Tag(cached.clone())) && !sources.is_limiting(repository) {
-            match sources.health(repository, &Query::TagList) {
-                Health::Up => {}
-                // The client does not wait for the probe.
-                Health::ProbeDue => return Ok(list(Duration::ZERO).await.ok()),
-                Health::Down => return Ok(None),
-            }
+        if sources.is_down(repository, &Query::Tag(cached.clone()))
+            && !sources.is_limiting(repository)
+            && sources.health(repository, &Query::TagList) == Health::Down
+        {
+            return Ok(None);
         }
-        let mut list = pin!(list(sources.response_timeout()));
+        let mut list = pin!(sources.list_tags(repository, limit, last, sources.response_timeout()));
         let result = match timeout(SILENCE_MAX, &mut list).await {
             Ok(result) => result,
             Err(_) => tokio::select! {
@@ -106,7 +103,10 @@ impl Listings {
         };
         match result {
             Ok(page) => Ok(Some(page)),
-            Err(PullError::NotFound | PullError::Denied(_)) => Ok(None),
+            Err(error @ (PullError::NotFound | PullError::Denied(_))) => match self.resolve(repository, cached).await {
+                Ok(()) => Err(error),
+                Err(_) => Ok(None),
+            },
             Err(error) if self.is_up(repository, cached).await => Err(error),
             Err(_) => Ok(None),
         }
@@ -116,11 +116,14 @@ impl Listings {
     async fn is_up(&self, repository: &Repository, tag: &Tag) -> bool {
         self.sources.is_limiting(repository)
             || matches!(
-                self.sources
-                    .head_tag(repository, tag, Urgency::Fresher, SILENCE_MAX)
-                    .await,
-                Ok(_) | Err(PullError::NotFound | PullError::Denied(_) | PullError::RateLimited { .. })
+                self.resolve(repository, tag).await,
+                Ok(()) | Err(PullError::NotFound | PullError::Denied(_) | PullError::RateLimited { .. })
             )
+    }
+
+    async fn resolve(&self, repository: &Repository, tag: &Tag) -> Result<(), PullError> {
+        let head = self.sources.head_tag(repository, tag, Urgency::Fresher, SILENCE_MAX);
+        head.await.map(drop)
     }
 
     fn cached_tags(&self, repository: &Repository, limit: usize, last: Option<&Tag>) -> Result<Vec<Tag>, PullError> {

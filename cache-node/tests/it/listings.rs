@@ -118,8 +118,8 @@ async fn unavailable_source_is_only_probed_for_its_tags() {
         let next = node.ask(LIST).await;
         assert!(lists(&next, r#"["2"]"#) && is_stale(&next), "{next}");
     }
-    // At most one probe per second, with its retries.
-    let probes = 3 * (started.elapsed().as_secs() as usize + 1);
+    // At most one probe per second, of the list and of a tag, with their retries.
+    let probes = 9 * (started.elapsed().as_secs() as usize + 1);
     assert!(
         failing.hits() <= before + probes,
         "{} questions",
@@ -170,7 +170,38 @@ async fn list_is_whole_or_an_error_while_the_source_is_up() {
         assert!(lists(&answer, r#"["1","2"]"#) && !is_stale(&answer), "{answer}");
     }
 
+    let refusing = source.fault(On::route(Route::Tags), Fault::Status(404));
+    let answer = node.ask(&format!("{LIST}?n=1&last=1")).await;
+    assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
+    refusing.lift();
+
     source.remove("team/hello");
+    eventually(SOON, "the cached tags", || async {
+        let answer = node.ask(LIST).await;
+        (lists(&answer, r#"["1"]"#) && is_stale(&answer)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_is_whole_after_the_pause_of_a_rate_limit() {
+    let source = source().await;
+    let node = Node::start(&source, "").await;
+    let cached = image("team/hello").tag("1").random_layer(50_000, 1).build();
+    node.cache(&cached).await;
+    let limit = source.fault(
+        On::everything(),
+        Fault::StatusWith(429, vec![("retry-after", "1".to_owned())]),
+    );
+    eventually(SOON, "a refused check", || async {
+        node.pull(&cached, "1").manifest().await.unwrap();
+        (limit.hits() > 0).then_some(())
+    })
+    .await;
+    limit.lift();
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+
     let answer = node.ask(LIST).await;
-    assert!(lists(&answer, r#"["1"]"#) && is_stale(&answer), "{answer}");
+
+    assert!(lists(&answer, r#"["1","2"]"#) && !is_stale(&answer), "{answer}");
 }
