@@ -355,6 +355,7 @@ impl Blobs {
         let extra_bytes = if is_extra { recorded.cached_size } else { None };
         self.attach(FetchPlanParts {
             object: recorded.object,
+            announcer: self.announcer_for(digest, request),
             may_store: extra_bytes.is_none_or(|bytes| self.spare_space.take(bytes)),
             ..self.plan(repository, digest, size_bytes.or(extra_bytes), allowed)
         })
@@ -378,8 +379,15 @@ impl Blobs {
         };
         let mut plan = self.plan(repository, digest, size_bytes, allowed);
         // If the blob is already cached, its replica nodes need not fetch it again.
-        plan.announcer = plan.announcer.filter(|_| !recorded.is_cached());
+        plan.announcer = self.announcer_for(digest, request).filter(|_| !recorded.is_cached());
         self.attach(plan)
+    }
+
+    /// Returns `None` for a fill that an announcement may have caused. Otherwise the nodes would keep restarting each other's
+    /// fills while the source breaks off a blob.
+    fn announcer_for(&self, digest: &Digest, request: RequestScope) -> Option<Announcer> {
+        let is_owner = self.parts.peers.view().downloads_itself(digest.as_str());
+        (request.has_client() || (is_owner && !request.is_from_cache_node())).then(|| self.announcer.clone())
     }
 
     /// Reads a blob from another node that has a complete replica, not from a node that is still fetching it. The
@@ -401,7 +409,7 @@ impl Blobs {
         })
     }
 
-    /// Plans a fetch without the object store and without a rate limit.
+    /// Plans a fetch without the object store, a rate limit and announcements.
     fn plan(
         &self,
         repository: &Repository,
@@ -412,7 +420,7 @@ impl Blobs {
         FetchPlanParts {
             peers: self.parts.peers.clone(),
             sources: Arc::clone(&self.parts.sources),
-            announcer: Some(self.announcer.clone()),
+            announcer: None,
             repository: repository.clone(),
             digest: digest.clone(),
             // The size is also zero if the manifest does not state it.

@@ -257,7 +257,8 @@ async fn read_ahead_closes_connections_when_another_pull_is_refused() {
     let registry = Registry::with_blob(LARGE);
     let refuse = async {
         sleep(Duration::from_secs(2)).await;
-        let (gate, n_before) = (registry.usage().gate.clone(), registry.usage().n_connections());
+        let gate = registry.usage().gate.clone();
+        let n_before = registry.usage().n_connections();
         gate.note_response(http::StatusCode::SERVICE_UNAVAILABLE, None);
         sleep(Duration::from_millis(200)).await;
         let n_after = registry.usage().n_connections();

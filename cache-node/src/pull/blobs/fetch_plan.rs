@@ -127,8 +127,8 @@ struct Attempts {
     /// Nodes that aborted their response or were unreachable. They are not used again.
     failed_peers: BTreeSet<Ordinal>,
     last: Option<FetchFrom>,
-    /// Whether this fetch was announced to the other replica nodes. They may be reading from this node.
-    is_announced: bool,
+    /// Whether this fill has turned to the source registry. Other nodes may be reading from this node since.
+    has_asked_registry: bool,
     /// Whether a node timed out when it was tried for an ongoing fetch.
     has_peer_timed_out: bool,
     /// Whether the object store is still to be tried before the source registry.
@@ -178,6 +178,8 @@ impl FetchPlan {
             FetchFrom::SourceRegistry => Box::new(UpstreamSource {
                 sources: Arc::clone(&self.parts.sources),
                 limits: *self.parts.fills.limits(),
+                announcer: self.parts.announcer.clone(),
+                size_bytes: self.parts.size_bytes,
                 repository,
                 digest,
             }),
@@ -241,18 +243,7 @@ impl FetchPlan {
         if let FetchFrom::Copy(peer) | FetchFrom::OngoingFetch(peer) = from {
             self.attempts.tried_peers.insert(peer);
         }
-        if from == FetchFrom::SourceRegistry
-            && !std::mem::replace(&mut self.attempts.is_announced, true)
-            && let Some(announcer) = &self.parts.announcer
-        {
-            let FetchPlanParts {
-                repository,
-                digest,
-                size_bytes,
-                ..
-            } = &self.parts;
-            announcer.announce_fetch(repository, digest, *size_bytes);
-        }
+        self.attempts.has_asked_registry |= from == FetchFrom::SourceRegistry;
         self.attempts.last = Some(from);
         self.attempts.is_store_next &= from != FetchFrom::Store;
         self.source(from)
@@ -300,7 +291,7 @@ impl Attempts {
             tried_peers: BTreeSet::new(),
             failed_peers: BTreeSet::new(),
             last: None,
-            is_announced: false,
+            has_asked_registry: false,
             has_peer_timed_out: false,
             is_store_next: false,
         }
@@ -350,11 +341,11 @@ impl Attempts {
         failure.silent_for < timeout - timeout / 10
     }
 
-    /// Whether this node may wait for another node's fetch: only before it has received bytes or announced its own
+    /// Whether this node may wait for another node's fetch: only before it has received bytes or begun its own
     /// fetch, and before any node failed or timed out. Later, other nodes may be waiting for this node, and two nodes
     /// must not wait for each other.
     fn may_wait_for_peers(&self) -> bool {
-        self.received_bytes == 0 && self.failed_peers.is_empty() && !self.is_announced && !self.has_peer_timed_out
+        self.received_bytes == 0 && self.failed_peers.is_empty() && !self.has_asked_registry && !self.has_peer_timed_out
     }
 
     fn choose_next(&self, view: &PeerView, digest: &Digest, allowed: AllowedSources) -> Option<FetchFrom> {

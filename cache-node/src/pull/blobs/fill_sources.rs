@@ -12,6 +12,7 @@ use oci::{Digest, Repository, SourceHost};
 use tokio::time::sleep;
 use upstream::{BlobPart, BlobStream, DownloadLimits, Gate, Timeouts, UpstreamError};
 
+use super::announce::Announcer;
 use super::copy_rate::LimitedCopy;
 use crate::error::{PullError, SOURCE_RETRY_AFTER};
 use crate::fill::{FillLimits, Fills, RangeSource, Source, SourceName, SourceStream};
@@ -46,6 +47,8 @@ pub(super) struct PeerSource {
 pub(super) struct UpstreamSource {
     pub(super) sources: Arc<Sources>,
     pub(super) limits: FillLimits,
+    pub(super) announcer: Option<Announcer>,
+    pub(super) size_bytes: Option<u64>,
     pub(super) repository: Repository,
     pub(super) digest: Digest,
 }
@@ -188,6 +191,10 @@ impl Source for UpstreamSource {
         });
         let client = self.sources.with_mirrors(&client);
         let response = client.get_blob(&self.repository, &self.digest, offset).await?;
+        // Not earlier, because each replica node would then try a failing registry too.
+        if let Some(announcer) = &self.announcer {
+            announcer.announce_fetch(&self.repository, &self.digest, self.size_bytes);
+        }
         if offset == 0 {
             self.sources.downloads().note(&self.digest, Downloader::ThisNode);
         }

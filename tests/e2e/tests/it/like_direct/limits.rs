@@ -39,7 +39,7 @@ fn check_waits_for_a_rate_limit_and_reaches_the_last_image() {
 }
 
 #[test]
-#[ignore = "long: 60 s"]
+#[ignore = "long: 50 s"]
 fn check_of_one_image_outlasts_a_call() {
     let fixture = Fixture::start(1);
     let layers = (0..30).fold(testkit::image("team/app"), |image, seed| image.random_layer(100, seed));
@@ -47,14 +47,17 @@ fn check_of_one_image_outlasts_a_call() {
     fixture.registry.push(&image);
     fixture.cache(&image);
     fixture.registry.set_limits(requests(12, 15));
+    fixture.registry.forget_requests();
 
     let text = String::from_utf8(fixture.cluster.kuik_text(&["check"]).unwrap()).unwrap();
 
     assert!(text.contains("1 available"), "{text}");
+    let n_accepted = fixture.registry.requests().len() - fixture.registry.n_refusals();
+    assert!(n_accepted <= image.blobs().len() + 3, "{n_accepted} requests");
 }
 
 #[test]
-#[ignore = "long: 15 s"]
+#[ignore = "long: 30 s"]
 fn moved_tags_are_current_beside_a_large_layer_at_a_limit_of_connections() {
     let fixture = Fixture::start(1);
     let model = fixture.push("team/model", 40 << 20, 1);
