@@ -8,6 +8,7 @@ pub(crate) mod backfill;
 mod lacking;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -58,9 +59,14 @@ pub(crate) struct Attestations {
     pub attempts: Attempts,
 }
 
-/// When each recent attempt began, and whether it has ended.
+/// The attempts to fetch attestations.
 #[derive(Default)]
-pub(crate) struct Attempts(Mutex<HashMap<(Repository, Digest), (Instant, bool)>>);
+pub(crate) struct Attempts {
+    /// When each recent attempt began, and whether it has ended.
+    recent: Mutex<HashMap<(Repository, Digest), (Instant, bool)>>,
+    /// Whether an attempt has failed since the last scan, for a reason that may pass.
+    should_retry: AtomicBool,
+}
 
 impl Attestations {
     /// Starts to fetch the attestations of `platforms`, which are children of `index`. Returns whether the index should
@@ -86,6 +92,7 @@ impl Attestations {
             return !has_ended && began_at.elapsed() < AWAITED_FOR;
         }
         if attempts.len() >= ATTEMPTS_MAX {
+            self.attempts.should_retry.store(true, Ordering::Relaxed);
             return false;
         }
         attempts.insert(key.clone(), (Instant::now(), false));
@@ -136,19 +143,21 @@ impl Attestations {
             repository,
             work,
         };
-        match timeout(FETCH_TIMEOUT, Box::pin(fetch.attestation(attestation))).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::debug!(%repository, %attestation, error = one_line(&error), "attestation not cached")
-            }
-            Err(_) => tracing::debug!(%repository, %attestation, "attestation not cached in time"),
+        let fetched = timeout(FETCH_TIMEOUT, Box::pin(fetch.attestation(attestation))).await;
+        if let Err(error) = fetched.unwrap_or_else(|elapsed| Err(PullError::Timeout(elapsed.to_string()))) {
+            tracing::debug!(%repository, %attestation, error = one_line(&error), "attestation not cached");
+            let is_final = matches!(
+                error,
+                PullError::NotFound | PullError::Denied(_) | PullError::Corrupt(_)
+            );
+            self.attempts.should_retry.fetch_or(!is_final, Ordering::Relaxed);
         }
     }
 }
 
 impl Attempts {
     fn lock(&self) -> MutexGuard<'_, HashMap<(Repository, Digest), (Instant, bool)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,13 +1,16 @@
 //! Fetches the attestations that cached images lack: after a failure, and for the images that version 0.3.0 has cached.
 //!
-//! Each node looks after the indexes that it owns, one at a time and at the pace of routine work.
+//! Each node looks after the indexes that it owns, one at a time and at the pace of routine work. It scans them daily,
+//! and within an hour after a failure that may pass.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use meta::{ReadError, view};
 use oci::{Digest, Repository};
 use tokio::task::yield_now;
+use tokio::time::Instant;
 use upstream::Work;
 
 use super::Attestations;
@@ -15,23 +18,30 @@ use crate::worker::{Next, Worker, WorkerError};
 
 /// The pause before the first scan, in which the node learns which peers are up.
 const FIRST_SCAN_AFTER: Duration = Duration::from_secs(15);
+const SCAN_INTERVAL: Duration = Duration::from_hours(24);
 const PAGE: usize = 100;
 
 pub(crate) struct Backfill {
     attestations: Arc<Attestations>,
-    has_started: bool,
+    /// `None` before the first step.
+    next_scan_at: Option<Instant>,
 }
 
 impl Worker for Backfill {
     const NAME: &'static str = "attestations";
-    const INTERVAL: Duration = Duration::from_hours(24);
+    const INTERVAL: Duration = Duration::from_hours(1);
     const IS_CRITICAL: bool = false;
 
     async fn step(&mut self) -> Result<Next, WorkerError> {
-        if !std::mem::replace(&mut self.has_started, true) {
+        let Some(next_scan_at) = self.next_scan_at else {
+            self.next_scan_at = Some(Instant::now());
             return Ok(Next::After(FIRST_SCAN_AFTER));
+        };
+        let should_retry = self.attestations.attempts.should_retry.swap(false, Ordering::Relaxed);
+        if should_retry || next_scan_at <= Instant::now() {
+            self.scan().await?;
+            self.next_scan_at = Some(Instant::now() + SCAN_INTERVAL);
         }
-        self.scan().await?;
         Ok(Next::Interval)
     }
 }
@@ -40,7 +50,7 @@ impl Backfill {
     pub(crate) fn new(attestations: Arc<Attestations>) -> Self {
         Self {
             attestations,
-            has_started: false,
+            next_scan_at: None,
         }
     }
 
