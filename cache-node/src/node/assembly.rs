@@ -308,6 +308,7 @@ fn control_parts(
         provisional_access,
         reports,
         restart_order: Arc::clone(&base.restart_order),
+        tasks: base.tasks.clone(),
         gc_requests: base.gc_requests.clone(),
         extra_copies,
         zones: Arc::default(),

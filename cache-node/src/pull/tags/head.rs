@@ -16,6 +16,8 @@ use super::check::TagRequest;
 use crate::error::PullError;
 use crate::request::RequestScope;
 
+/// How long the source may take to answer, before the usual path continues with its mirrors.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a client may take from its `HEAD` request to the arrival of the manifest.
 const PULLED_WITHIN: Duration = Duration::from_mins(2);
 
@@ -42,13 +44,7 @@ impl Tags {
         if cached.is_some() || settings.frozen_at.is_some() {
             return Ok(None);
         }
-        // The usual path has the mirrors and the waits for a source that fails.
-        let answer = sources.head_tag(
-            repository,
-            tag,
-            request.with_fallback().urgency(),
-            sources.response_timeout(),
-        );
+        let answer = sources.head_tag(repository, tag, request.with_fallback().urgency(), ANSWERED_WITHIN);
         let Some(head) = answer
             .await
             .ok()

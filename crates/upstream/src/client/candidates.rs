@@ -111,7 +111,7 @@ impl RegistryClient {
             Err(error) => {
                 // This is the token server's rate limit; `send` records the registry's own.
                 if let UpstreamError::RateLimited { after, .. } = &error {
-                    self.note_token_limit(access, *after);
+                    self.note_rate_limit(access, *after);
                 }
                 Err(error.denied_by(target, &access.shown(), access.is_held_back()))
             }

@@ -238,9 +238,16 @@ impl RegistryClient {
     /// [`UpstreamError`] if `/v2/` neither succeeds nor is denied.
     pub async fn check_api(&self, repository: &Repository) -> Result<(), UpstreamError> {
         let target = target(repository, &Endpoint::Base);
-        let status = self.ping(&self.remote(repository), &target).await?.status();
+        let remote = self.remote(repository);
+        let response = self.ping(&remote, &target).await?;
+        let status = response.status();
         match status.as_u16() {
             200..=399 | 401 | 403 | 451 => Ok(()),
+            429 => {
+                let after = retry_after(response.headers(), SystemTime::now());
+                self.note_rate_limit(&remote.access, after);
+                Err(UpstreamError::RateLimited { target, after })
+            }
             _ => Err(unavailable(target, status, None)),
         }
     }

@@ -81,8 +81,8 @@ impl RegistryClient {
         }
     }
 
-    /// Reports a 429 of the registry's token server.
-    pub(super) fn note_token_limit(&self, access: &Access, after: Option<Duration>) {
+    /// Reports a 429 of the registry's token server, or for `/v2/`.
+    pub(super) fn note_rate_limit(&self, access: &Access, after: Option<Duration>) {
         let gate = self.gate(&access.repository.host);
         gate.update_budget(access.credential.clone(), |budget| budget.block(after, Instant::now()));
         gate.note_response(StatusCode::TOO_MANY_REQUESTS, after);

@@ -36,6 +36,8 @@ const CROWDED_PAUSE: Duration = Duration::from_secs(2);
 const SETTLING_TIME: Duration = Duration::from_millis(300);
 /// How long a limit is remembered. A refusal may have been an accident, but not if it returns whenever it is forgotten.
 const REMEMBERED_FOR: Backoff = Backoff::new(Duration::from_hours(1), Duration::from_hours(7 * 24));
+/// A limit that returns later than this counts as new, so that rare accidents do not add up.
+const UNRELATED_AFTER: Duration = Duration::from_hours(14 * 24);
 
 /// The purpose of a request, by who waits for it. Everything but a pull is extra work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -186,11 +188,12 @@ impl Schedule {
         }
         let Some(pause) = pause else { return };
         let is_new = known == LearnedLimit::default();
+        let related = self.lesson.filter(|lesson| now < lesson.learned_at + UNRELATED_AFTER);
         self.lesson = Some(Lesson {
             limit,
             learned_at: now,
             paused_until: now + pause,
-            n_times: self.lesson.map_or(0, |lesson| lesson.n_times) + u32::from(is_new),
+            n_times: related.map_or(0, |lesson| lesson.n_times) + u32::from(is_new),
             has_read_ahead: self.count(&[Work::ReadAhead]) > 0,
         });
         self.next_at = Some(now + pause);

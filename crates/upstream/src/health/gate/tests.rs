@@ -108,6 +108,17 @@ async fn limit_that_returns_is_remembered_for_longer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn monthly_refusals_are_each_forgotten_after_an_hour() {
+    let mut registry = Registry::allowing(20, 60 * SECOND);
+    for _ in 0..12 {
+        while registry.send(Work::Pull).await {}
+        sleep(HOUR + SECOND).await;
+        assert!(!registry.gate.has_rate_limit());
+        sleep(30 * 24 * HOUR).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn refusal_of_a_pull_stops_extra_work_but_no_pull() {
     let mut registry = Registry::allowing(20, 60 * SECOND);
     while registry.send(Work::Pull).await {}
