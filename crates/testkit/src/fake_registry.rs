@@ -14,7 +14,7 @@ mod requests;
 mod routes;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -49,7 +49,7 @@ struct Shared {
     rate: RateLimit,
     counts: Mutex<Counts>,
     gate: Gate,
-    redirect_blobs: bool,
+    cdn: Option<IpAddr>,
     token_pages: bool,
     tls: Option<Arc<ServerConfig>>,
 }
@@ -65,7 +65,7 @@ impl Shared {
 pub struct Builder {
     address: Option<SocketAddr>,
     auth: Auth,
-    redirect_blobs: bool,
+    cdn: Option<IpAddr>,
     token_pages: bool,
     tls: Option<Arc<ServerConfig>>,
 }
@@ -85,8 +85,13 @@ impl Builder {
 
     /// Redirects blob requests (307) to a second port, which rejects requests with an `Authorization` header, as object
     /// stores do.
-    pub fn redirect_blobs(mut self) -> Self {
-        self.redirect_blobs = true;
+    pub fn redirect_blobs(self) -> Self {
+        self.redirect_blobs_to(Ipv4Addr::LOCALHOST.into())
+    }
+
+    /// Like [`Self::redirect_blobs`], but to this address. Clients in Go keep their credentials if only the port changes.
+    pub fn redirect_blobs_to(mut self, ip: IpAddr) -> Self {
+        self.cdn = Some(ip);
         self
     }
 
@@ -117,7 +122,7 @@ impl Builder {
             rate: RateLimit::default(),
             counts: Mutex::default(),
             gate: Gate::default(),
-            redirect_blobs: self.redirect_blobs,
+            cdn: self.cdn,
             token_pages: self.token_pages,
             tls: self.tls,
         });
@@ -287,8 +292,8 @@ impl FakeRegistry {
     }
 
     async fn run(&mut self, listener: TcpListener) -> io::Result<()> {
-        let content = if self.shared.redirect_blobs {
-            Some(TcpListener::bind((self.address.ip(), 0)).await?)
+        let content = if let Some(ip) = self.shared.cdn {
+            Some(TcpListener::bind((ip, 0)).await?)
         } else {
             None
         };

@@ -131,8 +131,9 @@ impl PreparedClient {
     pub fn pull_by_mirror(&self, image: &str, host: &str, url: &str) -> Result<Pulled> {
         let hosts = self.store.path().join("hosts");
         std::fs::create_dir_all(hosts.join(host)).context("create a directory")?;
-        std::fs::write(hosts.join(host).join("hosts.toml"), format!("server = {url:?}\n"))
-            .context("write hosts.toml")?;
+        // containerd 1.6 ignores a file without a table of hosts.
+        let settings = format!("server = {url:?}\n[host.{url:?}]\n");
+        std::fs::write(hosts.join(host).join("hosts.toml"), settings).context("write hosts.toml")?;
         self.daemon
             .as_ref()
             .context("only containerd has mirrors")?

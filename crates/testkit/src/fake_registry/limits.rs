@@ -18,6 +18,8 @@ pub struct Limits {
     pub downloads: Option<usize>,
     /// It counts each `GET` of a manifest and reports the rest in headers, as Docker Hub does.
     pub pulls: Option<usize>,
+    /// The part of `pulls` that other clients have used.
+    pub pulls_used: usize,
 }
 
 /// The status and the headers that the limits add to a response.
@@ -60,9 +62,13 @@ impl Counts {
             return (None, Vec::new());
         };
         let is_pull = request.method == Method::GET && is_authorized;
-        let is_refused = is_pull && self.n_pulls == max;
+        let n_allowed = max - self.limits.pulls_used;
+        let is_refused = is_pull && self.n_pulls == n_allowed;
         self.n_pulls += usize::from(is_pull && !is_refused);
-        let counts = [("ratelimit-limit", max), ("ratelimit-remaining", max - self.n_pulls)];
+        let counts = [
+            ("ratelimit-limit", max),
+            ("ratelimit-remaining", n_allowed - self.n_pulls),
+        ];
         let headers = counts.map(|(name, count)| (name, format!("{count};w=21600")));
         (is_refused.then_some(429), headers.to_vec())
     }

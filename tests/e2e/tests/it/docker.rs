@@ -35,7 +35,7 @@ fn docker_26_works_with_the_containerd_store() {
 }
 
 #[test]
-#[ignore = "long: 90 s, needs Docker"]
+#[ignore = "long: 30 s, needs Docker"]
 fn docker_26_pulls_like_directly() {
     with_new_clients(|machine| {
         machine.start_docker(&json!({ "features": { "containerd-snapshotter": true } }));

@@ -33,6 +33,8 @@ const TAGS: [&str; 5] = ["1.0.0", "1.1.0", "1.2.0", "2.0.0", "1.10.0"];
 pub(crate) enum Work {
     PullByTag,
     PullByDigest,
+    /// The pull of Docker 29.
+    PullWithAttestation,
     HeadAlone,
     ListOfTags,
     PullInRanges,
@@ -82,9 +84,10 @@ struct Outcome {
 }
 
 impl Work {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::PullByTag,
         Self::PullByDigest,
+        Self::PullWithAttestation,
         Self::HeadAlone,
         Self::ListOfTags,
         Self::PullInRanges,
@@ -113,18 +116,23 @@ impl Address {
 impl Cell {
     /// Returns the differences between the outcomes that are not allowed.
     fn differences(self, direct: &Outcome, through: &Outcome) -> Vec<&'static str> {
-        // The cache fetches an image whose tag a client resolves, with its configuration and its layer.
-        let is_fetched = self.work == Work::HeadAlone && self.state != State::Warm;
+        // The cache fetches an image whose tag a client resolves, with its configuration and its layer, unless pulls are scarce.
+        let is_fetched = self.work == Work::HeadAlone && self.state != State::Warm && self.profile != Profile::SpentHub;
         let (n_more_pulls, n_fetches) = if is_fetched { (1, 3) } else { (0, 0) };
         // The cache resolves a tag before it fetches the manifest, completes the image, and logs in on each node.
-        let n_more_requests = n_fetches + 6;
+        // Before an eviction, it checks each manifest and blob of the image.
+        let n_checks = if self.state == State::Full { 7 } else { 0 };
+        let n_more_requests = n_fetches + n_checks + 6;
         let (own, other) = (&through.counts, &direct.counts);
         [
             (direct.result.is_err(), "the direct work fails"),
             (through.result != direct.result, "another result"),
             (through.time > direct.time + DELAY_MAX, "slower"),
             (own.n_pulls > other.n_pulls + n_more_pulls, "more counted pulls"),
-            (own.n_requests > other.n_requests + n_more_requests, "more requests"),
+            (
+                own.requests.len() > other.requests.len() + n_more_requests,
+                "more requests",
+            ),
             (own.n_refusals > other.n_refusals, "more refusals"),
         ]
         .into_iter()
@@ -137,8 +145,11 @@ impl Cell {
         let content = random_bytes(300_000, seed);
         let image = image(&format!("team/app{seed}"))
             .tag(TAGS[0])
-            .files(&[("content", &content)])
-            .build();
+            .files(&[("content", &content)]);
+        if self.work == Work::PullWithAttestation {
+            return image.attested().build();
+        }
+        let image = image.build();
         if self.work != Work::ChartByVersionRange {
             return image;
         }
@@ -214,6 +225,7 @@ impl Table {
                 threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
             })
         };
+        self.registries.iter().for_each(|registry| self.introduce(registry));
         let mut differences = of_states(false);
         differences.extend(self.while_evicting(|| of_states(true)));
         assert!(differences.is_empty(), "{}", differences.join("\n"));
@@ -234,6 +246,7 @@ impl Table {
             Route::SharedPort => address(&self.shared_port, format!("{host}/{name}"), None),
         };
         if cell.state == State::Warm {
+            registry.begin_counting(&image);
             self.cache(&format!("{host}/{name}:{}", image.tag()));
         }
         let [direct, through] = [address(&registry.authority(), name, None), cache].map(|address| {
@@ -249,6 +262,20 @@ impl Table {
             .then(|| format!("{cell:?}: {differences:?}\n  directly: {direct:?}\n  through kuik: {through:?}"))
     }
 
+    /// Lets each cache node read the registry's quota, which a node knows only from a response.
+    fn introduce(&self, registry: &Registry) {
+        if registry.profile != Profile::SpentHub {
+            return;
+        }
+        for number in 0..8 * self.cluster.nodes().len() {
+            let image = image(&format!("team/first{number}")).layer("first").build();
+            registry.publish(&image, &[]);
+            registry.begin_counting(&image);
+            let name = format!("{}/{}:latest", registry.profile.host(), image.repository());
+            e2e::image::digests(self.cluster.proxy_url(), &name).unwrap();
+        }
+    }
+
     fn cache(&self, name: &str) {
         e2e::image::digests(self.cluster.proxy_url(), name).unwrap();
         self.cluster.wait_complete(name).unwrap();
@@ -261,7 +288,11 @@ impl Table {
             self.filler.push(&image);
             e2e::image::digests(self.cluster.proxy_url(), &format!("{FILLER_HOST}/filler{seed}:latest")).unwrap();
         };
-        (0..=N_FILLERS).for_each(pull);
+        pull(0);
+        self.cluster
+            .wait_complete(&format!("{FILLER_HOST}/filler0:latest"))
+            .unwrap();
+        (1..=N_FILLERS).for_each(pull);
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -275,6 +306,9 @@ impl Table {
             });
             let result = work();
             is_over.store(true, Ordering::Relaxed);
+            let has_evicted =
+                || Ok((!self.cluster.is_complete(&format!("{FILLER_HOST}/filler0:latest"))?).then_some(()));
+            wait::until(Duration::from_secs(60), "an eviction", has_evicted).unwrap();
             result
         })
     }
@@ -322,7 +356,7 @@ fn sample_of_imitated_clients() {
 }
 
 #[test]
-#[ignore = "long: 90 s"]
+#[ignore = "long: 60 s"]
 fn all_imitated_clients_with_three_nodes() {
     let profiles = [Profile::IMITATED.as_slice(), &[Profile::Distribution]].concat();
     Table::start(&profiles, 3).run(&cells(&profiles, &Work::ALL, &Route::ALL), &imitation::work);
@@ -336,25 +370,25 @@ fn imitated_clients_with_zot() {
 }
 
 #[test]
-#[ignore = "long: 60 s, needs root"]
+#[ignore = "long: 35 s, needs root"]
 fn containerd_1() {
     run_program(Client::Containerd, &Work::PULLS, &Route::ALL);
 }
 
 #[test]
-#[ignore = "long: 60 s, needs root"]
+#[ignore = "long: 35 s, needs root"]
 fn containerd_2() {
     run_program(Client::Containerd2, &Work::PULLS, &Route::ALL);
 }
 
 #[test]
-#[ignore = "long: 60 s"]
+#[ignore = "long: 30 s"]
 fn podman() {
     run_program(Client::Podman, &Work::PULLS, &Route::BY_NAME);
 }
 
 #[test]
-#[ignore = "long: 30 s, needs Helm"]
+#[ignore = "long: 20 s, needs Helm"]
 fn helm() {
     run_program(Client::Helm, &[Work::ChartByVersionRange], &Route::BY_NAME);
 }

@@ -1,4 +1,4 @@
-//! Does the work of the table with the requests that containerd, Helm and update checkers send.
+//! Does the work of the table with the requests that containerd, Docker 29, Helm and update checkers send.
 
 use std::thread;
 
@@ -25,6 +25,7 @@ pub(super) fn work(work: Work, address: &Address, image: &Image) -> Result<Strin
     match work {
         Work::PullByTag => session.pull(&session.resolve(tag)?, 1),
         Work::PullByDigest => session.pull(image.root().as_str(), 1),
+        Work::PullWithAttestation => session.pull_with_attestation(&session.resolve(tag)?),
         Work::HeadAlone => session.resolve(tag),
         Work::ListOfTags => Ok(session.tags()?.join(" ")),
         Work::PullInRanges => session.pull(&session.resolve(tag)?, N_RANGES),
@@ -79,6 +80,26 @@ impl<'a> Session<'a> {
             digests.push(Digest::sha256(&self.blob(&path, size, n_ranges)?).to_string());
         }
         Ok(digests.join(" "))
+    }
+
+    /// Pulls the platform and the attestation of an index, and asks for the attestation's referrers in both ways.
+    fn pull_with_attestation(&self, index: &str) -> Result<String> {
+        let get = |rest: String| self.request("GET", &self.path(&rest), None);
+        let index: Value = serde_json::from_slice(&get(format!("manifests/{index}"))?.bytes()?)?;
+        let [platform, attestation] = [0, 1].map(|number| index["manifests"][number]["digest"].as_str());
+        let (platform, attestation) = platform.zip(attestation).context("no attestation")?;
+        let digests = format!("{} {}", self.pull(platform, 1)?, self.pull(attestation, 1)?);
+        for rest in [
+            format!("referrers/{attestation}"),
+            format!("manifests/{}", attestation.replace(':', "-")),
+        ] {
+            match get(rest) {
+                Ok(_) => break,
+                Err(error) if error.to_string().ends_with(": 404") => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(digests)
     }
 
     fn blob(&self, path: &str, size: usize, n_ranges: usize) -> Result<Vec<u8>> {

@@ -1,18 +1,25 @@
 //! The registries of the table: imitations with the limits and habits of real registries, and two real servers.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 use std::time::Duration;
 
 use e2e::{Process, Relay, SourceRegistry, http, wait};
 use tempfile::TempDir;
-use testkit::{Auth, FakeRegistry, Fault, Image, Limits, On, Route, free_port};
+use testkit::{Auth, FakeRegistry, Fault, Image, Limits, On, Route, Seen, free_port};
 use tokio::runtime::Runtime;
+
+const CDN: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+/// The time without a request after which the cache's background work for an image counts as ended.
+const QUIET_FOR: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Profile {
     /// Tokens, blobs behind redirects, and 100 pulls in six hours, for which `HEAD` does not count.
     DockerHub,
-    /// Blobs behind redirects, and pages of tags by opaque tokens; it answers `last=` with 405.
+    /// Docker Hub with ten pulls left.
+    SpentHub,
+    /// Blobs behind redirects, 1,000 requests a second, and pages of tags by opaque tokens; it answers `last=` with 405.
     Ecr,
     /// Tokens; a proxy project sends the whole blob whatever range is requested.
     Harbor,
@@ -27,7 +34,8 @@ pub(super) enum Profile {
 /// What a registry has counted for one repository.
 #[derive(Debug)]
 pub(super) struct Counts {
-    pub(super) n_requests: usize,
+    /// The method and the path of each request.
+    pub(super) requests: Vec<String>,
     /// The pulls that count against a quota.
     pub(super) n_pulls: usize,
     pub(super) n_refusals: usize,
@@ -49,11 +57,19 @@ struct RealServer {
 }
 
 impl Profile {
-    pub(super) const IMITATED: [Self; 5] = [Self::DockerHub, Self::Ecr, Self::Harbor, Self::GitLab, Self::Firewall];
+    pub(super) const IMITATED: [Self; 6] = [
+        Self::DockerHub,
+        Self::SpentHub,
+        Self::Ecr,
+        Self::Harbor,
+        Self::GitLab,
+        Self::Firewall,
+    ];
 
     pub(super) fn host(self) -> &'static str {
         match self {
             Self::DockerHub => "hub.test",
+            Self::SpentHub => "spent.test",
             Self::Ecr => "ecr.test",
             Self::Harbor => "harbor.test",
             Self::GitLab => "gitlab.test",
@@ -67,6 +83,8 @@ impl Profile {
         let mut limits = Limits::default();
         match self {
             Self::DockerHub => limits.pulls = Some(100),
+            Self::SpentHub => (limits.pulls, limits.pulls_used) = (Some(100), 90),
+            Self::Ecr => limits.requests = Some((1000, Duration::from_secs(1))),
             Self::Firewall => (limits.downloads, limits.requests) = (Some(6), Some((100, Duration::from_secs(60)))),
             _ => {}
         }
@@ -78,8 +96,8 @@ impl Registry {
     pub(super) fn start(profile: Profile, runtime: &Runtime) -> Self {
         let (builder, tokens) = (FakeRegistry::builder(), Auth::anonymous_tokens());
         let builder = match profile {
-            Profile::DockerHub | Profile::GitLab => builder.auth(tokens).redirect_blobs(),
-            Profile::Ecr => builder.redirect_blobs().token_pages(),
+            Profile::DockerHub | Profile::SpentHub | Profile::GitLab => builder.auth(tokens).redirect_blobs_to(CDN),
+            Profile::Ecr => builder.redirect_blobs_to(CDN).token_pages(),
             Profile::Harbor => builder.auth(tokens),
             Profile::Firewall | Profile::Distribution | Profile::Zot => builder,
         };
@@ -115,8 +133,10 @@ impl Registry {
             .iter()
             .for_each(|tag| self.fake.tag(repository, tag, image.root()));
         if self.profile == Profile::GitLab {
-            self.fake
-                .fault(On::route(Route::Referrers(image.root().clone())), Fault::Status(404));
+            for digest in image.manifests().keys() {
+                self.fake
+                    .fault(On::route(Route::Referrers(digest.clone())), Fault::Status(404));
+            }
         }
         if let Some(real) = &self.real {
             let mut copy = Command::new("skopeo");
@@ -128,6 +148,7 @@ impl Registry {
                 "--dest",
                 "docker",
                 "--preserve-digests",
+                "--all",
             ])
             .args(["--src-tls-verify=false", "--dest-tls-verify=false"])
             .args([
@@ -145,10 +166,18 @@ impl Registry {
         self.counts(image)
     }
 
+    /// Waits for the requests that follow a client's work, and returns the counts since `before`.
     pub(super) fn counts_since(&self, image: &Image, before: &Counts) -> Counts {
-        let now = self.counts(image);
+        let mut now = self.counts(image);
+        loop {
+            std::thread::sleep(QUIET_FOR);
+            let earlier = std::mem::replace(&mut now, self.counts(image));
+            if earlier.requests == now.requests {
+                break;
+            }
+        }
         Counts {
-            n_requests: now.n_requests - before.n_requests,
+            requests: now.requests.split_off(before.requests.len()),
             n_pulls: now.n_pulls - before.n_pulls,
             n_refusals: now.n_refusals - before.n_refusals,
         }
@@ -156,22 +185,21 @@ impl Registry {
 
     fn counts(&self, image: &Image) -> Counts {
         let path = format!("/v2/{}/", image.repository());
-        let lines = match &self.real {
-            Some(real) => real.relay.requests(&path),
-            None => {
-                let requests = self
-                    .fake
-                    .requests()
-                    .into_iter()
-                    .filter(|request| request.target.contains(&path));
-                requests
-                    .map(|request| format!("{} {}", request.method, request.target))
-                    .collect()
-            }
+        let mut seen = self.fake.requests();
+        seen.retain(|request| request.target.contains(&path));
+        let line = |request: &Seen| format!("{} {}", request.method, request.target);
+        let is_pull = |request: &&Seen| {
+            let is_manifest = request.method == "GET" && matches!(request.route, Route::Manifest(_));
+            is_manifest
+                && request.header("authorization".parse().unwrap()).is_some()
+                && self.profile.limits().pulls.is_some()
         };
         Counts {
-            n_requests: lines.len(),
-            n_pulls: self.fake.n_pulls(),
+            requests: match &self.real {
+                Some(real) => real.relay.requests(&path),
+                None => seen.iter().map(line).collect(),
+            },
+            n_pulls: seen.iter().filter(is_pull).count(),
             n_refusals: self.fake.n_refusals(),
         }
     }
