@@ -57,6 +57,8 @@ struct Row {
     seconds: Vec<f64>,
     /// The bytes that the source has sent, divided by the size of the image.
     downloads: Vec<f64>,
+    /// The requests that the source has received.
+    requests: Vec<f64>,
     /// Why a pull has failed. That cache gets no further rounds.
     failure: Option<String>,
 }
@@ -99,6 +101,7 @@ fn measure(work: Work, plan: &Plan) -> Result<Vec<Row>> {
         cache,
         seconds: Vec::new(),
         downloads: Vec::new(),
+        requests: Vec::new(),
         failure: None,
     };
     let mut rows: Vec<Row> = caches.all.iter().map(|cache| row(cache.name)).collect();
@@ -116,6 +119,7 @@ fn measure(work: Work, plan: &Plan) -> Result<Vec<Row>> {
             caches.wait_idle()?;
             rustix::fs::sync();
             let bytes_before = relay.answer_bytes();
+            source.forget_requests();
             match work.time(cache, &image, directory.path()) {
                 Ok(seconds) => row.seconds.push(seconds),
                 // zot closes a request that has waited a minute for its download.
@@ -124,6 +128,7 @@ fn measure(work: Work, plan: &Plan) -> Result<Vec<Row>> {
             }
             row.downloads
                 .push((settled_bytes(&relay) - bytes_before) as f64 / image_bytes as f64);
+            row.requests.push(source.requests().len() as f64);
         }
         source.remove(image.repository().as_str());
     }
@@ -161,7 +166,11 @@ impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.machine)?;
         for rows in self.rows.chunk_by(|one, other| one.work == other.work) {
-            writeln!(f, "\n{}\n{:20}seconds  to direct  downloads", rows[0].work, "")?;
+            writeln!(
+                f,
+                "\n{}\n{:20}seconds  to direct  downloads  requests",
+                rows[0].work, ""
+            )?;
             let direct = median(&rows[rows.len() - 1].seconds);
             for row in rows {
                 if let Some(failure) = &row.failure {
@@ -171,9 +180,10 @@ impl fmt::Display for Figures {
                 let (seconds, downloads) = (median(&row.seconds), median(&row.downloads));
                 writeln!(
                     f,
-                    "  {:18}{seconds:7.2}{:11.2}{downloads:11.2}",
+                    "  {:18}{seconds:7.2}{:11.2}{downloads:11.2}{:10.0}",
                     row.cache,
-                    seconds / direct
+                    seconds / direct,
+                    median(&row.requests)
                 )?;
             }
         }
