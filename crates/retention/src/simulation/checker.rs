@@ -12,8 +12,8 @@ use super::registries::{AtSource, Build, Layer, Name, Registries};
 const TEN_MINUTES: u64 = 10 * MINUTE;
 /// A registry's answer may be this old.
 const ANSWER_AGE: u64 = 2 * MINUTE;
-/// Since its start, a cache has never downloaded more than direct pulls would. A layer that needs an eviction is downloaded
-/// twice, so a period of so many days may cost a tenth more.
+/// The downloads are compared after each period of so many days. In all, they are never more than those of direct pulls. A layer
+/// that needs an eviction is downloaded twice, so a single period may cost a tenth more.
 const N_DAYS_COMPARED: u64 = 28;
 
 /// Something that the cache has deleted.
@@ -31,6 +31,8 @@ pub(super) struct Deletion {
 struct History {
     pulled_at: Option<u64>,
     wanted_until: u64,
+    /// When the tag left its newest deleted version.
+    moved_at: Option<u64>,
     is_removed: bool,
     /// Whether its registry has ever lacked it, so that the cache may still take it for an only copy.
     was_lost: bool,
@@ -94,13 +96,25 @@ impl Checker {
         self.warned_at = is_warning.then(|| self.warned_at.unwrap_or(now));
     }
 
-    /// Judges a deletion. The cache no longer has anything that was deleted together with it.
-    pub(super) fn note_deletion(
+    /// Judges what the cache has just deleted together.
+    pub(super) fn note_deletions(
         &mut self,
-        deletion: &Deletion,
+        deletions: &[Deletion],
         cache: &Cache,
         registries: &Registries,
     ) -> Result<(), String> {
+        for deletion in deletions {
+            let history = self.histories.entry(deletion.name).or_default();
+            history.moved_at = history
+                .moved_at
+                .max(deletion.version.map(|(_, replaced_at)| replaced_at));
+        }
+        deletions
+            .iter()
+            .try_for_each(|deletion| self.judge(deletion, cache, registries))
+    }
+
+    fn judge(&mut self, deletion: &Deletion, cache: &Cache, registries: &Registries) -> Result<(), String> {
         let (name, now) = (deletion.name, registries.now);
         let history = self.history(name);
         if deletion.build.is_none() {
@@ -175,19 +189,13 @@ impl Checker {
                 "service {number} has {count} earlier builds that nobody has pulled by digest"
             ));
         }
-        if self.figures.downloaded > self.figures.pulled {
-            return Err(format!(
-                "the cache has downloaded more than direct pulls: {}",
-                self.figures
-            ));
-        }
         if (day + 1).is_multiple_of(N_DAYS_COMPARED) {
             let before = std::mem::replace(&mut self.before, self.figures);
             let (downloaded, direct) = (
                 self.figures.downloaded - before.downloaded,
                 self.figures.pulled - before.pulled,
             );
-            if downloaded * 10 > direct * 11 {
+            if downloaded * 10 > direct * 11 || self.figures.downloaded > self.figures.pulled {
                 return Err(format!(
                     "the cache has downloaded {downloaded} MB, and direct pulls would have taken {direct}"
                 ));
@@ -228,6 +236,7 @@ impl Checker {
         history
             .pulled_at
             .max(replaced_at)
+            .max(history.moved_at)
             .unwrap_or(0)
             .max(history.wanted_until)
     }

@@ -219,9 +219,7 @@ impl Leader {
         if !deletions.is_empty() {
             cache.sweep();
         }
-        deletions
-            .iter()
-            .try_for_each(|deletion| checker.note_deletion(deletion, cache, registries))
+        checker.note_deletions(&deletions, cache, registries)
     }
 
     fn keep_dead_build(&self, name: Name, build: Build, at: u64, cache: &mut Cache) {
