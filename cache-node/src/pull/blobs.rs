@@ -355,7 +355,7 @@ impl Blobs {
         let extra_bytes = if is_extra { recorded.cached_size } else { None };
         self.attach(FetchPlanParts {
             object: recorded.object,
-            announcer: self.announcer_for(digest, request),
+            announcer: Some(self.announcer_for(digest, request)),
             may_store: extra_bytes.is_none_or(|bytes| self.spare_space.take(bytes)),
             ..self.plan(repository, digest, size_bytes.or(extra_bytes), allowed)
         })
@@ -379,15 +379,19 @@ impl Blobs {
         };
         let mut plan = self.plan(repository, digest, size_bytes, allowed);
         // If the blob is already cached, its replica nodes need not fetch it again.
-        plan.announcer = self.announcer_for(digest, request).filter(|_| !recorded.is_cached());
+        plan.announcer = (!recorded.is_cached()).then(|| self.announcer_for(digest, request));
         self.attach(plan)
     }
 
-    /// Returns `None` for a fill that an announcement may have caused. Otherwise the nodes would keep restarting each other's
-    /// fills while the source breaks off a blob.
-    fn announcer_for(&self, digest: &Digest, request: RequestScope) -> Option<Announcer> {
+    /// Limits the announcements of a fill that an announcement may have caused. Otherwise the nodes would keep restarting each
+    /// other's fills while the source breaks off a blob.
+    fn announcer_for(&self, digest: &Digest, request: RequestScope) -> Announcer {
         let is_owner = self.parts.peers.view().downloads_itself(digest.as_str());
-        (request.has_client() || (is_owner && !request.is_from_cache_node())).then(|| self.announcer.clone())
+        if request.has_client() || (is_owner && !request.is_from_cache_node()) {
+            self.announcer.clone()
+        } else {
+            self.announcer.without_repeats()
+        }
     }
 
     /// Reads a blob from another node that has a complete replica, not from a node that is still fetching it. The
