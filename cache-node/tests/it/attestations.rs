@@ -70,6 +70,8 @@ async fn complete_image_has_all_that_docker_needs_with_or_without_the_referrers_
         })
         .await;
         cache(&node, &image).await;
+        let platforms = node.report("/images").await["images"][0]["platforms"].to_string();
+        assert_eq!(platforms, r#"["linux/amd64"]"#);
         assert_eq!(
             source.count(&On::manifest(attestation(&image, "linux/arm64").as_str())),
             0

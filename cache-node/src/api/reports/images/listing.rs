@@ -9,6 +9,7 @@ use proto::report::Image;
 
 use crate::api::reports::{is_private, platform};
 use crate::clock::now_ms;
+use crate::images::desired::platforms::is_attestation;
 use crate::images::history::only_copy_report;
 use crate::object_store::Objects;
 
@@ -140,7 +141,8 @@ impl Listing {
         if let Some(record) = links.manifest(&entry.digest)? {
             for child in &record.references.children {
                 if let Some(child_record) = links.manifest(&child.digest)? {
-                    platforms.extend(platform(child).filter(|_| child_record.is_complete()));
+                    let is_runnable = !child.platform.as_ref().is_some_and(is_attestation);
+                    platforms.extend(platform(child).filter(|_| is_runnable && child_record.is_complete()));
                     manifests.push(child_record);
                 }
             }
