@@ -61,7 +61,7 @@ impl Sources {
                 && counts.is_none_or(|(limit, remaining)| remaining > limit / 2))
     }
 
-    /// Sends a request of a check when its turn has come, and again if the source refuses it because of its rate limit.
+    /// Sends a request of a check when its turn has come, and again if the source refuses it because of a limit.
     ///
     /// # Errors
     /// The error of the last attempt, or [`PullError::RateLimited`] if the source has asked for a long pause.
@@ -86,7 +86,13 @@ impl Sources {
                 PullError::RateLimited { why, after: None }
             } else {
                 n_attempts += 1;
+                let began_at = Instant::now();
                 match request().await {
+                    Err(PullError::Unavailable { .. })
+                        if n_attempts < CHECK_ATTEMPTS_MAX && gate.has_learned_since(began_at) =>
+                    {
+                        continue;
+                    }
                     Err(error @ PullError::RateLimited { .. }) => error,
                     result => return result,
                 }

@@ -74,7 +74,7 @@ struct WrittenPolicies {
     /// Exceptions, at most 1000. Chart: `freshness.rules`.
     #[serde(default)]
     rules: Vec<WrittenPolicy>,
-    /// How often to do what `kuik check` does, such as `"24h"`. Default: never. Chart: `freshness.checkInterval`.
+    /// How often to do what `kuik check` does, such as `"24h"`. Default: none. Chart: `freshness.checkInterval`.
     check_interval: Option<String>,
 }
 
@@ -227,7 +227,8 @@ impl TryFrom<String> for CheckInterval {
 
     fn try_from(text: String) -> Result<Self, String> {
         let interval = parse_duration(&text).filter(|interval| !interval.is_zero());
-        let error = || format!("{text:?} is no interval: write a time with its unit, such as 12h or 1d, or omit it");
+        let error =
+            || format!("{text:?} is no interval: write a time such as 30m, 12h or 1d, or omit it for no checks");
         interval.map(Self).ok_or_else(error)
     }
 }

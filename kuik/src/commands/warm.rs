@@ -24,6 +24,7 @@ use reports::cached_images::{CachedImage, CachedImages};
 use reports::client::{self, RequestError};
 use reports::explain::{Explanation, PlatformFilter, explain_replicas};
 use reports::{ReportError, proxy_name};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::image_list::ImageList;
@@ -48,6 +49,9 @@ const BLOB_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Retries after a rate limit: enough for a limit per second or minute, whereas one of hours is reported.
 const RETRIES_MAX: u32 = 5;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+/// A registry may refuse concurrent requests. So a request that fails this quickly gets a second attempt, one at a time.
+const REFUSED_WITHIN: Duration = Duration::from_secs(10);
+static SECOND_ATTEMPT: Mutex<()> = Mutex::const_new(());
 
 #[derive(Debug, Args)]
 pub(crate) struct WarmArguments {
@@ -379,9 +383,16 @@ async fn request_manifest(
     reference: &str,
 ) -> Result<Digest, WarmError> {
     let path = proxy_path(&image.repository, &format!("manifests/{reference}"));
-    Ok(Digest::sha256(
-        &client::fetch(MANIFEST_TIMEOUT, proxy(cluster)?, &path, upstream::ACCEPT_ANY).await?,
-    ))
+    let (proxy, began_at) = (proxy(cluster)?, Instant::now());
+    let fetch = || client::fetch(MANIFEST_TIMEOUT, proxy, &path, upstream::ACCEPT_ANY);
+    let manifest = match fetch().await {
+        Err(RequestError::Refused(why)) if !Reason::RateLimited.is_in(&why) && began_at.elapsed() < REFUSED_WITHIN => {
+            let _alone = SECOND_ATTEMPT.lock().await;
+            fetch().await?
+        }
+        result => result?,
+    };
+    Ok(Digest::sha256(&manifest))
 }
 
 /// Returns the path of a resource at the proxy. The proxy waits only seconds for a request that names its registry in

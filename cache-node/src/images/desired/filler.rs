@@ -130,7 +130,7 @@ impl Filler {
         };
         let (inner, reference) = (Arc::clone(&self.inner), reference.clone());
         self.inner.parts.tasks.spawn_request(async move {
-            let _permit = permit;
+            let (_permit, began_at) = (permit, Instant::now());
             let result = timeout(ATTEMPT_TIMEOUT, inner.run(&reference, target.as_ref(), &step)).await;
             let result = result.unwrap_or_else(|_| {
                 let host = &reference.repository.host;
@@ -138,7 +138,14 @@ impl Filler {
                     "{host} did not answer in {ATTEMPT_TIMEOUT:?}"
                 )))
             });
-            if step != Step::ConfirmTag {
+            // A refusal that has just taught a limit says nothing about the image.
+            let is_over_limit = matches!(result, Err(PullError::Unavailable { .. }))
+                && inner
+                    .parts
+                    .sources
+                    .gate_for(&reference.repository, None)
+                    .has_learned_since(began_at);
+            if step != Step::ConfirmTag && !is_over_limit {
                 inner.record_error(&reference, recorded_error.as_deref(), result.as_ref().err());
             }
             inner.attempts.end(&reference, Some(result.is_ok()));

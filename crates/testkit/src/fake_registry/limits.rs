@@ -14,7 +14,7 @@ use super::requests::{Route, Seen};
 pub struct Limits {
     /// It answers 429 with a `Retry-After` beyond this many requests in this time.
     pub requests: Option<(usize, Duration)>,
-    /// It answers every request with 503 while it sends this many blobs.
+    /// It answers every request with 503 while it sends this many blobs, or pauses this many responses.
     pub downloads: Option<usize>,
     /// It counts each `GET` of a manifest and reports the rest in headers, as Docker Hub does.
     pub pulls: Option<usize>,

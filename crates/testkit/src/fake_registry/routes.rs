@@ -74,7 +74,10 @@ impl FakeRoutes {
         let planned = planned?;
         match &planned.fault {
             Fault::Hang(Stage::Headers) => planned.lifted.cancelled().await,
-            Fault::Pause(Stage::Headers, time) => sleep(*time).await,
+            Fault::Pause(Stage::Headers, time) => {
+                let _connection = Arc::clone(&self.shared.counts().downloads);
+                sleep(*time).await;
+            }
             Fault::Reset(Stage::Headers) => {
                 self.reset.reset();
                 std::future::pending().await

@@ -106,6 +106,11 @@ impl Gate {
         self.lock().schedule.limit(Instant::now()).interval.is_some()
     }
 
+    /// Whether a refusal since `time` has lowered the limit. Work that has failed meanwhile deserves another attempt.
+    pub fn has_learned_since(&self, time: Instant) -> bool {
+        self.lock().schedule.has_learned_since(time)
+    }
+
     /// Whether more connections are open than the registry is known to accept. Read-ahead has to close some then.
     pub fn is_crowded(&self) -> bool {
         self.lock().schedule.is_crowded(Instant::now())

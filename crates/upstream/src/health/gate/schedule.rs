@@ -28,6 +28,8 @@ const RESPONSES_MAX: usize = 1024;
 /// A refusal after fewer responses, or beside fewer connections, has other causes than this client's load.
 const RESPONSES_MIN: usize = 10;
 const CONNECTIONS_MIN: usize = 4;
+/// A longer `Retry-After` is a ban or a quota of hours, about which the last minute says nothing.
+const WINDOW_MAX: Duration = Duration::from_mins(2);
 /// Extra work gets this share of the estimated rate, and leaves the rest to pulls.
 const EXTRA_SHARE: f64 = 2.0 / 3.0;
 /// The pause of extra work after a refusal because of too many connections.
@@ -152,6 +154,10 @@ impl Schedule {
         (now <= held_at + MINUTE && limit != LearnedLimit::default()).then_some(limit)
     }
 
+    pub(super) fn has_learned_since(&self, time: Instant) -> bool {
+        self.lesson.is_some_and(|lesson| lesson.learned_at >= time)
+    }
+
     pub(super) fn settles_in(&self, now: Instant) -> Duration {
         match self.lesson {
             Some(lesson) if lesson.has_read_ahead => (lesson.learned_at + SETTLING_TIME).saturating_duration_since(now),
@@ -178,7 +184,7 @@ impl Schedule {
             limit.connections = Some((self.n_all() / 2).min(known.connections.unwrap_or(usize::MAX)));
             pause = Some(CROWDED_PAUSE);
         }
-        if is_rate_limit && self.responses.len() >= RESPONSES_MIN {
+        if is_rate_limit && self.responses.len() >= RESPONSES_MIN && after.is_none_or(|after| after <= WINDOW_MAX) {
             // The registry has accepted these requests, and no more, from the first of them until its pause ends.
             let wait = after.unwrap_or(BLOCK_DEFAULT).clamp(Duration::from_secs(1), MINUTE);
             let window = now + wait - self.responses[0];

@@ -129,6 +129,14 @@ async fn refusal_of_a_pull_stops_extra_work_but_no_pull() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ban_of_an_hour_teaches_no_rate() {
+    let gate = Gate::default();
+    (0..50).for_each(|_| gate.note_response(StatusCode::OK, None));
+    gate.note_response(StatusCode::TOO_MANY_REQUESTS, Some(HOUR));
+    assert!(!gate.has_rate_limit());
+}
+
+#[tokio::test(start_paused = true)]
 async fn outage_of_an_idle_registry_teaches_no_limit() {
     let gate = Gate::default();
     for status in [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE] {

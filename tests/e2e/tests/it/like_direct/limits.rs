@@ -39,6 +39,30 @@ fn check_waits_for_a_rate_limit_and_reaches_the_last_image() {
 }
 
 #[test]
+fn warm_and_check_finish_at_a_limit_of_connections() {
+    for command in ["warm", "check"] {
+        let fixture = Fixture::start(1);
+        let names: Vec<String> = (0..8).map(|n| format!("{HOST}/team/app{n}")).collect();
+        (0..8).for_each(|n| drop(fixture.push(&format!("team/app{n}"), 1000, n)));
+        fixture.registry.fault(
+            On::manifests(),
+            Fault::Pause(Stage::Headers, Duration::from_millis(300)),
+        );
+        fixture.registry.set_limits(Limits {
+            downloads: Some(2),
+            ..Limits::default()
+        });
+        let arguments: Vec<&str> = [command].into_iter().chain(names.iter().map(String::as_str)).collect();
+
+        let output = fixture.cluster.kuik_output(&arguments).unwrap();
+
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() || text.contains("8 available"), "{output:?}");
+        assert!(fixture.registry.n_refusals() > 0);
+    }
+}
+
+#[test]
 #[ignore = "long: 50 s"]
 fn check_of_one_image_outlasts_a_call() {
     let fixture = Fixture::start(1);
