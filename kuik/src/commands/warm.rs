@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use reports::cached_images::{CachedImage, CachedImages};
 use reports::client::{self, RequestError};
 use reports::explain::{Explanation, PlatformFilter, explain_replicas};
 use reports::{ReportError, proxy_name};
-use tokio::sync::Mutex;
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::image_list::ImageList;
@@ -49,9 +50,9 @@ const BLOB_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Retries after a rate limit: enough for a limit per second or minute, whereas one of hours is reported.
 const RETRIES_MAX: u32 = 5;
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
-/// A registry may refuse concurrent requests. So a request that fails this quickly gets a second attempt, one at a time.
+/// A registry may refuse concurrent requests. So a request that fails this quickly gets a second attempt, while no other runs.
 const REFUSED_WITHIN: Duration = Duration::from_secs(10);
-static SECOND_ATTEMPT: Mutex<()> = Mutex::const_new(());
+static TURNS: RwLock<()> = RwLock::const_new(());
 
 #[derive(Debug, Args)]
 pub(crate) struct WarmArguments {
@@ -383,14 +384,18 @@ async fn request_manifest(
     reference: &str,
 ) -> Result<Digest, WarmError> {
     let path = proxy_path(&image.repository, &format!("manifests/{reference}"));
-    let (proxy, began_at) = (proxy(cluster)?, Instant::now());
+    let proxy = proxy(cluster)?;
     let fetch = || client::fetch(MANIFEST_TIMEOUT, proxy, &path, upstream::ACCEPT_ANY);
-    let manifest = match fetch().await {
-        Err(RequestError::Refused(why)) if !Reason::RateLimited.is_in(&why) && began_at.elapsed() < REFUSED_WITHIN => {
-            let _alone = SECOND_ATTEMPT.lock().await;
+    let (shared_turn, mut request) = (TURNS.read().await, pin!(fetch()));
+    let quick_result = timeout(REFUSED_WITHIN, &mut request).await;
+    drop(shared_turn);
+    let manifest = match quick_result {
+        Ok(Err(RequestError::Refused(why))) if !Reason::RateLimited.is_in(&why) => {
+            let _alone = TURNS.write().await;
             fetch().await?
         }
-        result => result?,
+        Ok(result) => result?,
+        Err(_) => request.await?,
     };
     Ok(Digest::sha256(&manifest))
 }
