@@ -12,7 +12,6 @@ mod zones;
 use std::sync::{Arc, OnceLock};
 
 use daemon::runtime::one_line;
-use daemon::task::TaskSet;
 use futures::StreamExt;
 use proto::access::Role;
 use proto::v1 as pb;
@@ -60,7 +59,6 @@ pub(crate) struct ControlParts {
     pub(crate) gc_requests: GcRequests,
     pub(crate) extra_copies: Arc<ExtraReplicas>,
     pub(crate) zones: Arc<NodeZones>,
-    pub(crate) tasks: TaskSet,
 }
 
 /// Serves the controller and the webhook.
@@ -136,7 +134,7 @@ impl pb::control_server::Control for ControlApi {
 
     async fn refresh(&self, request: Request<pb::RefreshRequest>) -> Result<Response<pb::RefreshReply>, Status> {
         let parts = self.parts(&request, &[Role::Controller])?;
-        desired::refresh(parts, request.get_ref()).await?;
+        desired::refresh(&parts, request.get_ref()).await?;
         Ok(Response::new(pb::RefreshReply {}))
     }
 

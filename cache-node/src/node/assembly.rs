@@ -308,7 +308,6 @@ fn control_parts(
         provisional_access,
         reports,
         restart_order: Arc::clone(&base.restart_order),
-        tasks: base.tasks.clone(),
         gc_requests: base.gc_requests.clone(),
         extra_copies,
         zones: Arc::default(),

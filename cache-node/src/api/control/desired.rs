@@ -7,10 +7,9 @@ use std::time::Duration;
 use daemon::runtime::one_line;
 use futures::{Stream, StreamExt, stream};
 use meta::{ChangeDesired, Command, DESIRED_AT_ONCE_MAX, DesiredImage, Outcome, view};
-use oci::ImageReference;
 use proto::v1 as pb;
 use raft::MetaHandle;
-use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
@@ -26,10 +25,9 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of parallel requests to sources for one refresh.
 const REFRESHED_AT_ONCE: usize = 16;
-/// How long a call waits for its refresh. The controller waits longer.
+/// Timeout of a refresh. The controller waits longer, and sends no more images in one call than can be checked in this
+/// time. A slower request to a source continues, and shows whether the source is up.
 const REFRESH_DEADLINE: Duration = Duration::from_secs(30);
-/// Timeout of a refresh that continues after its call, as at a registry with a rate limit.
-const REFRESH_TIMEOUT: Duration = Duration::from_mins(30);
 /// Maximum number of commands that end one complete list. Each drops a bounded number of images.
 const ENDS_MAX: usize = 200;
 
@@ -60,32 +58,24 @@ pub(super) async fn set_bootstrap_images(metadata: &MetaHandle, references: &[St
 }
 
 /// Checks images at their sources. Waits until all are checked, or for [`REFRESH_DEADLINE`].
-pub(super) async fn refresh(parts: Arc<ControlParts>, request: &pb::RefreshRequest) -> Result<(), Status> {
-    let (references, skip_never) = (parse_references(&request.references)?, request.skip_never);
-    let (tasks, (running, ended)) = (parts.tasks.clone(), oneshot::channel::<()>());
-    tasks.spawn("refresh", async move {
-        let one = |reference: ImageReference| refresh_image(Arc::clone(&parts), reference.normalized(), skip_never);
-        let all = timeout(
-            REFRESH_TIMEOUT,
-            stream::iter(references).for_each_concurrent(REFRESHED_AT_ONCE, one),
-        );
-        parts.tasks.stop_token().run_until_cancelled(all).await;
-        drop(running);
+pub(super) async fn refresh(parts: &ControlParts, request: &pb::RefreshRequest) -> Result<(), Status> {
+    let mut references = parse_references(&request.references)?;
+    // A rate limit may leave time for only some images, which must not always be the same.
+    fastrand::shuffle(&mut references);
+    let refreshed = stream::iter(references).for_each_concurrent(REFRESHED_AT_ONCE, |reference| async move {
+        let image = reference.normalized();
+        if let Some(tag) = &image.tag
+            && let Err(error) = parts.tags.refresh(&image.repository, tag, request.skip_never).await
+        {
+            tracing::debug!(%image, error = one_line(&error), "tag refresh failed");
+        }
+        // Pods get these images by digest.
+        if image.digest.is_some() || view::is_frozen(&parts.metadata.local(), &image).unwrap_or(false) {
+            parts.source_checks.check(image).await.ok();
+        }
     });
-    timeout(REFRESH_DEADLINE, ended).await.ok();
+    timeout(REFRESH_DEADLINE, refreshed).await.ok();
     Ok(())
-}
-
-async fn refresh_image(parts: Arc<ControlParts>, image: ImageReference, skip_never: bool) {
-    if let Some(tag) = &image.tag
-        && let Err(error) = parts.tags.refresh(&image.repository, tag, skip_never).await
-    {
-        tracing::debug!(%image, error = one_line(&error), "tag refresh failed");
-    }
-    // Pods get these images by digest.
-    if image.digest.is_some() || view::is_frozen(&parts.metadata.local(), &image).unwrap_or(false) {
-        parts.source_checks.check(image).await.ok();
-    }
 }
 
 /// Returns the stream of a watcher: first the changes after `cursor`, then every new change, and keepalives in between.
