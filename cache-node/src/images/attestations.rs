@@ -64,7 +64,7 @@ pub(crate) struct Attestations {
 pub(crate) struct Attempts {
     /// When each recent attempt began, and whether it has ended.
     recent: Mutex<HashMap<(Repository, Digest), (Instant, bool)>>,
-    /// Whether an attempt has failed since the last scan, for a reason that may pass.
+    /// Whether the attempt for a new image has failed since the last scan.
     should_retry: AtomicBool,
 }
 
@@ -101,7 +101,9 @@ impl Attestations {
             if !own.peers.view().may_own(index.as_str()) {
                 sleep(OWNER_FIRST_FOR).await;
             }
-            own.fetch(&key.0, &key.1, Work::Request).await;
+            if !own.fetch(&key.0, &key.1, Work::Request).await {
+                own.attempts.should_retry.store(true, Ordering::Relaxed);
+            }
             own.attempts
                 .lock()
                 .entry(key.clone())
@@ -137,21 +139,19 @@ impl Attestations {
         Ok(lacking)
     }
 
-    async fn fetch(&self, repository: &Repository, attestation: &Digest, work: Work) {
+    /// Returns whether the attestation is cached now.
+    async fn fetch(&self, repository: &Repository, attestation: &Digest, work: Work) -> bool {
         let fetch = Fetch {
             parts: self,
             repository,
             work,
         };
         let fetched = timeout(FETCH_TIMEOUT, Box::pin(fetch.attestation(attestation))).await;
-        if let Err(error) = fetched.unwrap_or_else(|elapsed| Err(PullError::Timeout(elapsed.to_string()))) {
-            tracing::debug!(%repository, %attestation, error = one_line(&error), "attestation not cached");
-            let is_final = matches!(
-                error,
-                PullError::NotFound | PullError::Denied(_) | PullError::Corrupt(_)
-            );
-            self.attempts.should_retry.fetch_or(!is_final, Ordering::Relaxed);
+        let fetched = fetched.unwrap_or_else(|elapsed| Err(PullError::Timeout(elapsed.to_string())));
+        if let Err(error) = &fetched {
+            tracing::debug!(%repository, %attestation, error = one_line(error), "attestation not cached");
         }
+        fetched.is_ok()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Fetches the attestations that cached images lack: after a failure, and for the images that version 0.3.0 has cached.
 //!
 //! Each node looks after the indexes that it owns, one at a time and at the pace of routine work. It scans them daily,
-//! and within an hour after a failure that may pass.
+//! and within an hour after the attempt for a new image has failed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
