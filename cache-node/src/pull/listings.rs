@@ -103,10 +103,11 @@ impl Listings {
         };
         match result {
             Ok(page) => Ok(Some(page)),
-            Err(error @ (PullError::NotFound | PullError::Denied(_))) => match self.resolve(repository, cached).await {
-                Ok(()) => Err(error),
-                Err(_) => Ok(None),
-            },
+            Err(error @ (PullError::NotFound | PullError::Denied(_))) => {
+                let has_repository = self.resolve(repository, cached).await.is_ok()
+                    || (last.is_some() && sources.list_tags(repository, limit, None, SILENCE_MAX).await.is_ok());
+                if has_repository { Err(error) } else { Ok(None) }
+            }
             Err(error) if self.is_up(repository, cached).await => Err(error),
             Err(_) => Ok(None),
         }

@@ -123,6 +123,9 @@ impl Sources {
 
     /// Whether the registry of `repository` answers a request that takes it no work. The caller limits the wait.
     pub(crate) async fn is_reachable(&self, repository: &Repository) -> bool {
+        if self.client.is_offline(&repository.host) {
+            return false;
+        }
         let (client, own) = (self.client.clone(), repository.clone());
         let ping = async move { matches!(timeout(REACHABLE_TTL, client.check_api(&own)).await, Ok(Ok(()))) };
         let is_reachable = self.pings.get(repository.host.clone(), ping, |_| REACHABLE_TTL).await;

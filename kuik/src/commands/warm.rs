@@ -386,18 +386,24 @@ async fn request_manifest(
     let path = proxy_path(&image.repository, &format!("manifests/{reference}"));
     let proxy = proxy(cluster)?;
     let fetch = || client::fetch(MANIFEST_TIMEOUT, proxy, &path, upstream::ACCEPT_ANY);
-    let (shared_turn, mut request) = (TURNS.read().await, pin!(fetch()));
-    let quick_result = timeout(REFUSED_WITHIN, &mut request).await;
-    drop(shared_turn);
-    let manifest = match quick_result {
-        Ok(Err(RequestError::Refused(why))) if !Reason::RateLimited.is_in(&why) => {
-            let _alone = TURNS.write().await;
-            fetch().await?
+    let manifest = match in_turn(TURNS.read().await, fetch()).await {
+        (Err(RequestError::Refused(why)), true) if !Reason::RateLimited.is_in(&why) => {
+            in_turn(TURNS.write().await, fetch()).await.0?
         }
-        Ok(result) => result?,
-        Err(_) => request.await?,
+        (result, _) => result?,
     };
     Ok(Digest::sha256(&manifest))
+}
+
+/// Keeps `turn` for at most [`REFUSED_WITHIN`]. Returns the request's result, and whether it came in that time.
+async fn in_turn<T>(turn: impl Sized, request: impl Future<Output = T>) -> (T, bool) {
+    let mut request = pin!(request);
+    let quick_result = timeout(REFUSED_WITHIN, &mut request).await;
+    drop(turn);
+    match quick_result {
+        Ok(result) => (result, true),
+        Err(_) => (request.await, false),
+    }
 }
 
 /// Returns the path of a resource at the proxy. The proxy waits only seconds for a request that names its registry in

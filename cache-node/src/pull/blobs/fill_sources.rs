@@ -232,7 +232,8 @@ impl Source for UpstreamSource {
     }
 
     fn gate(&self) -> Gate {
-        self.sources.gate_for(&self.repository, Some(&self.digest))
+        // Also with a parent, which leaves its slow layers to the registry.
+        self.sources.gate_for(&self.repository, None)
     }
 
     fn download_limits(&self) -> DownloadLimits {

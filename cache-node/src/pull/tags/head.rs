@@ -16,7 +16,7 @@ use super::check::TagRequest;
 use crate::error::PullError;
 use crate::request::RequestScope;
 
-/// How long the source may take to answer, before the usual path continues with its mirrors.
+/// How long a source with mirrors may take to answer, before the usual path asks the mirrors.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 /// How long a client may take from its `HEAD` request to the arrival of the manifest.
 const PULLED_WITHIN: Duration = Duration::from_mins(2);
@@ -44,7 +44,12 @@ impl Tags {
         if cached.is_some() || settings.frozen_at.is_some() {
             return Ok(None);
         }
-        let answer = sources.head_tag(repository, tag, request.with_fallback().urgency(), ANSWERED_WITHIN);
+        let wait_max = if sources.has_mirrors(repository, None) {
+            ANSWERED_WITHIN
+        } else {
+            sources.response_timeout()
+        };
+        let answer = sources.head_tag(repository, tag, request.with_fallback().urgency(), wait_max);
         let Some(head) = answer
             .await
             .ok()

@@ -106,7 +106,7 @@ impl Gate {
         self.lock().schedule.limit(Instant::now()).interval.is_some()
     }
 
-    /// Whether a refusal since `time` has lowered the limit. Work that has failed meanwhile deserves another attempt.
+    /// Whether a refusal since `time` has changed the limit. Work that has failed meanwhile deserves another attempt.
     pub fn has_learned_since(&self, time: Instant) -> bool {
         self.lock().schedule.has_learned_since(time)
     }

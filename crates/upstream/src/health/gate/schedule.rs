@@ -93,6 +93,8 @@ pub(super) struct Schedule {
 struct Lesson {
     limit: LearnedLimit,
     learned_at: Instant,
+    /// When a refusal last changed the limit.
+    changed_at: Instant,
     /// Refusals until then belong to the same event.
     paused_until: Instant,
     /// How often a limit had to be learned anew.
@@ -155,7 +157,7 @@ impl Schedule {
     }
 
     pub(super) fn has_learned_since(&self, time: Instant) -> bool {
-        self.lesson.is_some_and(|lesson| lesson.learned_at >= time)
+        self.lesson.is_some_and(|lesson| lesson.changed_at >= time)
     }
 
     pub(super) fn settles_in(&self, now: Instant) -> Duration {
@@ -198,6 +200,10 @@ impl Schedule {
         self.lesson = Some(Lesson {
             limit,
             learned_at: now,
+            changed_at: self
+                .lesson
+                .filter(|_| limit == known)
+                .map_or(now, |lesson| lesson.changed_at),
             paused_until: now + pause,
             n_times: related.map_or(0, |lesson| lesson.n_times) + u32::from(is_new),
             has_read_ahead: self.count(&[Work::ReadAhead]) > 0,
