@@ -211,7 +211,10 @@ fn n_images_beside_a_foreign_file(cluster: ClusterBuilder, earlier: &[usize]) ->
     let mut world = World::start(cluster.short_timers());
     let node = world.cluster.nodes().len() - 1;
     let image = |seed: u64| make("team/app").tag(&seed.to_string()).random_layer(LAYER_BYTES, seed);
-    let mut images: Vec<Image> = (0..8).map(|seed| world.pull_new(image(seed).build())).collect();
+    let mut images: Vec<Image> = (0..7).map(|seed| world.pull_new(image(seed).build())).collect();
+    // The images of the last second in which any was pulled are not evicted for the reserve.
+    std::thread::sleep(Duration::from_secs(2));
+    images.push(world.pull_new(image(7).build()));
     images
         .iter()
         .for_each(|image| world.cluster.wait_complete(&name(image)).unwrap());
