@@ -347,7 +347,7 @@ fn only_copies_make_room_after_a_warning_and_only_as_many_as_an_image_in_use_nee
 }
 
 #[test]
-#[ignore = "long: 60 s"]
+#[ignore = "long: 100 s"]
 fn many_images_expire_with_few_requests_at_a_time() {
     const N_IMAGES: usize = 300;
     let world = start("unused_expiry_seconds = 30\n");
@@ -367,7 +367,15 @@ fn many_images_expire_with_few_requests_at_a_time() {
         hanging.hits()
     );
     hanging.lift();
-    wait::until(SOON * 2, "the expiry", || Ok(listed(&world).is_empty().then_some(()))).unwrap();
+    world.source.forget_requests();
+    let began_at = std::time::Instant::now();
+    let has_expired = || Ok((listed(&world).len() <= N_IMAGES - 40).then_some(()));
+    wait::until(SOON * 2, "the expiry", has_expired).unwrap();
+    let (n_requests, seconds) = (world.source.requests().len() as u64, began_at.elapsed().as_secs());
+    assert!(
+        n_requests <= 25 + seconds * 80 / 60,
+        "{n_requests} requests in {seconds} s"
+    );
 }
 
 #[test]

@@ -24,7 +24,7 @@ const IN_TRANSIT_MAX: u64 = 500_000;
 
 #[test]
 #[ignore = "long: 30 s"]
-fn one_get_per_blob_serves_64_clients_while_the_source_hangs_for_20_seconds() {
+fn one_get_per_blob_serves_64_clients_while_the_source_hangs_for_12_seconds() {
     assert!(
         (0..ATTEMPTS).any(|_| one_get_per_blob_serves_all()),
         "a node was unresponsive in each attempt"
@@ -33,6 +33,8 @@ fn one_get_per_blob_serves_64_clients_while_the_source_hangs_for_20_seconds() {
 
 /// Returns whether the source received one GET per blob. More are only allowed if a node was considered unresponsive.
 fn one_get_per_blob_serves_all() -> bool {
+    // A cache node sends a second request after 15 s.
+    const BEFORE_HEDGING: Duration = Duration::from_secs(12);
     let world = World::start(|cluster, _| cluster);
     let image = image("library/app")
         .random_layer(6_000_000, 1)
@@ -45,9 +47,10 @@ fn one_get_per_blob_serves_all() -> bool {
         .collect();
     let hangs_at = [Stage::Headers, Stage::Body { after_bytes: 2_000_000 }];
     for ((digest, _), stage) in layers.iter().zip(hangs_at) {
-        world
-            .source
-            .fault(On::blob(digest).method(Method::GET), Fault::Pause(stage, SILENCE));
+        world.source.fault(
+            On::blob(digest).method(Method::GET),
+            Fault::Pause(stage, BEFORE_HEDGING),
+        );
     }
     world.source.push(&image);
     world.pull_manifest(&image);

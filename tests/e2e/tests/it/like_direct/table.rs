@@ -119,7 +119,7 @@ impl Cell {
         // The cache fetches an image whose tag a client resolves, with its configuration and its layer, unless pulls are scarce.
         let is_fetched = self.work == Work::HeadAlone && self.state != State::Warm && self.profile != Profile::SpentHub;
         let (n_more_pulls, n_fetches) = if is_fetched { (1, 3) } else { (0, 0) };
-        // The cache resolves a tag before it fetches the manifest, completes the image, and logs in on each node.
+        // The cache resolves a tag before it fetches the manifest, completes the image, and looks up its referrers.
         // Before an eviction, it checks each manifest and blob of the image.
         let n_checks = if self.state == State::Full { 7 } else { 0 };
         let n_more_requests = n_fetches + n_checks + 6;
@@ -288,11 +288,7 @@ impl Table {
             self.filler.push(&image);
             e2e::image::digests(self.cluster.proxy_url(), &format!("{FILLER_HOST}/filler{seed}:latest")).unwrap();
         };
-        pull(0);
-        self.cluster
-            .wait_complete(&format!("{FILLER_HOST}/filler0:latest"))
-            .unwrap();
-        (1..=N_FILLERS).for_each(pull);
+        (0..=N_FILLERS).for_each(pull);
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -306,8 +302,15 @@ impl Table {
             });
             let result = work();
             is_over.store(true, Ordering::Relaxed);
-            let has_evicted =
-                || Ok((!self.cluster.is_complete(&format!("{FILLER_HOST}/filler0:latest"))?).then_some(()));
+            let has_evicted = || {
+                let images = self.cluster.images()?;
+                let is_listed = |seed| {
+                    images
+                        .iter()
+                        .any(|image| image.repository == format!("{FILLER_HOST}/filler{seed}"))
+                };
+                Ok((!(0..N_FILLERS).all(is_listed)).then_some(()))
+            };
             wait::until(Duration::from_secs(60), "an eviction", has_evicted).unwrap();
             result
         })

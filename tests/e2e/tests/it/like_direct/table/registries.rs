@@ -79,6 +79,10 @@ impl Profile {
         }
     }
 
+    fn has_tokens(self) -> bool {
+        matches!(self, Self::DockerHub | Self::SpentHub | Self::Harbor | Self::GitLab)
+    }
+
     fn limits(self) -> Limits {
         let mut limits = Limits::default();
         match self {
@@ -186,13 +190,14 @@ impl Registry {
     fn counts(&self, image: &Image) -> Counts {
         let path = format!("/v2/{}/", image.repository());
         let mut seen = self.fake.requests();
-        seen.retain(|request| request.target.contains(&path));
+        // The challenge of a login is not counted, since each cache node that takes part gets its own.
+        let is_challenged =
+            |request: &Seen| self.profile.has_tokens() && request.header("authorization".parse().unwrap()).is_none();
+        seen.retain(|request| request.target.contains(&path) && !is_challenged(request));
         let line = |request: &Seen| format!("{} {}", request.method, request.target);
         let is_pull = |request: &&Seen| {
             let is_manifest = request.method == "GET" && matches!(request.route, Route::Manifest(_));
-            is_manifest
-                && request.header("authorization".parse().unwrap()).is_some()
-                && self.profile.limits().pulls.is_some()
+            is_manifest && self.profile.limits().pulls.is_some()
         };
         Counts {
             requests: match &self.real {
