@@ -23,6 +23,8 @@ const RESERVE_MIN: u64 = 20;
 /// A check gives up if a registry asks for a longer pause, or refuses the same request this often.
 const CHECK_PAUSE_MAX: Duration = Duration::from_mins(2);
 const CHECK_ATTEMPTS_MAX: u32 = 3;
+/// The pause before another attempt, if the source has asked for none that still lasts.
+const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 impl Sources {
     /// Returns the gate for a request of `digest`, or of a tag. The source's limits do not hold back a request that goes
@@ -99,12 +101,16 @@ impl Sources {
             };
             drop(pass);
             let now = Instant::now();
-            match self.client.budget(repository).blocked_until(now) {
-                Some(until) if n_attempts < CHECK_ATTEMPTS_MAX && until <= now + CHECK_PAUSE_MAX => {
-                    sleep_until(until).await
-                }
-                _ => return Err(error),
+            // The pause may be over already, because a concurrent request has succeeded.
+            let until = self
+                .client
+                .budget(repository)
+                .blocked_until(now)
+                .unwrap_or(now + CHECK_PAUSE_MIN);
+            if n_attempts >= CHECK_ATTEMPTS_MAX || until > now + CHECK_PAUSE_MAX {
+                return Err(error);
             }
+            sleep_until(until).await;
         }
     }
 

@@ -368,7 +368,7 @@ fn many_images_expire_with_few_requests_at_a_time() {
     );
     hanging.lift();
     world.source.forget_requests();
-    let began_at = std::time::Instant::now();
+    let began_at = tokio::time::Instant::now();
     let has_expired = || Ok((listed(&world).len() <= N_IMAGES - 40).then_some(()));
     wait::until(SOON * 2, "the expiry", has_expired).unwrap();
     let (n_requests, seconds) = (world.source.requests().len() as u64, began_at.elapsed().as_secs());
