@@ -347,9 +347,10 @@ fn only_copies_make_room_after_a_warning_and_only_as_many_as_an_image_in_use_nee
 }
 
 #[test]
-#[ignore = "long: 100 s"]
+#[ignore = "long: 230 s"]
 fn many_images_expire_with_few_requests_at_a_time() {
-    const N_IMAGES: usize = 300;
+    // Two requests for each image take minutes at the pace of routine work.
+    const N_IMAGES: usize = 100;
     let world = start("unused_expiry_seconds = 30\n");
     let images = (0..N_IMAGES).map(|number| image("builds").tag(&number.to_string()).layer("same").build());
     for image in images {
@@ -369,8 +370,8 @@ fn many_images_expire_with_few_requests_at_a_time() {
     hanging.lift();
     world.source.forget_requests();
     let began_at = tokio::time::Instant::now();
-    let has_expired = || Ok((listed(&world).len() <= N_IMAGES - 40).then_some(()));
-    wait::until(SOON * 2, "the expiry", has_expired).unwrap();
+    let has_expired = || Ok(listed(&world).is_empty().then_some(()));
+    wait::until(SOON * 4, "the expiry", has_expired).unwrap();
     let (n_requests, seconds) = (world.source.requests().len() as u64, began_at.elapsed().as_secs());
     assert!(
         n_requests <= 25 + seconds * 80 / 60,
